@@ -33,6 +33,10 @@ pub(crate) struct Status {
 }
 
 impl Status {
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.mode == "standalone"
+    }
+
     /// The first two numbers of the version, if the server returned one.
     pub(crate) fn release(&self) -> Option<(u32, u32)> {
         let mut numbers = self.version.split('.').map(str::parse);
@@ -54,6 +58,7 @@ pub(crate) async fn admin(shared: &Shared, request: &AdminRequest) -> Result<Adm
         // Leases and open watches stay where they are while their sessions last.
         AdminRequest::SetEndpoints(endpoints) => {
             shared.sessions.settings.set_endpoints(endpoints)?;
+            shared.sessions.set_standalone(false);
             shared.sessions.close();
             Ok(AdminReply::Done)
         }

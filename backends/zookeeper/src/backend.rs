@@ -22,6 +22,7 @@ use crate::{admin, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::ATOMIC_LIST)
+    .union(Capabilities::LINEARIZABLE_READS)
     .union(Capabilities::SHARED)
     .union(Capabilities::DURABLE)
     .union(Capabilities::KEY_VERSION)
@@ -136,6 +137,7 @@ impl ZooKeeperBackend {
             Some(release) if release < (3, 9) => shared.sessions.note_undated_events(),
             _ => {}
         }
+        shared.sessions.set_standalone(status.is_standalone());
         // The first revisions that this handle returns are not below what was written before.
         shared.sessions.note(status.zxid.cast_signed());
         let reaper = tokio::spawn(lease::reap(Arc::downgrade(&shared))).abort_handle();

@@ -208,7 +208,7 @@ impl Shared {
             Some(key) => {
                 // Both are sent before either is awaited: one round trip.
                 let written = client.set_data(&path::barrier(key.as_bytes()), b"", None);
-                let results = look(client, &looks, false).await?;
+                let results = look(client, &looks).await?;
                 match written.await {
                     Ok(stat) => {
                         self.sessions.note(stat.mzxid);
@@ -220,15 +220,16 @@ impl Shared {
                     Err(Cause::NoNode | Cause::NoAuth) if layout == Layout::Plain => results,
                     Err(Cause::NoNode) => {
                         seen = seen.max(self.pass_barrier(client, key.as_bytes()).await?);
-                        look(client, &looks, false).await?
+                        look(client, &looks).await?
                     }
                     // A user who may not write gets what a plain read returns.
-                    Err(Cause::NoAuth) => look(client, &looks, true).await?,
+                    Err(Cause::NoAuth) => self.sessions.fresh(client, look(client, &looks)).await?,
                     // The barrier holds no data, so this write is safe to repeat.
                     Err(cause) => return Err(explain(Call::Read, cause)),
                 }
             }
-            None => look(client, &looks, fresh == Fresh::Strict).await?,
+            None if fresh == Fresh::Strict => self.sessions.fresh(client, look(client, &looks)).await?,
+            None => look(client, &looks).await?,
         };
         let mut found = results.found.into_iter();
         let mut view = View::default();

@@ -304,7 +304,7 @@ impl Shared {
         generations.sort_unstable();
         generations.dedup();
         let looks: Vec<Look> = generations.iter().chain(value_nodes).cloned().map(Look::Data).collect();
-        let mut found = look(client, &looks, true).await?.found.into_iter().map(Found::data);
+        let mut found = self.sessions.fresh(client, look(client, &looks)).await?.found.into_iter().map(Found::data);
         let versions: Vec<Option<i32>> =
             found.by_ref().take(generations.len()).map(|node| node.map(|(_, stat)| stat.version)).collect();
         let mut owned: Vec<&String> = Vec::new();

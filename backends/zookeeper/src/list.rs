@@ -84,12 +84,11 @@ pub(crate) fn root(layout: Layout, range: &KeyRange) -> Result<String> {
 }
 
 /// Finds all directories of a range, level by level.
-pub(crate) async fn explore(client: &Client, range: &KeyRange, known: &mut Known, sync: bool) -> Result<()> {
+pub(crate) async fn explore(client: &Client, range: &KeyRange, known: &mut Known) -> Result<()> {
     let mut frontier: Vec<String> = known.directories.iter().cloned().collect();
-    let mut sync = sync;
     while !frontier.is_empty() {
         let looks: Vec<Look> = frontier.iter().cloned().map(Look::Children).collect();
-        let results = look(client, &looks, std::mem::take(&mut sync)).await?;
+        let results = look(client, &looks).await?;
         let before = known.directories.clone();
         for (directory, result) in frontier.iter().zip(results.found) {
             if let Found::Children(children) = result {
@@ -119,7 +118,7 @@ pub(crate) async fn read(
         looks.push(Look::Children(directory.clone()));
     }
     looks.extend(value_nodes.iter().map(|(value_node, _)| Look::Data(value_node.clone())));
-    let results = look(client, &looks, false).await?;
+    let results = look(client, &looks).await?;
     let mut found = results.found.into_iter();
     let mut reading = Reading::default();
     for directory in &directories {
@@ -155,7 +154,7 @@ pub(crate) async fn last_change_above(client: &Client, path: &str) -> Result<i64
     let mut directory = path;
     while directory != "/" {
         directory = path::parent(directory);
-        let found = look(client, &[Look::Data(directory.to_owned())], false).await?.found.into_iter().next();
+        let found = look(client, &[Look::Data(directory.to_owned())]).await?.found.into_iter().next();
         if let Some((_, stat)) = found.and_then(Found::data) {
             return Ok(stat.pzxid);
         }
@@ -182,17 +181,14 @@ impl Shared {
         }
         let root = root(self.layout(), range)?;
         let client = self.sessions.client().await?;
-        let mut shown = self.sessions.seen();
-        if how.consistency == Consistency::Strict {
-            let below = self.layout().prefix(&root).unwrap_or_default();
-            shown = shown.max(self.pass_barrier(&client, &below).await?);
-        }
-        let sync = how.consistency != Consistency::Stale;
-        if !sync {
-            shown = 1;
-        }
+        let below = self.layout().prefix(&root).unwrap_or_default();
+        let shown = self.begin_read(&client, how.consistency, &below).await?;
         let mut known = Known::below(self.layout(), &root);
-        explore(&client, range, &mut known, sync).await?;
+        let exploring = explore(&client, range, &mut known);
+        match how.consistency {
+            Consistency::Linearizable => self.sessions.fresh(&client, exploring).await?,
+            _ => exploring.await?,
+        }
         for _ in 0..ROUNDS {
             let (mut reading, at_once) = read(&client, range, &mut known, values).await?;
             if !reading.unknown && at_once {
@@ -214,7 +210,7 @@ impl Shared {
             if !at_once {
                 break;
             }
-            explore(&client, range, &mut known, false).await?;
+            explore(&client, range, &mut known).await?;
         }
         let (nodes, last) = watch::whole(self, range).await?;
         let kept = self.kept_parents(scan, nodes.keys());

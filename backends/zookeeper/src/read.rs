@@ -93,11 +93,8 @@ fn unreadable(look: Option<&Look>) -> Error {
     .with_source(Cause::NoAuth)
 }
 
-/// Reads many nodes, in one step if they fit in one request. With `sync` they show every write that was acknowledged
-/// before.
-pub(crate) async fn look(client: &Client, looks: &[Look], sync: bool) -> Result<Results> {
-    // The sync is sent now, and the server processes it before the reads that follow.
-    let synced = sync.then(|| client.sync("/"));
+/// Reads many nodes, in one step if they fit in one request.
+pub(crate) async fn look(client: &Client, looks: &[Look]) -> Result<Results> {
     let mut requests = Vec::new();
     let mut rest = looks;
     loop {
@@ -115,9 +112,6 @@ pub(crate) async fn look(client: &Client, looks: &[Look], sync: bool) -> Result<
         if rest.is_empty() {
             break;
         }
-    }
-    if let Some(synced) = synced {
-        answer(Call::Read, synced).await?;
     }
     let at_once = requests.len() == 1;
     let mut found = Vec::with_capacity(looks.len());
@@ -143,20 +137,26 @@ pub(crate) async fn look(client: &Client, looks: &[Look], sync: bool) -> Result<
 }
 
 impl Shared {
+    /// Returns a zxid up to which a read that begins now shows every write.
+    pub(crate) async fn begin_read(&self, client: &Client, consistency: Consistency, key: &[u8]) -> Result<i64> {
+        let seen = self.sessions.seen();
+        match consistency {
+            // A stale read promises no revision.
+            Consistency::Stale => Ok(1),
+            Consistency::Strict => Ok(seen.max(self.pass_barrier(client, key).await?)),
+            _ => Ok(seen),
+        }
+    }
+
     pub(crate) async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
         let value_node = self.layout().value(key.as_bytes())?;
         let client = self.sessions.client().await?;
-        let mut shown = self.sessions.seen();
-        if read.consistency == Consistency::Strict {
-            shown = shown.max(self.pass_barrier(&client, key.as_bytes()).await?);
-        }
+        let shown = self.begin_read(&client, read.consistency, key.as_bytes()).await?;
         // Both are sent before either is awaited: one round trip.
-        let synced = (read.consistency != Consistency::Stale).then(|| client.sync(&value_node));
+        let caught_up = (read.consistency == Consistency::Linearizable).then(|| self.sessions.catch_up(&client));
         let data = client.get_data(&value_node);
-        match synced {
-            Some(synced) => answer(Call::Read, synced).await?,
-            // A stale read promises no revision.
-            None => shown = 1,
+        if let Some(caught_up) = caught_up {
+            answer(Call::Read, caught_up).await?;
         }
         match data.await {
             Ok((value, stat)) => {
@@ -180,7 +180,8 @@ impl Shared {
             return Ok(None);
         }
         let shown = self.sessions.seen();
-        let nodes = look(&client, &looks, true).await?.found.into_iter().map(Found::data).collect::<Vec<_>>();
+        let results = self.sessions.fresh(&client, look(&client, &looks)).await?;
+        let nodes = results.found.into_iter().map(Found::data).collect::<Vec<_>>();
         // All are read in one step, so the newest zxid among them is the revision of all.
         let newest = nodes.iter().flatten().map(|(_, stat)| stat.mzxid).fold(shown, i64::max);
         self.sessions.note(newest);

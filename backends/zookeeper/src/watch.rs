@@ -319,9 +319,10 @@ impl Follower {
         self.pending = Pending::default();
         let client = self.shared.sessions.client().await?;
         // Both requests are sent before either is awaited. What is read after them is not older than this call.
-        let (watching, synced) = (client.watch(&self.root, AddWatchMode::PersistentRecursive), client.sync("/"));
+        let watching = client.watch(&self.root, AddWatchMode::PersistentRecursive);
+        let caught_up = self.shared.sessions.catch_up(&client);
         let watcher = answer(Call::Read, watching).await?;
-        answer(Call::Read, synced).await?;
+        answer(Call::Read, caught_up).await?;
         self.registration = Some(Registration { client: Arc::clone(&client), watcher });
         if self.shared.sessions.events_are_undated() {
             return self.read_still().await;
@@ -344,7 +345,7 @@ impl Follower {
     async fn read_range(&self, client: &Client) -> Result<(HashMap<String, Node>, i64, bool)> {
         let (nodes, mut changed, there, at_once) = match self.range.as_single() {
             Some(key) => {
-                let found = look(client, &[Look::Data(self.root.clone())], false).await?.found.into_iter().next();
+                let found = look(client, &[Look::Data(self.root.clone())]).await?.found.into_iter().next();
                 match found.and_then(Found::data) {
                     Some((value, stat)) => {
                         let node = Some((key.clone(), value, stat));
@@ -355,7 +356,7 @@ impl Follower {
             }
             None => {
                 let mut known = Known::below(self.shared.layout(), &self.root);
-                list::explore(client, &self.range, &mut known, false).await?;
+                list::explore(client, &self.range, &mut known).await?;
                 let (reading, at_once) = list::read(client, &self.range, &mut known, true).await?;
                 let at_once = at_once && !reading.unknown;
                 let nodes = reading.nodes.into_iter().map(|(value_node, node)| (value_node, Some(node))).collect();
@@ -435,7 +436,7 @@ impl Follower {
             return Ok((HashMap::new(), true));
         }
         let looks: Vec<Look> = value_nodes.into_iter().map(Look::Data).collect();
-        let results = look(&client, &looks, false).await?;
+        let results = look(&client, &looks).await?;
         let layout = self.shared.layout();
         let nodes = looks.into_iter().zip(results.found).map(|(look, found)| {
             let value_node = look.into_path();

@@ -48,7 +48,7 @@ macro_rules! freshness {
         /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
         /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
         /// let jobs = kv.list("jobs").stale().await?; // for a dashboard
-        /// let owner = kv.get("jobs/7/owner").strict().await?; // for a decision
+        /// let owner = kv.get("jobs/7/owner").await?; // for a decision
         /// # Ok(()) }
         /// ```
         pub fn stale(mut self) -> Self {
@@ -56,7 +56,7 @@ macro_rules! freshness {
             self
         }
 
-        /// Returns the newest state on every store. Some stores need an extra write for it.
+        /// Returns the newest state, also on a store without LINEARIZABLE_READS. The stores of this project do not need it.
         pub fn strict(mut self) -> Self {
             self.options.consistency = Consistency::Strict;
             self

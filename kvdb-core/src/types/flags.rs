@@ -23,12 +23,12 @@ bitflags! {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// Contains every write that was acknowledged before the read began. On ZooKeeper, see LINEARIZABLE_READS.
+    /// Contains every write that was acknowledged before the read began.
     #[default]
     Linearizable,
     /// May be older. The cheapest read.
     Stale,
-    /// Linearizable on every store. Some stores need an extra write for it.
+    /// Linearizable also on a store without LINEARIZABLE_READS. Some stores need an extra write for it.
     Strict,
 }
 

@@ -86,11 +86,6 @@ impl Client {
         }
     }
 
-    /// Whether reads must be strict, because others may be stale and so not linearizable (contract 3.3).
-    fn wants_strict(&self) -> bool {
-        !self.kv.capabilities().contains(Capabilities::LINEARIZABLE_READS)
-    }
-
     fn fresh(&mut self) -> u64 {
         self.written += 1;
         (self.number as u64 + 1) << 32 | self.written
@@ -120,8 +115,7 @@ impl Client {
 
     async fn get(&mut self, key: String) {
         let invoked = self.load.history.now();
-        let read = self.kv.get(&key);
-        let result = if self.wants_strict() { read.strict() } else { read }.await;
+        let result = self.kv.get(&key).await;
         let revision = result.as_ref().ok().and_then(|pair| pair.as_ref().map(|pair| pair.kvdb_index));
         let answer = match result {
             Ok(Some(pair)) => Answer::Done(self.shown(&pair)),
@@ -135,8 +129,7 @@ impl Client {
     pub(crate) async fn list(&mut self, directory: usize) {
         let invoked = self.load.history.now();
         let prefix = format!("d{directory:04}");
-        let list = self.kv.list(&prefix);
-        let result = if self.wants_strict() { list.strict() } else { list }.listing().await;
+        let result = self.kv.list(&prefix).listing().await;
         let read = |key, answer| Part { key, when: When::Any, effect: Effect::Read, answer };
         let (parts, revision) = match result {
             Ok(listing) => {

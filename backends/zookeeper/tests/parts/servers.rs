@@ -34,6 +34,31 @@ async fn an_ensemble_loses_its_leader_and_goes_on() {
     assert!(!found[leader].healthy && !found[leader].leader);
 }
 
+/// A leader that replies to a read by itself can miss a write that a follower has acknowledged. That is rare, so this
+/// tests the cause: the leader must not reply while its followers are paused.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_at_the_leader_waits_for_the_quorum() {
+    // The leader does not give up its followers during the test.
+    let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3).config("syncLimit=240")).unwrap();
+    let leader = own.leader().unwrap();
+    let store = open_at(&own.endpoints()[leader..=leader], &ZooKeeperConfig::default()).await;
+    let (keys, range) = ([Key::from("d/k".to_owned())], KeyRange::prefix(b"d/"));
+    let followers = || (0..3).filter(|index| *index != leader).map(|index| own.member(index).unwrap());
+    followers().for_each(|follower| follower.pause().unwrap());
+    let (read, scan) = (Read::default(), Scan::default());
+    let mut pages = store.list(&range, &scan);
+    tokio::select! {
+        Ok(_) = store.get(&keys[0], &read) => panic!("a get has returned"),
+        Ok(_) = store.get_together(&keys) => panic!("a get of several keys has returned"),
+        Ok(_) = pages.try_next() => panic!("a list has returned"),
+        () = tokio::time::sleep(Duration::from_secs(1)) => {}
+    }
+    followers().for_each(|follower| follower.resume().unwrap());
+    assert_eq!(get(&store, &keys[0]).await, None);
+    let root = Client::connect(&own.endpoints()[leader]).await.unwrap().list_children("/").await.unwrap();
+    assert_eq!(root, ["zookeeper"], "a read has created a znode");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_and_a_stopped_server_are_passed_over() {
     let (stopped, silent) = proxy();
