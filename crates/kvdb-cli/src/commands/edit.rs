@@ -1,10 +1,10 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 
 use clap::Args;
 use kvdb::prelude::*;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::Run;
 use crate::failure::Failure;
@@ -50,11 +50,10 @@ impl Run for Edit {
         file.write_all(&old).map_err(cannot_write)?;
         let path = file.into_temp_path();
         // Ctrl-C in an editor such as vim reaches all processes of the terminal. It must not end this one.
-        let interrupts = signal(SignalKind::interrupt());
-        let interrupts = interrupts.map_err(|error| Failure::Io("cannot listen for signals".to_owned(), error))?;
-        let edited = run_editor(&path);
-        drop(interrupts);
-        if let Err(failure) = edited {
+        // Tokio's handler is not used for that: it delivers signals later, so one could still interrupt the write below.
+        signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::default())
+            .map_err(|error| Failure::Io("cannot listen for signals".to_owned(), error))?;
+        if let Err(failure) = run_editor(&path) {
             if std::fs::read(&path).is_ok_and(|text| text != old)
                 && let Ok(path) = path.keep()
             {
