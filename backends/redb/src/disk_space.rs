@@ -4,7 +4,7 @@
 //! accepts writes again when there is free space.
 
 use std::fs::File;
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,9 +13,20 @@ use redb::Database;
 use crate::error::Failure;
 use crate::place::Place;
 
-/// The bytes that stay free for deletions and compaction. Deleting one key writes about 50 KB, compacting 10,000
-/// revisions 2 MB.
+/// The bytes that stay free for a small deletion or one step of a compaction. Deleting one key writes about 50 KB.
 const RESERVE: u64 = 4 << 20;
+
+/// Removing a row copies its page, and perhaps the next one.
+const PER_REMOVED_ROW: u64 = 8 << 10;
+
+/// The free bytes that any commit may need for the pages that it copies.
+const PER_COMMIT: u64 = 128 << 10;
+
+/// The bytes that the deletion of these keys adds to the log. Each row has 45 bytes beside its key, and pages are at least half
+/// full.
+pub(crate) fn deletion_bytes(keys: usize, key_bytes: usize) -> u64 {
+    2 * (45 * keys as u64 + key_bytes as u64)
+}
 
 /// A write needs at most this many times the size of its keys and values: the sizes of pages are powers of two, and the
 /// pages that it replaces are free only one commit later.
@@ -30,20 +41,31 @@ pub(crate) struct DiskSpace {
     place: Arc<Place>,
     /// When there was plenty of space.
     plenty: Option<Instant>,
-    /// An unnamed file of the size [`RESERVE`], which is deleted when other programs have filled the disk.
+    /// An unnamed file that keeps space for deletions, so that other programs cannot take it.
     reserve: Option<File>,
+    /// The size of `reserve`.
+    reserved: u64,
     /// Free bytes inside the file; `None` while unknown.
     inside: Option<u64>,
 }
 
 impl DiskSpace {
     pub(crate) fn new(place: Arc<Place>) -> Self {
-        Self { place, plenty: None, reserve: None, inside: None }
+        Self { place, plenty: None, reserve: None, reserved: 0, inside: None }
     }
 
-    /// Whether the disk is nearly full, so that it matters what is free inside the file.
-    pub(crate) fn is_short(&self) -> bool {
-        self.place.free_bytes().is_some_and(|free| free < 2 * RESERVE)
+    /// Whether the disk has room to remove this many rows in one transaction, and for writes after that.
+    pub(crate) fn can_remove_at_once(&self, rows: usize) -> bool {
+        let copied = (rows as u64 * PER_REMOVED_ROW).min(self.place.allocated_bytes());
+        // `inside` is known while writes depend on the free space inside the file.
+        self.inside.is_none() && self.place.free_bytes().is_none_or(|free| free >= copied + 2 * RESERVE)
+    }
+
+    /// Makes room for one step of a compaction, and returns how many rows it may remove.
+    pub(crate) fn next_step(&mut self) -> usize {
+        self.release(RESERVE / 2);
+        let free = self.place.free_bytes().unwrap_or(PLENTY);
+        (free.clamp(RESERVE, PLENTY) / 2 / PER_REMOVED_ROW) as usize
     }
 
     /// Measures the free space inside the file again before the next write, because rows were deleted.
@@ -51,28 +73,45 @@ impl DiskSpace {
         self.inside = None;
     }
 
-    /// Whether a group that adds this many bytes can be written.
-    pub(crate) fn fits(&mut self, adds: u64, database: &Database) -> Result<bool, Failure> {
-        let needed = adds.saturating_mul(OVERHEAD);
+    /// Returns the free bytes of the disk, or `None` if there are certainly enough, or if the system does not report them.
+    fn free(&mut self, needed: u64) -> Option<u64> {
         if needed < PLENTY / 2 && self.plenty.is_some_and(|since| since.elapsed() < PLENTY_FOR) {
-            return Ok(true);
+            return None;
         }
-        let Some(free) = self.place.free_bytes() else { return Ok(true) };
+        let free = self.place.free_bytes()?;
         self.plenty = (free >= PLENTY).then(Instant::now);
+        Some(free)
+    }
+
+    /// Whether a group that adds this many bytes can be written. Also reserves `deletion` bytes, to delete all keys.
+    pub(crate) fn fits(&mut self, adds: u64, deletion: u64, database: &Database) -> Result<bool, Failure> {
+        let needed = adds.saturating_mul(OVERHEAD);
+        let Some(free) = self.free(needed) else { return Ok(true) };
         if free >= needed.saturating_add(2 * RESERVE) {
             self.inside = None;
-            if self.reserve.is_none() {
-                self.reserve = reserve(self.place.path());
-            }
+            // In whole MiB, so that few writes have to enlarge the reserve.
+            let wanted = (RESERVE + deletion).next_multiple_of(1 << 20);
+            let has_room = free - needed - RESERVE >= wanted.saturating_sub(self.reserved);
+            self.resize_reserve(if has_room { wanted } else { self.reserved.max(RESERVE) });
             return Ok(true);
         }
-        if adds == 0 {
-            // Other programs have filled the disk: now the reserve is needed.
-            if free < RESERVE {
-                self.reserve = None;
-            }
-            return Ok(true);
+        Ok(adds == 0 || self.take_inside(needed, database)?)
+    }
+
+    /// Makes room for a commit whose deletions add this many bytes. Returns false if that is not possible. Small commits
+    /// are always tried, because they mostly reuse the pages of the one before.
+    pub(crate) fn make_room(&mut self, deletion: u64, database: &Database) -> Result<bool, Failure> {
+        let needed = deletion + PER_COMMIT;
+        let Some(free) = self.free(needed).filter(|free| *free < needed) else { return Ok(true) };
+        if deletion > PER_COMMIT && free + self.reserved < needed {
+            return self.take_inside(needed, database);
         }
+        self.release(needed);
+        Ok(true)
+    }
+
+    /// Counts free bytes inside the file as used. Returns false if there are not enough of them.
+    fn take_inside(&mut self, needed: u64, database: &Database) -> Result<bool, Failure> {
         let inside = match self.inside {
             Some(inside) => inside,
             None => self.place.allocated_bytes().saturating_sub(used_bytes(database)?),
@@ -80,6 +119,29 @@ impl DiskSpace {
         let left = inside.checked_sub(needed).filter(|left| *left >= RESERVE);
         self.inside = Some(left.unwrap_or(inside));
         Ok(left.is_some())
+    }
+
+    /// Shrinks the reserve until this many bytes of the disk are free.
+    fn release(&mut self, needed: u64) {
+        if let Some(free) = self.free(needed) {
+            self.resize_reserve(self.reserved.saturating_sub(needed.saturating_sub(free)));
+        }
+    }
+
+    /// If this fails, the store works with the reserve that it has.
+    fn resize_reserve(&mut self, size: u64) {
+        if size == self.reserved {
+            return;
+        }
+        // Without a name, so that its space is free again when this process ends, however it ends.
+        // The path may be a symbolic link to another disk.
+        let create = || tempfile::tempfile_in(self.place.path().canonicalize().ok()?.parent()?).ok();
+        self.reserve = self.reserve.take().or_else(create);
+        let Some(file) = &self.reserve else { return };
+        let resized = if size < self.reserved { file.set_len(size) } else { allocate(file, size) };
+        if resized.is_ok() {
+            self.reserved = size;
+        }
     }
 }
 
@@ -91,18 +153,13 @@ fn used_bytes(database: &Database) -> Result<u64, Failure> {
     Ok(stats.allocated_pages() * stats.page_size() as u64)
 }
 
-/// Reserves [`RESERVE`] bytes on the disk of the store until the file is dropped; `None` if that is not possible.
+/// Gives a file this many bytes of the disk, without writing them.
 #[cfg(target_os = "linux")]
-fn reserve(path: &Path) -> Option<File> {
-    use rustix::fs::{FallocateFlags, fallocate};
-    // Without a name, so that its space is free again when this process ends, however it ends.
-    // The path may be a symbolic link to another disk.
-    let file = tempfile::tempfile_in(path.canonicalize().ok()?.parent()?).ok()?;
-    fallocate(&file, FallocateFlags::empty(), 0, RESERVE).ok()?;
-    Some(file)
+fn allocate(file: &File, size: u64) -> io::Result<()> {
+    Ok(rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, size)?)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn reserve(_: &Path) -> Option<File> {
-    None
+fn allocate(_: &File, _: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }

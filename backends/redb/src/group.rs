@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::ops::Bound;
 
-use kvdb_core::backend::{Gate, Revision};
+use kvdb_core::backend::{Bytes, Error, Gate, Revision};
 use kvdb_mvcc::{Clock, Found, LeaseNumber, LeaseUpdate, Retention, Stage, Staged, Store};
 use redb::{Database, ReadableDatabase, WriteTransaction};
 
 use crate::config;
+use crate::disk_space::deletion_bytes;
 use crate::error::Failure;
 use crate::file::Opened;
 use crate::format::{LEASES, LOG, META, META_COMPACTED, META_REVISION, Stored, encode, millis, since_epoch};
@@ -22,23 +23,47 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Whether it deletes rows of the file.
-    pub(crate) fn prunes(&self) -> bool {
-        self.prune.is_some()
+    /// The bytes that its deletions add to the log; `None` if it writes nothing.
+    pub(crate) fn deletion_bytes(&self) -> Option<u64> {
+        let keys = self.staged.rows.iter().filter(|row| row.value.is_none()).map(|row| row.key.len());
+        (!self.staged.is_empty() || self.prune.is_some()).then(|| deletion_bytes(keys.clone().count(), keys.sum()))
+    }
+
+    /// Refuses its requests and drops its writes. Its compaction stays.
+    pub(crate) fn refuse(self, store: &FileStore, why: fn() -> Error) -> Self {
+        self.answers.into_iter().for_each(|answer| answer.refuse(why()));
+        // Leases expire in any case. That loads no values.
+        let published = store.shared();
+        let mut stage = Stage::new(&published.index, store.clock().now(), &|_| Ok(Bytes::new()));
+        stage.expire();
+        Self { staged: stage.finish(), prune: self.prune, answers: Vec::new() }
+    }
+
+    /// The rows that it removes from the file, if it compacts.
+    pub(crate) fn garbage(&mut self) -> Option<&mut Garbage> {
+        self.prune.as_mut().map(|prune| &mut prune.rows)
     }
 }
+
+/// Rows of the log that nothing can read any more.
+pub(crate) type Garbage = Vec<(Revision, u32)>;
 
 /// The old versions to delete.
 struct Prune {
     floor: Revision,
     compacted: Revision,
     revision: Revision,
-    rows: Vec<(Revision, u32)>,
+    rows: Garbage,
 }
 
 /// Evaluates the requests, each one after the writes of those before it. A request that fails does not affect the
-/// others.
-pub(crate) fn evaluate(store: &FileStore, retention: &mut Retention, requests: Vec<Request>) -> Plan {
+/// others. The results of compactions are added to `compactions`.
+pub(crate) fn evaluate(
+    store: &FileStore,
+    retention: &mut Retention,
+    requests: Vec<Request>,
+    compactions: &mut Vec<Answer>,
+) -> Plan {
     let now = store.clock().now();
     let mut answers = Vec::with_capacity(requests.len());
     let due = retention.due(&store.shared().index.mvcc, || now);
@@ -65,7 +90,10 @@ pub(crate) fn evaluate(store: &FileStore, retention: &mut Retention, requests: V
             Request::Grant { ttl, reply } => Answer::new(reply, stage.grant(ttl)),
             Request::KeepAlive { lease, reply } => Answer::new(reply, stage.keep_alive(&lease)),
             Request::Revoke { lease, reply } => Answer::new(reply, stage.revoke(&lease)),
-            Request::Compact { before, reply } => Answer::new(reply, published.index.mvcc.check_not_future(before)),
+            Request::Compact { before, reply } => {
+                compactions.push(Answer::new(reply, published.index.mvcc.check_not_future(before)));
+                continue;
+            }
             Request::Wake | Request::Close => continue,
         });
     }
@@ -143,9 +171,12 @@ pub(crate) fn sync(database: &Database) -> Result<(), Failure> {
     transaction.commit().map_err(Failure::of)
 }
 
-/// Lets the file reuse the pages that the last commit freed. That takes a commit after the last view of them is
-/// dropped.
-pub(crate) fn release_pages(store: &FileStore, database: &Database) -> Result<(), Failure> {
+/// Removes rows, and lets the file reuse their pages.
+pub(crate) fn remove(store: &FileStore, database: &Database, rows: &[(Revision, u32)]) -> Result<(), Failure> {
+    let transaction = database.begin_write().map_err(Failure::of)?;
+    write(&transaction, &Staged::default(), rows, store.clock())?;
+    transaction.commit().map_err(Failure::of)?;
+    // Pages are free one commit after the last view of them was dropped.
     for _ in 0..2 {
         sync(database)?;
         publish(store, view(database)?, None, None);

@@ -64,7 +64,7 @@ impl Request {
     }
 }
 
-type Sender = Box<dyn FnOnce(Option<&Failure>)>;
+type Sender = Box<dyn FnOnce(Option<Error>)>;
 
 /// The result of a request, to be sent once its group is on disk.
 pub(crate) struct Answer {
@@ -73,10 +73,15 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
+    /// Sends an error instead of the result, because nothing was written.
+    pub(crate) fn refuse(self, error: Error) {
+        (self.send)(Some(error));
+    }
+
     pub(crate) fn new<T: 'static>(reply: Reply<T>, result: Result<T>) -> Self {
-        let send = Box::new(move |failure: Option<&Failure>| {
+        let send = Box::new(move |error: Option<Error>| {
             // Fails if the caller has cancelled.
-            drop(reply.send(failure.map_or(result, |failure| Err(failure.ambiguous()))));
+            drop(reply.send(error.map_or(result, Err)));
         });
         Self { send, room: None }
     }
@@ -90,7 +95,7 @@ impl Answer {
     /// Sends the result, or the failure of the group in its place.
     pub(crate) fn send(self, failure: Option<&Failure>) {
         drop(self.room);
-        (self.send)(failure);
+        (self.send)(failure.map(Failure::ambiguous));
     }
 }
 

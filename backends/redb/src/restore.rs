@@ -13,12 +13,12 @@ use crate::format::{
     FORMAT, LEASES, LOG, META, META_COMPACTED, META_EPOCH, META_FORMAT, META_REVISION, META_STORE, Stored, decode,
     since_epoch,
 };
-use crate::group;
+use crate::group::{self, Garbage};
 use crate::store::Facts;
 
-/// Reads the whole log. In the same transaction, ends the leases that have expired, deletes the rows that compaction
-/// has left and raises the epoch.
-pub(crate) fn restore(database: &Database, clock: &dyn Clock) -> Result<(Index<Stored>, Facts), Failure> {
+/// Reads the whole log. In the same transaction, ends the leases that have expired and raises the epoch. Also returns the
+/// rows that compaction has left.
+pub(crate) fn restore(database: &Database, clock: &dyn Clock) -> Result<(Index<Stored>, Facts, Garbage), Failure> {
     let fresh = file::is_empty(database)?;
     let mut transaction = database.begin_write().map_err(Failure::of)?;
     // Whatever the durability of the store is: an epoch must not be used twice.
@@ -32,10 +32,10 @@ pub(crate) fn restore(database: &Database, clock: &dyn Clock) -> Result<(Index<S
     let mut stage = Stage::new(&index, clock.now(), &|_| Ok(Bytes::new()));
     stage.expire();
     let staged = stage.finish();
-    group::write(&transaction, &staged, &garbage, clock)?;
+    group::write(&transaction, &staged, &[], clock)?;
     transaction.commit().map_err(Failure::of)?;
     index.apply(staged);
-    Ok((index, facts))
+    Ok((index, facts, garbage))
 }
 
 fn meta(transaction: &WriteTransaction, fresh: bool) -> Result<(Facts, Revision, Revision), Failure> {
@@ -74,7 +74,7 @@ fn meta(transaction: &WriteTransaction, fresh: bool) -> Result<(Facts, Revision,
 }
 
 /// Fills the index. Returns the rows that compaction could not delete while they were read.
-fn read_log(transaction: &WriteTransaction, index: &mut Index<Stored>) -> Result<Vec<(Revision, u32)>, Failure> {
+fn read_log(transaction: &WriteTransaction, index: &mut Index<Stored>) -> Result<Garbage, Failure> {
     let log = transaction.open_table(LOG).map_err(Failure::of)?;
     let mut garbage = Vec::new();
     for row in log.iter().map_err(Failure::of)? {

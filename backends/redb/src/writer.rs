@@ -1,5 +1,6 @@
 //! The writer thread, which owns the database: it opens the file, serves the queue and closes the file.
 
+use std::cmp::Reverse;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -12,13 +13,13 @@ use kvdb_mvcc::{Clock, Retention, Store};
 use tokio::sync::oneshot;
 
 use crate::config::{Durability, RedbConfig};
-use crate::disk_space::DiskSpace;
+use crate::disk_space::{DiskSpace, deletion_bytes};
 use crate::error::Failure;
 use crate::file::{Here, Opened};
-use crate::group;
+use crate::group::{self, Garbage};
 #[cfg(target_os = "linux")]
 use crate::place::notice::Notice;
-use crate::request::{Queue, Request, refuse};
+use crate::request::{Answer, Queue, Request, refuse};
 use crate::restore::restore;
 use crate::store::{FileStore, Phase};
 
@@ -105,6 +106,11 @@ struct Writer {
     unsynced: u32,
     /// `None` for a storage that is not a file.
     space: Option<DiskSpace>,
+    /// Rows that are still to be removed. On a full disk that is done in steps between the groups, and each step reuses the
+    /// pages of the one before.
+    garbage: Garbage,
+    /// The results of compactions. They are sent when all garbage is removed, so that the next write finds room.
+    compactions: Vec<Answer>,
 }
 
 impl Writer {
@@ -118,7 +124,7 @@ impl Writer {
         let mut opened = open()?;
         // A copy of a file in use, or a file with a flipped bit, could otherwise lack keys without an error.
         opened.database.check_integrity().map_err(|error| place(Failure::of(error)))?;
-        let (index, mut facts) = restore(&opened.database, &*clock).map_err(place)?;
+        let (index, mut facts, garbage) = restore(&opened.database, &*clock).map_err(place)?;
         facts.path = path.map(str::to_owned);
         let view = group::view(&opened.database).map_err(place)?;
         if let Some(place) = &opened.place {
@@ -134,7 +140,10 @@ impl Writer {
         }));
         let (retention, durability) = (config.retention(), config.durability);
         let space = opened.place.clone().map(DiskSpace::new);
-        Ok(Self { opened, store, queue, retention, durability, unsynced: 0, space })
+        let mut writer =
+            Self { opened, store, queue, retention, durability, unsynced: 0, space, garbage, compactions: Vec::new() };
+        writer.remove_garbage().map_err(place)?;
+        Ok(writer)
     }
 
     fn serve(mut self) {
@@ -154,6 +163,7 @@ impl Writer {
             Phase::Open(_) | Phase::Closed => Box::new(Gate::closed_error),
         };
         self.store.end(end);
+        self.compactions.drain(..).for_each(|answer| answer.refuse(why()));
         // These requests never reached the disk.
         while let Ok(request) = self.queue.try_recv() {
             refuse(request, &why);
@@ -182,23 +192,7 @@ impl Writer {
             }
             let last = requests.iter().position(|request| matches!(request, Request::Close));
             let later = last.map(|close| requests.split_off(close));
-            if let Some(space) = &mut self.space {
-                let adds = requests.iter().map(Request::adds).sum();
-                if !space.fits(adds, &self.opened.database)? {
-                    let (refused, accepted): (Vec<_>, Vec<_>) =
-                        requests.into_iter().partition(|request| request.adds() > 0);
-                    requests = accepted;
-                    refused.into_iter().for_each(|request| refuse(request, disk_is_full));
-                }
-            }
-            let plan = group::evaluate(&self.store, &mut self.retention, requests);
-            let prunes = plan.prunes();
-            group::carry_out(&self.store, &self.opened, self.durability, plan)?;
-            if let Some(space) = self.space.as_mut().filter(|space| prunes && space.is_short()) {
-                group::release_pages(&self.store, &self.opened.database)?;
-                self.opened.seal()?;
-                space.measure_again();
-            }
+            self.write(requests)?;
             if let Some(later) = later {
                 self.store.end(Phase::Closed);
                 later.into_iter().for_each(|request| refuse(request, Gate::closed_error));
@@ -215,8 +209,59 @@ impl Writer {
         }
     }
 
-    /// Waits for the next request, or until a lease expires.
+    /// Carries out a group of requests. On a full disk it refuses those that add data.
+    fn write(&mut self, mut requests: Vec<Request>) -> Result<(), Failure> {
+        if let Some(space) = &mut self.space {
+            let adds = requests.iter().map(Request::adds).sum();
+            let deletion = {
+                let mvcc = &self.store.shared().index.mvcc;
+                deletion_bytes(mvcc.known_keys(), mvcc.known_key_bytes())
+            };
+            if !space.fits(adds, deletion, &self.opened.database)? {
+                requests.extract_if(.., |request| request.adds() > 0).for_each(|request| refuse(request, disk_is_full));
+            }
+        }
+        let mut plan = group::evaluate(&self.store, &mut self.retention, requests, &mut self.compactions);
+        if let (Some(space), Some(deletion)) = (&mut self.space, plan.deletion_bytes()) {
+            if let Some(rows) = plan.garbage() {
+                if !self.garbage.is_empty() || !space.can_remove_at_once(rows.len()) {
+                    self.garbage.append(rows);
+                }
+                space.measure_again();
+            }
+            if !space.make_room(deletion, &self.opened.database)? {
+                plan = plan.refuse(&self.store, disk_is_full);
+                space.make_room(plan.deletion_bytes().unwrap_or_default(), &self.opened.database)?;
+            }
+        }
+        group::carry_out(&self.store, &self.opened, self.durability, plan)?;
+        self.remove_garbage()
+    }
+
+    /// Removes as many rows as the disk has room for.
+    fn remove_garbage(&mut self) -> Result<(), Failure> {
+        if !self.garbage.is_empty() {
+            let most = self.space.as_mut().map_or(usize::MAX, DiskSpace::next_step);
+            // The oldest first: if a deletion were removed before the value, a crash would bring the key back.
+            self.garbage.sort_unstable_by_key(|row| Reverse(*row));
+            let oldest = self.garbage.split_off(self.garbage.len().saturating_sub(most));
+            group::remove(&self.store, &self.opened.database, &oldest)?;
+            self.opened.seal()?;
+            if !self.garbage.is_empty() {
+                return Ok(());
+            }
+            self.garbage.shrink_to_fit();
+            self.space.iter_mut().for_each(DiskSpace::measure_again);
+        }
+        self.compactions.drain(..).for_each(|answer| answer.send(None));
+        Ok(())
+    }
+
+    /// Waits for the next request, or until a lease expires. Does not wait while there is garbage.
     fn next(&self) -> Request {
+        if !self.garbage.is_empty() {
+            return Request::Wake;
+        }
         let deadline = self.store.shared().index.leases.next_deadline();
         let Some(deadline) = deadline else {
             return self.queue.recv().unwrap_or(Request::Close);
@@ -232,6 +277,6 @@ impl Writer {
 
 /// The error of a write that was refused before it began.
 fn disk_is_full() -> Error {
-    let message = "the disk is full: make room on it, or delete keys, a few thousand at a time, and compact the store";
+    let message = "the disk is full: make room on it, or delete keys, a thousand at a time, and compact the store";
     Error::new(ErrorKind::StorageFull, message)
 }

@@ -117,6 +117,8 @@ pub struct Mvcc<V> {
     pub(crate) journal: VecDeque<Journaled>,
     /// The sum of [`Journaled::frees`].
     pub(crate) history_bytes: u64,
+    /// The sum of the lengths of the keys in `slots`.
+    pub(crate) key_bytes: usize,
     pub(crate) pins: Arc<Pins>,
 }
 
@@ -133,6 +135,7 @@ impl<V> Default for Mvcc<V> {
             free: Vec::new(),
             journal: VecDeque::new(),
             history_bytes: 0,
+            key_bytes: 0,
             pins: Arc::default(),
         }
     }
@@ -161,6 +164,12 @@ impl<V: Payload> Mvcc<V> {
     #[must_use]
     pub fn known_keys(&self) -> usize {
         self.table.len()
+    }
+
+    /// The sum of the lengths of the [known keys](Self::known_keys).
+    #[must_use]
+    pub fn known_key_bytes(&self) -> usize {
+        self.key_bytes
     }
 
     /// The last version of a key, which may be a deletion, and its slot.
@@ -280,6 +289,7 @@ impl<V: Payload> Mvcc<V> {
     /// Adds a key that is missing in `order`.
     pub(crate) fn insert_unordered(&mut self, key: Key, version: Version<V>) -> usize {
         let tag = self.table.tag(key.as_bytes());
+        self.key_bytes += key.len();
         let slot = Some(Slot { key, chain: Chain { last: version, older: Vec::new() } });
         let id = match self.free.pop() {
             Some(id) => {
@@ -301,6 +311,7 @@ impl<V: Payload> Mvcc<V> {
         if let Some(slot) = self.slots.get_mut(id).and_then(Option::take) {
             self.table.remove(self.table.tag(slot.key.as_bytes()), id);
             self.order.remove(slot.key.as_bytes());
+            self.key_bytes -= slot.key.len();
             self.free.push(id);
         }
     }

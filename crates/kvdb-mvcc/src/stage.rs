@@ -49,7 +49,7 @@ pub enum LeaseUpdate {
 }
 
 /// What a group of requests writes. Publish it with [`Index::apply`] once it is durable.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Staged {
     /// The rows, in the order of history.
     pub rows: Vec<Row>,

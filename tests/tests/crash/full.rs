@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{ErrorKind as IoError, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use kvdb::prelude::*;
@@ -10,7 +10,7 @@ use libtest_mimic::Failed;
 
 const DIRECTORY: &str = "KVDB_CRASH_FULL";
 /// Mounts a small disk that only the child sees, which needs no rights on most systems, and runs the child.
-const ON_A_SMALL_DISK: &str = r#"mount -t tmpfs -o size=32m none "$1" && shift && exec "$@""#;
+const ON_A_SMALL_DISK: &str = r#"mount -t tmpfs -o size=64m none "$1" && shift && exec "$@""#;
 const VALUE: usize = 256 << 10;
 
 fn small_disk(directory: &Path) -> Command {
@@ -40,7 +40,8 @@ pub(crate) fn run(_: u64) -> Result<(), Failed> {
 pub(crate) fn child() -> Option<ExitCode> {
     let directory = std::env::var_os(DIRECTORY)?;
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    match runtime.block_on(fill(Path::new(&directory))) {
+    let directory = Path::new(&directory);
+    match runtime.block_on(many_keys(directory)).and_then(|()| runtime.block_on(large_values(directory))) {
         Ok(()) => Some(ExitCode::SUCCESS),
         Err(failure) => {
             eprintln!("{failure}");
@@ -49,7 +50,52 @@ pub(crate) fn child() -> Option<ExitCode> {
     }
 }
 
-async fn fill(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
+/// Fills the disk as another program would. Returns that program's file.
+fn take_the_rest(directory: &Path) -> std::io::Result<PathBuf> {
+    let other = directory.join("other.log");
+    let mut log = File::options().create(true).append(true).open(&other)?;
+    let filled = std::iter::repeat_with(|| log.write_all(&[1; 4096])).find_map(Result::err).expect("an end");
+    assert_eq!(filled.kind(), IoError::StorageFull);
+    Ok(other)
+}
+
+/// One deletion that writes many MB, and a compaction that changes every page.
+async fn many_keys(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    let path = directory.join("many.redb");
+    let uri = format!("redb:{}?timeout=120s", path.display());
+    let kv = kvdb::connect(&uri).await?;
+    let mut written = 0;
+    let full = loop {
+        let name = |n: u64| format!("{}/{n:0400}", if n.is_multiple_of(5) { "kept" } else { "old" });
+        match (written..written + 100).fold(kv.txn(), |txn, n| txn.then(kvdb::txn::put(name(n), "1"))).await {
+            Ok(_) => written += 100,
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(*full.kind(), ErrorKind::StorageFull, "{full}");
+    assert!(written > 20_000, "only {written} keys fit");
+    // A store that is opened on a full disk has no reserve. It refuses a large deletion, and goes on.
+    kv.close().await?;
+    let kv = kvdb::connect(&uri).await?;
+    let other = take_the_rest(directory)?;
+    assert_eq!(*kv.delete_tree("old").await.unwrap_err().kind(), ErrorKind::StorageFull);
+    assert_eq!(kv.count("").await?, written);
+    // The first write with enough room makes the reserve.
+    std::fs::remove_file(other)?;
+    kv.put("new", "1").await?;
+    take_the_rest(directory)?;
+    assert_eq!(kv.delete_tree("old").await?, written / 5 * 4);
+    let other = take_the_rest(directory)?;
+    kv.compact(kv.list("old").listing().await?.revision).await?;
+    kv.put("new", "1").await?;
+    kv.close().await?;
+    let kv = kvdb::connect(&uri).await?;
+    assert_eq!((kv.count("kept").await?, kv.count("old").await?), (written / 5, 0));
+    kv.close().await?;
+    Ok([path, other].into_iter().try_for_each(std::fs::remove_file)?)
+}
+
+async fn large_values(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let uri = format!("redb:{}", directory.join("app.redb").display());
     let kv = kvdb::connect(&uri).await?;
     let value = vec![7_u8; VALUE];
@@ -65,12 +111,7 @@ async fn fill(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
     assert_eq!(*full.kind(), ErrorKind::StorageFull, "{full}");
     assert!(keys.len() > 16, "only {} values fit", keys.len());
 
-    // Another program takes what is left.
-    let other = directory.join("other.log");
-    let mut log = File::create(&other)?;
-    let filled = std::iter::repeat_with(|| log.write_all(&[1; 4096])).find_map(Result::err).expect("an end");
-    assert_eq!(filled.kind(), IoError::StorageFull);
-    drop(log);
+    let other = take_the_rest(directory)?;
     assert_eq!(*kv.put("small", "1").await.unwrap_err().kind(), ErrorKind::StorageFull);
 
     // Deletion and compaction still work, and make room inside the file.
