@@ -46,6 +46,8 @@ pub(crate) struct Faulty {
     pub(crate) lost_answers: AtomicUsize,
     /// How many of the next leases end before a key is attached.
     pub(crate) short_leases: AtomicUsize,
+    /// How long the reply to a keep-alive takes.
+    pub(crate) keep_alive_delay: Mutex<Duration>,
     /// How many of the next watches end at once.
     pub(crate) ending: AtomicUsize,
     /// What the next watch delivers instead of the store's changes. With `forgets`, the store has no WATCH_RESUME.
@@ -73,6 +75,7 @@ impl Default for Faulty {
             late: Mutex::default(),
             lost_answers: AtomicUsize::default(),
             short_leases: AtomicUsize::default(),
+            keep_alive_delay: Mutex::default(),
             ending: AtomicUsize::default(),
             script: Mutex::default(),
             forgets: AtomicBool::default(),
@@ -243,7 +246,10 @@ impl Backend for Faulty {
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
         self.line("keep_alive").await?;
-        self.store().keep_alive(lease).await
+        let reply = self.store().keep_alive(lease).await;
+        let delay = *self.keep_alive_delay.lock().unwrap();
+        tokio::time::sleep(delay).await;
+        reply
     }
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {

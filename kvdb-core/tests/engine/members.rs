@@ -92,6 +92,19 @@ async fn a_grant_whose_reply_was_lost_is_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lock_and_a_lease_survive_replies_that_take_less_than_half_of_the_ttl() {
+    const TTL: Duration = Duration::from_secs(60);
+    let (faulty, kv) = store();
+    *faulty.keep_alive_delay.lock().unwrap() = Duration::from_secs(29);
+    let (lock, lease) = (kv.lock("job").ttl(TTL).await.unwrap(), kv.lease(TTL).keep_alive().await.unwrap());
+    tokio::time::sleep(TTL * 10).await;
+    assert!(lock.is_held() && !lease.is_lost());
+    *faulty.keep_alive_delay.lock().unwrap() = TTL;
+    tokio::time::sleep(TTL * 2).await;
+    assert!(!lock.is_held() && lease.is_lost());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lock_held_for_a_moment_is_not_watched_and_one_held_longer_is() {
     let (faulty, kv) = store();
     for _ in 0..10 {

@@ -18,8 +18,8 @@ mod session;
 mod ttl;
 
 use cleanup::Cleanup;
-use session::Sessions;
-pub(crate) use session::{LeaseSession, SessionUse, renew};
+pub(crate) use session::{LeaseSession, SessionUse};
+use session::{Sessions, renew, until_due};
 
 /// The leases of a handle.
 #[derive(Debug)]
@@ -143,9 +143,7 @@ impl Leases {
     pub(crate) async fn keep_until_lost(&self, lease: &LeaseId, ttl: Duration, sent: Instant) {
         let mut expires = super::deadline::later_than(sent, ttl);
         loop {
-            // Two thirds of the TTL are left for the attempts. The first one is sent at once if the grant took longer.
-            let left = expires.saturating_duration_since(Instant::now());
-            tokio::time::sleep(left.saturating_sub(ttl.mul_f64(2.0 / 3.0))).await;
+            until_due(ttl, expires).await;
             let Some(next) = renew(&*self.core.backend, lease, ttl, expires).await else { return };
             expires = next;
             self.granted.note(lease.clone(), ttl);

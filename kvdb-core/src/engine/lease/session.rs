@@ -10,13 +10,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Leases;
 use crate::engine::core::closed_error;
-use crate::engine::deadline::{Deadline, later_than};
-use crate::{Backend, ErrorKind, LeaseId, Result};
+use crate::engine::deadline::{Deadline, later, later_than};
+use crate::{Backend, Error, ErrorKind, LeaseId, Result};
 
 /// A lease that is kept alive.
 ///
@@ -113,7 +115,7 @@ impl LeaseSession {
             tokio::select! {
                 biased;
                 () = self.until_lost() => break,
-                () = tokio::time::sleep(self.ttl / 3) => {}
+                () = until_due(self.ttl, self.valid_until()) => {}
             }
             let Some(leases) = leases.upgrade().filter(|leases| !leases.core.is_closed()) else { return };
             if self.users.load(Ordering::Acquire) > 0 {
@@ -141,28 +143,40 @@ impl LeaseSession {
     }
 }
 
+/// Waits until the next keep-alive is due: when two thirds of the TTL are left. After a slow reply that is at once.
+pub(super) async fn until_due(ttl: Duration, expires: Instant) {
+    sleep(expires.saturating_duration_since(Instant::now()).saturating_sub(ttl / 3 * 2)).await;
+}
+
 /// Sends keep-alives until one succeeds, and returns when the lease expires then: a TTL after that one was sent. `None` if
 /// the lease is lost or `expires` has passed.
-pub(crate) async fn renew(backend: &dyn Backend, lease: &LeaseId, ttl: Duration, expires: Instant) -> Option<Instant> {
+///
+/// If a reply is late, the connection may be stalled, so another keep-alive is sent. The earlier ones stay open, because
+/// the store may only be slow.
+pub(super) async fn renew(backend: &dyn Backend, lease: &LeaseId, ttl: Duration, expires: Instant) -> Option<Instant> {
+    // Leaves time for several attempts, also for a holder that stops early (`LockGuard::valid_until`).
+    let late = (ttl / 6).max(Duration::from_secs(1)).min(ttl / 3);
+    let mut attempts = FuturesUnordered::new();
+    let mut next = Instant::now();
     loop {
-        let left = expires.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let now = Instant::now();
+        if now >= expires {
             return None;
         }
-        let sent = Instant::now();
-        // A stalled connection must leave time for several more attempts, also for a holder that stops early
-        // (`LockGuard::valid_until`).
-        let limit = (ttl / 6).max(Duration::from_secs(1)).min(ttl / 3);
-        let mut attempt = Deadline::new(left.min(limit).max(Duration::from_millis(1)));
-        match attempt.one(backend.keep_alive(lease)).await {
-            Ok(ttl) => return Some(later_than(sent, ttl)),
-            Err(error)
-                if matches!(error.kind(), ErrorKind::LeaseNotFound | ErrorKind::StoreGone | ErrorKind::Closed) =>
-            {
-                return None;
-            }
+        if now >= next {
+            attempts.push(backend.keep_alive(lease).map(move |reply| reply.map(|ttl| later_than(now, ttl))));
+            next = later_than(now, late);
+        }
+        let reply = tokio::select! {
+            biased;
+            Some(reply) = attempts.next() => reply,
+            () = sleep_until(next.min(expires)) => continue,
+        };
+        match reply.as_ref().map_err(Error::kind) {
+            Ok(expires) => return Some(*expires),
+            Err(ErrorKind::LeaseNotFound | ErrorKind::StoreGone | ErrorKind::Closed) => return None,
             // No growing backoff: the number of attempts before the lease expires matters here.
-            Err(_) => tokio::time::sleep_until((Instant::now() + ttl / 20).min(expires)).await,
+            Err(_) => next = next.min(later(ttl / 20)),
         }
     }
 }
