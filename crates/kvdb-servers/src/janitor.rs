@@ -15,9 +15,11 @@ static HELPER: Mutex<Option<Child>> = Mutex::new(None);
 const SCRIPT: &str = "trap '' HUP INT TERM; while IFS= read -r dir; do set -- \"$@\" \"$dir\"; done; \
     for _ in 1 2 3 4 5; do rm -rf -- \"$@\" && exit; sleep 0.1; done";
 
-/// A fresh directory, removed when dropped, or when this process ends without dropping it.
+/// A fresh directory, removed when dropped, or when this process ends without dropping it. It is in
+/// `KVDB_SERVERS_DATA` if that variable is set.
 pub(crate) fn directory(prefix: &str) -> io::Result<TempDir> {
-    let dir = tempfile::Builder::new().prefix(prefix).tempdir()?;
+    let parent = std::env::var_os("KVDB_SERVERS_DATA").map_or_else(std::env::temp_dir, Into::into);
+    let dir = tempfile::Builder::new().prefix(prefix).tempdir_in(parent)?;
     let mut helper = lock(&HELPER);
     if helper.is_none() {
         let mut command = Command::new("sh");

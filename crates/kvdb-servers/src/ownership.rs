@@ -2,51 +2,45 @@
 //!
 //! A port that answers proves nothing: another server may have taken it. The socket behind it does.
 
-use std::collections::HashSet;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
 
-/// The state "listening" in `/proc/net/tcp`.
-const LISTEN: &str = "0A";
+/// The state "listening" in `/proc/net/tcp`, with the spaces around it.
+const LISTEN: &str = " 0A ";
 
 /// Whether process `pid` listens on `port`.
 pub(crate) fn listens_on(pid: u32, port: u16) -> bool {
-    let wanted: HashSet<String> = sockets(pid, |local, state| local == port && state == LISTEN);
-    owns_any(pid, &wanted)
+    // Listeners come first. Java listens on IPv6 sockets.
+    let listeners = ["tcp", "tcp6"].into_iter().flat_map(|table| rows(table).take_while(|row| row.contains(LISTEN)));
+    listeners.filter_map(|row| socket(&row, port)).any(|socket| owns(pid, &socket))
 }
 
-/// Whether the socket whose own port is `port`, and which is no listener, belongs to process `pid`.
-pub(crate) fn connects_from(pid: u32, port: u16) -> bool {
-    let wanted = sockets(pid, |local, state| local == port && state != LISTEN);
-    owns_any(pid, &wanted)
+/// Returns the index of the process that has an IPv4 connection from `port`.
+pub(crate) fn who_connects_from(pids: &[Option<u32>], port: u16) -> Option<usize> {
+    let mut sockets = rows("tcp").filter_map(|row| socket(&row, port));
+    sockets.find_map(|socket| pids.iter().position(|pid| pid.is_some_and(|pid| owns(pid, &socket))))
 }
 
-/// The inodes of sockets in the network namespace of `pid`, by local port and state.
-fn sockets(pid: u32, wanted: impl Fn(u16, &str) -> bool) -> HashSet<String> {
-    let mut found = HashSet::new();
-    for table in ["tcp", "tcp6"] {
-        let text = fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
-        for line in text.lines().skip(1) {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            let (Some(local), Some(state), Some(inode)) = (fields.get(1), fields.get(3), fields.get(9)) else {
-                continue;
-            };
-            let port = local.rsplit_once(':').and_then(|(_, hex)| u16::from_str_radix(hex, 16).ok());
-            if port.is_some_and(|port| wanted(port, state)) {
-                found.insert(format!("socket:[{inode}]"));
-            }
-        }
+/// Reads a table of sockets only as far as needed: tests leave many thousand closed connections in it.
+fn rows(table: &str) -> impl Iterator<Item = String> + use<> {
+    let file = File::open(format!("/proc/net/{table}"));
+    file.into_iter().flat_map(|file| BufReader::new(file).lines().skip(1).map_while(Result::ok))
+}
+
+/// Returns the name of a row's socket if its local port is `port`.
+fn socket(row: &str, port: u16) -> Option<PathBuf> {
+    let mut fields = row.split_ascii_whitespace();
+    let (_, local) = fields.nth(1)?.rsplit_once(':')?;
+    if u16::from_str_radix(local, 16) != Ok(port) {
+        return None;
     }
-    found
+    Some(format!("socket:[{}]", fields.nth(7)?).into())
 }
 
-fn owns_any(pid: u32, sockets: &HashSet<String>) -> bool {
-    if sockets.is_empty() {
-        return false;
-    }
+fn owns(pid: u32, socket: &Path) -> bool {
     let Ok(entries) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    entries
-        .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
-        .any(|target| target.to_str().is_some_and(|target| sockets.contains(target)))
+    entries.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok()).any(|target| target == socket)
 }
 
 #[cfg(test)]
@@ -63,6 +57,7 @@ mod tests {
         let from = client.local_addr().unwrap().port();
         let mut other = Command::new("sleep").arg("3600").spawn().unwrap();
         let (ours, theirs) = (std::process::id(), other.id());
+        let connects_from = |pid, port| who_connects_from(&[None, Some(pid)], port) == Some(1);
         let found = [listens_on(ours, port), listens_on(theirs, port), connects_from(ours, from)];
         let not = [connects_from(theirs, from), listens_on(ours, from)];
         other.kill().unwrap();

@@ -18,6 +18,8 @@ static SPAWNER: Mutex<Option<Sender<Job>>> = Mutex::new(None);
 pub(crate) fn command(program: &std::path::Path) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "--"]).arg(program);
+    // The heaps of etcd and Consul are tiny in tests, so by default they would collect garbage all the time.
+    command.env("GOGC", "400").env("GOMEMLIMIT", "1GiB");
     command
 }
 

@@ -128,8 +128,6 @@ fn listens_on(arg: &str) -> Option<u16> {
 /// The index of the member whose process this connection comes from.
 fn whose(members: &Weak<Members>, from: SocketAddr) -> Option<usize> {
     let members = members.upgrade()?;
-    let members = lock(&members);
-    members
-        .iter()
-        .position(|member| member.process().is_ok_and(|process| ownership::connects_from(process.pid(), from.port())))
+    let pids: Vec<_> = lock(&members).iter().map(|member| Some(member.process().ok()?.pid())).collect();
+    ownership::who_connects_from(&pids, from.port())
 }

@@ -11,6 +11,7 @@ use crate::process::Process;
 use crate::tls::Tls;
 use crate::wait::{self, PROBE, READY};
 use crate::{binary, janitor, ports, retry};
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -68,17 +69,7 @@ impl Postgres {
         for index in 1..=setup.common.nodes {
             let data = dir.join(format!("data-{index}"));
             match cluster.members().first() {
-                None => {
-                    create_directory(&data)?;
-                    let how = if setup.auth { "--auth=scram-sha-256" } else { "--auth=trust" };
-                    let password = format!("--pwfile={}", password.display());
-                    let user = format!("--username={}", Self::OWNER.0);
-                    let options = ["--no-sync", "--no-locale", "--encoding=UTF8", how, &password, &user, "--pgdata"];
-                    run(
-                        "initdb",
-                        options.iter().map(|option| (*option).to_owned()).chain([data.display().to_string()]),
-                    )?;
-                }
+                None => initialize(&data, setup.auth, &password)?,
                 Some(primary) => {
                     primary.ready()?;
                     copy(primary, &data)?;
@@ -218,6 +209,29 @@ fn create_directory(data: &Path) -> io::Result<()> {
     fs::create_dir(data)?;
     fs::set_permissions(data, fs::Permissions::from_mode(0o700))?;
     own(data)
+}
+
+/// Creates the data of an empty server. `initdb` takes a second of processor time, so it runs once and its result is copied.
+fn initialize(data: &Path, auth: bool, password: &Path) -> io::Result<()> {
+    static EMPTY: Mutex<BTreeMap<bool, TempDir>> = Mutex::new(BTreeMap::new());
+    let empty = match wait::lock(&EMPTY).entry(auth) {
+        Entry::Occupied(known) => known.get().path().to_owned(),
+        Entry::Vacant(slot) => {
+            let dir = janitor::directory("kvdb-initdb-")?;
+            own(dir.path())?;
+            let how = if auth { "--auth=scram-sha-256" } else { "--auth=trust" };
+            let password = format!("--pwfile={}", password.display());
+            let user = format!("--username={}", Postgres::OWNER.0);
+            let to = format!("--pgdata={}", dir.path().display());
+            run(
+                "initdb",
+                ["--no-sync", "--no-locale", "--encoding=UTF8", how, &password, &user, &to].map(str::to_owned),
+            )?;
+            slot.insert(dir).path().to_owned()
+        }
+    };
+    let copied = Command::new("cp").arg("-a").arg(empty).arg(data).status()?;
+    if copied.success() { Ok(()) } else { Err(io::Error::other(format!("cp to {}: {copied}", data.display()))) }
 }
 
 /// Copies the data of a running server for a replica of it.

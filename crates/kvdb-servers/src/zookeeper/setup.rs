@@ -128,6 +128,7 @@ impl ZooKeeperSetup {
             "-XX:+UseSerialGC",
             "-XX:TieredStopAtLevel=1",
             "-Xshare:auto",
+            "-XX:-UsePerfData",
             "-Dzookeeper.commitLogCount=50",
         ]
         .map(str::to_owned)
