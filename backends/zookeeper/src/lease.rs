@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use zookeeper::{Client, Error as Cause, MultiWriteError};
 
 use crate::backend::Shared;
-use crate::client::reconnected;
+use crate::client::{Sessions, reconnected};
 use crate::error::{explain, lease_gone, silent};
 use crate::path;
 use crate::read::{Found, Look, look};
@@ -182,7 +182,7 @@ impl Shared {
             if let Some(session) = place.upgrade().filter(|session| !session.client.state().is_terminated()) {
                 drop(place);
                 let sent = Instant::now();
-                match prove_alive(&session.client, sent + ttl, self.sessions.settings.dial_timeout).await {
+                match prove_alive(&self.sessions, &session.client, sent + ttl).await {
                     Ok(()) => break (session, sent),
                     Err(error) if *error.kind() == ErrorKind::LeaseNotFound => continue,
                     Err(error) => return Err(error),
@@ -220,7 +220,7 @@ impl Shared {
         let lease = self.leases.find(lease)?;
         let sent = Instant::now();
         let until = *lock(&lease.deadline);
-        let alive = prove_alive(&lease.session.client, until, self.sessions.settings.dial_timeout).await;
+        let alive = prove_alive(&self.sessions, &lease.session.client, until).await;
         if alive.as_ref().is_err_and(|error| *error.kind() == ErrorKind::LeaseNotFound) {
             // The servers have deleted its keys with its session.
             drop(self.leases.take(lease.number));
@@ -384,12 +384,13 @@ fn clamped((min, max): (Duration, Duration)) -> Error {
     Error::new(ErrorKind::TtlNotSupported { min, max: Some(max) }, "the servers clamp a session's timeout")
 }
 
-/// Proves with a round trip that the session is alive now. The request goes to the leader, which decides when a session
-/// expires. A read would not do: a follower that has lost the leader still replies to reads for some seconds.
-async fn prove_alive(client: &Client, until: Instant, dial_timeout: Duration) -> Result<()> {
+/// Proves with a round trip that the session is alive now. A read or a `sync` would not do: a server that has lost the
+/// quorum still replies to them for some seconds, while a new leader lets the session expire.
+async fn prove_alive(sessions: &Sessions, client: &Client, until: Instant) -> Result<()> {
+    let dial_timeout = sessions.settings.dial_timeout;
     let asking = async {
         reconnected(client, dial_timeout).await?;
-        match client.sync("/").await {
+        match sessions.catch_up(client).await {
             Ok(()) => Ok(()),
             Err(Cause::SessionExpired | Cause::ClientClosed | Cause::AuthFailed) => Err(lease_gone()),
             Err(cause) => Err(explain(Call::Read, cause)),

@@ -37,12 +37,13 @@ async fn an_ensemble_loses_its_leader_and_goes_on() {
 /// A leader that replies to a read by itself can miss a write that a follower has acknowledged. That is rare, so this
 /// tests the cause: the leader must not reply while its followers are paused.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_at_the_leader_waits_for_the_quorum() {
+async fn reads_and_keep_alives_at_the_leader_wait_for_the_quorum() {
     // The leader does not give up its followers during the test.
     let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3).config("syncLimit=240")).unwrap();
     let leader = own.leader().unwrap();
     let store = open_at(&own.endpoints()[leader..=leader], &ZooKeeperConfig::default()).await;
     let (keys, range) = ([Key::from("d/k".to_owned())], KeyRange::prefix(b"d/"));
+    let (lease, _) = repeated(|| store.grant(Duration::from_secs(40))).await.unwrap();
     let followers = || (0..3).filter(|index| *index != leader).map(|index| own.member(index).unwrap());
     followers().for_each(|follower| follower.pause().unwrap());
     let (read, scan) = (Read::default(), Scan::default());
@@ -50,6 +51,7 @@ async fn a_read_at_the_leader_waits_for_the_quorum() {
     tokio::select! {
         Ok(_) = store.get(&keys[0], &read) => panic!("a get has returned"),
         Ok(_) = store.get_together(&keys) => panic!("a get of several keys has returned"),
+        Ok(_) = store.keep_alive(&lease) => panic!("a keep-alive has returned"),
         Ok(_) = pages.try_next() => panic!("a list has returned"),
         () = tokio::time::sleep(Duration::from_secs(1)) => {}
     }
