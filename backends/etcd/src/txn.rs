@@ -3,8 +3,8 @@
 use etcd_client::proto::{PbTxnOpResponse, PbTxnResponse};
 use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
 use kvdb_core::{
-    Comparison, Error, ErrorKind, KeyRange, LeaseId, NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject,
-    NativeTxn, Op, Page, Result, Revision, Scan,
+    Comparison, Error, ErrorKind, Guard, KeyRange, LeaseId, NativeCompare, NativeOp, NativeReply, NativeResult,
+    NativeSubject, NativeTxn, Op, Page, Result, Revision, Scan,
 };
 use kvdb_net::Call;
 
@@ -124,13 +124,17 @@ impl Request {
 /// compares.
 fn lower(txn: &NativeTxn) -> Result<Request> {
     if never(txn) {
-        return Ok(Request { compares: Vec::new(), then: branch(&txn.otherwise)?, otherwise: Vec::new() });
+        return Ok(Request { compares: Vec::new(), then: branch(&txn.otherwise, &[])?, otherwise: Vec::new() });
     }
     let compares = txn.compares.iter().filter_map(|compare| match known(compare) {
         Some(_) => None,
         None => Some(lower_compare(compare)),
     });
-    Ok(Request { compares: compares.flatten().collect(), then: branch(&txn.then)?, otherwise: branch(&txn.otherwise)? })
+    Ok(Request {
+        compares: compares.flatten().collect(),
+        then: branch(&txn.then, &absent(txn))?,
+        otherwise: branch(&txn.otherwise, &[])?,
+    })
 }
 
 fn never(txn: &NativeTxn) -> bool {
@@ -182,14 +186,26 @@ pub(crate) fn lower_compare(compare: &NativeCompare) -> Option<Compare> {
     Some(if end.is_empty() { compare } else { compare.with_range(end) })
 }
 
-fn branch(ops: &[NativeOp]) -> Result<Vec<TxnOp>> {
-    ops.iter().filter_map(|op| lower_op(op).transpose()).collect()
+/// The keys that do not exist if the compares hold. etcd need not look up their previous entries.
+fn absent(txn: &NativeTxn) -> Vec<Guard> {
+    let is_absent = |compare: &&NativeCompare| {
+        compare.comparison == Comparison::Equal && compare.subject == NativeSubject::Created(Revision::ZERO)
+    };
+    txn.compares
+        .iter()
+        .filter(is_absent)
+        .filter_map(|compare| compare.range.as_single().cloned().map(Guard::Absent))
+        .collect()
+}
+
+fn branch(ops: &[NativeOp], known: &[Guard]) -> Result<Vec<TxnOp>> {
+    ops.iter().filter_map(|op| lower_op(op, known).transpose()).collect()
 }
 
 /// Returns `None` for an op on a range that cannot contain a key.
-fn lower_op(op: &NativeOp) -> Result<Option<TxnOp>> {
+fn lower_op(op: &NativeOp, known: &[Guard]) -> Result<Option<TxnOp>> {
     Ok(match op {
-        NativeOp::Write(op) => commit::lower(op, &[])?,
+        NativeOp::Write(op) => commit::lower(op, known)?,
         NativeOp::PutKeeping { .. } => put(op).map(|put| put.op()).transpose()?,
         NativeOp::Get { key } => Some(TxnOp::get(key.as_bytes(), Some(GetOptions::new()))),
         NativeOp::List { range, scan } => {
