@@ -19,6 +19,7 @@ pub mod outages;
 pub mod portworx;
 mod redb;
 pub mod roundtrips;
+mod run;
 pub mod shared_locks;
 pub mod statements;
 mod stores;
@@ -27,4 +28,5 @@ pub mod wrappers;
 
 pub use memory::Memory;
 pub use redb::Redb;
+pub use run::{is_long, runtime, seed};
 pub use stores::{Stores, WITHOUT_USERS_AND_MEMBERS, Way, stores};

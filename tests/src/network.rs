@@ -439,7 +439,8 @@ impl Store for Network {
     }
 
     fn runs(&self, trial: &Trial) -> bool {
-        (self.way.runs)(trial)
+        // That bound is the engine's, so the stores in this process prove it. It takes 64 MiB of writes.
+        !trial.name.starts_with("9.6 a collector is bounded") && (self.way.runs)(trial)
     }
 
     async fn place(&self) -> Result<Box<dyn Place>> {

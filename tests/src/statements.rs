@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use kvdb::Capabilities;
 use kvdb::contract::TEXT as CONTRACT;
 
 /// The number at the beginning of a text, such as `3.10`.
@@ -46,8 +47,23 @@ pub fn print(tests: &[libtest_mimic::Trial]) -> ExitCode {
 #[must_use]
 pub fn trial(names: Vec<String>) -> libtest_mimic::Trial {
     libtest_mimic::Trial::test("contract: each statement has a test, each test a statement", move || {
+        check_tables();
         compare(CONTRACT, &names).map_err(libtest_mimic::Failed::from)
     })
+}
+
+/// Checks the tables of all tests: names are unique, and for each needed capability there is a test of a store without it.
+fn check_tables() {
+    let all: Vec<_> = kvdb_testsuite::trials().chain(crate::engine::trials()).collect();
+    let tested = all.iter().map(|test| test.lacks).fold(Capabilities::empty(), Capabilities::union);
+    // No call needs these capabilities, so there is nothing to refuse.
+    let without_call = Capabilities::DURABLE | Capabilities::SHARED | Capabilities::SHARED_LEASES;
+    let mut seen = BTreeSet::new();
+    for test in all {
+        assert!(seen.insert(test.name), "twice: {}", test.name);
+        let untested = test.needs - tested - without_call;
+        assert!(untested.is_empty(), "{} needs {untested}, and no test runs without it", test.name);
+    }
 }
 
 fn compare(contract: &str, names: &[String]) -> Result<(), String> {
@@ -104,24 +120,5 @@ mod tests {
     fn a_statement_hidden_in_another_line_is_missed() {
         let error = compare("1.1 One. 1.2 Two.\n1.3 Three.\n", &[]).unwrap_err();
         assert!(error.contains("one is missing"), "{error}");
-    }
-
-    /// Checks the tables of all tests: names are unique, and for each needed capability there is a test of a store
-    /// without it.
-    #[test]
-    fn names_are_unique_and_capabilities_have_twins() {
-        use kvdb_core::Capabilities;
-        let all: Vec<_> = kvdb_testsuite::trials().chain(crate::engine::trials()).collect();
-        let mut seen = BTreeSet::new();
-        for test in &all {
-            assert!(seen.insert(test.name), "twice: {}", test.name);
-        }
-        let twins = all.iter().map(|test| test.lacks).fold(Capabilities::empty(), Capabilities::union);
-        // No call needs these capabilities, so there is nothing to refuse.
-        let without_call = Capabilities::DURABLE | Capabilities::SHARED | Capabilities::SHARED_LEASES;
-        for test in all {
-            let alone = test.needs - twins - without_call;
-            assert!(alone.is_empty(), "{} needs {alone}, which no twin shows as lacking", test.name);
-        }
     }
 }

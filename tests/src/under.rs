@@ -19,9 +19,9 @@ struct Under {
     options: Options,
 }
 
-/// Tests that do not run with a wrapper: random programs, which take long and test the store, and calls to the backend,
-/// which do not pass through wrappers.
-const LEFT_OUT: &[&str] = &["property ", "10.7 the backend "];
+/// Tests that do not run with a wrapper: random programs and stopped readers, which take long and test the store,
+/// and calls to the backend, which do not pass through wrappers.
+const LEFT_OUT: &[&str] = &["property ", "7.11 ", "10.7 the backend "];
 
 /// A wrapper does not depend on the store. So it is tested on one store in this process, and on one behind a network,
 /// where calls take time.

@@ -65,6 +65,12 @@ impl Ctx {
         self.limits().nearest_ttl(wanted)
     }
 
+    /// A TTL that is short enough to wait for its end. A lease with it survives if a busy machine stalls for two seconds.
+    #[must_use]
+    pub fn short_ttl(&self) -> Duration {
+        self.ttl(Duration::from_secs(4))
+    }
+
     /// The test's domain. Nothing else uses it or a domain below it.
     #[must_use]
     pub fn domain(&self) -> &str {

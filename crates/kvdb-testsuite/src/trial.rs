@@ -16,7 +16,7 @@ pub struct Trial {
     /// A capability that is taken away from the test's handles, to prove that the calls return `Unsupported` or still
     /// work without it.
     pub lacks: Capabilities,
-    /// This test compacts the store although it tests something else.
+    /// The test needs a store of its own: it compacts the store, or its load would delay the keep-alives of other tests.
     pub alone: bool,
     /// The path of the function that runs. One function can be used by several tests, for example with a capability
     /// taken away.

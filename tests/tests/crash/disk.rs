@@ -109,7 +109,7 @@ impl Disk {
         let survival = [0.0, 0.1, 0.5, 0.9, 1.0][rng.random_range(0..5)];
         for change in &state.pending {
             match change {
-                Change::Resize(to) if rng.random_bool(survival) => image.resize(*to as usize, 0),
+                Change::Resize(to) if rng.random_bool(survival) => resize(&mut image, *to as usize),
                 Change::Resize(_) => {}
                 Change::Synced(offset, data) => put(&mut image, *offset, data),
                 Change::Write(offset, data) => {
@@ -172,10 +172,16 @@ fn failure(kind: Kind) -> Error {
     }
 }
 
+/// Like `Vec::resize`, which writes byte by byte in a debug build.
+fn resize(image: &mut Vec<u8>, len: usize) {
+    image.truncate(len);
+    image.extend_from_slice(&vec![0; len - image.len()]);
+}
+
 fn put(image: &mut Vec<u8>, offset: u64, data: &[u8]) {
     let (begin, end) = (offset as usize, offset as usize + data.len());
     if image.len() < end {
-        image.resize(end, 0);
+        resize(image, end);
     }
     image[begin..end].copy_from_slice(data);
 }
@@ -204,7 +210,7 @@ impl StorageBackend for Disk {
         }
         state.pending.push(Change::Resize(len));
         state.powered()?;
-        state.live.resize(len as usize, 0);
+        resize(&mut state.live, len as usize);
         Ok(())
     }
 
@@ -220,7 +226,7 @@ impl StorageBackend for Disk {
         for change in pending {
             match change {
                 Change::Write(offset, data) | Change::Synced(offset, data) => put(&mut state.durable, offset, &data),
-                Change::Resize(to) => state.durable.resize(to as usize, 0),
+                Change::Resize(to) => resize(&mut state.durable, to as usize),
             }
         }
         Ok(())

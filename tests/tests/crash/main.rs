@@ -19,6 +19,7 @@ mod work;
 
 use std::process::ExitCode;
 
+use kvdb_tests::seed;
 use libtest_mimic::{Arguments, Failed, Trial};
 
 fn main() -> ExitCode {
@@ -41,11 +42,4 @@ fn main() -> ExitCode {
             .with_ignored_flag(without_redb || !full::is_possible()),
     ];
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
-}
-
-fn seed() -> u64 {
-    match std::env::var("KVDB_SEED") {
-        Ok(seed) => seed.parse().expect("KVDB_SEED is a number"),
-        Err(_) => rand::random(),
-    }
 }

@@ -4,10 +4,11 @@ use std::io;
 
 use kvdb::prelude::*;
 use kvdb_servers::{Consul, ConsulSetup};
+use kvdb_tests::is_long;
 use libtest_mimic::{Failed, Trial};
 
 use crate::cluster::{Fault, Servers};
-use crate::trials::{Start, Way, is_long, under_load};
+use crate::trials::{Start, Way, under_load};
 use crate::{holder, quorum, refusals, restored, watch};
 
 /// Starts three servers.

@@ -30,9 +30,9 @@ mod zookeeper;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use kvdb_tests::{runtime, seed};
 use kvdb_testsuite::Store;
 use libtest_mimic::{Arguments, Failed, Trial};
-use tokio::runtime::Runtime;
 
 /// A run on a store of this process, by its seed.
 type Run = fn(&Arc<dyn Store>, u64) -> Result<(), Failed>;
@@ -76,17 +76,6 @@ fn main() -> ExitCode {
     // Most tests wait for leases and elections. More than two at a time would only compete for the processors.
     let arguments = Arguments { test_threads: Some(2), ..Arguments::from_args() };
     libtest_mimic::run(&arguments, trials).exit_code()
-}
-
-fn seed() -> u64 {
-    match std::env::var("KVDB_SEED") {
-        Ok(seed) => seed.parse().expect("KVDB_SEED is a number"),
-        Err(_) => rand::random(),
-    }
-}
-
-fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -4,11 +4,12 @@ use std::io;
 
 use kvdb::prelude::*;
 use kvdb_servers::{Postgres, PostgresSetup};
+use kvdb_tests::is_long;
 use libtest_mimic::{Failed, Trial};
 
 use crate::cluster::{Fault, Servers};
 use crate::holder;
-use crate::trials::{Start, Way, is_long, under_load};
+use crate::trials::{Start, Way, under_load};
 
 /// Starts a server.
 fn start() -> io::Result<Servers> {

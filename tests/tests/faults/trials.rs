@@ -3,14 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
+use kvdb_tests::is_long;
 use libtest_mimic::{Failed, Trial};
 
 use crate::cluster::{self, Fault, Servers, inject_faults, opener};
 use crate::run::{Plan, run};
 use crate::{holder, quorum, runtime};
 
-/// The variable that makes the runs as long as before a release.
-pub(crate) const LONG: &str = "KVDB_FAULTS";
 /// Clients of a run.
 const CLIENTS: usize = 16;
 
@@ -27,15 +26,6 @@ struct Length {
 
 fn length() -> Length {
     if is_long() { Length { operations: 50_000, times: 10 } } else { Length { operations: 6_000, times: 2 } }
-}
-
-/// Whether the runs are to be as long as a release wants them.
-pub(crate) fn is_long() -> bool {
-    match std::env::var(LONG).as_deref() {
-        Ok("long") => true,
-        Ok(other) => panic!("{LONG}={other}: it is `long` or not set"),
-        Err(_) => false,
-    }
 }
 
 /// Every trial of one kind of cluster.

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use kvdb::prelude::*;
 use kvdb_servers::{Proxy, ZooKeeper, ZooKeeperSetup};
+use kvdb_tests::is_long;
 use libtest_mimic::{Failed, Trial};
 
 use crate::cluster::{Fault, Servers};
-use crate::trials::{Start, Way, is_long, under_load};
+use crate::trials::{Start, Way, under_load};
 use crate::{holder, quorum, watch};
 
 /// Of the sessions that carry calls and watches.

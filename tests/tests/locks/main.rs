@@ -1,4 +1,4 @@
-//! Locks on real servers: two processes that pass one on a thousand times, and holders that are killed or cut off;
+//! Locks on real servers: two processes that take turns with one, and holders that are killed or cut off;
 //! workers of a queue that are killed. And, on every store, leaders that stand still.
 //!
 //! `KVDB_TEST_STORES` narrows the stores, `KVDB_SEED` repeats a seed that was printed.
@@ -16,8 +16,8 @@ mod turns;
 use std::process::ExitCode;
 
 use kvdb_tests::network::NETWORKS;
+use kvdb_tests::{runtime, seed};
 use libtest_mimic::{Arguments, Failed, Trial};
-use tokio::runtime::Runtime;
 
 fn main() -> ExitCode {
     if let Some(code) = child::run() {
@@ -44,15 +44,4 @@ fn main() -> ExitCode {
         trials.push(Trial::test(what, move || election::paused(&store)));
     }
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
-}
-
-fn seed() -> u64 {
-    match std::env::var("KVDB_SEED") {
-        Ok(seed) => seed.parse().expect("KVDB_SEED is a number"),
-        Err(_) => rand::random(),
-    }
-}
-
-fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }

@@ -9,8 +9,6 @@ use libtest_mimic::Failed;
 use crate::child::{COMES, Process, Work};
 use crate::runtime;
 
-/// Turns of both together.
-const ROUNDS: usize = 1000;
 /// How many turns one may be ahead of the other, which may stand still for a while.
 const AHEAD: usize = 10;
 const LOCK: &str = "turn";
@@ -19,14 +17,16 @@ const STATE: &str = "state";
 
 /// Runs one of two in this process and the other in a child.
 pub(crate) fn passed_on(name: &'static str, _seed: u64) -> Result<(), Failed> {
+    // The turns of both together.
+    let rounds = if kvdb_tests::is_long() { 1000 } else { 200 };
     let servers = network::start(name)?;
     let began = Instant::now();
     let (passed, turns) = runtime().block_on(async {
         let kv = kvdb::connect(&servers.uri()).await?;
-        let mut child = Process::start(&servers.uri(), &Work::Turns(ROUNDS / 2))?;
+        let mut child = Process::start(&servers.uri(), &Work::Turns(rounds / 2))?;
         let (ready, mut child) = said(move || (child.line(), child)).await?;
         ready?;
-        let mine = take(&kv, "parent", ROUNDS / 2).await?;
+        let mine = take(&kv, "parent", rounds / 2).await?;
         let theirs: usize = said(move || child.line()).await??.parse()?;
         let (turns, ..) = state(&kv).await?;
         kv.close().await?;
@@ -38,11 +38,11 @@ pub(crate) fn passed_on(name: &'static str, _seed: u64) -> Result<(), Failed> {
         began.elapsed().as_secs_f64(),
     );
     // Each turn reads the count, adds one and writes it. If both did so at the same time, a turn would be missing.
-    if turns != ROUNDS {
-        return Err(format!("{ROUNDS} turns left {turns}").into());
+    if turns != rounds {
+        return Err(format!("{rounds} turns left {turns}").into());
     }
     // In the worst case, a process takes `2 * AHEAD` turns in a row.
-    if passed < ROUNDS / (2 * AHEAD) {
+    if passed < rounds / (2 * AHEAD) {
         return Err(format!("the lock was passed on {passed} times only: the two hardly met").into());
     }
     Ok(())

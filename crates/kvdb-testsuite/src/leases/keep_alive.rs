@@ -56,7 +56,7 @@ pub(super) async fn moved(ctx: Ctx) -> Proof {
 
 pub(super) async fn kept_and_revoked(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    let ttl = at_least(&ctx, Duration::from_secs(2));
+    let ttl = ctx.short_ttl();
     let lease = kv.lease(ttl).await?;
     ensure!(lease.ttl >= ttl, "granted {:?} for {ttl:?}", lease.ttl);
     let mut watch = kv.watch_tree("").await?;

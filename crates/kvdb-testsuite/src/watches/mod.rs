@@ -40,6 +40,6 @@ crate::trials! {
     "7.8 on_gap(Resync) from a revision that is gone delivers the whole state", needs(WATCH_RESUME|COMPACT) => gaps::whole_state;
     "7.9 unsupported: after a revision without history is granted if nothing has changed", lacks(WATCH_RESUME) => @alone gaps::unchanged_without_history;
     "7.9 unsupported: after a revision without history is Compacted or the whole state", lacks(WATCH_RESUME) => gaps::changed_without_history;
-    "7.11 a reader that stops reading costs bounded memory and hinders nobody" => slow::stopped_reader;
+    "7.11 a reader that stops reading costs bounded memory and hinders nobody" => @alone slow::stopped_reader;
     "7.11 a reader that stopped continues with the differences with on_gap(Resync)" => @alone slow::stopped_reader_resyncs;
 }

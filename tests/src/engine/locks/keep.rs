@@ -8,24 +8,19 @@ use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
 use super::queued;
 
-/// A TTL that is short enough to wait for its end.
-pub(super) fn short(ctx: &Ctx) -> Duration {
-    ctx.ttl(Duration::from_secs(2))
-}
-
 pub(super) async fn frees_itself(ctx: Ctx) -> Proof {
     let (dying, tap) = Tap::open(&ctx, Options::new()).await?;
     let other = ctx.open().await?;
-    let ttl = short(&ctx);
+    let ttl = ctx.short_ttl();
     let began = Instant::now();
     let lock = dying.lock("job").ttl(ttl).id("dying").await?;
     // As long as the holder is alive, it keeps the lock.
     expect_error(
-        other.lock("job").wait(ttl * 2).await,
+        other.lock("job").wait(ttl * 3 / 2).await,
         "LockTimeout",
         |kind| matches!(kind, ErrorKind::LockTimeout { holder: Some(id) } if id == "dying"),
     )?;
-    ensure!(lock.is_held() && began.elapsed() >= ttl * 2, "lost while it was kept alive");
+    ensure!(lock.is_held() && began.elapsed() >= ttl * 3 / 2, "lost while it was kept alive");
     tap.faults.die();
     let died = Instant::now();
     let next = soon("the lock of a dead holder is free", other.lock("job").into_future()).await??;
@@ -41,7 +36,7 @@ pub(super) async fn frees_itself(ctx: Ctx) -> Proof {
 }
 
 pub(super) async fn runtime_gone(ctx: Ctx) -> Proof {
-    let ttl = short(&ctx);
+    let ttl = ctx.short_ttl();
     let theirs = ctx.clone();
     // The holder's runtime is shut down. None of its tasks runs any more, and the guard is not dropped.
     let token = tokio::task::spawn_blocking(move || {
@@ -116,7 +111,7 @@ pub(super) async fn lost_by_the_store(ctx: Ctx) -> Proof {
 }
 
 pub(super) async fn lost_by_deadline(ctx: Ctx) -> Proof {
-    let ttl = short(&ctx);
+    let ttl = ctx.short_ttl();
     let other = ctx.open().await?;
     for stalled in [false, true] {
         let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
@@ -154,7 +149,7 @@ pub(super) async fn lost_by_deadline(ctx: Ctx) -> Proof {
 }
 
 pub(super) async fn valid_until(ctx: Ctx) -> Proof {
-    let ttl = short(&ctx);
+    let ttl = ctx.short_ttl();
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
     let other = ctx.open().await?;
     let lock = kv.lock("job").ttl(ttl).await?;
@@ -173,7 +168,7 @@ pub(super) async fn valid_until(ctx: Ctx) -> Proof {
 
 pub(super) async fn one_lease(ctx: Ctx) -> Proof {
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
-    let ttl = short(&ctx);
+    let ttl = ctx.short_ttl();
     // Many at the same time, and some later.
     let mut taking = tokio::task::JoinSet::new();
     for n in 0..8 {
@@ -190,9 +185,9 @@ pub(super) async fn one_lease(ctx: Ctx) -> Proof {
     ensure!(locks.iter().all(|lock| lock.lease.as_ref() == Some(lease)), "a lock has another lease");
     let other_ttl = kv.lock("other").ttl(ttl * 8).await?;
     ensure_eq!(tap.record.grants().len(), 2, "leases for two TTLs");
-    // One series of keep-alives keeps all nine locks, for more than twice their TTL.
+    // One series of keep-alives keeps all nine locks, for longer than their TTL.
     let (before, began) = (tap.record.keep_alives(), Instant::now());
-    eventually("keep-alives", async || Ok(began.elapsed() > ttl * 2)).await?;
+    eventually("keep-alives", async || Ok(began.elapsed() > ttl * 3 / 2)).await?;
     let sent = tap.record.keep_alives() - before;
     ensure!((2..=16).contains(&sent), "{sent} keep-alives for two leases in {:?}", began.elapsed());
     ensure!(locks.iter().all(LockGuard::is_held) && other_ttl.is_held(), "lost while it was kept alive");

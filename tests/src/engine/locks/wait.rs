@@ -6,7 +6,6 @@ use kvdb_testsuite::help::{eventually, expect_error, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
-use super::keep::short;
 use super::queued;
 
 pub(super) async fn names_the_holder(ctx: Ctx) -> Proof {
@@ -65,7 +64,7 @@ pub(super) async fn dead_store(ctx: Ctx) -> Proof {
     // The store cannot be reached from the beginning.
     let (kv, tap) = Tap::open(&ctx, Options::new().timeout(deadline)).await?;
     tap.faults.die();
-    expect_kind(kv.lock("job").wait(short(&ctx)).await, &ErrorKind::Unavailable)?;
+    expect_kind(kv.lock("job").wait(deadline).await, &ErrorKind::Unavailable)?;
     expect_kind(kv.try_lock("job").await, &ErrorKind::Unavailable)?;
     // The store disappears while the waiter is in the queue. The wait is long enough for a busy machine.
     const WAIT: Duration = Duration::from_secs(4);

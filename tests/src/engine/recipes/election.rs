@@ -200,7 +200,7 @@ pub(super) async fn closed(ctx: Ctx) -> Proof {
 }
 
 pub(super) async fn dead_leader(ctx: Ctx) -> Proof {
-    let ttl = ctx.ttl(Duration::from_millis(1200));
+    let ttl = ctx.short_ttl();
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
     let other = ctx.open().await?;
     let mut dying = Election::new(&kv, "job").campaign("", ElectionOptions::new().ttl(ttl)).await?;

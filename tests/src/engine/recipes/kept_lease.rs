@@ -7,7 +7,7 @@ use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
 pub(super) async fn stays(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
-    let ttl = ctx.ttl(Duration::from_secs(2));
+    let ttl = ctx.short_ttl();
     let lease = kv.lease(ttl).keep_alive().await?;
     for key in ["a", "b"] {
         kv.put(key, "1").lease(&lease).await?;
@@ -24,8 +24,8 @@ pub(super) async fn stays(ctx: Ctx) -> Proof {
 
 pub(super) async fn lost(ctx: Ctx) -> Proof {
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
-    let ttl = ctx.ttl(Duration::from_secs(2));
-    let revoked = kv.lease(ctx.ttl(Duration::from_secs(60))).keep_alive().await?;
+    let ttl = ctx.short_ttl();
+    let revoked = kv.lease(ctx.ttl(Duration::from_secs(15))).keep_alive().await?;
     kv.revoke(&revoked).await?;
     soon("the loss of a lease that somebody revoked", revoked.lost()).await?;
     revoked.close().await?;

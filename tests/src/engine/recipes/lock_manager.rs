@@ -131,7 +131,7 @@ pub(super) async fn loss(ctx: Ctx) -> Proof {
     let again = soon("a lock that was lost", two.acquire()).await??;
     ensure!(two.is_locked() && !again.is_lost() && losses[1].is_lost(), "a loss of before is this one's");
     // The loss is detected by the local deadline, because the store cannot be reached.
-    let ttl = ctx.ttl(Duration::from_millis(1200));
+    let ttl = ctx.short_ttl();
     let short = LockManager::new(&kv, "root", "", ttl)?.create("short");
     let loss = soon("a lock", short.acquire()).await??;
     tap.faults.die();

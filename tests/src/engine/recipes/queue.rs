@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 const QUIET: Duration = Duration::from_millis(50);
 
 fn queue(ctx: &Ctx, kv: &Handle) -> Queue {
-    Queue::new(kv, "jobs").ttl(ctx.ttl(Duration::from_secs(3)))
+    Queue::new(kv, "jobs").ttl(ctx.short_ttl())
 }
 
 async fn next(queue: &Queue) -> Proof<Job> {

@@ -174,7 +174,7 @@ pub(super) async fn no_polling(ctx: Ctx) -> Proof {
 }
 
 pub(super) async fn frees_itself(ctx: Ctx) -> Proof {
-    let ttl = ctx.ttl(Duration::from_secs(2));
+    let ttl = ctx.short_ttl();
     let other = ctx.open().await?;
     let theirs = RwLock::new(&other, "job");
     for (dying, next) in [(Read, Write), (Write, Read)] {

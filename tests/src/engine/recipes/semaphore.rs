@@ -181,7 +181,7 @@ pub(super) async fn forgetful(ctx: Ctx) -> Proof {
 pub(super) async fn frees_itself(ctx: Ctx) -> Proof {
     let (dying, tap) = Tap::open(&ctx, Options::new()).await?;
     let other = ctx.open().await?;
-    let ttl = ctx.ttl(Duration::from_millis(1200));
+    let ttl = ctx.short_ttl();
     let stays = Semaphore::new(&other, "job", 2)?.acquire().await?;
     let lost = Semaphore::new(&dying, "job", 2)?.acquire().ttl(ttl).await?;
     let semaphore = Semaphore::new(&other, "job", 2)?;
