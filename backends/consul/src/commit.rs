@@ -1,5 +1,5 @@
 //! Commits. Sends the form of a batch that fits the expected state of its keys. If a refusal shows another state, sends
-//! the form that fits it.
+//! the form that fits it. If a reply is lost, the random number in `Flags` can prove that the write was applied (contract 10.4).
 
 use std::sync::Arc;
 

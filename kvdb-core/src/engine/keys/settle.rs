@@ -1,6 +1,6 @@
 //! What a write returns if its reply was lost (contract 10.4). On Consul, the backend's `commit.rs` tries to prove it first.
 //!
-//! A plain put, without conditions, returns `Ambiguous` at once: nothing could prove whether it was applied. So does every
+//! A plain put, without conditions, returns `Ambiguous` at once: a second attempt could apply it twice. So does every
 //! write whose time is over.
 //!
 //! A write under conditions can often be finished: it returns its result if the key proves that it was applied, or is sent
@@ -70,9 +70,9 @@ impl Core {
         deadline: &mut Deadline,
     ) -> Result<Settled> {
         let is_native = matches!(attempt.request, Request::Txn(_));
-        let can_tell = is_native || matches!(attempt.guard, Some(Guard::Absent(_) | Guard::Unchanged(..)));
+        let can_settle = is_native || matches!(attempt.guard, Some(Guard::Absent(_) | Guard::Unchanged(..)));
         // After a timeout no time is left.
-        if !can_tell || *error.kind() == ErrorKind::Timeout {
+        if !can_settle || *error.kind() == ErrorKind::Timeout {
             return Err(error);
         }
         let Ok(now) = self.fetch(write.key, deadline).await else { return Err(error) };
