@@ -79,7 +79,7 @@ struct State {
     since: Option<Instant>,
     reported: bool,
     /// The callback is running with `Began`.
-    telling: bool,
+    reporting: bool,
     /// How long that outage lasted, if it ended meanwhile. `Over` is reported when the callback has returned.
     ended: Option<Duration>,
 }
@@ -88,7 +88,7 @@ impl Outages {
     /// `timeout`: how long a call is retried. `goes_on`: an earlier connect has reported an outage that is not over.
     pub(crate) fn new(callback: OutageCallback, timeout: Duration, goes_on: Arc<AtomicBool>) -> Self {
         let (now, reported) = (Instant::now(), goes_on.swap(false, Ordering::AcqRel));
-        let state = State { answered: now, since: reported.then_some(now), reported, telling: false, ended: None };
+        let state = State { answered: now, since: reported.then_some(now), reported, reporting: false, ended: None };
         Self { callback, timeout, state: Mutex::new(state), store: OnceLock::new(), goes_on }
     }
 
@@ -164,7 +164,7 @@ impl Outages {
             state.answered = Instant::now();
             let since = state.since.take();
             let over = since.filter(|_| std::mem::take(&mut state.reported)).map(|since| since.elapsed());
-            if state.telling {
+            if state.reporting {
                 state.ended = over.or(state.ended);
                 return;
             }
@@ -185,14 +185,14 @@ impl Outages {
                 return;
             }
             state.reported = true;
-            state.telling = true;
+            state.reporting = true;
             lasted
         };
         self.ask_until_answered();
         self.report(&Outage::Began { lasted, left: self.timeout.saturating_sub(lasted), error });
         let ended = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-            state.telling = false;
+            state.reporting = false;
             state.ended.take()
         };
         if let Some(lasted) = ended {

@@ -54,17 +54,17 @@ async fn embedded(store: &dyn Store) -> Proof {
 }
 
 async fn show(store: &dyn Store, open: impl AsyncFn() -> kvdb::Result<Handle>) -> Proof {
-    let mut told = Vec::new();
-    let mut tell = |line: &demo::Line| {
-        told.push(line.to_string());
+    let mut delivered = Vec::new();
+    let mut report = |line: &demo::Line| {
+        delivered.push(line.to_string());
         Ok(())
     };
-    let report = demo::run(&open, &mut tell).await;
+    let report = demo::run(&open, &mut report).await;
     let report = report.map_err(|failure| Failure::new(format_args!("the demo broke off: {failure:?}")))?;
-    ensure!(report.exit_code() == 0, "{}:\n{}", report.summary(), told.join("\n"));
+    ensure!(report.exit_code() == 0, "{}:\n{}", report.summary(), delivered.join("\n"));
     // Only a store that ends with its process skips one.
     let absent = usize::from(!store.capabilities().contains(Capabilities::DURABLE));
-    ensure_eq!(report.count(Verdict::Absent), absent, "left out of:\n{}", told.join("\n"));
-    ensure_eq!(report.count(Verdict::Held), PROMISES - absent, "held of:\n{}", told.join("\n"));
+    ensure_eq!(report.count(Verdict::Absent), absent, "left out of:\n{}", delivered.join("\n"));
+    ensure_eq!(report.count(Verdict::Held), PROMISES - absent, "held of:\n{}", delivered.join("\n"));
     Ok(())
 }

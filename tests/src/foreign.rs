@@ -139,14 +139,17 @@ fn znodes() -> Proof {
         Ok((output.status.success(), String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
     };
     for (arguments, succeeds) in [(&["get", "leader"][..], false), (&["ls"], true), (&["del", "leader"], false)] {
-        let (success, out, told) = run(&uri, arguments)?;
-        ensure!(success == succeeds && out.is_empty() && told.contains(NAMED), "{arguments:?}: {out:?} {told:?}");
+        let (success, out, delivered) = run(&uri, arguments)?;
+        ensure!(
+            success == succeeds && out.is_empty() && delivered.contains(NAMED),
+            "{arguments:?}: {out:?} {delivered:?}"
+        );
     }
     let plain = format!("{uri}{NAMED}");
     ensure_eq!(kvdb(&["--store", &plain, "ls"])?, "leader\tthem\n");
     // A key of kvdb beside those of another program.
-    let (_, out, told) = run(&uri, &["put", "leader", "us"])?;
-    ensure!(out.starts_with("created leader") && told.contains(NAMED), "{out:?} {told:?}");
+    let (_, out, delivered) = run(&uri, &["put", "leader", "us"])?;
+    ensure!(out.starts_with("created leader") && delivered.contains(NAMED), "{out:?} {delivered:?}");
     ensure_eq!(kvdb(&["--store", &plain, "get", "leader"])?, "them");
     kvdb(&["--store", &plain, "put", "leader", "us", "--if-value", "them"])?;
     ensure!(zookeeper.cli(&["get /app/leader"])?.contains("us"), "zkCli sees another value");
@@ -158,8 +161,8 @@ fn not_consul() -> Proof {
     let uri = Other::uri(&etcd).replace("etcd://", "consul://");
     for arguments in [&["ls"][..], &["ls", "--keys"], &["get", "k"], &["snapshot"]] {
         let output = command(&[&["--store", &uri], arguments].concat())?.output()?;
-        let told = String::from_utf8_lossy(&output.stderr);
-        ensure!(!output.status.success() && told.contains("not Consul"), "{arguments:?}: {output:?}");
+        let delivered = String::from_utf8_lossy(&output.stderr);
+        ensure!(!output.status.success() && delivered.contains("not Consul"), "{arguments:?}: {output:?}");
     }
     Ok(())
 }

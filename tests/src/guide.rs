@@ -82,14 +82,14 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 fn compare(guide: &str, heading: &str, names: &str, trials: &BTreeSet<String>) -> Result<(), String> {
     let (_, section) = guide.split_once(heading).ok_or(format!("the guide has no section {heading:?}"))?;
     let section = section.split_once("\n## ").map_or(section, |(section, _)| section);
-    let mut told = BTreeSet::new();
+    let mut delivered = BTreeSet::new();
     // The first two lines are the head.
     for row in section.lines().filter(|line| line.starts_with('|')).skip(2) {
         let cells: Vec<&str> = row.trim_matches('|').split('|').collect();
         let [theirs, _ours, proofs] = cells.as_slice() else {
             return Err(format!("a row without three cells: {row}"));
         };
-        told.extend(quoted(theirs));
+        delivered.extend(quoted(theirs));
         if quoted(proofs).next().is_none() {
             return Err(format!("a row without a trial: {row}"));
         }
@@ -97,7 +97,7 @@ fn compare(guide: &str, heading: &str, names: &str, trials: &BTreeSet<String>) -
             return Err(format!("the table of {heading:?} names a trial that does not exist: {proof}"));
         }
     }
-    match names.split_whitespace().find(|name| !told.contains(name)) {
+    match names.split_whitespace().find(|name| !delivered.contains(name)) {
         Some(name) => Err(format!("the table of {heading:?} lacks {name}")),
         None => Ok(()),
     }

@@ -64,16 +64,16 @@ mod tests {
     #[tokio::test]
     async fn parts_run_beside_the_connection_and_outlive_it() {
         let parts = ConnectionExecutor::default();
-        let ((begin, begun), (tell, told), (end, ending)) =
+        let ((begin, begun), (report, delivered), (end, ending)) =
             (oneshot::channel(), oneshot::channel(), oneshot::channel());
         let inner = parts.clone();
         parts.execute(async move {
             begun.await.unwrap();
-            tell.send(()).unwrap();
+            report.send(()).unwrap();
             inner.execute(async move { ending.await.unwrap() });
         });
         let driver = tokio::spawn(parts.drive(async move { begin.send(()).unwrap() }));
-        told.await.unwrap();
+        delivered.await.unwrap();
         assert!(!driver.is_finished(), "a part still runs");
         end.send(()).unwrap();
         driver.await.unwrap();

@@ -13,7 +13,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn help_tells_every_server_and_variable() {
+fn help_lists_every_server_and_variable() {
     let help = fetch().arg("--help").output().unwrap();
     assert!(help.status.success());
     for word in ["protoc", "etcd", "consul", "KVDB_SERVERS_DIR", "DEBIAN_MIRROR"] {

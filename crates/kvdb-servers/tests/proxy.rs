@@ -15,14 +15,14 @@ const SHORT: Duration = Duration::from_millis(100);
 
 struct Echo {
     port: u16,
-    heard: Arc<AtomicU64>,
+    received: Arc<AtomicU64>,
 }
 
 fn echo() -> Echo {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
-    let heard = Arc::new(AtomicU64::new(0));
-    let count = Arc::clone(&heard);
+    let received = Arc::new(AtomicU64::new(0));
+    let count = Arc::clone(&received);
     thread::spawn(move || {
         for stream in listener.incoming() {
             let (mut stream, count) = (stream.unwrap(), Arc::clone(&count));
@@ -37,7 +37,7 @@ fn echo() -> Echo {
             });
         }
     });
-    Echo { port, heard }
+    Echo { port, received }
 }
 
 fn connect(proxy: &Proxy) -> TcpStream {
@@ -115,7 +115,7 @@ fn a_stalled_connection_says_nothing_and_then_goes_on() {
         stream.set_read_timeout(Some(SHORT)).unwrap();
         assert_eq!(read_error(stream), ErrorKind::WouldBlock);
     }
-    assert_eq!(server.heard.load(Ordering::SeqCst), 6);
+    assert_eq!(server.received.load(Ordering::SeqCst), 6);
 
     proxy.heal().unwrap();
     for mut stream in [&old, &new] {
@@ -135,7 +135,7 @@ fn requests_whose_replies_are_dropped_reach_the_server_and_then_the_connection_i
     proxy.drop_replies(SHORT);
     stream.write_all(b"lost").unwrap();
     assert_eq!(read_error(stream), ErrorKind::ConnectionReset);
-    assert_eq!(server.heard.load(Ordering::SeqCst), 10);
+    assert_eq!(server.received.load(Ordering::SeqCst), 10);
     assert_eq!((proxy.bytes_down(), proxy.bytes_swallowed()), (6, 4));
 
     let hold = Duration::from_secs(3600);
@@ -162,7 +162,7 @@ fn a_connection_is_reset_after_so_many_bytes_of_answers() {
 }
 
 #[test]
-fn half_closed_the_client_reads_the_end_and_the_server_still_hears() {
+fn half_closed_the_client_reads_the_end_and_the_server_still_receives() {
     let server = echo();
     let proxy = Proxy::start(server.port).unwrap();
     let mut stream = &connect(&proxy);
@@ -170,7 +170,7 @@ fn half_closed_the_client_reads_the_end_and_the_server_still_hears() {
     proxy.half_close();
     assert_eq!(stream.read(&mut [0; 1]).unwrap(), 0);
     stream.write_all(b"still").unwrap();
-    eventually("the server hears it", || server.heard.load(Ordering::SeqCst) == 11);
+    eventually("the server receives it", || server.received.load(Ordering::SeqCst) == 11);
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn session(endpoint: &str, timeout: i32) -> (TcpStream, i32, i64) {
 }
 
 #[test]
-fn one_server_grants_sessions_from_two_ticks_to_forty_seconds_and_tells_their_end() {
+fn one_server_grants_sessions_from_two_ticks_to_forty_seconds_and_reports_their_end() {
     let zookeeper = ZooKeeper::start(ZooKeeperSetup::default().client_proxy()).unwrap();
     assert_eq!(zookeeper.leader().unwrap(), 0);
     let member = zookeeper.member(0).unwrap();

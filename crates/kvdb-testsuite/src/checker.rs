@@ -13,7 +13,7 @@ use kvdb_core::{Event, KvAction, KvPair, Revision};
 
 /// One change, as a writer got it as a result, or a watch delivered it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct Delivered {
     /// The revision of the change.
     pub revision: Revision,
     /// The key.
@@ -24,7 +24,7 @@ pub struct Told {
     pub created: Revision,
 }
 
-impl Told {
+impl Delivered {
     fn of(event: &Event) -> Option<Self> {
         let pair = event.pair()?;
         Some(Self {
@@ -39,7 +39,7 @@ impl Told {
 
 /// The results of concurrent writers, by revision.
 #[derive(Debug, Default)]
-pub struct Truth(Mutex<BTreeMap<(Revision, String), Told>>);
+pub struct Truth(Mutex<BTreeMap<(Revision, String), Delivered>>);
 
 impl Truth {
     /// Notes the result of a put.
@@ -53,14 +53,18 @@ impl Truth {
     }
 
     fn note(&self, pair: &KvPair, value: Option<Bytes>) {
-        let told = Told { revision: pair.modified_index, key: pair.key.clone(), value, created: pair.created_index };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert((told.revision, told.key.clone()), told);
+        let delivered =
+            Delivered { revision: pair.modified_index, key: pair.key.clone(), value, created: pair.created_index };
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert((delivered.revision, delivered.key.clone()), delivered);
     }
 
     /// Returns the changes above a revision whose key passes `filter`, in the order of revision and key.
-    pub fn above(&self, after: Revision, filter: impl Fn(&str) -> bool) -> Vec<Told> {
+    pub fn above(&self, after: Revision, filter: impl Fn(&str) -> bool) -> Vec<Delivered> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.values().filter(|told| told.revision > after && filter(&told.key)).cloned().collect()
+        all.values().filter(|delivered| delivered.revision > after && filter(&delivered.key)).cloned().collect()
     }
 
     /// The greatest revision that a writer got.
@@ -82,7 +86,7 @@ pub struct Checker {
     absent: BTreeSet<String>,
     bookmark: Revision,
     synced: bool,
-    told: Vec<Told>,
+    delivered: Vec<Delivered>,
 }
 
 impl Checker {
@@ -97,7 +101,7 @@ impl Checker {
             absent: BTreeSet::new(),
             bookmark: Revision::ZERO,
             synced: true,
-            told: Vec::new(),
+            delivered: Vec::new(),
         }
     }
 
@@ -120,12 +124,12 @@ impl Checker {
 
     /// The revision of the last change.
     pub fn last(&self) -> Revision {
-        self.told.last().map_or(self.start, |told| told.revision)
+        self.delivered.last().map_or(self.start, |delivered| delivered.revision)
     }
 
     /// The changes that were delivered, without the present state at the beginning of a `current` watch.
-    pub fn told(&self) -> &[Told] {
-        &self.told
+    pub fn delivered(&self) -> &[Delivered] {
+        &self.delivered
     }
 
     /// The revision at which the watch began. For a `current` watch, that of its `Synced`.
@@ -159,80 +163,86 @@ impl Checker {
             Event::Resynced { .. } => return Err(format!("unexpected {event:?}")),
             _ => {}
         }
-        let told = Told::of(event).ok_or_else(|| format!("unknown event {event:?}"))?;
-        if !told.key.starts_with(&self.prefix) {
-            return Err(format!("filter: {} is not below {}", told.key, self.prefix));
+        let delivered = Delivered::of(event).ok_or_else(|| format!("unknown event {event:?}"))?;
+        if !delivered.key.starts_with(&self.prefix) {
+            return Err(format!("filter: {} is not below {}", delivered.key, self.prefix));
         }
         if !self.synced {
-            return self.take_present(&told);
+            return self.take_present(&delivered);
         }
-        self.in_order(&told)?;
-        self.against_state(event, &told)?;
-        self.told.push(told);
+        self.in_order(&delivered)?;
+        self.against_state(event, &delivered)?;
+        self.delivered.push(delivered);
         Ok(())
     }
 
-    fn take_present(&mut self, told: &Told) -> Result<(), String> {
-        let Some(value) = &told.value else {
-            return Err(format!("current: {} delivered as deleted before Synced", told.key));
+    fn take_present(&mut self, delivered: &Delivered) -> Result<(), String> {
+        let Some(value) = &delivered.value else {
+            return Err(format!("current: {} delivered as deleted before Synced", delivered.key));
         };
-        match self.state.insert(told.key.clone(), (told.created, value.clone())) {
+        match self.state.insert(delivered.key.clone(), (delivered.created, value.clone())) {
             None => Ok(()),
-            Some(_) => Err(format!("unique: {} delivered twice in the present state", told.key)),
+            Some(_) => Err(format!("unique: {} delivered twice in the present state", delivered.key)),
         }
     }
 
-    fn in_order(&self, told: &Told) -> Result<(), String> {
-        if told.revision <= self.start {
-            return Err(format!("after {}: delivered {} at {}", self.start, told.key, told.revision));
+    fn in_order(&self, delivered: &Delivered) -> Result<(), String> {
+        if delivered.revision <= self.start {
+            return Err(format!("after {}: delivered {} at {}", self.start, delivered.key, delivered.revision));
         }
-        if told.revision <= self.bookmark {
-            return Err(format!("bookmarkable: {} at {} after Progress({})", told.key, told.revision, self.bookmark));
+        if delivered.revision <= self.bookmark {
+            return Err(format!(
+                "bookmarkable: {} at {} after Progress({})",
+                delivered.key, delivered.revision, self.bookmark
+            ));
         }
-        if told.revision < self.last() {
-            return Err(format!("ordered: {} at {} after {}", told.key, told.revision, self.last()));
+        if delivered.revision < self.last() {
+            return Err(format!("ordered: {} at {} after {}", delivered.key, delivered.revision, self.last()));
         }
-        let mut same = self.told.iter().rev().take_while(|earlier| earlier.revision == told.revision);
-        if same.any(|earlier| earlier.key == told.key) {
-            return Err(format!("unique: {} at {} delivered twice", told.key, told.revision));
+        let mut same = self.delivered.iter().rev().take_while(|earlier| earlier.revision == delivered.revision);
+        if same.any(|earlier| earlier.key == delivered.key) {
+            return Err(format!("unique: {} at {} delivered twice", delivered.key, delivered.revision));
         }
         Ok(())
     }
 
-    fn against_state(&mut self, event: &Event, told: &Told) -> Result<(), String> {
+    fn against_state(&mut self, event: &Event, delivered: &Delivered) -> Result<(), String> {
         let pair = event.pair().ok_or("no pair")?;
-        let before = self.state.get(&told.key).cloned();
-        let known = self.replayed || before.is_some() || self.absent.contains(&told.key);
+        let before = self.state.get(&delivered.key).cloned();
+        let known = self.replayed || before.is_some() || self.absent.contains(&delivered.key);
         if known {
             let expected = match (&before, event) {
                 (None, Event::Put(_)) => KvAction::Create,
                 (Some(_), Event::Put(_)) => KvAction::Set,
                 (Some(_), Event::Expire(_)) => KvAction::Expire,
                 (Some(_), _) => KvAction::Delete,
-                (None, _) => return Err(format!("create or set: {} deleted while absent", told.key)),
+                (None, _) => return Err(format!("create or set: {} deleted while absent", delivered.key)),
             };
             if pair.action != expected {
-                return Err(format!("create or set: {} at {} is {:?}", told.key, told.revision, pair.action));
+                return Err(format!("create or set: {} at {} is {:?}", delivered.key, delivered.revision, pair.action));
             }
-            let created = before.as_ref().map_or(told.revision, |(created, _)| *created);
-            if told.created != created {
-                return Err(format!("created index of {} is {}, not {created}", told.key, told.created));
+            let created = before.as_ref().map_or(delivered.revision, |(created, _)| *created);
+            if delivered.created != created {
+                return Err(format!("created index of {} is {}, not {created}", delivered.key, delivered.created));
             }
             if self.previous {
                 let previous = pair.previous.as_ref().map(|pair| (pair.created_index, pair.value.clone()));
                 if previous != before {
-                    return Err(format!("previous: {} at {}: {previous:?}, not {before:?}", told.key, told.revision));
+                    return Err(format!(
+                        "previous: {} at {}: {previous:?}, not {before:?}",
+                        delivered.key, delivered.revision
+                    ));
                 }
             }
         }
-        match &told.value {
+        match &delivered.value {
             Some(value) => {
-                self.absent.remove(&told.key);
-                self.state.insert(told.key.clone(), (told.created, value.clone()));
+                self.absent.remove(&delivered.key);
+                self.state.insert(delivered.key.clone(), (delivered.created, value.clone()));
             }
             None => {
-                self.state.remove(&told.key);
-                self.absent.insert(told.key.clone());
+                self.state.remove(&delivered.key);
+                self.absent.insert(delivered.key.clone());
             }
         }
         Ok(())
@@ -244,15 +254,15 @@ impl Checker {
     /// The first difference.
     pub fn finish(&self, truth: &Truth) -> Result<(), String> {
         let expected = truth.above(self.start, |key| key.starts_with(&self.prefix));
-        let mut told = self.told.clone();
-        told.sort_by(|a, b| (a.revision, &a.key).cmp(&(b.revision, &b.key)));
-        for (n, told) in told.iter().enumerate() {
+        let mut delivered = self.delivered.clone();
+        delivered.sort_by(|a, b| (a.revision, &a.key).cmp(&(b.revision, &b.key)));
+        for (n, delivered) in delivered.iter().enumerate() {
             match expected.get(n) {
-                Some(expected) if expected == told => {}
-                expected => return Err(format!("reliable: delivered {told:?} where the truth is {expected:?}")),
+                Some(expected) if expected == delivered => {}
+                expected => return Err(format!("reliable: delivered {delivered:?} where the truth is {expected:?}")),
             }
         }
-        match expected.get(told.len()) {
+        match expected.get(delivered.len()) {
             None => Ok(()),
             Some(missing) => Err(format!("reliable: {missing:?} was never delivered")),
         }
@@ -263,8 +273,8 @@ impl Checker {
     /// # Errors
     /// The first difference.
     pub fn resume(&self, second: &Self) -> Result<(), String> {
-        let rest: Vec<_> = self.told.iter().filter(|told| told.revision > second.start).collect();
-        let again: Vec<_> = second.told.iter().collect();
+        let rest: Vec<_> = self.delivered.iter().filter(|delivered| delivered.revision > second.start).collect();
+        let again: Vec<_> = second.delivered.iter().collect();
         if rest == again {
             return Ok(());
         }

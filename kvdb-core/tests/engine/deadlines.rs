@@ -44,20 +44,20 @@ impl Interceptor for Retries {
 }
 
 #[tokio::test]
-async fn every_wrapper_is_told_how_often_a_call_was_repeated() {
+async fn every_wrapper_sees_how_often_a_call_was_repeated() {
     let (faulty, kv) = store();
     let wrappers = ["one", "two"].map(|name| Arc::new(Retries(name, AtomicU64::default())));
     wrappers.iter().for_each(|wrapper| kv.wrap(Arc::clone(wrapper) as _).unwrap());
-    let told = || wrappers.each_ref().map(|wrapper| wrapper.1.load(Ordering::SeqCst));
+    let delivered = || wrappers.each_ref().map(|wrapper| wrapper.1.load(Ordering::SeqCst));
     faulty.refusals.store(2, Ordering::SeqCst);
     kv.get("a").await.unwrap();
-    assert_eq!(told(), [2, 2]);
+    assert_eq!(delivered(), [2, 2]);
     kv.get("a").await.unwrap();
-    assert_eq!(told(), [0, 0]);
+    assert_eq!(delivered(), [0, 0]);
     // A task of its own writes.
     faulty.refusals.store(3, Ordering::SeqCst);
     kv.put("a", "1").ttl(Duration::from_secs(60)).await.unwrap();
-    assert_eq!(told(), [3, 3]);
+    assert_eq!(delivered(), [3, 3]);
 }
 
 #[tokio::test]

@@ -135,14 +135,14 @@ async fn a_waiter_behind_two_does_not_hold_when_the_nearer_one_leaves() {
 }
 
 #[tokio::test]
-async fn a_waiter_is_told_at_once_when_its_handle_revokes_its_lease() {
+async fn a_waiter_fails_at_once_when_its_handle_revokes_its_lease() {
     let (faulty, kv) = counted();
     let held = kv.lock("job").ttl(Duration::from_secs(600)).await.unwrap();
     let mut queue = waiters(&(faulty.clone() as _)).await;
     let waiting = one_more(&faulty, &kv, &mut queue).await;
     let beside = kv.lock("beside").await.unwrap();
     kv.lease_revoke(beside.lease.as_ref().unwrap(), CallOptions::default()).await.unwrap();
-    match soon("the waiter is told", waiting).await.unwrap() {
+    match soon("the waiter gets the error", waiting).await.unwrap() {
         Err(error) => assert_eq!(*error.kind(), ErrorKind::LockLost),
         Ok(_) => panic!("two hold the lock"),
     }

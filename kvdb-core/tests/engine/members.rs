@@ -36,8 +36,8 @@ async fn a_watch_asked_of_a_member_that_lags_begins_where_it_should() {
     // A watch after a future revision waits until the store has reached it.
     let mut ahead = kv.watch_key("a").after(written.modified_index.get() + 1).await.unwrap();
     kv.put("a", "3").await.unwrap();
-    let told = kv.put("a", "4").await.unwrap().modified_index;
-    assert_eq!(pair(&mut ahead).await.modified_index, told);
+    let delivered = kv.put("a", "4").await.unwrap().modified_index;
+    assert_eq!(pair(&mut ahead).await.modified_index, delivered);
 }
 
 #[tokio::test]

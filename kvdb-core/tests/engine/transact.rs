@@ -74,7 +74,7 @@ async fn without_native_transactions_only_the_necessary_keys_are_read() {
     assert_eq!(faulty.take_calls(), ["get"]);
     kv.txn().then(get("a")).then(get("b")).await.unwrap().or_err().unwrap();
     assert_eq!(faulty.take_calls(), ["get", "get", "commit"]);
-    // One that does nothing tells the present revision.
+    // One that does nothing reports the present revision.
     assert!(kv.txn().await.unwrap().revision > before.modified_index);
     assert_eq!(faulty.take_calls(), ["get"]);
 }

@@ -38,15 +38,15 @@ async fn after_a_gap_a_watch_delivers_the_differences_and_reports_the_gap() {
     kv.put("d/set", "2").await.unwrap();
     let last = kv.put("d/new", "1").await.unwrap().modified_index;
     kv.compact(last).await.unwrap();
-    let mut told = Vec::new();
+    let mut delivered = Vec::new();
     let complete = loop {
         match item(&mut watch).await.unwrap() {
             Event::Resynced { complete, .. } => break complete,
-            event => told.push((event.pair().unwrap().key.clone(), matches!(event, Event::Put(_)))),
+            event => delivered.push((event.pair().unwrap().key.clone(), matches!(event, Event::Put(_)))),
         }
     };
     let expected = [("d/set", true), ("d/new", true), ("d/gone", false)];
-    assert_eq!(told, expected.map(|(key, put)| (key.to_owned(), put)));
+    assert_eq!(delivered, expected.map(|(key, put)| (key.to_owned(), put)));
     assert!(!complete);
     kv.put("d/kept", "2").await.unwrap();
     assert_eq!(item(&mut watch).await.unwrap().pair().unwrap().key, "d/kept");
@@ -162,7 +162,7 @@ async fn a_dropped_next_loses_no_event() {
     }
 }
 
-/// The state of the whole store, as a store without history tells it after a break.
+/// The state of the whole store, as a store without history reports it after a break.
 async fn state(backend: &dyn Backend) -> Changes {
     let page = backend.list(&KeyRange::all(), &Scan::default()).next().await.unwrap().unwrap();
     Changes::Resync { revision: page.revision, present: page.entries }
@@ -179,22 +179,22 @@ async fn an_older_state_does_not_undo_delivered_events() {
     // The shared watch breaks and reads the state. After another write, a new watch starts and reads a newer state.
     let before = state(&*faulty).await;
     let Changes::Resync { revision, .. } = before else { unreachable!() };
-    let told = kv.put("d/b", "1").await.unwrap().modified_index;
+    let delivered = kv.put("d/b", "1").await.unwrap().modified_index;
     let mut watch = kv.watch_tree("d").current().await.unwrap();
     for _ in 0..2 {
         assert!(matches!(item(&mut watch).await.unwrap(), Event::Put(_)));
     }
-    assert_eq!(item(&mut watch).await.unwrap(), Event::Synced(told));
+    assert_eq!(item(&mut watch).await.unwrap(), Event::Synced(delivered));
     script.send(before).unwrap();
     // The feed goes on behind that state.
     let after = state(&*faulty).await;
     let Changes::Resync { present, .. } = after else { unreachable!() };
-    let again = present.into_iter().find(|entry| entry.modified == told).unwrap();
-    assert!(revision < told);
+    let again = present.into_iter().find(|entry| entry.modified == delivered).unwrap();
+    assert!(revision < delivered);
     script
-        .send(Changes::Batch { revision: told, changes: vec![Change::Put { entry: again, previous: None }] })
+        .send(Changes::Batch { revision: delivered, changes: vec![Change::Put { entry: again, previous: None }] })
         .unwrap();
-    assert_eq!(item(&mut watch).await.unwrap(), Event::Resynced { revision: told, complete: false });
+    assert_eq!(item(&mut watch).await.unwrap(), Event::Resynced { revision: delivered, complete: false });
     let last = kv.put("d/c", "1").await.unwrap();
     let present = match state(&*faulty).await {
         Changes::Resync { present, .. } => present,
@@ -235,21 +235,21 @@ async fn a_blocking_callback_blocks_nothing_else_on_a_single_thread_runtime() {
 async fn blocks() {
     let kv = store();
     let (go_on, wait) = std::sync::mpsc::channel::<()>();
-    let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
-    let blocks = tell.clone();
+    let (report, mut delivered) = tokio::sync::mpsc::unbounded_channel();
+    let blocks = report.clone();
     let blocking = call_back(kv.watch_key("a").await.unwrap(), move |_| {
         blocks.send("blocked").unwrap();
         let _ = wait.recv();
         Ok(())
     });
     let free = call_back(kv.watch_key("b").await.unwrap(), move |_| {
-        tell.send("free").unwrap();
+        report.send("free").unwrap();
         Ok(())
     });
     kv.put("a", "1").await.unwrap();
-    assert_eq!(next(&mut told).await, "blocked");
+    assert_eq!(next(&mut delivered).await, "blocked");
     kv.put("b", "1").await.unwrap();
-    assert_eq!(next(&mut told).await, "free");
+    assert_eq!(next(&mut delivered).await, "free");
     drop(go_on);
     blocking.unwrap().cancel();
     free.unwrap().cancel();

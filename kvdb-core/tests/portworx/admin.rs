@@ -186,14 +186,14 @@ async fn what_is_set_on_a_store_is_what_it_answers() {
     kv.set_lock_hold_duration(Duration::ZERO);
     assert_eq!((kv.get_lock_hold_duration(), kv.lock_hold_duration()), (Duration::ZERO, None));
 
-    let (told, mut heard) = tokio::sync::mpsc::unbounded_channel();
+    let (delivered, mut received) = tokio::sync::mpsc::unbounded_channel();
     let inside = kv.clone();
     kv.set_fatal_cb(Arc::new(move |error| {
         inside.set_fatal_cb(Arc::new(|_| {}));
-        told.send(error.kind().clone()).unwrap();
+        delivered.send(error.kind().clone()).unwrap();
     }));
     let lock = kv.lock_with_timeout("job", "me", Duration::ZERO, Duration::from_millis(10)).await.unwrap();
-    assert_eq!(crate::common::next(&mut heard).await, ErrLockHoldTimeoutTriggered);
+    assert_eq!(crate::common::next(&mut received).await, ErrLockHoldTimeoutTriggered);
     kv.unlock(&lock).await.unwrap();
 }
 

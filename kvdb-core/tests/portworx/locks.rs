@@ -50,18 +50,18 @@ async fn a_stale_unlock_does_not_free_the_next_holder() {
 }
 
 #[tokio::test]
-async fn a_lock_held_too_long_is_told_once_and_stays() {
-    let (told, mut heard) = mpsc::unbounded_channel();
-    let kv = open(backend(), &Options::new().on_fatal(move |error| told.send(error.kind().clone()).unwrap()));
+async fn a_lock_held_too_long_is_reported_once_and_stays() {
+    let (delivered, mut received) = mpsc::unbounded_channel();
+    let kv = open(backend(), &Options::new().on_fatal(move |error| delivered.send(error.kind().clone()).unwrap()));
     let lock = kv.lock_with_timeout("job", "me", Duration::ZERO, Duration::from_millis(10)).await.unwrap();
-    assert_eq!(next(&mut heard).await, ErrLockHoldTimeoutTriggered);
+    assert_eq!(next(&mut received).await, ErrLockHoldTimeoutTriggered);
     assert!(lock.is_held());
     assert!(kv.is_key_locked("job").await.unwrap().0);
     kv.unlock(&lock).await.unwrap();
     kv.set_lock_hold_duration(Some(Duration::from_millis(10)));
     let lock = kv.lock_with_timeout("job", "me", Duration::ZERO, NO_LIMIT).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(heard.try_recv().is_err());
+    assert!(received.try_recv().is_err());
     kv.unlock(&lock).await.unwrap();
 }
 

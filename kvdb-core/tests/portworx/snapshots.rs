@@ -120,7 +120,7 @@ async fn collected_updates_are_replayed_by_prefix_and_index_in_order() {
 }
 
 #[tokio::test]
-async fn a_callbacks_error_ends_the_replay_and_a_bad_start_is_told() {
+async fn a_callbacks_error_ends_the_replay_and_a_bad_start_is_reported() {
     let kv = store();
     let collector = new_updates_collector(&kv, "", 0).await.unwrap();
     let last = kv.put("a", "1", 0).await.unwrap().modified_index;

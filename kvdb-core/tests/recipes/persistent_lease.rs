@@ -9,7 +9,7 @@ use kvdb_core::{Operation, Options};
 
 use crate::common::{Faulty, open, soon, until};
 
-/// Refuses puts while it is told to, and writes down what passes.
+/// Refuses puts while it is switched on, and writes down what passes.
 #[derive(Debug, Default)]
 struct Guarded {
     refuses: AtomicBool,

@@ -12,8 +12,8 @@ async fn a_watch_that_ends_without_an_error_is_no_success() {
     let faulty = Arc::new(Faulty::default());
     let kv = open(faulty.clone(), &Options::new());
     kv.put("a", "1").await.unwrap();
-    let (script, told) = mpsc::unbounded_channel();
-    *faulty.script.lock().unwrap() = Some(told);
+    let (script, delivered) = mpsc::unbounded_channel();
+    *faulty.script.lock().unwrap() = Some(delivered);
     let waiting = tokio::spawn({
         let kv = kv.clone();
         async move { wait_for(&kv, "a", Condition::Absent).await }

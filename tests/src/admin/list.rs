@@ -44,12 +44,12 @@ pub(super) async fn unhealthy(on: Place) -> Proof {
     let ids = on.cluster.members().iter().map(|member| member.id()).collect::<Result<Vec<u64>, _>>()?;
     let members = until(&kv, &ids, &ids).await?;
     for (member, id) in on.cluster.members().iter().zip(&ids) {
-        let Some(told) = members.get(id) else { fail!("{id:x} is missing in {members:?}") };
-        ensure_eq!((told.id.as_str(), told.name.as_str()), (format!("{id:x}").as_str(), member.name()));
-        ensure_eq!(told.client_urls, [member.endpoint()]);
-        ensure!(told.peer_urls.iter().all(|url| url.starts_with("http://127.0.0.1:")), "{told:?}");
-        ensure_eq!((told.started, told.learner), (true, false), "{told:?}");
-        ensure!(told.db_size > 0 && told.version.starts_with("3."), "{told:?}");
+        let Some(delivered) = members.get(id) else { fail!("{id:x} is missing in {members:?}") };
+        ensure_eq!((delivered.id.as_str(), delivered.name.as_str()), (format!("{id:x}").as_str(), member.name()));
+        ensure_eq!(delivered.client_urls, [member.endpoint()]);
+        ensure!(delivered.peer_urls.iter().all(|url| url.starts_with("http://127.0.0.1:")), "{delivered:?}");
+        ensure_eq!((delivered.started, delivered.learner), (true, false), "{delivered:?}");
+        ensure!(delivered.db_size > 0 && delivered.version.starts_with("3."), "{delivered:?}");
     }
     ensure!(members.values().any(|member| member.revision >= written), "{members:?}");
     ensure_eq!(members.values().filter(|member| member.leader).count(), 1, "{members:?}");

@@ -9,7 +9,7 @@ pub struct Cuts {
     prefix: String,
     bookmark: Revision,
     state: BTreeMap<String, Revision>,
-    told: usize,
+    delivered: usize,
 }
 
 impl Cuts {
@@ -21,8 +21,8 @@ impl Cuts {
 
     /// The changes that were delivered.
     #[must_use]
-    pub fn told(&self) -> usize {
-        self.told
+    pub fn delivered(&self) -> usize {
+        self.delivered
     }
 
     /// The existing keys, each with its last write.
@@ -41,7 +41,7 @@ impl Cuts {
         }
         // The differences came before it, as events of their own.
         let Some(pair) = event.pair() else { return Ok(()) };
-        self.told += 1;
+        self.delivered += 1;
         if !pair.key.starts_with(&self.prefix) {
             return Err(format!("filter: {} is not below {}", pair.key, self.prefix));
         }
@@ -97,6 +97,6 @@ mod tests {
             cuts.take(&event).unwrap();
         }
         assert_eq!(*cuts.state(), BTreeMap::from([("y".to_owned(), Revision::new(3))]));
-        assert_eq!(cuts.told(), 3);
+        assert_eq!(cuts.delivered(), 3);
     }
 }

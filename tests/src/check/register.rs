@@ -41,11 +41,11 @@ pub(super) fn step(
             (holds && agrees(shown, seen, names)).then_some(next)
         }
         Answer::Refused(refusal) => {
-            let told = match refusal {
+            let delivered = match refusal {
                 Refusal::Absent => state.is_none(),
                 Refusal::Present | Refusal::Other => state.is_some(),
             };
-            (!holds && told).then_some(state)
+            (!holds && delivered).then_some(state)
         }
         Answer::Failed => Some(state),
     }

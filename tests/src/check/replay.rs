@@ -50,7 +50,7 @@ impl Found {
             ("stale", &self.stale),
             ("wrong", &self.wrong),
         ];
-        let told: Vec<String> = kinds
+        let delivered: Vec<String> = kinds
             .iter()
             .filter(|(_, found)| !found.is_empty())
             .map(|(kind, found)| {
@@ -58,7 +58,7 @@ impl Found {
                 format!("{} {kind}: {}", found.len(), first.join("; "))
             })
             .collect();
-        (!told.is_empty()).then(|| told.join("\n"))
+        (!delivered.is_empty()).then(|| delivered.join("\n"))
     }
 }
 
@@ -232,7 +232,7 @@ impl<'a> Replay<'a> {
             let stood = revisions.into_iter().next().flatten();
             self.found.unknown_stand += usize::from(stood.is_some() && call.is_unknown());
             if let Some(stood) = stood
-                && call.revision.is_some_and(|told| told != stood)
+                && call.revision.is_some_and(|delivered| delivered != stood)
             {
                 self.found.wrong.push(format!("stands at {stood}: {call:?}"));
             }

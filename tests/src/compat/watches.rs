@@ -56,7 +56,7 @@ pub(super) async fn first_change(on: On) -> Proof {
         eventually("the watch is registered", || async { Ok(registered.0.load(Ordering::SeqCst) == round + 1) })
             .await?;
         other.store("k/below", "of another key").await?;
-        ensure!(!watching.is_finished(), "another key's change is told");
+        ensure!(!watching.is_finished(), "another key's change is reported");
         match value {
             Some(value) => other.store("k", value).await?,
             None => other.delete("k").await?,
@@ -73,30 +73,30 @@ pub(super) async fn first_change(on: On) -> Proof {
 }
 
 /// The arguments of a callback.
-type Told = (String, String, i32, u32);
+type Delivered = (String, String, i32, u32);
 
 /// Returns a callback that sends its arguments to a channel and returns the result of `goes_on`.
-fn tell(
+fn report(
     goes_on: impl Fn(&str) -> bool + Send + 'static,
-) -> (impl FnMut(&str, &str, i32, &u32) -> bool + Send + 'static, mpsc::UnboundedReceiver<Told>) {
-    let (told, heard) = mpsc::unbounded_channel();
+) -> (impl FnMut(&str, &str, i32, &u32) -> bool + Send + 'static, mpsc::UnboundedReceiver<Delivered>) {
+    let (delivered, received) = mpsc::unbounded_channel();
     let callback = move |key: &str, val: &str, op: i32, userdata: &u32| {
         // The receiver may be dropped already.
-        let _ = told.send((key.to_owned(), val.to_owned(), op, *userdata));
+        let _ = delivered.send((key.to_owned(), val.to_owned(), op, *userdata));
         goes_on(val)
     };
-    (callback, heard)
+    (callback, received)
 }
 
-fn change(value: &str, op: i32) -> Option<Told> {
+fn change(value: &str, op: i32) -> Option<Delivered> {
     Some(("k".to_owned(), value.to_owned(), op, 7))
 }
 
 pub(super) async fn calls(on: On) -> Proof {
     let (kvi, other) = (on.kvi().await?.with_end_on_delete(false), on.kvi().await?);
-    let (callback, mut puts) = tell(|_| true);
+    let (callback, mut puts) = report(|_| true);
     kvi.watch_with_cb("k", KVC_KEYCHANGE_PUT, callback, 7).await?;
-    let (callback, mut deletes) = tell(|_| true);
+    let (callback, mut deletes) = report(|_| true);
     kvi.watch_with_cb("k", KVC_KEYCHANGE_DELETE, callback, 7).await?;
     for round in 0..2 {
         for value in ["1", "1", ""] {
@@ -116,14 +116,14 @@ pub(super) async fn calls(on: On) -> Proof {
 
 pub(super) async fn ends_on_false(on: On) -> Proof {
     let (kvi, other) = (on.kvi().await?, on.kvi().await?);
-    let (callback, mut heard) = tell(|value| value != "last");
+    let (callback, mut received) = report(|value| value != "last");
     let watch = kvi.watch_with_cb("k", KVC_KEYCHANGE_PUT, callback, 7).await?;
     for value in ["first", "last"] {
         other.store("k", value).await?;
-        ensure_eq!(soon("a put", heard.recv()).await?, change(value, KVC_KEYCHANGE_PUT));
+        ensure_eq!(soon("a put", received.recv()).await?, change(value, KVC_KEYCHANGE_PUT));
     }
     // The callback is dropped, and with it its sender.
-    ensure_eq!(soon("the end", heard.recv()).await?, None);
+    ensure_eq!(soon("the end", received.recv()).await?, None);
     eventually("the watch has ended", || async { Ok(watch.is_finished()) }).await?;
     ensure_eq!(watch.failure(), None, "an end that was meant");
     // Cancelling works late, and any number of times.
@@ -137,24 +137,24 @@ pub(super) async fn ends_on_delete(on: On) -> Proof {
     let (kvi, other) = (on.kvi().await?, on.kvi().await?);
     for op in [KVC_KEYCHANGE_PUT, KVC_KEYCHANGE_DELETE] {
         other.store("k", "1").await?;
-        let (callback, mut heard) = tell(|_| true);
+        let (callback, mut received) = report(|_| true);
         let watch = kvi.watch_with_cb("k", op, callback, 7).await?;
         other.delete("k").await?;
         if op == KVC_KEYCHANGE_DELETE {
-            ensure_eq!(soon("the deletion", heard.recv()).await?, change("", op));
+            ensure_eq!(soon("the deletion", received.recv()).await?, change("", op));
         }
-        ensure_eq!(soon("the end", heard.recv()).await?, None, "a watch of {op}");
+        ensure_eq!(soon("the end", received.recv()).await?, None, "a watch of {op}");
         ensure_eq!(watch.failure(), None, "a watch of {op}");
     }
     // If this is switched off, the PUT watch of `calls` continues. A watch of deletions continues until its callback
     // returns false.
     let kvi = on.kvi().await?.with_end_on_delete(false);
-    let (callback, mut heard) = tell(|_| false);
+    let (callback, mut received) = report(|_| false);
     kvi.watch_with_cb("k", KVC_KEYCHANGE_DELETE, callback, 7).await?;
     other.store("k", "1").await?;
     other.delete("k").await?;
-    ensure_eq!(soon("the deletion", heard.recv()).await?, change("", KVC_KEYCHANGE_DELETE));
-    ensure_eq!(soon("the end", heard.recv()).await?, None);
+    ensure_eq!(soon("the deletion", received.recv()).await?, change("", KVC_KEYCHANGE_DELETE));
+    ensure_eq!(soon("the end", received.recv()).await?, None);
     Ok(())
 }
 
@@ -172,7 +172,7 @@ pub(super) async fn cancelled(on: On) -> Proof {
         let watch = kvi.watch_with_cb("k", KVC_KEYCHANGE_PUT, count, ()).await?;
         // The callback of a watch that continues shows when later changes have arrived.
         let marker = on.kvi().await?;
-        let (callback, mut heard) = tell(|_| true);
+        let (callback, mut received) = report(|_| true);
         marker.watch_with_cb("k", KVC_KEYCHANGE_PUT, callback, 7).await?;
         let storm = tokio::spawn({
             let other = other.clone();
@@ -194,7 +194,7 @@ pub(super) async fn cancelled(on: On) -> Proof {
         writes += 1;
         let last = format!("marker {writes}");
         other.store("k", &last).await?;
-        while soon("the marker", heard.recv()).await?.is_some_and(|(_, value, _, _)| value != last) {}
+        while soon("the marker", received.recv()).await?.is_some_and(|(_, value, _, _)| value != last) {}
         ensure_eq!(calls.load(Ordering::SeqCst), before, "calls after {way}");
         ensure!(watch.is_finished() && watch.failure().is_none(), "{watch:?} after {way}");
     }
@@ -204,16 +204,16 @@ pub(super) async fn cancelled(on: On) -> Proof {
 pub(super) async fn breaks(on: On) -> Proof {
     let (handle, other) = (on.open().await?, on.open().await?);
     let kvi = Kvi::over(handle.clone());
-    let (callback, mut heard) = tell(|_| true);
+    let (callback, mut received) = report(|_| true);
     let watch = kvi.watch_with_cb("k", KVC_KEYCHANGE_PUT, callback, 7).await?;
     other.put("k", vec![0xff]).await?;
-    ensure_eq!(soon("the end", heard.recv()).await?, None, "called with a value that is no text");
+    ensure_eq!(soon("the end", received.recv()).await?, None, "called with a value that is no text");
     ensure_eq!(watch.failure(), Some(ErrorKind::Serialization));
-    let (callback, mut heard) = tell(|_| true);
+    let (callback, mut received) = report(|_| true);
     let watch = kvi.watch_with_cb("k", KVC_KEYCHANGE_PUT, callback, 7).await?;
     // Closes the handle below the `Kvi`, which is not informed.
     handle.close().await?;
-    ensure_eq!(soon("the end", heard.recv()).await?, None, "called with an error");
+    ensure_eq!(soon("the end", received.recv()).await?, None, "called with an error");
     ensure_eq!(watch.failure(), Some(ErrorKind::Closed));
     Ok(())
 }

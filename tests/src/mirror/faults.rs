@@ -138,10 +138,10 @@ pub(super) async fn position_changed(from: Side, to: Side) -> Proof {
     let (source, target) = (from.handle().await?, to.handle().await?);
     source.put("a", "1").await?;
     let reasons = Arc::new(Mutex::new(Vec::new()));
-    let telling = Arc::clone(&reasons);
+    let reporting = Arc::clone(&reasons);
     let mirror = Mirror::new(&source, &target).delete().on_progress(move |progress| {
         if let MirrorStage::Copying(reason) = progress.stage {
-            telling.lock().unwrap().push(reason);
+            reporting.lock().unwrap().push(reason);
         }
     });
     let running = tokio::spawn(mirror.run());

@@ -24,10 +24,10 @@ fn run(from: &str, to: &str, moment: Option<Duration>) -> Proof<Vec<Value>> {
     let mut child = command(&["mirror", from, to, "--once", "--json", "--ttl", ttl])?.stdout(Stdio::piped()).spawn()?;
     let stdout = child.stdout.take().ok_or_else(|| Failure::new("the child has no stdout"))?;
     let mut lines = BufReader::new(stdout).lines();
-    let mut told: Vec<Value> = Vec::new();
-    while told.last().is_none_or(|last| last["stage"] == "waiting") {
+    let mut delivered: Vec<Value> = Vec::new();
+    while delivered.last().is_none_or(|last| last["stage"] == "waiting") {
         match lines.next() {
-            Some(line) => told.push(serde_json::from_str(&line?)?),
+            Some(line) => delivered.push(serde_json::from_str(&line?)?),
             None => break,
         }
     }
@@ -36,11 +36,11 @@ fn run(from: &str, to: &str, moment: Option<Duration>) -> Proof<Vec<Value>> {
         child.kill()?;
     }
     for line in lines {
-        told.push(serde_json::from_str(&line?)?);
+        delivered.push(serde_json::from_str(&line?)?);
     }
     let status = child.wait()?;
-    ensure!(status.code().is_none_or(|code| code == 0), "the child ended with {status} after {told:?}");
-    Ok(told)
+    ensure!(status.code().is_none_or(|code| code == 0), "the child ended with {status} after {delivered:?}");
+    Ok(delivered)
 }
 
 pub(super) async fn rounds() -> Proof {
@@ -80,13 +80,13 @@ fn kills() -> Proof {
             longest /= 2;
         }
         let moment = longest.mul_f64(rand::random_range(0.0..1.0));
-        let told = run(&from, &to, Some(moment))?;
+        let delivered = run(&from, &to, Some(moment))?;
         let now = copied()?;
         eprintln!("kill {kill}: {now} of {KEYS} keys are there");
         ensure!(now >= there, "{now} keys after {there}: something was lost");
         if there > 0 {
-            let reason = told.iter().find_map(|told| told["reason"].as_str()).unwrap_or_default();
-            ensure!(reason.contains("an interrupted copy"), "{told:?}");
+            let reason = delivered.iter().find_map(|delivered| delivered["reason"].as_str()).unwrap_or_default();
+            ensure!(reason.contains("an interrupted copy"), "{delivered:?}");
             resumed += 1;
         }
         if now == there {
@@ -104,9 +104,9 @@ fn kills() -> Proof {
         source.put("k00001", "changed").await?;
         source.delete("k09999").await
     })?;
-    let told = run(&from, &to, None)?;
-    let read = told.last().and_then(|last| last["read"].as_u64()).map(usize::try_from);
-    let read = read.ok_or_else(|| Failure::new("it told nothing"))??;
+    let delivered = run(&from, &to, None)?;
+    let read = delivered.last().and_then(|last| last["read"].as_u64()).map(usize::try_from);
+    let read = read.ok_or_else(|| Failure::new("it reported nothing"))??;
     eprintln!("{resumed} copies went on; the last run read {read} of {KEYS} keys");
     // Both changed keys are read.
     ensure!(read >= rest && read <= rest + 2, "{read} keys were read with {there} there");

@@ -20,10 +20,10 @@ async fn mirror(from: &Handle, to: &Handle) -> Proof<MirrorProgress> {
 /// revision, so the mirror may also follow some changes after that.
 async fn run(mirror: Mirror) -> Proof<(MirrorProgress, Option<MirrorReason>)> {
     let reason = Arc::new(Mutex::new(None));
-    let telling = Arc::clone(&reason);
+    let reporting = Arc::clone(&reason);
     let mirror = mirror.once().on_progress(move |progress| {
         if let MirrorStage::Copying(reason) = progress.stage {
-            *telling.lock().unwrap() = Some(reason);
+            *reporting.lock().unwrap() = Some(reason);
         }
     });
     let done = soon("a mirror", mirror.run()).await??;
@@ -162,19 +162,19 @@ pub(super) async fn two(from: Side, to: Side) -> Proof {
     let first = tokio::spawn(Mirror::new(&source, &target).delete().id("the first").run());
     eventually("it follows", async || Ok(target.get("a").await?.is_some())).await?;
     let (other_source, other_target) = (from.handle().await?, to.handle().await?);
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let telling = Arc::clone(&told);
+    let delivered = Arc::new(Mutex::new(Vec::new()));
+    let reporting = Arc::clone(&delivered);
     let second = Mirror::new(&other_source, &other_target)
         .delete()
         .wait(Duration::from_millis(200))
-        .on_progress(move |progress| telling.lock().unwrap().push(progress.stage.clone()));
+        .on_progress(move |progress| reporting.lock().unwrap().push(progress.stage.clone()));
     let refused = soon("the second", second.run()).await?;
     expect_error(
         refused,
         "LockTimeout by the first",
         |kind| matches!(kind, ErrorKind::LockTimeout { holder } if holder.as_deref() == Some("the first")),
     )?;
-    ensure_eq!(*told.lock().unwrap(), [MirrorStage::Waiting { holder: Some("the first".to_owned()) }]);
+    ensure_eq!(*delivered.lock().unwrap(), [MirrorStage::Waiting { holder: Some("the first".to_owned()) }]);
     // Another directory needs another position.
     source.put("d/x", "1").await?;
     soon("beside it", Mirror::new(&other_source, &other_target).delete().prefix("d").once().run()).await??;

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use super::Place;
 
 pub(super) async fn by_name(place: Place) -> Proof {
-    let (told, mut heard) = mpsc::unbounded_channel();
-    let fatal: FatalErrorCB = Arc::new(move |error| drop(told.send(error.kind().clone())));
+    let (delivered, mut received) = mpsc::unbounded_channel();
+    let fatal: FatalErrorCB = Arc::new(move |error| drop(delivered.send(error.kind().clone())));
     let machines = place.machines();
     let options = [("timeout", "3s"), ("lock_hold", "10ms")].into_iter().collect();
     let kv = new(place.name, "my/app/", &machines, options, Some(fatal)).await?;
@@ -21,7 +21,7 @@ pub(super) async fn by_name(place: Place) -> Proof {
     ensure_eq!(kv.string(), place.name);
     kv.put("a", "1", 0).await?;
     let lock = kv.lock("job").await?;
-    ensure_eq!(soon("the callback", heard.recv()).await?, Some(ErrLockHoldTimeoutTriggered));
+    ensure_eq!(soon("the callback", received.recv()).await?, Some(ErrLockHoldTimeoutTriggered));
     kv.unlock(&lock).await?;
     kv.close().await?;
     let typo = [("timeuot", "3s")].into_iter().collect();
@@ -188,10 +188,10 @@ pub(super) async fn settings(place: Place) -> Proof {
     ensure_eq!(kv.get_lock_hold_duration(), Duration::ZERO);
     kv.set_lock_hold_duration(Duration::from_millis(10));
     ensure_eq!(clone.get_lock_hold_duration(), Duration::from_millis(10));
-    let (told, mut heard) = mpsc::unbounded_channel();
-    clone.set_fatal_cb(Arc::new(move |error| drop(told.send(error.kind().clone()))));
+    let (delivered, mut received) = mpsc::unbounded_channel();
+    clone.set_fatal_cb(Arc::new(move |error| drop(delivered.send(error.kind().clone()))));
     let lock = kv.lock("job").await?;
-    ensure_eq!(soon("the callback", heard.recv()).await?, Some(ErrLockHoldTimeoutTriggered));
+    ensure_eq!(soon("the callback", received.recv()).await?, Some(ErrLockHoldTimeoutTriggered));
     ensure!(lock.is_held(), "the lock went with its callback");
     kv.unlock(&lock).await?;
     kv.set_lock_hold_duration(Duration::ZERO);

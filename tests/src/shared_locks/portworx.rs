@@ -35,8 +35,8 @@ fn held_by(id: &str) -> ErrorKind {
 }
 
 async fn leader(leaders: &mut LeaderWatch) -> Proof<Option<String>> {
-    let told = soon("the leader", leaders.next()).await?.ok_or_else(|| Failure::new("the watch has ended"))??;
-    Ok(told.map(|leader| leader.id))
+    let delivered = soon("the leader", leaders.next()).await?.ok_or_else(|| Failure::new("the watch has ended"))??;
+    Ok(delivered.map(|leader| leader.id))
 }
 
 pub(super) async fn on_etcd() -> Proof {

@@ -139,8 +139,8 @@ pub(super) async fn lines(on: On) -> Proof {
     let made = work(&on, &kv).await?;
     kv.remove_wrapper("log")?;
     kv.put("after", "1").await?;
-    let (told, written) = (kept.lines.lock().unwrap().clone(), read(&path)?);
-    for (what, lines) in [("tracing", &told), ("the file", &written)] {
+    let (delivered, written) = (kept.lines.lock().unwrap().clone(), read(&path)?);
+    for (what, lines) in [("tracing", &delivered), ("the file", &written)] {
         let found: Vec<_> = lines.iter().map(|line| (line["verb"].as_str(), line["key"].as_str())).collect();
         let expected: Vec<_> = made.iter().map(|(verb, key, _)| (Some(*verb), Some(*key))).collect();
         ensure_eq!(found, expected, "the lines in {what}");
@@ -160,7 +160,7 @@ pub(super) async fn lines(on: On) -> Proof {
     ensure!(put_at > Some(1) && written[2]["revision"].as_u64() > put_at, "revisions: {written:?}");
     ensure!(written[3]["revision"].is_null(), "a failed call has no revision: {:?}", written[3]);
     ensure!(written.iter().all(|line| line["time"].as_f64() > Some(1.0e9)), "a line without its time");
-    ensure!(told.iter().all(|line| line["level"] == "INFO"), "a line of another level: {told:?}");
+    ensure!(delivered.iter().all(|line| line["level"] == "INFO"), "a line of another level: {delivered:?}");
     Ok(())
 }
 

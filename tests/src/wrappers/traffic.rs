@@ -133,9 +133,9 @@ async fn under_traffic(on: On) -> Proof {
     let kv = on.open_with(Options::new().lock_ttl(LOCK)).await?;
     let other = on.open().await?;
     let fatal = Arc::new(AtomicUsize::new(0));
-    let told = Arc::clone(&fatal);
+    let delivered = Arc::clone(&fatal);
     kv.set_fatal_callback(Arc::new(move |_| {
-        told.fetch_add(1, Ordering::SeqCst);
+        delivered.fetch_add(1, Ordering::SeqCst);
     }));
     let lock = kv.lock("held").await?;
     let token = lock.fencing_token();

@@ -114,7 +114,7 @@ async fn poisoned(store: &Store, kind: Kind, errors: &[Error], losses: &mut Vec<
         }
     }
     if kind == Kind::Enospc && !errors.iter().any(|error| *error.kind() == ErrorKind::StorageFull) {
-        losses.push(format!("no room is not told as such: {errors:?}"));
+        losses.push(format!("no room is not reported as such: {errors:?}"));
     }
     for attempt in 0..3 {
         match store.kv.put("after/fault", "x").await {

@@ -23,7 +23,7 @@ pub(crate) async fn all(store: &Store) -> Result<Vec<(u64, String)>> {
     Err(Error::new(ErrorKind::WatchStopped, "the history ended before its own revision"))
 }
 
-/// Tells every event from now on, until the store fails.
+/// Reports every event from now on, until the store fails.
 pub(crate) async fn follow(store: Store, sink: Sink) -> Result<()> {
     let mut watch = store.kv.watch_tree("").await?;
     while let Some(event) = watch.next().await {

@@ -44,7 +44,7 @@ pub(crate) struct InFlight {
     pub(crate) whole: usize,
 }
 
-/// All that the writers of one file told, over all its crashes.
+/// All that the writers of one file reported, over all its crashes.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     units: BTreeMap<UnitId, Unit>,
@@ -59,7 +59,7 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    /// Takes in what the writers told before the crash.
+    /// Takes in what the writers reported before the crash.
     pub(crate) fn absorb(&mut self, notes: impl IntoIterator<Item = Note>) {
         for note in notes {
             match note {
@@ -252,7 +252,7 @@ impl Model {
         false
     }
 
-    /// Compares the file's history, as `(revision, key)` in order, with every revision that anybody was told.
+    /// Compares the file's history, as `(revision, key)` in order, with every revision that a client has seen.
     pub(crate) fn verify_history(&mut self, events: &[(u64, String)]) {
         let mut history: HashMap<u64, Vec<&str>> = HashMap::new();
         let mut last = 0;

@@ -33,7 +33,7 @@ pub(crate) async fn open(disk: &Disk) -> Result<Store> {
     Store::over(Arc::new(RedbBackend::open_with(disk.clone(), config, Arc::new(SystemClock::default())).await?))
 }
 
-/// Writes until the disk fails; answers what the writers told and the errors they ended with.
+/// Writes until the disk fails; returns what the writers reported and the errors they ended with.
 pub(crate) async fn work_until_failure(store: &Store, first: u64) -> (Vec<Note>, Vec<Error>) {
     let notes = Arc::new(Mutex::new(Vec::new()));
     let sink: Sink = {

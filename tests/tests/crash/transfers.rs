@@ -146,7 +146,7 @@ pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
     let kills: u64 = std::env::var("KVDB_CRASH_ROUNDS").map_or(60, |rounds| rounds.parse().unwrap());
     let rounds = (kills / 5).max(4);
     let mut rng = StdRng::seed_from_u64(seed);
-    let (mut acks, mut revisions, mut unheard) = (0, 0, 0);
+    let (mut acks, mut revisions, mut unanswered) = (0, 0, 0);
     let mut broken = Vec::new();
     let mut done = 0;
     while done < rounds {
@@ -164,9 +164,9 @@ pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
                 for (task, acknowledged) in counted.iter_mut().enumerate().filter(|(task, _)| task % 2 == 0) {
                     let stands: u64 = kv.get_value(&format!("count/{task}")).await?.unwrap_or_default();
                     if stands < *acknowledged || stands > *acknowledged + 1 {
-                        broken.push(format!("round {round}: task {task} was told {acknowledged}, {stands} stand"));
+                        broken.push(format!("round {round}: task {task} got {acknowledged}, {stands} stand"));
                     }
-                    unheard += stands.saturating_sub(*acknowledged);
+                    unanswered += stands.saturating_sub(*acknowledged);
                     *acknowledged = stands;
                 }
                 // Every state between this kill and the one before.
@@ -188,7 +188,7 @@ pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
         done += KILLS_A_FILE;
     }
     println!(
-        "crash F1 transactions: {rounds} kills, {acks} acknowledged transfers in {revisions} revisions, {unheard} more \
+        "crash F1 transactions: {rounds} kills, {acks} acknowledged transfers in {revisions} revisions, {unanswered} more \
          were written without an acknowledgement; {} broken promises",
         broken.len()
     );
@@ -200,14 +200,14 @@ fn run_and_kill(path: &Path, after: Duration, counted: &mut [u64; TASKS]) -> Res
     let mut child =
         Command::new(std::env::current_exe()?).env(FILE, path).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let pipe = child.stdout.take().ok_or("the child has no pipe")?;
-    let (tell, acks) = mpsc::channel();
+    let (report, acks) = mpsc::channel();
     let reader = std::thread::spawn(move || {
         let (mut pipe, mut line, mut lines) = (BufReader::new(pipe), String::new(), Vec::new());
         while pipe.read_line(&mut line).is_ok_and(|read| read > 0) {
             // A line that the kill cut off acknowledges nothing.
             let Some(whole) = line.strip_suffix('\n') else { break };
             lines.push(whole.to_owned());
-            let _ = tell.send(());
+            let _ = report.send(());
             line.clear();
         }
         lines
@@ -222,12 +222,12 @@ fn run_and_kill(path: &Path, after: Duration, counted: &mut [u64; TASKS]) -> Res
         return Err(format!("no acknowledgement within {NEXT_ACK:?}: {:?}", lines.last()).into());
     }
     for line in &lines {
-        let told = line.split_once(' ').and_then(|(task, count)| Some((task.parse().ok()?, count.parse().ok()?)));
-        let Some((task, count)) = told.filter(|(task, _): &(usize, u64)| *task < TASKS) else {
+        let delivered = line.split_once(' ').and_then(|(task, count)| Some((task.parse().ok()?, count.parse().ok()?)));
+        let Some((task, count)) = delivered.filter(|(task, _): &(usize, u64)| *task < TASKS) else {
             return Err(format!("no acknowledgement: {line}").into());
         };
         if count != counted[task] + 1 {
-            return Err(format!("task {task} was told {count} behind {}", counted[task]).into());
+            return Err(format!("task {task} got {count} behind {}", counted[task]).into());
         }
         counted[task] = count;
     }

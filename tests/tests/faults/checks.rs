@@ -46,7 +46,7 @@ async fn by_history(
     let judges = watchers::finish(watchers, &middle, &listing.pairs).await;
     let all = history(kv, start).await?;
 
-    let told = watchers::judge(&judges, &all, reached, broken);
+    let delivered = watchers::judge(&judges, &all, reached, broken);
     let mut resumed = 0;
     for judged in judges.iter().filter(|judged| judged.prefix.is_empty()) {
         let Ok(Judge::Changes(checker)) = &judged.judge else { continue };
@@ -71,7 +71,7 @@ async fn by_history(
     let found = replay::check(calls, &written);
     broken.extend(found.explain());
     Ok(format!(
-        "{} lost, {} doubled, {} of the unknown stand, {told}, {resumed} told again after a resume",
+        "{} lost, {} doubled, {} of the unknown stand, {delivered}, {resumed} reported again after a resume",
         found.lost.len(),
         found.doubled.len(),
         found.unknown_stand,
@@ -112,8 +112,8 @@ fn written(pair: &KvPair) -> Option<Written> {
 
 /// Checks that a second watch, started in the middle of the history, delivers the same remaining events.
 async fn resume(kv: &Handle, first: &Checker, broken: &mut Vec<String>) -> Result<usize, Failed> {
-    let told = first.told();
-    let Some(from) = told.get(told.len() / 2).map(|told| told.revision) else { return Ok(0) };
+    let delivered = first.delivered();
+    let Some(from) = delivered.get(delivered.len() / 2).map(|delivered| delivered.revision) else { return Ok(0) };
     let mut watch = kv.watch_tree("").after(from).previous().await?;
     let mut second = Checker::from_the_middle("", from).with_previous();
     while second.last() < first.last() {
@@ -130,7 +130,7 @@ async fn resume(kv: &Handle, first: &Checker, broken: &mut Vec<String>) -> Resul
     if let Err(why) = first.resume(&second) {
         broken.push(why);
     }
-    Ok(second.told().len())
+    Ok(second.delivered().len())
 }
 
 /// The state that a watch's events add up to is what the store lists at that revision.

@@ -58,7 +58,7 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
     runtime().block_on(async {
         let old = opener(&cluster, behind)("locks").await?;
         let new = opener(&cluster, cluster.endpoints())("locks").await?;
-        let (mut unfenced, mut fenced, mut told) = (0, 0, Vec::new());
+        let (mut unfenced, mut fenced, mut delivered) = (0, 0, Vec::new());
         for round in 0..ROUNDS {
             let lock = hold(&old).await?;
             lines.iter().for_each(Proxy::stall);
@@ -71,7 +71,7 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
             if *lost.kind() != ErrorKind::LockLost || lock.is_held() {
                 return Err(format!("round {round}: {lost:?}, held: {}", lock.is_held()).into());
             }
-            told.push(cut.elapsed());
+            delivered.push(cut.elapsed());
             if next.fencing_token() <= lock.fencing_token() {
                 return Err(format!("token {} after {}", next.fencing_token(), lock.fencing_token()).into());
             }
@@ -97,7 +97,7 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
         println!(
             "faults {name} F9 F12: {ROUNDS} holders cut off past a TTL of {TTL:?}, {ROUNDS} greater tokens, lost() within \
              {:.1?}, {fenced} updates lost with a fence, {unfenced} without; {gone}",
-            told.into_iter().max().unwrap_or_default(),
+            delivered.into_iter().max().unwrap_or_default(),
         );
         if fenced != 0 || unfenced != ROUNDS {
             return Err(format!("{fenced} updates were lost with a fence, {unfenced} of {ROUNDS} without").into());
@@ -128,7 +128,7 @@ async fn lease(old: &Handle, new: &Handle, lines: &[Proxy]) -> Result<String, Fa
     }
     let mut tries = 0;
     let (mut watch, (lease, kept)) = loop {
-        // Another key each time: the watch must not tell the end of the one before.
+        // Another key each time: the watch must not report the end of the one before.
         tries += 1;
         let key = format!("leased/{tries}");
         let watch = new.watch_key(&key).await?;
@@ -156,7 +156,7 @@ async fn lease(old: &Handle, new: &Handle, lines: &[Proxy]) -> Result<String, Fa
     }
     match settled(|| old.keep_alive(&lease)).await {
         Err(error) if *error.kind() == ErrorKind::LeaseNotFound => {}
-        other => return Err(format!("the owner of the ended lease is told {other:?}").into()),
+        other => return Err(format!("the owner of the ended lease gets {other:?}").into()),
     }
     Ok(format!("a leased key gone {gone:.1?} after its last keep-alive of {:?}", lease.ttl))
 }

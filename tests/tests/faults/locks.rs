@@ -16,7 +16,7 @@ use crate::load::{Load, Open};
 /// The TTL of every lock here. Some of the faults last longer, others do not.
 const TTL: Duration = Duration::from_secs(3);
 /// How long `lost()` may take after a fence was refused: the store says so at once, the local deadline after a TTL.
-const TELLS: Duration = Duration::from_secs(30);
+const REPORT_WITHIN: Duration = Duration::from_secs(30);
 /// Where the lockers' keys are.
 pub(crate) const DOMAIN: &str = "locks";
 /// A lock that its holders release soon.
@@ -54,7 +54,7 @@ impl std::fmt::Display for Locked {
         let Self { handovers, lost, fenced, broken } = self;
         write!(
             f,
-            "{handovers} lock handovers, {lost} lost and told, {fenced} fenced writes, {} out of order",
+            "{handovers} lock handovers, {lost} lost and reported, {fenced} fenced writes, {} out of order",
             broken.len()
         )
     }
@@ -169,7 +169,7 @@ impl Locker {
             match self.kv.put(self.name, token.to_string()).fence(guard).await {
                 Ok(pair) => lock(&self.shared).written.push((self.name, token, pair.modified_index)),
                 Err(error) if *error.kind() == ErrorKind::LockLost => {
-                    if tokio::time::timeout(TELLS, guard.lost()).await.is_err() {
+                    if tokio::time::timeout(REPORT_WITHIN, guard.lost()).await.is_err() {
                         self.broken(format!("{} was lost with token {token}, and lost() did not say so", self.name));
                     }
                     lock(&self.shared).lost += 1;

@@ -74,7 +74,7 @@ pub(crate) fn lost(name: &str, start: Start, _seed: u64) -> Result<(), Failed> {
             return Err(format!("{found:?} is read after {after:?}").into());
         }
         let mut seen = Vec::new();
-        let told = async {
+        let delivered = async {
             while let Some(event) = watch.next().await.transpose()? {
                 seen.push(format!("{event:?}"));
                 if event.pair().is_some_and(late) {
@@ -83,8 +83,9 @@ pub(crate) fn lost(name: &str, start: Start, _seed: u64) -> Result<(), Failed> {
             }
             Err(Failed::from("the watch ended with the quorum"))
         };
-        let told = tokio::time::timeout(RECOVERS, told).await;
-        told.map_err(|_| format!("the watch did not go on with the quorum to {after:?}, it told {seen:?}"))??;
+        let delivered = tokio::time::timeout(RECOVERS, delivered).await;
+        delivered
+            .map_err(|_| format!("the watch did not go on with the quorum to {after:?}, it reported {seen:?}"))??;
         let longest = [took.0, took.1, took.2, took.3, took.4].into_iter().max().unwrap_or_default();
         println!(
             "faults {name} quorum: {} of {members} members dead, 5 of 5 calls refused, the slowest after {longest:.1?} \

@@ -12,7 +12,7 @@ use crate::cluster::{blocking, opener};
 use crate::consul::servers_of;
 use crate::runtime;
 use crate::trials::Start;
-use crate::watch::Told;
+use crate::watch::Delivered;
 
 /// How long anything here may take that must come.
 const COMES: Duration = Duration::from_secs(60);
@@ -28,7 +28,7 @@ pub(crate) fn gone_back(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
         }
         let then = kv.list("d").await?;
         let snapshot = blocking(&cluster, |cluster| cluster.snapshot()).await?;
-        let mut told = Told::default();
+        let mut delivered = Delivered::default();
         let mut resynced = kv.watch_tree("d").current().previous().on_gap(OnGap::Resync).await?;
         // The second watch has another handle, and so its own feed. The third shares the feed of the first.
         let other = open("restored").await?;
@@ -44,13 +44,13 @@ pub(crate) fn gone_back(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
             kv.put("d/changed", n.to_string()).await?;
         }
         let lock = kv.lock("job").wait(COMES).await?;
-        told.reach(&mut resynced, &kv.list("d").await?).await?;
+        delivered.reach(&mut resynced, &kv.list("d").await?).await?;
 
         blocking(&cluster, move |cluster| cluster.restore(&snapshot)).await?;
-        told.reach(&mut resynced, &then).await?;
+        delivered.reach(&mut resynced, &then).await?;
         let event = tokio::time::timeout(COMES, resynced.next()).await?.ok_or("the watch ended")??;
         let Event::Resynced { revision, complete: false } = event else {
-            return Err(format!("after the differences {event:?} is told").into());
+            return Err(format!("after the differences {event:?} is reported").into());
         };
         for watch in &mut fails {
             let error = loop {
@@ -67,14 +67,14 @@ pub(crate) fn gone_back(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
         // It shares the feed that has seen the later revisions.
         let mut late = kv.watch_tree("d").previous().await?;
         // Its session is not in the snapshot.
-        let lost = tokio::time::timeout(COMES, lock.lost()).await.map_err(|_| "the lock's loss is not told")?;
+        let lost = tokio::time::timeout(COMES, lock.lost()).await.map_err(|_| "the lock's loss is not reported")?;
         let next = kv.lock("job").wait(COMES).await?;
         match kv.put("d/fenced", "stale").fence(&lock).await {
             Err(error) if *error.kind() == ErrorKind::LockLost => {}
             other => return Err(format!("a fence from before the restore is answered {other:?}").into()),
         }
         next.release().await?;
-        // What follows is told as ever.
+        // What follows is reported as ever.
         kv.put("d/after", "3").await?;
         let first = loop {
             match tokio::time::timeout(COMES, late.next()).await?.ok_or("the late watch ended")?? {
@@ -86,12 +86,12 @@ pub(crate) fn gone_back(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
             return Err(format!("a watch that began after the restore delivers {first:?}").into());
         }
         kv.delete("d/kept").await?;
-        told.reach(&mut resynced, &kv.list("d").await?).await?;
+        delivered.reach(&mut resynced, &kv.list("d").await?).await?;
         println!(
             "faults {name} F14: a restored snapshot resynced at {revision} to {} keys as listed, with {} deletions by \
-             name; 2 watches that may not ended with Compacted; a lock of later told as {:?}",
+             name; 2 watches that may not ended with Compacted; a lock of later reported as {:?}",
             then.len(),
-            told.deletions,
+            delivered.deletions,
             lost.kind(),
         );
         Ok(())

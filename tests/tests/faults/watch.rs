@@ -24,14 +24,14 @@ const COMES: Duration = Duration::from_secs(60);
 
 /// What the events of a watch with previous values add up to.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct Delivered {
     pub(crate) state: BTreeMap<String, KvPair>,
     pub(crate) puts: usize,
     pub(crate) deletions: usize,
     pub(crate) resyncs: usize,
 }
 
-impl Told {
+impl Delivered {
     /// Applies the next event. Fails if a deletion does not have the value that the key had.
     pub(crate) fn take(&mut self, event: &Event) -> Result<(), Failed> {
         match event {
@@ -43,7 +43,7 @@ impl Told {
                 self.deletions += 1;
                 let before = self.state.remove(&pair.key);
                 if before.as_ref().map(|before| &before.value) != Some(&pair.value) {
-                    return Err(format!("the deletion {pair:?} of {before:?} is told").into());
+                    return Err(format!("the deletion {pair:?} of {before:?} is reported").into());
                 }
             }
             Event::Resynced { .. } => self.resyncs += 1,
@@ -54,11 +54,12 @@ impl Told {
 
     /// Whether this is exactly what is there.
     pub(crate) fn is(&self, listed: &[KvPair]) -> bool {
-        let told = self.state.values().map(|pair| (&pair.key, &pair.value, pair.modified_index, pair.created_index));
-        told.eq(listed.iter().map(|pair| (&pair.key, &pair.value, pair.modified_index, pair.created_index)))
+        let delivered =
+            self.state.values().map(|pair| (&pair.key, &pair.value, pair.modified_index, pair.created_index));
+        delivered.eq(listed.iter().map(|pair| (&pair.key, &pair.value, pair.modified_index, pair.created_index)))
     }
 
-    /// Follows a watch until it has told what is there.
+    /// Follows a watch until it has reported what is there.
     pub(crate) async fn reach(&mut self, watch: &mut Watch, listed: &[KvPair]) -> Result<(), Failed> {
         let follow = async {
             while !self.is(listed) {
@@ -84,22 +85,22 @@ pub(crate) fn held(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
         let kv = opener(&cluster, cluster.endpoints())("held").await?;
         let watching = opener(&cluster, behind)("held").await?;
         let mut watch = watching.watch_tree("").previous().await?;
-        let mut told = Told::default();
+        let mut delivered = Delivered::default();
         let mut writes = tokio::spawn(write(kv.clone(), Arc::clone(&cluster), Arc::clone(&lines), seed));
         let (retried, expired) = loop {
             tokio::select! {
-                event = watch.next() => told.take(&event.ok_or("the watch ended")??)?,
+                event = watch.next() => delivered.take(&event.ok_or("the watch ended")??)?,
                 ended = &mut writes => break ended??,
             }
         };
         blocking(&cluster, |cluster| cluster.ready()).await?;
         let listed = kv.list("").await?;
-        told.reach(&mut watch, &listed).await?;
-        let Told { puts, deletions, resyncs, .. } = told;
+        delivered.reach(&mut watch, &listed).await?;
+        let Delivered { puts, deletions, resyncs, .. } = delivered;
         println!(
             "faults {name} watch: {WRITES} writes and deletes, {retried} of them not at the first try, through a \
              killed leader, a restarted member and {expired} expired sessions: {puts} puts and {deletions} deletions \
-             told, each of what was there, {resyncs} resyncs, {} keys as listed; {} s",
+             reported, each of what was there, {resyncs} resyncs, {} keys as listed; {} s",
             listed.len(),
             began.elapsed().as_secs(),
         );

@@ -24,7 +24,7 @@ pub(crate) struct Watcher {
     task: JoinHandle<Result<Judge, String>>,
 }
 
-/// What a watch must have told before it may end.
+/// What a watch must have reported before it may end.
 #[derive(Clone, Debug)]
 struct Goal {
     last: Revision,
@@ -55,10 +55,10 @@ impl Judge {
         }
     }
 
-    fn told(&self) -> usize {
+    fn delivered(&self) -> usize {
         match self {
-            Self::Changes(checker) => checker.told().len(),
-            Self::Cuts(cuts) => cuts.told(),
+            Self::Changes(checker) => checker.delivered().len(),
+            Self::Cuts(cuts) => cuts.delivered(),
         }
     }
 }
@@ -89,7 +89,7 @@ pub(crate) async fn open(open: &Open, start: Revision) -> Result<Vec<Watcher>> {
 
 impl Watcher {
     fn start(name: String, kv: Handle, mut watch: Watch, prefix: &str, start: Revision) -> Self {
-        let (goal, mut told) = watch::channel(None::<Goal>);
+        let (goal, mut delivered) = watch::channel(None::<Goal>);
         let mut judge = match kv.capabilities().contains(Capabilities::ORDERED_UPDATES) {
             true => Judge::Changes(Box::new(Checker::from_empty(prefix, start).with_previous())),
             false => Judge::Cuts(Cuts::of(prefix)),
@@ -98,16 +98,16 @@ impl Watcher {
             // Its client lives as long as the watch.
             let _kv = kv;
             loop {
-                if told.borrow().as_ref().is_some_and(|goal| judge.reached(goal)) {
+                if delivered.borrow().as_ref().is_some_and(|goal| judge.reached(goal)) {
                     return Ok(judge);
                 }
                 tokio::select! {
                     event = watch.next() => match event {
                         Some(Ok(event)) => judge.take(&event)?,
-                        Some(Err(error)) => return Err(format!("ended after {} changes with {error:?}", judge.told())),
-                        None => return Err(format!("ended after {} changes", judge.told())),
+                        Some(Err(error)) => return Err(format!("ended after {} changes with {error:?}", judge.delivered())),
+                        None => return Err(format!("ended after {} changes", judge.delivered())),
                     },
-                    changed = told.changed() => if changed.is_err() {
+                    changed = delivered.changed() => if changed.is_err() {
                         return Err("the run was given up".to_owned());
                     },
                 }
@@ -147,16 +147,16 @@ pub(crate) async fn finish(watchers: Vec<Watcher>, history: &[KvPair], listed: &
     judges
 }
 
-/// What the watches told.
+/// What the watches reported.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct Delivered {
     watches: usize,
     events: usize,
     gaps: usize,
     doubles: usize,
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for Delivered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { watches, events, gaps, doubles } = self;
         write!(f, "{events} watch events on {watches} watches, {gaps} gaps, {doubles} doubles")
@@ -164,12 +164,12 @@ impl fmt::Display for Told {
 }
 
 /// Compares every watch with the history of the store, up to `until` or the last revision that the watch delivered.
-pub(crate) fn judge(judges: &[Judged], history: &[KvPair], until: Revision, broken: &mut Vec<String>) -> Told {
-    let mut told = Told::default();
+pub(crate) fn judge(judges: &[Judged], history: &[KvPair], until: Revision, broken: &mut Vec<String>) -> Delivered {
+    let mut delivered = Delivered::default();
     for Judged { name, judge, .. } in judges {
         let judged = judge.as_ref().map_err(Clone::clone).and_then(|judge| {
-            told.watches += 1;
-            told.events += judge.told();
+            delivered.watches += 1;
+            delivered.events += judge.delivered();
             let Judge::Changes(checker) = judge else { return Ok(()) };
             // Each was ended at a moment of its own.
             let truth = Truth::default();
@@ -181,12 +181,12 @@ pub(crate) fn judge(judges: &[Judged], history: &[KvPair], until: Revision, brok
         });
         if let Err(why) = judged {
             match why.split(':').next() {
-                Some("reliable") => told.gaps += 1,
-                Some("unique" | "ordered" | "bookmarkable") => told.doubles += 1,
+                Some("reliable") => delivered.gaps += 1,
+                Some("unique" | "ordered" | "bookmarkable") => delivered.doubles += 1,
                 _ => {}
             }
             broken.push(format!("watch of {name}: {why}"));
         }
     }
-    told
+    delivered
 }

@@ -170,17 +170,17 @@ async fn lead(
         }
     };
     let (wake, asleep) = mpsc::channel();
-    let (tell, woken) = oneshot::channel();
+    let (report, woken) = oneshot::channel();
     meet.send(StandsStill { token, wake, woken })?;
     // The whole thread, for as long as it takes the next one to lead.
     if asleep.recv_timeout(COMES * 2).is_err() {
         return Err("nobody else came to lead".into());
     }
-    let _ = tell.send(wake_up(kv, name, token, fence).await);
+    let _ = report.send(wake_up(kv, name, token, fence).await);
     // It gets the event about its loss, although late.
     match tokio::time::timeout(COMES, campaign.next()).await {
         Ok(Some(Ok(ElectionEvent::Lost))) if !campaign.is_leader() => {}
-        other => return Err(format!("a leader that stood still is told {other:?}").into()),
+        other => return Err(format!("a leader that was paused gets {other:?}").into()),
     }
     campaign.resign().await?;
     Ok(())

@@ -42,7 +42,7 @@ pub(crate) fn rounds(name: &'static str, _seed: u64) -> Result<(), Failed> {
             return Err("no holder was cut off".into());
         };
         println!(
-            "locks {name}: {} holders cut off until a TTL of {TTL:?} was over, each was told before the next one held, \
+            "locks {name}: {} holders cut off until a TTL of {TTL:?} was over, each was reported before the next one held, \
              tokens rose, every fence of theirs was refused; the next one held after {first:.2?} min, {middle:.2?} \
              median, {last:.2?} max; promised within {promised:?}, {MARGIN:?} more for a busy machine",
             took.len(),
@@ -76,7 +76,8 @@ async fn one(kv: &Handle, uri: &str, name: &str, within: Duration) -> Result<Dur
         let next = kv.lock(name).id("next").wait(within).await?;
         Ok::<_, Failed>((next, cut.elapsed(), lock.is_held()))
     };
-    let lost = async { tokio::time::timeout(COMES, lock.lost()).await.map_err(|_| Failed::from("a loss is not told")) };
+    let lost =
+        async { tokio::time::timeout(COMES, lock.lost()).await.map_err(|_| Failed::from("a loss is not reported")) };
     let ((next, took, both), lost) = tokio::try_join!(next, lost)?;
     let (before, after) = (lock.fencing_token(), next.fencing_token());
     if both || after <= before || *lost.kind() != ErrorKind::LockLost {

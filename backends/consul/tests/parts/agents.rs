@@ -40,15 +40,15 @@ async fn a_store_that_cannot_be_reached_opens_and_says_so_at_the_first_call() {
 }
 
 #[tokio::test]
-async fn the_endpoints_can_be_told_and_set() {
+async fn the_endpoints_can_be_read_and_set() {
     use kvdb_core::{AdminReply, AdminRequest};
     let good = server().endpoints();
     let (dead, address) = proxy();
     dead.cut().unwrap();
     let store = open_at(std::slice::from_ref(&address), &ConsulConfig::default()).await;
     assert_eq!(kind(store.get(&"k".into(), &Read::default())).await, ErrorKind::Unavailable);
-    let told = store.admin(&AdminRequest::Endpoints).await.unwrap();
-    assert_eq!(told, AdminReply::Endpoints(vec![address]));
+    let delivered = store.admin(&AdminRequest::Endpoints).await.unwrap();
+    assert_eq!(delivered, AdminReply::Endpoints(vec![address]));
     let mixed = vec!["http://a".to_owned(), "https://b".to_owned()];
     assert_eq!(kind(store.admin(&AdminRequest::SetEndpoints(mixed))).await, ErrorKind::InvalidConfig);
     store.admin(&AdminRequest::SetEndpoints(good.clone())).await.unwrap();

@@ -137,7 +137,7 @@ async fn both_sides_must_show_a_certificate_that_the_other_trusts() {
 }
 
 #[tokio::test]
-async fn members_and_version_are_told() {
+async fn members_and_version_are_reported() {
     let store = open().await;
     let AdminReply::Members(members) = store.admin(&AdminRequest::ListMembers { within: None }).await.unwrap() else {
         panic!("no members")

@@ -9,9 +9,9 @@ async fn a_transaction_is_one_batch_and_deletions_come_last() {
     let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
     let ops = vec![delete(&key("a")), put(&key("z"), "2"), put(&key("b"), "2")];
     let Outcome::Committed { revision, .. } = commit(&store, vec![], ops).await else { panic!("a conflict") };
-    let (at, told) = next_batch(&mut feed).await;
+    let (at, delivered) = next_batch(&mut feed).await;
     assert_eq!(at, revision);
-    assert_eq!(told, [format!("+{place}b=2"), format!("+{place}z=2"), format!("-{place}a")]);
+    assert_eq!(delivered, [format!("+{place}b=2"), format!("+{place}z=2"), format!("-{place}a")]);
     // A neighbouring key whose name begins with the same text is not in the directory.
     drop(written(&store, vec![], put(&Key::from(place.trim_end_matches('/')), "x")).await);
     drop(deleted(&store, &key("z")).await);
@@ -26,8 +26,8 @@ async fn a_key_that_is_not_there_yet_can_be_watched() {
     let entry = written(&store, vec![], put(&key, "1")).await;
     assert_eq!(next_batch(&mut feed).await, (entry.modified, vec![format!("+{key}=1")]));
     let (revision, _) = deleted(&store, &key).await;
-    let (at, told) = next_batch(&mut feed).await;
-    assert!(at >= revision && told == [format!("-{key}")], "{at} {told:?}");
+    let (at, delivered) = next_batch(&mut feed).await;
+    assert!(at >= revision && delivered == [format!("-{key}")], "{at} {delivered:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,9 +74,9 @@ async fn a_connection_that_died_unnoticed_is_given_up() {
         }
         proxy.heal().unwrap();
     };
-    let told = async { next_batch(&mut feed).await.1 };
-    let (told, ()) = tokio::time::timeout(SOON, futures_util::future::join(told, write)).await.unwrap();
-    assert_eq!(told, [format!("+{place}k=1")]);
+    let delivered = async { next_batch(&mut feed).await.1 };
+    let (delivered, ()) = tokio::time::timeout(SOON, futures_util::future::join(delivered, write)).await.unwrap();
+    assert_eq!(delivered, [format!("+{place}k=1")]);
 }
 
 #[tokio::test]
@@ -124,8 +124,8 @@ async fn after_the_index_went_back_the_current_state_is_delivered() {
         }
         own.restore(&snapshot).unwrap();
     };
-    let (told, ()) = futures_util::future::join(next(&mut feed), restore).await;
-    let Changes::Resync { present, revision } = told.unwrap() else { panic!("no resync") };
+    let (delivered, ()) = futures_util::future::join(next(&mut feed), restore).await;
+    let Changes::Resync { present, revision } = delivered.unwrap() else { panic!("no resync") };
     let present: Vec<String> = present.iter().map(|entry| entry.key.to_string()).collect();
     assert_eq!(present, ["d/back", "d/kept"]);
     // Further changes are delivered as usual.

@@ -45,11 +45,11 @@ async fn a_write_succeeds_even_if_the_handle_remembers_an_older_state() {
                 let Outcome::Committed { results, .. } = commit(&mine, vec![], vec![op]).await else {
                     panic!("{case}: a conflict")
                 };
-                let Some(OpResult::Put { entry, previous: told }) = results.into_iter().next() else {
+                let Some(OpResult::Put { entry, previous: delivered }) = results.into_iter().next() else {
                     panic!("{case}: {there:?}")
                 };
                 assert_eq!(entry.created, there.as_ref().map_or(entry.modified, |there| there.created), "{case}");
-                assert_eq!(told, there.filter(|_| previous), "{case}");
+                assert_eq!(delivered, there.filter(|_| previous), "{case}");
                 assert_eq!(get(&theirs, &key).await, Some(entry), "{case}");
             }
         }

@@ -60,10 +60,10 @@ async fn without_a_ca_file_the_systems_authorities_are_trusted() {
         (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
     };
     let certs = etcd.certs().unwrap();
-    let (connects, told) = trusting(&certs.ca());
-    assert!(connects && told.contains("1 passed"), "{told}");
-    let (connects, told) = trusting(&certs.foreign_ca());
-    assert!(!connects && told.contains("set `ca_file`"), "{told}");
+    let (connects, delivered) = trusting(&certs.ca());
+    assert!(connects && delivered.contains("1 passed"), "{delivered}");
+    let (connects, delivered) = trusting(&certs.foreign_ca());
+    assert!(!connects && delivered.contains("set `ca_file`"), "{delivered}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,7 +120,7 @@ async fn a_certificate_names_a_user_where_there_are_users() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_servers_version_is_told() {
+async fn the_servers_version_is_reported() {
     let etcd = start(EtcdSetup::default().tls(Tls::Server));
     let version = (FACTORY.version)(etcd.endpoints()[0].clone(), trusting(&etcd)).await.unwrap();
     let numbers: Vec<Option<u32>> = version.split('.').map(|number| number.parse().ok()).collect();

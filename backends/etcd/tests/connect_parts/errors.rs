@@ -15,7 +15,7 @@ async fn commit(store: &dyn Backend, ops: Vec<Op>) -> kvdb_core::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_database_is_told_with_the_way_out() {
+async fn a_full_database_is_reported_with_the_way_out() {
     let etcd = start(EtcdSetup::default().extra_args(["--quota-backend-bytes=1048576"]));
     let store = backend(&etcd.endpoints(), Options::new()).await.unwrap();
     let error = loop {

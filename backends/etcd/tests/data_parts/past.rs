@@ -13,7 +13,7 @@ fn scan_at(revision: Revision) -> Scan {
 }
 
 #[tokio::test]
-async fn refusals_of_the_past_tell_their_numbers() {
+async fn refusals_of_the_past_report_their_numbers() {
     let cluster = start();
     let store = open(&cluster).await;
     let first = write(&store, vec![put("a", "1")]).await;

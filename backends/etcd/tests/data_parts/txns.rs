@@ -188,7 +188,7 @@ async fn a_branch_runs_in_order_and_is_answered_in_order() {
 }
 
 #[tokio::test]
-async fn a_put_keeps_what_it_is_told_to() {
+async fn a_put_can_keep_the_value_or_the_lease() {
     let cluster = start();
     let store = open(&cluster).await;
     let (lease, _) = store.grant(Duration::from_secs(60)).await.unwrap();

@@ -64,8 +64,8 @@ async fn a_long_history_comes_in_pieces_and_revisions_stay_whole() {
     let whole = KeyRange::prefix(b"w/");
     let mut history = feed(&store, whole.clone(), Some(start)).await;
     for (index, revision) in expected.iter().enumerate() {
-        let (told, changes) = batch(&mut history).await;
-        assert_eq!(told, *revision);
+        let (delivered, changes) = batch(&mut history).await;
+        assert_eq!(delivered, *revision);
         let keys: BTreeSet<String> = changes.iter().map(|change| change.key().to_string()).collect();
         assert_eq!((changes.len(), keys), (2, ["w/a", "w/b"].map(String::from).into()));
         let previous = |change: &Change| matches!(change, Change::Put { previous: Some(_), .. });
@@ -77,8 +77,8 @@ async fn a_long_history_comes_in_pieces_and_revisions_stay_whole() {
     let mut live = feed(&store, whole, None).await;
     let revision = write(&store, vec![put_sized("w/a", 700_000), put_sized("w/b", 700_000)]).await;
     for feed in [&mut live, &mut history] {
-        let (told, changes) = batch(feed).await;
-        assert_eq!((told, changes.len()), (revision, 2));
+        let (delivered, changes) = batch(feed).await;
+        assert_eq!((delivered, changes.len()), (revision, 2));
     }
 }
 
@@ -97,7 +97,7 @@ async fn a_reader_that_stops_misses_nothing() {
 }
 
 #[tokio::test]
-async fn a_feed_from_the_past_tells_when_it_has_caught_up() {
+async fn a_feed_from_the_past_reports_when_it_has_caught_up() {
     let cluster = start();
     let store = open(&cluster).await;
     let start = revision(&store).await;
@@ -109,15 +109,19 @@ async fn a_feed_from_the_past_tells_when_it_has_caught_up() {
     for (range, changes) in [("", 1500), ("even", 750), ("none", 0)] {
         let mut feed = feed(&store, KeyRange::prefix(range.as_bytes()), Some(start)).await;
         assert_eq!(feed.revision, last);
-        let mut told = Vec::new();
+        let mut delivered = Vec::new();
         let reached = loop {
             match step(&mut feed).await.unwrap() {
-                Changes::Batch { revision, .. } => told.push(revision),
+                Changes::Batch { revision, .. } => delivered.push(revision),
                 Changes::Progress(reached) => break reached,
                 Changes::Resync { .. } => panic!("etcd knows its history"),
             }
         };
-        assert!(reached == last && told.len() == changes && told.is_sorted(), "{range}: {reached}, {}", told.len());
+        assert!(
+            reached == last && delivered.len() == changes && delivered.is_sorted(),
+            "{range}: {reached}, {}",
+            delivered.len()
+        );
     }
     // There are no changes after the present revision.
     let mut feed = feed(&store, KeyRange::all(), Some(last)).await;
@@ -135,7 +139,7 @@ async fn the_position_of_a_quiet_range_moves_with_the_store() {
         let elsewhere = write(&store, vec![put("x", "")]).await;
         while reached < elsewhere {
             match step(&mut quiet).await {
-                Ok(Changes::Progress(told)) => reached = told,
+                Ok(Changes::Progress(delivered)) => reached = delivered,
                 // The server was paused for too long.
                 Err(error) if *error.kind() == ErrorKind::Unavailable => {
                     quiet = feed(&patient, range.clone(), Some(reached)).await;
@@ -153,7 +157,7 @@ async fn the_position_of_a_quiet_range_moves_with_the_store() {
 }
 
 #[tokio::test]
-async fn history_that_is_gone_is_told_when_it_is_asked_for() {
+async fn history_that_is_gone_is_reported_when_it_is_asked_for() {
     let cluster = start();
     let store = open(&cluster).await;
     let first = write(&store, vec![put("a", "1")]).await;
@@ -171,8 +175,8 @@ async fn history_that_is_gone_is_told_when_it_is_asked_for() {
     }
     // The oldest revision itself can still be delivered, deletions included.
     let mut feed = feed(&store, KeyRange::all(), Some(Revision::new(oldest.get() - 1))).await;
-    let (told, changes) = batch(&mut feed).await;
-    assert!(told == oldest && matches!(changes.as_slice(), [Change::Delete { expired: false, .. }]));
+    let (delivered, changes) = batch(&mut feed).await;
+    assert!(delivered == oldest && matches!(changes.as_slice(), [Change::Delete { expired: false, .. }]));
     assert_eq!(batch(&mut feed).await.0, last);
 }
 
@@ -238,7 +242,7 @@ async fn a_feed_that_nobody_read_for_long_is_not_taken_for_silent() {
 }
 
 #[tokio::test]
-async fn a_member_that_lags_tells_nothing_from_before_the_watch() {
+async fn a_member_that_lags_reports_nothing_from_before_the_watch() {
     // A leader that is paused for a while is not replaced.
     let timing = EtcdSetup::default().timing(Duration::from_millis(100), Duration::from_secs(3));
     let cluster = Etcd::start(timing.nodes(3)).expect("three nodes");

@@ -286,8 +286,8 @@ async fn feeds_miss_nothing(store: &dyn Backend) {
         assert_eq!((revision, changes.len()), (wanted, 2));
     }
     let revision = write(store, vec![delete("w/old")]).await;
-    let (told, changes) = batch(&mut feed).await;
-    assert_eq!(told, revision);
+    let (delivered, changes) = batch(&mut feed).await;
+    assert_eq!(delivered, revision);
     match changes.as_slice() {
         [Change::Delete { key, expired: false, previous: Some(before), revision: of }] => {
             assert_eq!((key.to_string().as_str(), before.value.as_ref(), *of), ("w/old", b"0".as_ref(), revision));

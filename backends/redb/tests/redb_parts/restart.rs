@@ -181,16 +181,16 @@ async fn a_wall_clock_that_steps_gives_nobody_more_than_the_ttl() {
 /// The open is cancelled after the store was opened, and before the caller has received it.
 #[tokio::test]
 async fn a_cancelled_open_leaves_the_file_free() {
-    struct Tell(std::sync::mpsc::Sender<()>);
-    impl std::task::Wake for Tell {
+    struct Report(std::sync::mpsc::Sender<()>);
+    impl std::task::Wake for Report {
         fn wake(self: Arc<Self>) {
             self.0.send(()).unwrap();
         }
     }
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
-    let (tell, opened) = std::sync::mpsc::channel();
-    let waker = Arc::new(Tell(tell)).into();
+    let (report, opened) = std::sync::mpsc::channel();
+    let waker = Arc::new(Report(report)).into();
     let mut opening = Box::pin(RedbBackend::open(&path, config()));
     assert!(opening.as_mut().poll(&mut std::task::Context::from_waker(&waker)).is_pending());
     opened.recv_timeout(Duration::from_secs(60)).unwrap();

@@ -25,11 +25,11 @@ async fn a_lease_ends_at_its_deadline_though_its_session_lives() {
             tokio::time::sleep(TTL / 5).await;
         }
     };
-    let told = tokio::select! {
-        told = next_batch(&mut feed) => told.1,
+    let delivered = tokio::select! {
+        delivered = next_batch(&mut feed) => delivered.1,
         () = keeping => unreachable!(),
     };
-    assert_eq!(told, [format!("-{}", key("a")), format!("-{}", key("b"))], "both in one batch");
+    assert_eq!(delivered, [format!("-{}", key("a")), format!("-{}", key("b"))], "both in one batch");
     assert_eq!(kind(store.keep_alive(&short)).await, ErrorKind::LeaseNotFound);
     let batch = Batch { guards: vec![], ops: vec![put_held(&key("a"), "1", &short)] };
     assert_eq!(kind(store.commit(&batch)).await, ErrorKind::LeaseNotFound);

@@ -157,14 +157,14 @@ async fn next(feed: &mut Feed) -> kvdb_core::Result<Changes> {
 async fn next_batch(feed: &mut Feed) -> (Revision, Vec<String>) {
     match next(feed).await.unwrap() {
         Changes::Batch { revision, changes } => {
-            let told = |change: &Change| match change {
+            let delivered = |change: &Change| match change {
                 Change::Put { entry, .. } => format!("+{}={}", entry.key, String::from_utf8_lossy(&entry.value)),
                 Change::Delete { key, revision: at, .. } => {
                     assert_eq!(*at, revision);
                     format!("-{key}")
                 }
             };
-            (revision, changes.iter().map(told).collect())
+            (revision, changes.iter().map(delivered).collect())
         }
         other => panic!("{other:?}"),
     }

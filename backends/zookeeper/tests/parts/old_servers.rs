@@ -40,7 +40,7 @@ async fn zookeeper_3_8_serves_both_layouts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn zookeeper_3_8_tells_the_last_state_of_every_key_however_much_is_written() {
+async fn zookeeper_3_8_reports_the_last_state_of_every_key_however_much_is_written() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().version_3_8()).unwrap();
     let store = open_at(&own.endpoints(), &ZooKeeperConfig::default()).await;
     let mut feed = watch(&store, KeyRange::prefix(b"d/"), None).await;

@@ -86,7 +86,7 @@ async fn a_dead_and_a_stopped_server_are_passed_over() {
 }
 
 #[tokio::test]
-async fn a_server_tells_its_version_and_takes_no_other_administration() {
+async fn a_server_reports_its_version_and_takes_no_other_administration() {
     let endpoint = server().endpoints().remove(0);
     let version = (kvdb_zookeeper::FACTORY.version)(endpoint.clone(), Options::new().timeout(SOON)).await.unwrap();
     assert!(version.starts_with("3."), "{version}");

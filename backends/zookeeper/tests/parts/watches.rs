@@ -9,9 +9,9 @@ async fn a_transaction_is_one_batch_and_deletions_come_last() {
     let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
     let ops = vec![delete(&key("a")), put(&key("z/new/dir"), "2"), put(&key("b"), "2")];
     let Outcome::Committed { revision, .. } = commit(&store, vec![], ops).await else { panic!("a conflict") };
-    let (at, told) = next_batch(&mut feed).await;
+    let (at, delivered) = next_batch(&mut feed).await;
     assert_eq!(at, revision);
-    assert_eq!(told, [format!("+{place}b=2"), format!("+{place}z/new/dir=2"), format!("-{place}a")]);
+    assert_eq!(delivered, [format!("+{place}b=2"), format!("+{place}z/new/dir=2"), format!("-{place}a")]);
     // A neighbouring key whose name begins with the same text is not in the directory, and a guard on an absent key
     // leaves no event.
     drop(written(&store, vec![], put(&Key::from(place.trim_end_matches('/')), "x")).await);
@@ -63,7 +63,7 @@ impl Absence {
         [again, written(&self.beside, vec![], put(&self.key("new"), "3")).await]
     }
 
-    async fn told(&self, feed: &mut Feed, [again, new]: [Entry; 2]) {
+    async fn delivered(&self, feed: &mut Feed, [again, new]: [Entry; 2]) {
         let Changes::Batch { revision, changes } = next(feed).await.unwrap() else { panic!("no batch") };
         assert!(revision >= new.modified);
         let expected = [
@@ -91,7 +91,7 @@ async fn changes_during_a_broken_connection_are_delivered_in_one_batch() {
     proxy.cut().unwrap();
     let changed = absence.meanwhile().await;
     proxy.heal().unwrap();
-    absence.told(&mut feed, changed).await;
+    absence.delivered(&mut feed, changed).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,7 +120,7 @@ async fn changes_until_the_session_has_expired_are_delivered_in_one_batch_by_the
     })
     .await;
     proxy.heal().unwrap();
-    absence.told(&mut feed, changed).await;
+    absence.delivered(&mut feed, changed).await;
     let new = absence.key("new");
     until("the next session reads", || async {
         store.get(&new, &Read::default()).await.is_ok_and(|found| found.entry.is_some_and(|entry| entry.value == "4"))

@@ -69,11 +69,11 @@ impl Proxy {
     /// # Errors
     /// If there is no free port, or no thread can be started.
     pub fn start(target: u16) -> io::Result<Self> {
-        Self::start_telling(target, Box::new(|_| None))
+        Self::start_reporting(target, Box::new(|_| None))
     }
 
     /// As [`start`](Self::start); `whose` tags a connection when it is accepted, for [`deny`](Self::deny).
-    pub(crate) fn start_telling(target: u16, whose: Whose) -> io::Result<Self> {
+    pub(crate) fn start_reporting(target: u16, whose: Whose) -> io::Result<Self> {
         Self::start_with(acceptor::bind_somewhere()?, target, whose)
     }
 
@@ -140,7 +140,7 @@ impl Proxy {
         self.shared.change(|state| state.rules.swallow = Some(hold));
     }
 
-    /// Tells the clients of the present connections that the server has closed its side, and goes on forwarding what
+    /// Reports the clients of the present connections that the server has closed its side, and goes on forwarding what
     /// they send; answers are swallowed. It outlasts [`heal`](Self::heal).
     pub fn half_close(&self) {
         for connection in self.shared.connections() {

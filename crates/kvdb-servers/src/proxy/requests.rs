@@ -40,18 +40,18 @@ impl Default for Parser {
 }
 
 impl Parser {
-    /// Reads more bytes. Calls `tell` with the method and the path, without the query, of each complete request head.
-    pub(super) fn feed(&mut self, mut bytes: &[u8], mut tell: impl FnMut(&str, &str)) {
+    /// Reads more bytes. Calls `report` with the method and the path, without the query, of each complete request head.
+    pub(super) fn feed(&mut self, mut bytes: &[u8], mut report: impl FnMut(&str, &str)) {
         while !bytes.is_empty() && !matches!(self, Self::Blind) {
             let state = std::mem::replace(self, Self::Blind);
-            (*self, bytes) = state.step(bytes, &mut tell);
+            (*self, bytes) = state.step(bytes, &mut report);
         }
     }
 
-    fn step<'a>(self, bytes: &'a [u8], tell: &mut impl FnMut(&str, &str)) -> (Self, &'a [u8]) {
+    fn step<'a>(self, bytes: &'a [u8], report: &mut impl FnMut(&str, &str)) -> (Self, &'a [u8]) {
         match self {
             Self::Head(mut head) => match take_until(&mut head, bytes, b"\r\n\r\n") {
-                Some(rest) => (after_head(&head, tell).unwrap_or(Self::Blind), rest),
+                Some(rest) => (after_head(&head, report).unwrap_or(Self::Blind), rest),
                 None if head.len() > LONGEST_HEAD || !may_be_request(&head) => (Self::Blind, &[]),
                 None => (Self::Head(head), &[]),
             },
@@ -98,7 +98,7 @@ fn may_be_request(head: &[u8]) -> bool {
     head.iter().take_while(|byte| **byte != b' ').all(u8::is_ascii_uppercase)
 }
 
-fn after_head(head: &[u8], tell: &mut impl FnMut(&str, &str)) -> Option<Parser> {
+fn after_head(head: &[u8], report: &mut impl FnMut(&str, &str)) -> Option<Parser> {
     let head = std::str::from_utf8(head).ok()?;
     let mut lines = head.lines();
     let mut first = lines.next()?.split(' ');
@@ -106,7 +106,7 @@ fn after_head(head: &[u8], tell: &mut impl FnMut(&str, &str)) -> Option<Parser> 
     if first.next()? != "HTTP/1.1" {
         return None;
     }
-    tell(method, target.split('?').next()?);
+    report(method, target.split('?').next()?);
     let mut length = 0;
     for (name, value) in lines.filter_map(|line| line.split_once(':')) {
         match name.to_ascii_lowercase().as_str() {
@@ -131,7 +131,7 @@ fn after_size(line: &[u8]) -> Option<Parser> {
 mod tests {
     use super::*;
 
-    fn told(text: &[u8], step: usize) -> Vec<String> {
+    fn delivered(text: &[u8], step: usize) -> Vec<String> {
         let (mut parser, mut all) = (Parser::default(), Vec::new());
         for piece in text.chunks(step) {
             parser.feed(piece, |method, path| all.push(format!("{method} {path}")));
@@ -146,7 +146,11 @@ mod tests {
     #[test]
     fn every_request_is_counted_once_however_its_bytes_are_split() {
         for step in 1..TEXT.len() {
-            assert_eq!(told(TEXT, step), ["PUT /v1/kv/a", "GET /v1/kv/b", "POST /c", "DELETE /d"], "pieces of {step}");
+            assert_eq!(
+                delivered(TEXT, step),
+                ["PUT /v1/kv/a", "GET /v1/kv/b", "POST /c", "DELETE /d"],
+                "pieces of {step}"
+            );
         }
     }
 
@@ -155,7 +159,7 @@ mod tests {
         for text in
             [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(), b"\x16\x03\x01 GET / HTTP/1.1\r\n\r\n", b"\r\n\r\n"]
         {
-            assert!(told(text, 3).is_empty());
+            assert!(delivered(text, 3).is_empty());
         }
     }
 

@@ -27,7 +27,7 @@ mod tests {
     use super::sessions;
 
     #[test]
-    fn sessions_are_told_from_their_nodes() {
+    fn sessions_are_distinguished_from_their_nodes() {
         let dump = "SessionTracker dump:\nSession Sets (2)/(1):\n0 expire at Tue:\n1 expire at Tue:\n\t0x100003ab1\n\
                     ephemeral nodes dump:\nSessions with Ephemerals (1):\n0x77:\n\t/a\n";
         assert_eq!(sessions(dump).into_iter().collect::<Vec<_>>(), [0x1_0000_3ab1]);

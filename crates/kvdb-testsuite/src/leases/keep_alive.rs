@@ -76,7 +76,7 @@ pub(super) async fn kept_and_revoked(ctx: Ctx) -> Proof {
     while deleted.len() < 2 {
         match next_event(&mut watch).await? {
             Event::Delete(pair) => deleted.push(pair.key),
-            Event::Expire(pair) => crate::fail!("a revocation is told as an expiry of {}", pair.key),
+            Event::Expire(pair) => crate::fail!("a revocation is reported as an expiry of {}", pair.key),
             _ => {}
         }
     }

@@ -27,7 +27,7 @@ pub(super) async fn granted_is_answered(ctx: Ctx) -> Proof {
     ensure_eq!(read.as_ref().map(|pair| pair.lease.clone()), Some(put.lease.clone()));
     ensure!(
         read.as_ref().and_then(|pair| pair.ttl).is_none_or(|ttl| Some(ttl) == granted),
-        "a read tells another TTL: {read:?}"
+        "a read reports another TTL: {read:?}"
     );
     let created = kv.create("b", "1").ttl(asked).await?;
     ensure_eq!(created.ttl, granted);
@@ -138,7 +138,7 @@ pub(super) async fn replaced_or_cleared(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-pub(super) async fn told(ctx: Ctx) -> Proof {
+pub(super) async fn delivered(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let mut tree = kv.watch_tree("d").await?;
     let mut key = kv.watch_key("d/a").previous().await?;
@@ -155,7 +155,7 @@ pub(super) async fn told(ctx: Ctx) -> Proof {
             ensure_eq!(pair.action, KvAction::Delete);
             pair
         }
-        event => crate::fail!("told as {event:?}"),
+        event => crate::fail!("reported as {event:?}"),
     };
     ensure_eq!((pair.key.as_str(), pair.text()), ("d/a", Some("old")));
     ensure_eq!(pair.created_index, put.created_index);
@@ -172,6 +172,6 @@ pub(super) async fn told(ctx: Ctx) -> Proof {
     kv.put("d/b", "1").ttl(at_least(&ctx, Duration::from_secs(60))).await?;
     expect_next_key(&mut tree, "d/b").await?;
     kv.delete("d/b").await?;
-    let Event::Delete(_) = next_change(&mut tree).await? else { crate::fail!("a deletion is told as an expiry") };
+    let Event::Delete(_) = next_change(&mut tree).await? else { crate::fail!("a deletion is reported as an expiry") };
     Ok(())
 }

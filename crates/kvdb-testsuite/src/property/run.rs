@@ -210,7 +210,7 @@ impl<'a> Run<'a> {
         let (known, action, _) = self.model.put(revision, key, bytes_of(value), lease);
         same!(pair.action, action, "action of {key}");
         self.compare(&pair, key, &known)?;
-        self.told(1).await.map(drop)
+        self.delivered(1).await.map(drop)
     }
 
     async fn deleted(&mut self, key: &str, asked: &Asked, answer: kvdb_core::Result<KvPair>) -> Check {
@@ -230,7 +230,7 @@ impl<'a> Run<'a> {
         same!(pair.action, KvAction::Delete, "action of the deleted {key}");
         let revision = self.next_revision(pair.modified_index.get())?;
         self.model.remove(revision, &[key.to_owned()], KvAction::Delete);
-        self.told(1).await.map(drop)
+        self.delivered(1).await.map(drop)
     }
 
     async fn delete_tree(&mut self, prefix: &'static str) -> Check {
@@ -242,7 +242,7 @@ impl<'a> Run<'a> {
         }
         let revision = self.next_revision(deleted.revision.get())?;
         self.model.remove(revision, &keys, KvAction::Delete);
-        self.told(keys.len()).await.map(drop)
+        self.delivered(keys.len()).await.map(drop)
     }
 
     fn refused(&mut self, key: &str, error: &Error, refusals: &[ErrorKind]) -> Check {
@@ -280,7 +280,7 @@ impl<'a> Run<'a> {
     }
 
     /// Reads the next `count` events of the watch, and compares them with the model's last changes.
-    async fn told(&mut self, count: usize) -> Check<Vec<Event>> {
+    async fn delivered(&mut self, count: usize) -> Check<Vec<Event>> {
         let events = pairs(&mut self.live, count).await?;
         let from = self.model.happened.len().saturating_sub(count);
         self.compare_events(&events, self.model.happened.get(from..).unwrap_or_default())?;

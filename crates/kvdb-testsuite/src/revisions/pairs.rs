@@ -164,16 +164,16 @@ pub(super) async fn deleted(ctx: Ctx) -> Proof {
         let mut pairs: Vec<KvPair> = gone.into_iter().collect();
         for watch in &mut watches {
             let event = next_change(watch).await?;
-            let Event::Delete(told) = event else { crate::fail!("{how} is told as {event:?}") };
+            let Event::Delete(delivered) = event else { crate::fail!("{how} is reported as {event:?}") };
             // Without ordered updates, a deletion has the revision of its batch (7.6).
             if let Some(gone) = pairs.first() {
-                let same = gone.modified_index == told.modified_index;
+                let same = gone.modified_index == delivered.modified_index;
                 ensure!(
-                    same || !ordered && gone.modified_index < told.modified_index,
-                    "{how}: {gone:?}, told {told:?}"
+                    same || !ordered && gone.modified_index < delivered.modified_index,
+                    "{how}: {gone:?}, reported {delivered:?}"
                 );
             }
-            pairs.push(told);
+            pairs.push(delivered);
         }
         let after = kv.put("after", "1").await?.modified_index;
         for (at, pair) in pairs.iter().rev().enumerate() {

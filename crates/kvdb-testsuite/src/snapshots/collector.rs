@@ -8,29 +8,33 @@ use crate::tap::Tap;
 use crate::{Ctx, Proof, ensure, ensure_eq};
 
 /// One update of a replay.
-type Told = (String, KvAction, Revision);
+type Delivered = (String, KvAction, Revision);
 
-fn told(pair: &KvPair) -> Told {
+fn delivered(pair: &KvPair) -> Delivered {
     (pair.key.clone(), pair.action, pair.modified_index)
 }
 
 /// Returns a callback that records its updates.
-fn kept(all: &mut Vec<Told>) -> ReplayCallback<'_> {
+fn kept(all: &mut Vec<Delivered>) -> ReplayCallback<'_> {
     Box::new(|pair| {
-        all.push(told(pair));
+        all.push(delivered(pair));
         Ok(())
     })
 }
 
 /// Replays everything below a prefix above a revision.
-fn replay(collector: &UpdatesCollector, prefix: &str, after: Revision) -> kvdb_core::Result<(Vec<Told>, Revision)> {
+fn replay(
+    collector: &UpdatesCollector,
+    prefix: &str,
+    after: Revision,
+) -> kvdb_core::Result<(Vec<Delivered>, Revision)> {
     let mut all = Vec::new();
     let callback = kept(&mut all);
     let reached = collector.replay(&mut [Replay { prefix: prefix.to_owned(), after, callback }])?;
     Ok((all, reached))
 }
 
-async fn collected(collector: &UpdatesCollector, count: usize) -> Proof<(Vec<Told>, Revision)> {
+async fn collected(collector: &UpdatesCollector, count: usize) -> Proof<(Vec<Delivered>, Revision)> {
     eventually("the updates are collected", async || Ok(replay(collector, "", Revision::ZERO)?.0.len() >= count))
         .await?;
     Ok(replay(collector, "", Revision::ZERO)?)
@@ -44,29 +48,29 @@ pub(super) async fn from_its_base(ctx: Ctx) -> Proof {
     ensure!(none.is_empty() && base >= before, "{none:?} up to {base}, begun behind {before}");
     // Every write that returns after `new` has returned is collected.
     let ordered = ctx.has(Capabilities::ORDERED_UPDATES);
-    let mut expected = vec![told(&other.put("d/a", "1").await?)];
+    let mut expected = vec![delivered(&other.put("d/a", "1").await?)];
     for _ in 0..2 {
         if !ordered {
             // Without ordered updates, values that were overwritten soon are left out (7.6).
             collected(&collector, expected.len()).await?;
         }
         if expected.len() == 1 {
-            expected.push(told(&other.put("d/a", "2").await?));
+            expected.push(delivered(&other.put("d/a", "2").await?));
         }
     }
     other.put("e", "beside").await?;
-    expected.push(told(&other.delete("d/a").await?));
+    expected.push(delivered(&other.delete("d/a").await?));
     let reply = other.txn().then(put("d/x", "1")).then(put("d/y", "1")).await?;
-    expected.extend(reply.results.iter().filter_map(TxnResult::pair).map(told));
+    expected.extend(reply.results.iter().filter_map(TxnResult::pair).map(delivered));
     let (mut found, reached) = collected(&collector, 5).await?;
     ensure!(reached >= reply.revision, "reached {reached}");
     if ordered {
-        ensure!(found.is_sorted_by_key(|told| told.2), "not in order: {found:?}");
+        ensure!(found.is_sorted_by_key(|delivered| delivered.2), "not in order: {found:?}");
         found.sort_by(|a, b| (a.2, &a.0).cmp(&(b.2, &b.0)));
         ensure_eq!(found, expected);
     }
     // It can be replayed any number of times, also while it collects.
-    let more = told(&other.put("d/more", "1").await?);
+    let more = delivered(&other.put("d/more", "1").await?);
     let (again, reached) = collected(&collector, 6).await?;
     ensure_eq!((again.last(), reached), (Some(&more), more.2));
     ensure_eq!(again[..5].len(), 5);
@@ -78,15 +82,15 @@ pub(super) async fn filters(ctx: Ctx) -> Proof {
     let collector = UpdatesCollector::new(&kv, "", None).await?;
     let mut all = Vec::new();
     for key in ["a/x", "a/y", "ab", "a", "b/x", "a/x", "b/x/y", "a/x"] {
-        all.push(told(&kv.put(key, "1").await?));
+        all.push(delivered(&kv.put(key, "1").await?));
         if !ctx.has(Capabilities::ORDERED_UPDATES) {
             // Without ordered updates, values that were overwritten soon are left out (7.6).
             collected(&collector, all.len()).await?;
         }
     }
     collected(&collector, all.len()).await?;
-    let below = |prefix: &str, after: Revision| -> Vec<Told> {
-        all.iter().filter(|told| told.0.starts_with(prefix) && told.2 > after).cloned().collect()
+    let below = |prefix: &str, after: Revision| -> Vec<Delivered> {
+        all.iter().filter(|delivered| delivered.0.starts_with(prefix) && delivered.2 > after).cloned().collect()
     };
     let middle = all[3].2;
     for (asked, prefix) in
@@ -121,7 +125,7 @@ pub(super) async fn filters(ctx: Ctx) -> Proof {
 pub(super) async fn from_the_past(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let start = kv.put("d/a", "1").await?.modified_index;
-    let expected = [told(&kv.put("d/a", "2").await?), told(&kv.delete("d/a").await?)];
+    let expected = [delivered(&kv.put("d/a", "2").await?), delivered(&kv.delete("d/a").await?)];
     let collector = UpdatesCollector::new(&kv, "d", Some(start)).await?;
     let (found, reached) = collected(&collector, 2).await?;
     ensure_eq!((found.as_slice(), reached >= expected[1].2), (&expected[..], true));

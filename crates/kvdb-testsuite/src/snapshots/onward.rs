@@ -47,10 +47,10 @@ pub(super) async fn by_history(ctx: Ctx) -> Proof {
         // The snapshot and the changes together are the present state.
         let mut state: BTreeMap<_, _> =
             snapshot.list("w").await?.into_iter().map(|pair| (pair.key, pair.value)).collect();
-        for told in checker.told() {
-            match &told.value {
-                Some(value) => drop(state.insert(told.key.clone(), value.clone())),
-                None => drop(state.remove(&told.key)),
+        for delivered in checker.delivered() {
+            match &delivered.value {
+                Some(value) => drop(state.insert(delivered.key.clone(), value.clone())),
+                None => drop(state.remove(&delivered.key)),
             }
         }
         let present = kv.list("w").await?.into_iter().filter(|pair| pair.key != END);
@@ -89,7 +89,7 @@ pub(super) async fn by_differences(ctx: Ctx) -> Proof {
         let end = other.put(END, format!("{start}")).await?;
         let mut state: BTreeMap<_, _> =
             snapshot.list("w").await?.into_iter().map(|pair| (pair.key, (pair.value, pair.modified_index))).collect();
-        let mut told = 0;
+        let mut delivered = 0;
         loop {
             match next_event(&mut watch).await? {
                 Event::Put(pair) => {
@@ -98,7 +98,7 @@ pub(super) async fn by_differences(ctx: Ctx) -> Proof {
                     ensure_eq!(before, state.get(&pair.key).cloned(), "what was there before {}", pair.key);
                     let known = state.insert(pair.key.clone(), (pair.value, pair.modified_index));
                     ensure!(known.is_none_or(|known| known.1 < pair.modified_index), "{} comes again", pair.key);
-                    told += 1;
+                    delivered += 1;
                     if pair.modified_index == end.modified_index && ctx.has(Capabilities::ORDERED_UPDATES) {
                         break;
                     }
@@ -108,13 +108,13 @@ pub(super) async fn by_differences(ctx: Ctx) -> Proof {
                 Event::Delete(pair) => {
                     ensure!(pair.modified_index > start, "the deletion of {} lies before the snapshot", pair.key);
                     ensure!(state.remove(&pair.key).is_some(), "{} is deleted and was not there", pair.key);
-                    told += 1;
+                    delivered += 1;
                 }
                 Event::Progress(revision) => ensure!(revision >= start, "Progress({revision}) before {start}"),
                 event => return Err(Failure::new(format_args!("unasked {event:?}"))),
             }
         }
-        ensure!(!late || told < 60, "{told} events are no differences");
+        ensure!(!late || delivered < 60, "{delivered} events are no differences");
         let present = other.list("w").await?.into_iter().map(|pair| (pair.key, (pair.value, pair.modified_index)));
         ensure_eq!(state, present.collect(), "from the snapshot at {start} on");
     }

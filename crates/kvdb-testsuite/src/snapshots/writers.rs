@@ -95,13 +95,13 @@ pub(super) type Known = (Bytes, Revision, Revision);
 /// Computes the state at a revision below a prefix from the results of the writers.
 pub(super) fn state_at(truth: &Truth, at: Revision, prefix: &str) -> BTreeMap<String, Known> {
     let mut state = BTreeMap::new();
-    for told in truth.above(Revision::ZERO, |key| key.starts_with(prefix)) {
-        if told.revision > at {
+    for delivered in truth.above(Revision::ZERO, |key| key.starts_with(prefix)) {
+        if delivered.revision > at {
             break;
         }
-        match told.value {
-            Some(value) => drop(state.insert(told.key, (value, told.created, told.revision))),
-            None => drop(state.remove(&told.key)),
+        match delivered.value {
+            Some(value) => drop(state.insert(delivered.key, (value, delivered.created, delivered.revision))),
+            None => drop(state.remove(&delivered.key)),
         }
     }
     state

@@ -122,14 +122,14 @@ pub(super) async fn to_watches(ctx: Ctx) -> Proof {
             event => crate::fail!("unasked {event:?}"),
         }
     }
-    ensure_eq!(of.len(), WRITERS * ROUNDS, "revisions that were told");
-    for (revision, told) in &of {
-        let lasting: Vec<_> = told.iter().filter(|(key, _)| key != FLEETING).collect();
+    ensure_eq!(of.len(), WRITERS * ROUNDS, "revisions that were reported");
+    for (revision, delivered) in &of {
+        let lasting: Vec<_> = delivered.iter().filter(|(key, _)| key != FLEETING).collect();
         let names: Vec<_> = lasting.iter().map(|(key, _)| key.as_str()).collect();
         let mut sorted = names.clone();
         sorted.sort_unstable();
         ensure_eq!(sorted, KEYS, "the keys of {revision}");
-        ensure!(lasting.iter().all(|(_, text)| *text == lasting[0].1), "the values of {revision}: {told:?}");
+        ensure!(lasting.iter().all(|(_, text)| *text == lasting[0].1), "the values of {revision}: {delivered:?}");
     }
     // A watch of some of the keys gets its part of each transaction.
     let mut parts: BTreeMap<Revision, Vec<String>> = BTreeMap::new();
@@ -141,9 +141,9 @@ pub(super) async fn to_watches(ctx: Ctx) -> Proof {
         }
         parts.entry(pair.modified_index).or_default().push(pair.key.clone());
     }
-    for (revision, told) in &of {
+    for (revision, delivered) in &of {
         let mut expected: Vec<_> =
-            told.iter().map(|(key, _)| key.clone()).filter(|key| key.starts_with("d/")).collect();
+            delivered.iter().map(|(key, _)| key.clone()).filter(|key| key.starts_with("d/")).collect();
         let mut found = parts.remove(revision).unwrap_or_default();
         expected.sort();
         found.sort();

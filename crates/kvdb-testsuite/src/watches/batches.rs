@@ -124,14 +124,14 @@ pub(super) async fn joined_within(ctx: Ctx) -> Proof {
         let last = other.put("d/b", "1").await?;
         tap.faults.hold_feeds(false);
         for (name, watch) in [("first", &mut first), ("second", &mut second), ("third", &mut third)] {
-            let mut told = Vec::new();
+            let mut delivered = Vec::new();
             loop {
                 match next_event(watch).await? {
                     Event::Put(pair) => {
                         let before = pair.previous.as_ref().and_then(|pair| pair.text()).map(str::to_owned);
-                        told.push((pair.key, before));
+                        delivered.push((pair.key, before));
                     }
-                    Event::Delete(pair) => told.push((format!("-{}", pair.key), None)),
+                    Event::Delete(pair) => delivered.push((format!("-{}", pair.key), None)),
                     Event::Progress(revision) if revision >= last.modified_index => break,
                     Event::Progress(_) => {}
                     event => crate::fail!("unasked {event:?}"),
@@ -139,7 +139,7 @@ pub(super) async fn joined_within(ctx: Ctx) -> Proof {
             }
             if name == "first" {
                 // The store may have delivered the creation before its feed was held.
-                told.retain(|(key, _)| !key.ends_with("d/fleeting"));
+                delivered.retain(|(key, _)| !key.ends_with("d/fleeting"));
             }
             let expected = match name {
                 "first" => [("d/a", Some("1")), ("d/b", None)],
@@ -147,8 +147,8 @@ pub(super) async fn joined_within(ctx: Ctx) -> Proof {
             };
             let expected = expected.map(|(key, before)| (key.to_owned(), before.map(str::to_owned)));
             // The changes can come in one batch or in two. Another test checks their order.
-            told.sort();
-            ensure_eq!(told, expected, "what the {name} reader gets above {}", seen.modified_index);
+            delivered.sort();
+            ensure_eq!(delivered, expected, "what the {name} reader gets above {}", seen.modified_index);
         }
     }
     Ok(())

@@ -39,16 +39,16 @@ pub(super) async fn of_the_target(ctx: Ctx) -> Proof {
         ensure_eq!(seen.version, expected.version);
         ensure_eq!(seen.previous, None);
     }
-    let told = async |watch: &mut Watch, count: usize| -> Proof<Vec<String>> {
-        let mut told = Vec::new();
+    let delivered = async |watch: &mut Watch, count: usize| -> Proof<Vec<String>> {
+        let mut delivered = Vec::new();
         for _ in 0..count {
-            told.push(next_pair(watch).await?.key);
+            delivered.push(next_pair(watch).await?.key);
         }
-        Ok(told)
+        Ok(delivered)
     };
-    ensure_eq!(told(&mut tree, 4).await?, ["d/a", "d/a/child", "d/b", "d/c"]);
-    ensure_eq!(told(&mut range, 3).await?, ["d/a", "d/a/child", "d/b"]);
-    ensure_eq!(told(&mut key, 1).await?, ["d/a"]);
+    ensure_eq!(delivered(&mut tree, 4).await?, ["d/a", "d/a/child", "d/b", "d/c"]);
+    ensure_eq!(delivered(&mut range, 3).await?, ["d/a", "d/a/child", "d/b"]);
+    ensure_eq!(delivered(&mut key, 1).await?, ["d/a"]);
     let deleted = kv.delete("d/a").await?;
     for watch in [&mut whole, &mut tree, &mut range, &mut key] {
         let Event::Delete(pair) = next_change(watch).await? else { crate::fail!("not a delete") };
@@ -105,16 +105,16 @@ pub(super) async fn not_there_yet(ctx: Ctx) -> Proof {
     let Event::Synced(_) = next_event(&mut current).await? else { crate::fail!("an absent key has a state") };
     let first = kv.create("not/there", "1").await?;
     kv.put("nothing/here/a", "1").await?;
-    let told = next_pair(&mut key).await?;
-    ensure_eq!((told.action, told.modified_index), (KvAction::Create, first.modified_index));
+    let delivered = next_pair(&mut key).await?;
+    ensure_eq!((delivered.action, delivered.modified_index), (KvAction::Create, first.modified_index));
     expect_next_key(&mut current, "not/there").await?;
     expect_next_key(&mut tree, "nothing/here/a").await?;
     // The key is still watched after it was deleted and created again.
     kv.delete("not/there").await?;
     ensure_eq!(next_pair(&mut key).await?.action, KvAction::Delete);
     let second = kv.create("not/there", "2").await?;
-    let told = next_pair(&mut key).await?;
-    ensure_eq!((told.action, told.created_index), (KvAction::Create, second.modified_index));
-    ensure!(told.created_index > first.created_index, "the new incarnation is not newer");
+    let delivered = next_pair(&mut key).await?;
+    ensure_eq!((delivered.action, delivered.created_index), (KvAction::Create, second.modified_index));
+    ensure!(delivered.created_index > first.created_index, "the new incarnation is not newer");
     Ok(())
 }

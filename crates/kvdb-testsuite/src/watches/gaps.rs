@@ -133,7 +133,7 @@ async fn whole(mut watch: Watch, kv: &Handle, last: Revision) -> Proof {
         match next_event(&mut watch).await? {
             Event::Put(pair) => state.push((pair.key.clone(), pair.value)),
             Event::Resynced { revision, complete } => {
-                ensure!(complete, "the whole state is told as differences");
+                ensure!(complete, "the whole state is reported as differences");
                 break revision;
             }
             Event::Progress(_) => {}

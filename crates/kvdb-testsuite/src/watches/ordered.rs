@@ -19,11 +19,11 @@ pub(super) async fn concurrent(ctx: Ctx) -> Proof {
     {
         read_to_marker(watch, &mut checker).await?;
         checker.finish(&truth).map_err(Failure::new)?;
-        ensure!(checker.told().len() > 400, "only {} events, this proves little", checker.told().len());
+        ensure!(checker.delivered().len() > 400, "only {} events, this proves little", checker.delivered().len());
         // Resumable: a watch from each of three revisions in the middle delivers exactly the rest.
         if ctx.has(Capabilities::WATCH_RESUME) {
             for part in 1..4 {
-                let at = checker.told()[checker.told().len() * part / 4].revision;
+                let at = checker.delivered()[checker.delivered().len() * part / 4].revision;
                 let mut again = kv.watch_tree("w").after(at).await?;
                 let mut second = Checker::from_the_middle("w/", at);
                 read_to_marker(&mut again, &mut second).await?;

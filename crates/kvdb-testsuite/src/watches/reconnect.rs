@@ -79,9 +79,9 @@ pub(super) async fn away(ctx: Ctx) -> Proof {
     written.push(other.delete("d/old").await?);
     tap.faults.revive();
     for expected in &written {
-        let told = next_pair(&mut tree).await?;
-        ensure_eq!((&told.key, told.modified_index), (&expected.key, expected.modified_index));
-        ensure_eq!(told.value, expected.value);
+        let delivered = next_pair(&mut tree).await?;
+        ensure_eq!((&delivered.key, delivered.modified_index), (&expected.key, expected.modified_index));
+        ensure_eq!(delivered.value, expected.value);
     }
     for expected in written.iter().filter(|pair| pair.key == "d/3") {
         ensure_eq!(next_pair(&mut key).await?.modified_index, expected.modified_index);
@@ -129,7 +129,7 @@ pub(super) async fn without_history(ctx: Ctx) -> Proof {
         ensure!(resynced >= last.modified_index, "resynced at {resynced}, behind {}", last.modified_index);
         let key = format!("d/end-{}", rand::random::<u32>());
         other.put(&key, "1").await?;
-        eventually_told(watch, &key).await?;
+        eventually_delivered(watch, &key).await?;
     }
     crate::help::expect_error(
         loop {
@@ -147,7 +147,7 @@ pub(super) async fn without_history(ctx: Ctx) -> Proof {
 }
 
 /// Reads events until the one of `key`, and skips those of other markers.
-async fn eventually_told(watch: &mut Watch, key: &str) -> Proof {
+async fn eventually_delivered(watch: &mut Watch, key: &str) -> Proof {
     while next_pair(watch).await?.key != key {}
     Ok(())
 }
@@ -160,8 +160,8 @@ pub(super) async fn cut(ctx: Ctx) -> Proof {
     for round in 0..5 {
         let key = format!("d/{round}");
         let written = kv.put(&key, "1").await?;
-        let told = next_pair(&mut watch).await?;
-        ensure_eq!((told.key, told.modified_index), (key, written.modified_index), "after {round} cuts");
+        let delivered = next_pair(&mut watch).await?;
+        ensure_eq!((delivered.key, delivered.modified_index), (key, written.modified_index), "after {round} cuts");
         ensure_eq!(ctx.cut().await?, breaks);
         // A write on a broken connection could be ambiguous, but a read is repeated.
         soon("the store is in reach again", kv.get("d/0")).await??;

@@ -51,16 +51,18 @@ pub(super) async fn of_the_store(ctx: Ctx) -> Proof {
             "a write after registration at {written}, the feed began at {}",
             feed.revision
         );
-        let told = soon("the feed tells the write", async {
+        let delivered = soon("the feed reports the write", async {
             loop {
                 match feed.changes.next().await {
                     Some(Ok(Changes::Progress(_))) => {}
-                    told => return told,
+                    delivered => return delivered,
                 }
             }
         })
         .await?;
-        let Some(Ok(Changes::Batch { revision, changes })) = told else { crate::fail!("the feed tells {told:?}") };
+        let Some(Ok(Changes::Batch { revision, changes })) = delivered else {
+            crate::fail!("the feed reports {delivered:?}")
+        };
         ensure_eq!((revision, changes.len()), (written, 1));
     }
     Ok(())
@@ -75,8 +77,8 @@ pub(super) async fn second_reader(ctx: Ctx) -> Proof {
         kv.put(&before, "1").await?;
         let mut second = kv.watch_tree("d").await?;
         let answered = kv.put(&after, "1").await?;
-        let told = expect_next_key(&mut second, &after).await?;
-        ensure_eq!(told.modified_index, answered.modified_index);
+        let delivered = expect_next_key(&mut second, &after).await?;
+        ensure_eq!(delivered.modified_index, answered.modified_index);
         ensure!(second.revision() < answered.modified_index, "began at {}", second.revision());
     }
     ensure!(!kv.capabilities().is_empty(), "no capabilities");

@@ -49,13 +49,13 @@ pub(super) async fn stopped_reader(ctx: Ctx) -> Proof {
     let mut reading = kv.watch_tree("s").await?;
     let start = reading.revision();
     let read = Arc::new(AtomicUsize::new(0));
-    let told = Arc::clone(&read);
+    let delivered = Arc::clone(&read);
     let reader = tokio::spawn(async move {
         let mut checker = Checker::from_empty("s/", start);
         loop {
             let event = next_event(&mut reading).await?;
             checker.take(&event).map_err(Failure::new)?;
-            told.store(checker.told().len(), Ordering::SeqCst);
+            delivered.store(checker.delivered().len(), Ordering::SeqCst);
             if event.pair().is_some_and(|pair| pair.key == "s/~end") {
                 return Ok::<_, Failure>(checker);
             }
@@ -75,7 +75,7 @@ pub(super) async fn stopped_reader(ctx: Ctx) -> Proof {
     expect_next_key(&mut beside, "e/a").await?;
     kv.put("s/~end", "1").await?;
     let whole = soon("the reader beside a stopped one gets on", reader).await???;
-    ensure!(whole.told().len() == WRITES + 1, "the reader was told {} events", whole.told().len());
+    ensure!(whole.delivered().len() == WRITES + 1, "the reader got {} events", whole.delivered().len());
     let kept = tap.record.most_values_held();
     ensure!(kept < KEPT, "{kept} of {WRITES} values were kept for a stopped reader");
 
@@ -86,13 +86,13 @@ pub(super) async fn stopped_reader(ctx: Ctx) -> Proof {
             Some(Ok(event)) => {
                 checker.take(&event).map_err(Failure::new)?;
                 if event.pair().is_some_and(|pair| pair.key == "s/~end") {
-                    ensure_eq!(checker.told(), whole.told());
+                    ensure_eq!(checker.delivered(), whole.delivered());
                     break;
                 }
             }
             Some(Err(error)) => {
                 ensure!(matches!(error.kind(), ErrorKind::Compacted { .. }), "ended with {error:?}");
-                ensure!(whole.told().starts_with(checker.told()), "a gap before the end was told");
+                ensure!(whole.delivered().starts_with(checker.delivered()), "a gap before the end was reported");
                 ensure!(stopped.next().await.is_none(), "something comes after the end");
                 break;
             }

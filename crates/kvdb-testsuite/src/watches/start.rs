@@ -28,23 +28,23 @@ pub(super) async fn after(ctx: Ctx) -> Proof {
     for (n, pair) in pairs.iter().enumerate() {
         let mut watch = kv.watch_tree("d").after(pair.modified_index).await?;
         for expected in &pairs[n + 1..] {
-            let told = next_pair(&mut watch).await?;
+            let delivered = next_pair(&mut watch).await?;
             ensure_eq!(
-                (&told.key, &told.value, told.modified_index),
+                (&delivered.key, &delivered.value, delivered.modified_index),
                 (&expected.key, &expected.value, expected.modified_index)
             );
-            ensure_eq!(told.action, expected.action);
+            ensure_eq!(delivered.action, expected.action);
         }
-        let told = next_pair(&mut watch).await?;
-        ensure_eq!((told.action, told.modified_index), (KvAction::Delete, deleted.modified_index));
+        let delivered = next_pair(&mut watch).await?;
+        ensure_eq!((delivered.action, delivered.modified_index), (KvAction::Delete, deleted.modified_index));
         // The watch then continues with new changes.
         let end = kv.put("d/end", format!("{n}")).await?;
-        let mut told = next_pair(&mut watch).await?;
-        while told.modified_index < end.modified_index {
-            ensure_eq!(told.key, "d/end");
-            told = next_pair(&mut watch).await?;
+        let mut delivered = next_pair(&mut watch).await?;
+        while delivered.modified_index < end.modified_index {
+            ensure_eq!(delivered.key, "d/end");
+            delivered = next_pair(&mut watch).await?;
         }
-        ensure_eq!(told.modified_index, end.modified_index);
+        ensure_eq!(delivered.modified_index, end.modified_index);
     }
     // A watch of one of these keys, and one of all keys.
     let mut one = kv.watch_key("d/3").after(start.modified_index).await?;
@@ -97,18 +97,18 @@ pub(super) async fn after_of_the_store(ctx: Ctx) -> Proof {
     for (n, after) in written.iter().enumerate() {
         let mut feed = store.watch(&WatchSpec::new(range.clone(), Some(*after), false)).await?;
         ensure!(feed.revision >= written[5], "the feed began at {}", feed.revision);
-        let mut told = Vec::new();
+        let mut delivered = Vec::new();
         // After the whole history, the feed reports progress at the revision of its registration or above.
         loop {
             match soon("the feed goes on", feed.changes.next()).await?.transpose()? {
-                Some(Changes::Batch { revision, changes }) => told.push((revision, changes.len())),
+                Some(Changes::Batch { revision, changes }) => delivered.push((revision, changes.len())),
                 Some(Changes::Progress(revision)) if revision >= feed.revision => break,
                 Some(Changes::Progress(_)) => {}
-                other => crate::fail!("the feed tells {other:?}"),
+                other => crate::fail!("the feed reports {other:?}"),
             }
         }
         let expected: Vec<_> = written[n + 1..].iter().map(|revision| (*revision, 1)).collect();
-        ensure_eq!(told, expected, "told after {after}");
+        ensure_eq!(delivered, expected, "reported after {after}");
     }
     Ok(())
 }
@@ -173,9 +173,9 @@ pub(super) async fn current_as_of_the_call(ctx: Ctx) -> Proof {
     // The watch was not read yet. Keys that are created and deleted now must be delivered as changes.
     let made = kv.put("d/new", "2").await?;
     let gone = kv.delete("d/new").await?;
-    let mut told = Vec::new();
+    let mut delivered = Vec::new();
     for _ in 0..4 {
-        told.push(match next_event(&mut watch).await? {
+        delivered.push(match next_event(&mut watch).await? {
             Event::Put(pair) => (pair.key, pair.modified_index),
             Event::Delete(pair) => (format!("-{}", pair.key), pair.modified_index),
             Event::Synced(revision) => {
@@ -185,9 +185,9 @@ pub(super) async fn current_as_of_the_call(ctx: Ctx) -> Proof {
             event => crate::fail!("{event:?} is neither state nor change"),
         });
     }
-    let names: Vec<&str> = told.iter().map(|(name, _)| name.as_str()).collect();
+    let names: Vec<&str> = delivered.iter().map(|(name, _)| name.as_str()).collect();
     ensure_eq!(names, ["d/old", "synced", "d/new", "-d/new"]);
-    ensure_eq!(told[3].1, gone.modified_index);
+    ensure_eq!(delivered[3].1, gone.modified_index);
     Ok(())
 }
 
@@ -209,7 +209,7 @@ pub(super) async fn current_under_writers(ctx: Ctx) -> Proof {
             let event = next_event(&mut watch).await?;
             let end = event.pair().is_some_and(|pair| pair.key == MARKER);
             checker.take(&event).map_err(Failure::new)?;
-            if end && checker.told().last().is_some_and(|told| told.key == MARKER) {
+            if end && checker.delivered().last().is_some_and(|delivered| delivered.key == MARKER) {
                 break;
             }
             if matches!(event, Event::Synced(revision) if revision >= marker.modified_index) {

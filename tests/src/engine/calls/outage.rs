@@ -14,11 +14,11 @@ const STALLS: u8 = 2;
 
 pub(super) async fn reported(ctx: Ctx) -> Proof {
     let events: Arc<Mutex<Vec<&str>>> = Arc::default();
-    let told = Arc::clone(&events);
+    let delivered = Arc::clone(&events);
     let seen = || events.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let options = Options::new().timeout(Duration::from_secs(60)).on_outage(move |outage| {
         let event = if matches!(outage, Outage::Over { .. }) { "over" } else { "began" };
-        told.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+        delivered.lock().unwrap_or_else(PoisonError::into_inner).push(event);
     });
     let state = Arc::new(AtomicU8::new(WORKS));
     let now = Arc::clone(&state);

@@ -14,9 +14,9 @@ use tokio::runtime::{Builder, Runtime};
 
 /// Runs a part of a test on a thread without a runtime.
 async fn on_a_thread(part: impl FnOnce() -> Proof + Send + 'static) -> Proof {
-    let (tell, told) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new().name("without a runtime".to_owned()).spawn(move || drop(tell.send(part())))?;
-    told.await?
+    let (report, delivered) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().name("without a runtime".to_owned()).spawn(move || drop(report.send(part())))?;
+    delivered.await?
 }
 
 fn runtime() -> Proof<Runtime> {
@@ -50,13 +50,13 @@ pub(super) async fn without(ctx: Ctx) -> Proof {
             ensure_eq!(kv.get("d/a").await?.and_then(|pair| pair.text().map(str::to_owned)).as_deref(), Some("1"));
             let mut watch = kv.watch_tree("d").await?;
             kv.update("d/a", "2").await?;
-            let told = loop {
+            let delivered = loop {
                 let event = watch.next().await.ok_or_else(|| Failure::new("the watch has ended"))??;
                 if let Some(pair) = event.pair() {
                     break pair.clone();
                 }
             };
-            ensure_eq!(told.text(), Some("2"));
+            ensure_eq!(delivered.text(), Some("2"));
             if ctx.has(Capabilities::LEASES) {
                 let lock = kv.lock("job").await?;
                 ensure!(kv.try_lock("job").await.is_err(), "two holders");

@@ -175,7 +175,7 @@ pub(super) async fn undone(ctx: Ctx) -> Proof {
     let other = ctx.open().await?;
     for verb in UNDONE {
         let seen = arrange(&other, verb).await?;
-        let mut told = other.watch_tree("").await?;
+        let mut delivered = other.watch_tree("").await?;
         // The write is applied and its reply is lost. Before the engine reads the key, another client undoes the write.
         let (rival, runtime) = (ctx.open().await?, tokio::runtime::Handle::current());
         let sent = Arc::new(AtomicUsize::new(0));
@@ -197,7 +197,7 @@ pub(super) async fn undone(ctx: Ctx) -> Proof {
         other.put("marker", "1").await?;
         let (mut done, mut undone) = (0, 0);
         loop {
-            let pair = next_pair(&mut told).await?;
+            let pair = next_pair(&mut delivered).await?;
             let deleted = pair.action == KvAction::Delete;
             let ours = if verb.contains("delete") { deleted } else { !deleted && pair.value == "after" };
             match pair.key.as_str() {

@@ -133,7 +133,7 @@ pub(super) async fn damaged(ctx: Ctx) -> Proof {
         json["more"] = true.into();
     });
     let error = expect_kind(newer, broken)?;
-    ensure!(error.to_string().contains('2') && error.to_string().contains("newer"), "it does not tell why: {error}");
+    ensure!(error.to_string().contains('2') && error.to_string().contains("newer"), "it does not say why: {error}");
     for (what, bad) in [
         ("another format", changed(&|json| json["format"] = "dump-of-another".into())),
         ("no format", changed(&|json| json["format"] = Value::Null)),

@@ -8,33 +8,33 @@ use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 use tokio::sync::mpsc;
 
-type Told = mpsc::UnboundedReceiver<(ErrorKind, Option<String>)>;
+type Delivered = mpsc::UnboundedReceiver<(ErrorKind, Option<String>)>;
 
 /// Options with a fatal callback that sends its error to a channel.
-fn telling() -> (Options, Told) {
-    let (send, told) = mpsc::unbounded_channel();
+fn reporting() -> (Options, Delivered) {
+    let (send, delivered) = mpsc::unbounded_channel();
     let options = Options::new().on_fatal(move |error| {
         let _ = send.send((error.kind().clone(), error.key().map(str::to_owned)));
     });
-    (options, told)
+    (options, delivered)
 }
 
-async fn next(told: &mut Told) -> Proof<(ErrorKind, Option<String>)> {
-    match soon("the fatal callback is called", told.recv()).await? {
-        Some(told) => Ok(told),
+async fn next(delivered: &mut Delivered) -> Proof<(ErrorKind, Option<String>)> {
+    match soon("the fatal callback is called", delivered.recv()).await? {
+        Some(delivered) => Ok(delivered),
         None => kvdb_testsuite::fail!("the callback is gone"),
     }
 }
 
 pub(super) async fn too_long(ctx: Ctx) -> Proof {
-    let (options, mut told) = telling();
+    let (options, mut delivered) = reporting();
     let kv = ctx.open_with(options).await?;
     let other = ctx.open().await?;
     let hold = Duration::from_millis(150);
     // The lock is released in time, so the callback is never called for it.
     kv.lock("in time").hold(hold).await?.release().await?;
     let lock = kv.lock("job").hold(hold).await?;
-    ensure_eq!(next(&mut told).await?, (ErrorKind::LockHoldTimeout, Some("job".to_owned())));
+    ensure_eq!(next(&mut delivered).await?, (ErrorKind::LockHoldTimeout, Some("job".to_owned())));
     ensure!(lock.is_held(), "held too long and therefore lost");
     expect_error(other.try_lock("job").await, "LockTimeout", |kind| matches!(kind, ErrorKind::LockTimeout { .. }))?;
     kv.put("data", "1").fence(&lock).await?;
@@ -42,20 +42,20 @@ pub(super) async fn too_long(ctx: Ctx) -> Proof {
     kv.set_lock_hold_duration(Some(hold * 2));
     ensure_eq!(kv.lock_hold_duration(), Some(hold * 2));
     let second = kv.lock("second").await?;
-    ensure_eq!(next(&mut told).await?, (ErrorKind::LockHoldTimeout, Some("second".to_owned())));
+    ensure_eq!(next(&mut delivered).await?, (ErrorKind::LockHoldTimeout, Some("second".to_owned())));
     lock.release().await?;
     second.release().await?;
     kv.set_lock_hold_duration(None);
     let third = kv.lock("third").await?;
     let fourth = kv.lock("fourth").hold(hold * 3).await?;
-    ensure_eq!(next(&mut told).await?, (ErrorKind::LockHoldTimeout, Some("fourth".to_owned())));
+    ensure_eq!(next(&mut delivered).await?, (ErrorKind::LockHoldTimeout, Some("fourth".to_owned())));
     ensure!(third.is_held() && fourth.is_held(), "lost");
-    ensure!(told.try_recv().is_err(), "called once too often");
+    ensure!(delivered.try_recv().is_err(), "called once too often");
     Ok(())
 }
 
 pub(super) async fn lost_once(ctx: Ctx) -> Proof {
-    let (options, mut told) = telling();
+    let (options, mut delivered) = reporting();
     let (kv, tap) = Tap::open(&ctx, options).await?;
     let released = kv.lock("released").await?;
     let dropped = kv.lock("dropped").await?;
@@ -68,9 +68,9 @@ pub(super) async fn lost_once(ctx: Ctx) -> Proof {
         Ok(())
     };
     revoke(0).await?;
-    ensure_eq!(next(&mut told).await?, (ErrorKind::LockLost, Some("job".to_owned())));
+    ensure_eq!(next(&mut delivered).await?, (ErrorKind::LockLost, Some("job".to_owned())));
     for _ in 0..3 {
-        soon("the loss is told", lock.lost()).await?;
+        soon("the loss is reported", lock.lost()).await?;
     }
     lock.release().await?;
     drop(lock);
@@ -78,8 +78,8 @@ pub(super) async fn lost_once(ctx: Ctx) -> Proof {
     let second = soon("a lock with a new lease", kv.lock("second").into_future()).await??;
     eventually("a new lease", async || Ok(tap.record.grants().len() == 2)).await?;
     revoke(1).await?;
-    ensure_eq!(next(&mut told).await?, (ErrorKind::LockLost, Some("second".to_owned())));
-    soon("the loss is told", second.lost()).await?;
+    ensure_eq!(next(&mut delivered).await?, (ErrorKind::LockLost, Some("second".to_owned())));
+    soon("the loss is reported", second.lost()).await?;
     // A close is not a loss.
     let third = soon("a lock with a new lease", kv.lock("third").into_future()).await??;
     kv.close().await?;
@@ -89,14 +89,14 @@ pub(super) async fn lost_once(ctx: Ctx) -> Proof {
     .await?;
     ensure!(!third.is_held(), "held by a closed handle");
     drop((third, kv));
-    ensure!(told.try_recv().is_err(), "called once too often");
+    ensure!(delivered.try_recv().is_err(), "called once too often");
     Ok(())
 }
 
 pub(super) async fn may_call_anything(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let own: Arc<OnceLock<LockGuard>> = Arc::default();
-    let (send, mut told) = mpsc::unbounded_channel();
+    let (send, mut delivered) = mpsc::unbounded_channel();
     let (inside, guard) = (kv.clone(), Arc::clone(&own));
     kv.set_fatal_callback(Arc::new(move |error| {
         // These calls use the internal mutexes of the handle, and the runtime.
@@ -116,7 +116,7 @@ pub(super) async fn may_call_anything(ctx: Ctx) -> Proof {
     }));
     let lock = kv.lock("job").id("me").hold(Duration::from_millis(100)).await?;
     let _ = own.set(lock);
-    let Some((kind, held, holder, released)) = soon("the callback's own calls", told.recv()).await? else {
+    let Some((kind, held, holder, released)) = soon("the callback's own calls", delivered.recv()).await? else {
         kvdb_testsuite::fail!("the callback is gone")
     };
     ensure_eq!(kind, ErrorKind::LockHoldTimeout);

@@ -4,7 +4,7 @@ use kvdb_core::prelude::*;
 use kvdb_testsuite::help::{eventually, expect_kind, expect_next_key, soon};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
-pub(super) async fn tells(ctx: Ctx) -> Proof {
+pub(super) async fn reports(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     ensure_eq!(kv.lock_holder("job").await?, None);
     ensure_eq!(kvdb_core::portworx::Portworx::is_key_locked(&kv, "job").await?, (false, String::new()));

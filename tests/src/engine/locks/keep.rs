@@ -88,11 +88,11 @@ pub(super) async fn lost_by_the_store(ctx: Ctx) -> Proof {
     let lease = lock.lease.clone().expect("a lock has a lease");
     other.lease_revoke(&lease, CallOptions::default()).await?;
     for lock in [&lock, &beside] {
-        let error = soon("the loss is told", lock.lost()).await?;
+        let error = soon("the loss is reported", lock.lost()).await?;
         ensure_eq!(*error.kind(), ErrorKind::LockLost);
         ensure!(!lock.is_held(), "lost and yet held");
         // Another call returns the same.
-        soon("the loss is told again", lock.lost()).await?;
+        soon("the loss is reported again", lock.lost()).await?;
     }
     // The handle takes locks again, with a new lease.
     let again = soon("the lock can be taken again", kv.lock("job").ttl(ttl).into_future()).await??;
@@ -104,7 +104,7 @@ pub(super) async fn lost_by_the_store(ctx: Ctx) -> Proof {
     if ctx.has(Capabilities::DELETE_RANGE) {
         store.commit(&batch).await?;
         ensure_eq!(queued(&ctx, "job").await?, 0);
-        let error = soon("the loss of the key is told", again.lost()).await?;
+        let error = soon("the loss of the key is reported", again.lost()).await?;
         ensure_eq!(*error.kind(), ErrorKind::LockLost);
     }
     Ok(())
@@ -132,7 +132,7 @@ pub(super) async fn lost_by_deadline(ctx: Ctx) -> Proof {
             next = next => {
                 let next = next?;
                 ensure!(!lock.is_held(), "held beside the next holder with token {}", next.fencing_token());
-                let error = soon("the loss is told", lost).await?;
+                let error = soon("the loss is reported", lost).await?;
                 ensure_eq!(*error.kind(), ErrorKind::LockLost);
                 next.release().await?;
             }

@@ -119,6 +119,6 @@ pub(super) async fn loses_lease(ctx: Ctx) -> Proof {
     eventually("the waiter's key is gone", async || Ok(queued(&ctx, "job").await? == 2)).await?;
     holder.release().await?;
     soon("the one behind is served", last).await???.release().await?;
-    expect_kind(soon("the waiter is told", waiter).await??, &ErrorKind::LockLost)?;
+    expect_kind(soon("the waiter gets the error", waiter).await??, &ErrorKind::LockLost)?;
     free_for(&other, &ctx, "the lock after a waiter that lost its lease").await
 }

@@ -45,7 +45,7 @@ kvdb_testsuite::trials! {
     "8.8 held too long: the fatal callback once, and the lock stays", needs(LEASES) => hold::too_long;
     "8.8 lost: the fatal callback once", needs(LEASES) => hold::lost_once;
     "8.8 the fatal callback may call anything", needs(LEASES) => hold::may_call_anything;
-    "8.9 lock_holder returns id, since and token", needs(LEASES) => holder::tells;
+    "8.9 lock_holder returns id, since and token", needs(LEASES) => holder::reports;
     "8.10 lock names and data keys never collide", needs(LEASES) => holder::apart_from_data;
     "8.11 locks of a handle share one kept-alive lease per TTL", needs(LEASES) => keep::one_lease;
     "8.12 unsupported: the lock layout of etcd's own clients", lacks(ETCD_LOCKS) => layout::etcd_unsupported;

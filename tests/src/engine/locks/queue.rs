@@ -44,13 +44,13 @@ pub(super) async fn one_at_a_time(ctx: Ctx) -> Proof {
     }
     let total = (CONTENDERS * ROUNDS) as u64;
     ensure_eq!(handles[0].get_value::<u64>("data").await?, Some(total));
-    let mut told = 0;
-    while told < total {
+    let mut delivered = 0;
+    while delivered < total {
         let next = next_pair(&mut written).await?.json::<u64>()?;
         // Without ordered updates, values that were overwritten soon are left out (7.6).
-        let cut = !ctx.has(Capabilities::ORDERED_UPDATES) && (told..=total).contains(&next);
-        ensure!(next == told + 1 || cut, "the count {next} after {told}");
-        told = next;
+        let cut = !ctx.has(Capabilities::ORDERED_UPDATES) && (delivered..=total).contains(&next);
+        ensure!(next == delivered + 1 || cut, "the count {next} after {delivered}");
+        delivered = next;
     }
     eventually("nothing is left of the queue", async || Ok(queued(&ctx, "job").await? == 0)).await
 }

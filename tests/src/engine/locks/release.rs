@@ -54,7 +54,7 @@ pub(super) async fn only_ours(ctx: Ctx) -> Proof {
     tap.faults.break_feeds();
     remove(&ctx, &range).await?;
     let next = other.lock("job").id("next").await?;
-    ensure!(stale.is_held(), "told of its loss, so that this proves nothing");
+    ensure!(stale.is_held(), "reported of its loss, so that this proves nothing");
     stale.release().await?;
     still_holds(&other, &next).await
 }

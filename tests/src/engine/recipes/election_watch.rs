@@ -12,7 +12,7 @@ use crate::engine::locks::queued;
 
 /// Returns the next item.
 #[track_caller]
-fn told(watch: &mut LeaderWatch) -> impl Future<Output = Proof<Option<Leader>>> + Send + '_ {
+fn delivered(watch: &mut LeaderWatch) -> impl Future<Output = Proof<Option<Leader>>> + Send + '_ {
     let none = Failure::new("the watch has ended");
     let late = soon("news of the leader", watch.next());
     async move { Ok(late.await?.ok_or(none)??) }
@@ -21,7 +21,7 @@ fn told(watch: &mut LeaderWatch) -> impl Future<Output = Proof<Option<Leader>>> 
 /// Returns the next leader.
 async fn leader(watch: &mut LeaderWatch) -> Proof<Leader> {
     loop {
-        if let Some(leader) = told(watch).await? {
+        if let Some(leader) = delivered(watch).await? {
             return Ok(leader);
         }
     }
@@ -31,7 +31,7 @@ pub(super) async fn leader_and_none(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     let election = Election::new(&other, "job");
     let mut watch = election.observe().await?;
-    ensure_eq!(told(&mut watch).await?, None, "the leader before there is one");
+    ensure_eq!(delivered(&mut watch).await?, None, "the leader before there is one");
     ensure_eq!(election.leader().await?, None);
     let mut first = campaign(&ctx, &kv, "first").await?;
     let seen = leader(&mut watch).await?;
@@ -40,27 +40,27 @@ pub(super) async fn leader_and_none(ctx: Ctx) -> Proof {
     ensure_eq!(election.leader().await?, Some(seen.clone()));
     // A later watch begins with the present leader.
     let mut late = election.observe().await?;
-    ensure_eq!(told(&mut late).await?, Some(seen));
+    ensure_eq!(delivered(&mut late).await?, Some(seen));
     let mut second = campaign(&ctx, &other, "second").await?;
     ensure_eq!(next(&mut second).await?, ElectionEvent::Candidate);
     eventually("the second is queued", async || Ok(queued(&ctx, "job").await? == 2)).await?;
     first.resign().await?;
     // The next candidate leads at once, so there is no time without a leader.
     for watch in [&mut watch, &mut late] {
-        let seen = told(watch).await?.ok_or_else(|| Failure::new("nobody leads between two"))?;
+        let seen = delivered(watch).await?.ok_or_else(|| Failure::new("nobody leads between two"))?;
         ensure_eq!((seen.id.as_str(), &seen.value[..]), ("second", &b"at second"[..]));
         ensure!(seen.token > token, "token {} after {token}", seen.token);
     }
     second.resign().await?;
     for watch in [&mut watch, &mut late] {
-        ensure_eq!(told(watch).await?, None, "the leader after the last one resigned");
+        ensure_eq!(delivered(watch).await?, None, "the leader after the last one resigned");
     }
     // A leader that dies is reported too.
     let mut dies = campaign(&ctx, &kv, "dies").await?;
     elected(&mut dies).await?;
     ensure_eq!(leader(&mut watch).await?.id, "dies");
     kv.close().await?;
-    ensure_eq!(told(&mut watch).await?, None, "the leader after its handle was closed");
+    ensure_eq!(delivered(&mut watch).await?, None, "the leader after its handle was closed");
     // The watch ends with its handle.
     other.close().await?;
     let end = soon("the end", watch.next()).await?.ok_or_else(|| Failure::new("no reason for the end"))?;
@@ -91,7 +91,7 @@ pub(super) async fn no_polling(ctx: Ctx) -> Proof {
     }
     ensure_eq!(tap.record.reads(), reads, "calls while the leader stays");
     first.resign().await?;
-    ensure_eq!(told(&mut watch).await?, None, "the leader after it resigned");
+    ensure_eq!(delivered(&mut watch).await?, None, "the leader after it resigned");
     ensure!(tap.record.reads() <= reads + 1, "{} reads for one change", tap.record.reads() - reads);
     drop(watch);
     eventually("a dropped watch ends at the store", async || Ok(tap.record.open_feeds() == 0)).await
@@ -122,11 +122,11 @@ pub(super) async fn breaks(ctx: Ctx) -> Proof {
         tap.faults.break_feeds();
         tap.faults.refuse_next(Call::Watch, 2);
         second.resign().await?;
-        ensure_eq!(told(&mut watch).await?, None, "the leader after it resigned");
+        ensure_eq!(delivered(&mut watch).await?, None, "the leader after it resigned");
         tap.faults.break_feeds();
         let mut third = campaign(&ctx, &other, "third").await?;
         let last = elected(&mut third).await?;
-        ensure_eq!(told(&mut watch).await?.map(|leader| leader.token), Some(last));
+        ensure_eq!(delivered(&mut watch).await?.map(|leader| leader.token), Some(last));
         third.resign().await?;
     }
     Ok(())

@@ -80,7 +80,7 @@ pub(super) async fn one_owner(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-pub(super) async fn told_before(ctx: Ctx) -> Proof {
+pub(super) async fn delivered_before(ctx: Ctx) -> Proof {
     // Records at each deletion of the engine whether the loss was reported before.
     let watched: Arc<Mutex<Option<LockLoss>>> = Arc::default();
     let seen: Arc<Mutex<Vec<bool>>> = Arc::default();
@@ -89,8 +89,8 @@ pub(super) async fn told_before(ctx: Ctx) -> Proof {
         let deletes = matches!(call, decorate::Call::Commit(batch) if matches!(&batch.ops[..], [Op::Delete { .. }]));
         if let (true, Some(loss)) = (deletes, &*loss_of.lock().unwrap_or_else(PoisonError::into_inner)) {
             // A task that waits for the loss must be woken at this moment, even if its budget is used up.
-            let told = tokio::task::unconstrained(loss.lost()).now_or_never().is_some();
-            saw.lock().unwrap_or_else(PoisonError::into_inner).push(told && loss.is_lost());
+            let delivered = tokio::task::unconstrained(loss.lost()).now_or_never().is_some();
+            saw.lock().unwrap_or_else(PoisonError::into_inner).push(delivered && loss.is_lost());
         }
         Fault::None
     };
@@ -106,7 +106,7 @@ pub(super) async fn told_before(ctx: Ctx) -> Proof {
         }
         eventually("the key goes", async || Ok(queued(&ctx, "root/job").await? == 0)).await?;
         let seen = std::mem::take(&mut *seen.lock().unwrap_or_else(PoisonError::into_inner));
-        ensure!(!seen.is_empty() && seen.iter().all(|told| *told), "told by the deletions: {seen:?}");
+        ensure!(!seen.is_empty() && seen.iter().all(|delivered| *delivered), "reported by the deletions: {seen:?}");
     }
     Ok(())
 }

@@ -100,11 +100,11 @@ pub(super) async fn dead_member(ctx: Ctx) -> Proof {
     eventually("a dead member is gone", async || Ok(ids(&seen.members().await?) == ["living"])).await?;
     let bound = options.ttl + ctx.limits().ttl_slack + DELAY;
     ensure!(died.elapsed() <= bound, "gone after {:?}, promised {bound:?}", died.elapsed());
-    ensure_eq!(soon("it is told that it is lost", member.lost()).await?, PersistentState::Lost);
+    ensure_eq!(soon("it detects the loss", member.lost()).await?, PersistentState::Lost);
     // When the store can be reached again, it is a member again.
     tap.faults.revive();
     eventually("it is back", async || Ok(ids(&seen.members().await?) == ["dying", "living"])).await?;
-    soon("it is told", member.ready()).await??;
+    soon("it is reported", member.ready()).await??;
     member.leave().await?;
     ensure_eq!(ids(&seen.members().await?), ["living"]);
     living.leave().await?;
@@ -124,7 +124,7 @@ pub(super) async fn lost_before_healing(ctx: Ctx) -> Proof {
     ensure_eq!(other.get("g/a").await?, None);
     tap.faults.revive();
     soon("it is back", member.ready()).await??;
-    ensure!(other.get("g/a").await?.is_some(), "told to be back, and is not");
+    ensure!(other.get("g/a").await?.is_some(), "reported to be back, and is not");
     member.leave().await?;
     Ok(())
 }

@@ -61,7 +61,7 @@ kvdb_testsuite::trials! {
     "13.9 a wait can have a time limit, and a dropped wait leaves nothing" => waiting::bounded_and_dropped;
     "13.10 managed locks take turns, show the manager's value, and unlock is idempotent", needs(LEASES) => lock_manager::takes_turns;
     "13.10 a second lock object of one manager and name gets LockHeld", needs(LEASES) => lock_manager::one_owner;
-    "13.10 the loss of a managed lock is reported before the key is deleted", needs(LEASES) => lock_manager::told_before;
+    "13.10 the loss of a managed lock is reported before the key is deleted", needs(LEASES) => lock_manager::delivered_before;
     "13.10 the loss of a managed lock is detected by the store, the deadline and a close", needs(LEASES) => lock_manager::loss;
     "13.10 a managed lock that is given up leaves nothing behind", needs(LEASES) => lock_manager::gives_up;
     "13.10 a member is visible when join returns and gone when leave does", needs(LEASES) => membership::join_and_leave;
@@ -114,6 +114,6 @@ kvdb_testsuite::trials! {
 /// Returns how often a waiter reads the store before it waits. It reads the queue unless entering has returned it, and
 /// the changes before its watch unless the watch begins in the past.
 pub(super) fn looks(ctx: &Ctx) -> usize {
-    let told = [Capabilities::NATIVE_TXN, Capabilities::WATCH_RESUME];
-    told.into_iter().filter(|capability| !ctx.has(*capability)).count()
+    let delivered = [Capabilities::NATIVE_TXN, Capabilities::WATCH_RESUME];
+    delivered.into_iter().filter(|capability| !ctx.has(*capability)).count()
 }

@@ -70,8 +70,8 @@ pub(super) async fn dropped(ctx: Ctx) -> Proof {
     let mut states = held.states();
     drop(held);
     eventually("the key is gone long before its TTL", async || Ok(other.get("a").await?.is_none())).await?;
-    let told = soon("the end is told", async { while states.next().await.is_some() {} });
-    told.await?;
+    let delivered = soon("the end is reported", async { while states.next().await.is_some() {} });
+    delivered.await?;
     // The same if it is dropped at any moment before it was ready.
     for _ in 0..20 {
         drop(PersistentLease::new(&kv, "b", "1", long(&ctx)).await?);
@@ -186,18 +186,21 @@ pub(super) async fn states(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     let held = PersistentLease::new(&kv, "a", "1", long(&ctx)).await?;
     let mut states = held.states();
-    let mut told = Vec::new();
-    while told.last() != Some(&PersistentState::Present) {
-        told.extend(soon("the next state", states.next()).await?);
+    let mut delivered = Vec::new();
+    while delivered.last() != Some(&PersistentState::Present) {
+        delivered.extend(soon("the next state", states.next()).await?);
     }
     ensure!(
-        matches!(told[..], [PersistentState::Present] | [PersistentState::Pending, PersistentState::Present]),
-        "told {told:?}"
+        matches!(delivered[..], [PersistentState::Present] | [PersistentState::Pending, PersistentState::Present]),
+        "reported {delivered:?}"
     );
     other.delete("a").await?;
     // A slow reader also sees that the key was put again.
     let next = soon("the next state", states.next()).await?;
-    ensure!(matches!(next, Some(PersistentState::Lost | PersistentState::Present)), "told {next:?} after a deletion");
+    ensure!(
+        matches!(next, Some(PersistentState::Lost | PersistentState::Present)),
+        "reported {next:?} after a deletion"
+    );
     is_back(&other, "a", "1", "the deleted key is back").await?;
     if next == Some(PersistentState::Lost) {
         ensure_eq!(soon("the next state", states.next()).await?, Some(PersistentState::Present));

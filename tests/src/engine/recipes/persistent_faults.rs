@@ -58,7 +58,7 @@ pub(super) async fn partition(ctx: Ctx) -> Proof {
     tap.faults.revive();
     let back = is_back(&other, "a", "2", "the key is back").await?;
     ensure!(back.lease != first.lease, "back under the lost lease");
-    soon("it is told", held.ready()).await??;
+    soon("it is reported", held.ready()).await??;
     ensure_eq!(held.state(), PersistentState::Present);
     held.close().await?;
     ensure_eq!(other.get("a").await?, None);
@@ -137,7 +137,7 @@ pub(super) async fn close_while_away(ctx: Ctx) -> Proof {
     ensure!(closed.is_err(), "a store that was not reached has removed the key");
     ensure!(began.elapsed() < SOON / 2, "closing took {:?}", began.elapsed());
     ensure_eq!(held.state(), PersistentState::Closed);
-    ensure!(held.close().await.is_err(), "the second close hides what the first told");
+    ensure!(held.close().await.is_err(), "the second close hides what the first reported");
     ensure!(other.get("a").await?.is_some(), "the key is gone though no call came through");
     tap.faults.revive();
     eventually("the key is removed in the background", async || Ok(other.get("a").await?.is_none())).await

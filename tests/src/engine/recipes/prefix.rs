@@ -123,24 +123,24 @@ pub(super) async fn ends(ctx: Ctx) -> Proof {
     for prefix in ["a/_kvdb/b", "_kvdb"] {
         expect_kind(watch_prefix(&kv, prefix, number), &ErrorKind::InvalidArgument)?;
     }
-    let (mut closed, mut told) = (watch_prefix(&kv, "d", number)?, watch_prefix(&kv, "d", number)?);
+    let (mut closed, mut delivered) = (watch_prefix(&kv, "d", number)?, watch_prefix(&kv, "d", number)?);
     next(&mut closed).await?;
     closed.close();
     kv.put("d/a", "1").await?;
     ensure!(soon("the end", closed.next()).await?.is_none(), "a state after the close");
-    next(&mut told).await?;
+    next(&mut delivered).await?;
     kv.close().await?;
     // States from before the close may come first.
     let error = loop {
-        match soon("the end", told.next()).await? {
+        match soon("the end", delivered.next()).await? {
             Some(Ok(_)) => {}
             Some(Err(error)) => break error,
             None => kvdb_testsuite::fail!("it ended without an error"),
         }
     };
     ensure_eq!(*error.kind(), ErrorKind::Closed);
-    ensure!(soon("the end", told.next()).await?.is_none(), "a state after the end");
-    ensure!(soon("the end", told.next()).await?.is_none(), "a state after the end");
+    ensure!(soon("the end", delivered.next()).await?.is_none(), "a state after the end");
+    ensure!(soon("the end", delivered.next()).await?.is_none(), "a state after the end");
     expect_kind(watch_prefix(&kv, "d", number), &ErrorKind::Closed)?;
     Ok(())
 }

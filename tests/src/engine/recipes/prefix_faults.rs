@@ -80,13 +80,13 @@ pub(super) async fn resynced(ctx: Ctx) -> Proof {
         let last = other.put("d/bad", "y").await?;
         tap.faults.revive();
         let state = next(&mut watch).await?;
-        ensure!(state.resynced, "the gap is not told: {state:?}");
+        ensure!(state.resynced, "the gap is not reported: {state:?}");
         ensure_eq!(*state.tree, tree([("d/stays", 1), ("d/changes", round)]));
         ensure!(state.invalid.len() == 1 && state.revision >= last.modified_index, "{state:?}");
         // The gap is reported once, and further changes are delivered.
         other.put("d/goes", "2").await?;
         let state = until(&mut watch, &tree([("d/stays", 1), ("d/changes", round), ("d/goes", 2)])).await?;
-        ensure!(!state.resynced, "told again: {state:?}");
+        ensure!(!state.resynced, "reported again: {state:?}");
     }
     Ok(())
 }

@@ -129,15 +129,15 @@ pub(super) async fn not_polled(ctx: Ctx) -> Proof {
 }
 
 pub(super) async fn waits_for_long(ctx: Ctx) -> Proof {
-    let (tell, mut told) = mpsc::unbounded_channel();
-    let options = Options::new().on_fatal(move |error| drop(tell.send(error.key().map(str::to_owned))));
+    let (report, mut delivered) = mpsc::unbounded_channel();
+    let options = Options::new().on_fatal(move |error| drop(report.send(error.key().map(str::to_owned))));
     let kv = ctx.open_with(options.lock_hold(QUIET)).await?;
     let queue = queue(&ctx, &kv);
     let reported = async {
         eventually("it waits", async || Ok(kv.lock_holder("jobs/turn").await?.is_some())).await?;
         // This one is reported after it is held for as long.
         let lock = kv.lock("beside").await?;
-        let reported = soon("a report", told.recv()).await?;
+        let reported = soon("a report", delivered.recv()).await?;
         lock.release().await?;
         Proof::Ok(reported)
     };

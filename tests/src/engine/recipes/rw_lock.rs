@@ -190,7 +190,7 @@ pub(super) async fn frees_itself(ctx: Ctx) -> Proof {
         let next = soon("the lock of a dead holder is free", waiter).await???;
         let bound = ttl + ctx.limits().ttl_slack + DELAY;
         ensure!(died.elapsed() <= bound, "free after {:?}, promised {bound:?}", died.elapsed());
-        ensure_eq!(*soon("the loss is told", guard.lost()).await?.kind(), ErrorKind::LockLost);
+        ensure_eq!(*soon("the loss is reported", guard.lost()).await?.kind(), ErrorKind::LockLost);
         next.release().await?;
     }
     // A closed handle releases the lock at once.
@@ -286,7 +286,7 @@ pub(super) async fn fences(ctx: Ctx) -> Proof {
     let reader = lock.read().await?;
     kv.put("data", "reader").fence(&reader).await?;
     kv.lease_revoke(&tap.record.grants()[0].0, CallOptions::default()).await?;
-    ensure_eq!(*soon("the loss is told", reader.lost()).await?.kind(), ErrorKind::LockLost);
+    ensure_eq!(*soon("the loss is reported", reader.lost()).await?.kind(), ErrorKind::LockLost);
     // Other readers still hold the lock, but the fence of the lost one is refused.
     expect_kind(other.put("data", "stale").fenced_by(reader.fence()).await, &ErrorKind::LockLost)?;
     other.put("data", "stays").fence(&stays).await?;

@@ -191,7 +191,7 @@ pub(super) async fn frees_itself(ctx: Ctx) -> Proof {
     let bound = ttl + ctx.limits().ttl_slack + DELAY;
     ensure!(died.elapsed() <= bound, "free after {:?}, promised {bound:?}", died.elapsed());
     ensure!(next.fencing_token() > lost.fencing_token() && stays.is_held(), "the wrong one died");
-    ensure_eq!(*soon("the loss is told", lost.lost()).await?.kind(), ErrorKind::LockLost);
+    ensure_eq!(*soon("the loss is reported", lost.lost()).await?.kind(), ErrorKind::LockLost);
     // A closed handle releases its permits at once.
     let kv = ctx.open().await?;
     next.release().await?;
@@ -269,7 +269,7 @@ pub(super) async fn fences(ctx: Ctx) -> Proof {
     kv.put("data", "lost").fence(&lost).await?;
     other.put("data", "stays").fence(&stays).await?;
     kv.lease_revoke(&tap.record.grants()[0].0, CallOptions::default()).await?;
-    ensure_eq!(*soon("the loss is told", lost.lost()).await?.kind(), ErrorKind::LockLost);
+    ensure_eq!(*soon("the loss is reported", lost.lost()).await?.kind(), ErrorKind::LockLost);
     expect_kind(other.put("data", "stale").fenced_by(lost.fence()).await, &ErrorKind::LockLost)?;
     let next = soon("the next one", Semaphore::new(&kv, "job", 2)?.acquire()).await??;
     expect_kind(kv.put("data", "stale").fence(&lost).await, &ErrorKind::LockLost)?;

@@ -165,7 +165,7 @@ async fn make(kv: &Handle, shape: &str) -> kvdb_core::Result<TxnReply> {
 
 /// Whether the transaction reads a key that it writes, so that the key shows whether it was applied. If the key was
 /// absent and is absent again, it shows nothing: it may have been created and deleted.
-fn tells(shape: &str) -> bool {
+fn reports(shape: &str) -> bool {
     !matches!(shape, "absent key" | "other key" | "blind")
 }
 
@@ -213,7 +213,7 @@ pub(super) async fn not_arrived(ctx: Ctx) -> Proof {
         let answer = soon(shape, make(&kv, shape)).await?;
         let stands = written(&other, shape).await?;
         ensure_eq!(other.get("wrong").await?, None, "{shape}: the wrong branch ran");
-        if tells(shape) {
+        if reports(shape) {
             let reply = answer.map_err(|error| Failure::new(format_args!("{shape}, not arrived: {error:?}")))?;
             ensure!(stands.is_some() && reply.revision > Revision::ZERO, "{shape}: answered and not there");
             ensure_eq!(commits.load(Ordering::SeqCst), 3, "{shape}: commits until it arrived");
@@ -221,7 +221,7 @@ pub(super) async fn not_arrived(ctx: Ctx) -> Proof {
             match answer {
                 Err(error) => ensure_eq!(error.retry(), Retry::Ambiguous, "{shape}: {error:?}"),
                 Ok(reply) => {
-                    fail!("{shape}: nothing told that it did not arrive, and yet it was made again: {reply:?}")
+                    fail!("{shape}: nothing proved that it did not arrive, and yet it was made again: {reply:?}")
                 }
             }
             ensure_eq!((stands, commits.load(Ordering::SeqCst)), (None, 1), "{shape}: made again unguarded");

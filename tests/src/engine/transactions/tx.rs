@@ -123,14 +123,14 @@ pub(super) async fn own_writes(ctx: Ctx) -> Proof {
     ensure_eq!(now, expected.map(|(key, at)| (key.to_owned(), at)));
     ensure_eq!(kv.get("old").await?.and_then(|pair| pair.text().map(str::to_owned)), Some("3".into()));
     // There is one event for each key, with its last state.
-    let mut told = Vec::new();
+    let mut delivered = Vec::new();
     for _ in 0..4 {
         let pair = next_pair(&mut watch).await?;
         ensure_eq!(pair.modified_index, revision, "the event of {}", pair.key);
-        told.push(pair.key);
+        delivered.push(pair.key);
     }
-    told.sort();
-    ensure_eq!(told, ["account", "anew", "gone", "old"]);
+    delivered.sort();
+    ensure_eq!(delivered, ["account", "anew", "gone", "old"]);
     // A dropped or aborted transaction leaves nothing.
     let dropped = kv.tx();
     dropped.put("left", "1")?;

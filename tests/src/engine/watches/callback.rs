@@ -21,7 +21,7 @@ async fn next(calls: &mut Calls) -> Proof<(String, u32, Result<KvPair>)> {
     }
 }
 
-pub(super) async fn tells(ctx: Ctx) -> Proof {
+pub(super) async fn reports(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     kv.put("d", "0", 0).await?;
     let first = kv.put("d/a", "0", 0).await?;
@@ -87,7 +87,7 @@ pub(super) async fn tells(ctx: Ctx) -> Proof {
 
 pub(super) async fn stops_once(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    let (send, mut told) = calls();
+    let (send, mut delivered) = calls();
     let mut count = 0;
     let watch = kv
         .watch_tree("d", 0, 0, move |prefix, opaque, change| {
@@ -103,15 +103,15 @@ pub(super) async fn stops_once(ctx: Ctx) -> Proof {
         // There is one event for each key, also without ordered updates.
         let Event::Put(_) = next_change(&mut beside).await? else { kvdb_testsuite::fail!("not a put") };
     }
-    next(&mut told).await?.2?;
-    next(&mut told).await?.2?;
-    let (prefix, _, last) = next(&mut told).await?;
+    next(&mut delivered).await?.2?;
+    next(&mut delivered).await?.2?;
+    let (prefix, _, last) = next(&mut delivered).await?;
     let Err(last) = last else { kvdb_testsuite::fail!("a change after the callback's error: {last:?}") };
     ensure_eq!((prefix.as_str(), last.kind()), ("d", &ErrorKind::WatchStopped));
     let source = std::error::Error::source(&last).map(ToString::to_string);
     ensure!(source.is_some_and(|text| text.contains("enough of it")), "the callback's own error is lost: {last:?}");
     // The callback is dropped with the watch, and its sender with it. So there were exactly three calls.
-    let after = soon("the callback is dropped", told.recv()).await?;
+    let after = soon("the callback is dropped", delivered.recv()).await?;
     ensure!(after.is_none(), "called after WatchStopped: {after:?}");
     eventually("the watch is finished", async || Ok(watch.is_finished())).await?;
     watch.cancel();
@@ -122,7 +122,7 @@ pub(super) async fn cancel(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     // The watch is stopped from its callback, twice, while further changes wait.
     let own: Arc<OnceLock<CallbackWatch>> = Arc::default();
-    let (send, mut told) = calls();
+    let (send, mut delivered) = calls();
     let inside = Arc::clone(&own);
     let (ready, is_ready) = blocking::channel::<()>();
     let is_ready = Mutex::new(is_ready);
@@ -141,8 +141,8 @@ pub(super) async fn cancel(ctx: Ctx) -> Proof {
         kv.put("d/a", n, 0).await?;
     }
     drop(ready);
-    next(&mut told).await?.2?;
-    let after = soon("the callback is dropped", told.recv()).await?;
+    next(&mut delivered).await?.2?;
+    let after = soon("the callback is dropped", delivered.recv()).await?;
     ensure!(after.is_none(), "called after cancel: {after:?}");
     watch.cancel();
     ensure!(watch.is_finished(), "a cancelled watch is not finished");
@@ -191,7 +191,7 @@ pub(super) async fn cancel(ctx: Ctx) -> Proof {
 
 pub(super) async fn ends(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    let (send, mut told) = calls();
+    let (send, mut delivered) = calls();
     let watch = kv
         .watch_tree("d", 0, 0, move |prefix, opaque, change| {
             let _ = send.send((prefix.to_owned(), *opaque, change));
@@ -199,12 +199,12 @@ pub(super) async fn ends(ctx: Ctx) -> Proof {
         })
         .await?;
     kv.put("d/a", "1", 0).await?;
-    next(&mut told).await?.2?;
+    next(&mut delivered).await?.2?;
     kv.close().await?;
-    let (_, _, last) = next(&mut told).await?;
+    let (_, _, last) = next(&mut delivered).await?;
     let Err(last) = last else { kvdb_testsuite::fail!("a change after close: {last:?}") };
     ensure_eq!(*last.kind(), ErrorKind::Closed);
-    let after = soon("the callback is dropped", told.recv()).await?;
+    let after = soon("the callback is dropped", delivered.recv()).await?;
     ensure!(after.is_none(), "called after the end: {after:?}");
     eventually("the watch is finished", async || Ok(watch.is_finished())).await?;
     Ok(())

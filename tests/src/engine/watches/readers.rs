@@ -79,11 +79,11 @@ pub(super) async fn close_ends(ctx: Ctx) -> Proof {
         (ended, [idle.next().await, idle.next().await])
     });
     kv.close().await?;
-    let (ended, after) = soon("the waiting reader is told", waiting).await??;
+    let (ended, after) = soon("the waiting reader gets the error", waiting).await??;
     let Some(ended) = ended else { kvdb_testsuite::fail!("the watch ended without a reason") };
     expect_kind(ended, &ErrorKind::Closed)?;
     ensure!(after.iter().all(Option::is_none), "{after:?} after the end");
-    let ended = soon("the other reader is told", unread.next()).await?;
+    let ended = soon("the other reader gets the error", unread.next()).await?;
     expect_kind(ended.transpose(), &ErrorKind::Closed)?;
     drop(unread);
     eventually("all feeds end", async || Ok(tap.record.open_feeds() == 0)).await?;

@@ -134,7 +134,7 @@ impl Run<'_> {
                 other => return Err(Stop::Wrong(format!("a result of another kind: {other:?}"))),
             }
         }
-        self.told(changes).await.map(drop)
+        self.delivered(changes).await.map(drop)
     }
 
     /// How many keys a branch changes.
@@ -215,6 +215,6 @@ impl Run<'_> {
                 Do::Delete(key) | Do::Get(key) => self.model.remove(revision, &[key.to_owned()], KvAction::Delete),
             }
         }
-        self.told(changes).await.map(drop)
+        self.delivered(changes).await.map(drop)
     }
 }
