@@ -23,7 +23,7 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 
 fn binary(dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvdb-servers"));
-    command.env("TMPDIR", dir).stdout(Stdio::piped());
+    command.env("KVDB_SERVERS_DATA", dir).stdout(Stdio::piped());
     command
 }
 

@@ -155,7 +155,7 @@ async fn a_commit_that_writes_nothing_does_not_return_stale_data() {
 }
 
 #[tokio::test]
-async fn a_read_is_a_sync_and_a_read_and_nothing_else() {
+async fn at_a_single_server_a_read_is_a_sync_and_a_read_and_nothing_else() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
     let key = Key::from(format!("{}k", place()));
@@ -169,8 +169,8 @@ async fn a_read_is_a_sync_and_a_read_and_nothing_else() {
         }
         least = least.min(proxy.bytes_up() - before);
     }
-    // There are two requests, each with 16 bytes and the path.
-    let each = 2 * (16 + key.len() as u64 + 2) + 1;
+    // There are two requests, each with 16 bytes and a path: that of the root and that of the key.
+    let each = (16 + 1) + (16 + key.len() as u64 + 2) + 1;
     assert!(least >= 10 * each && least < 11 * each, "{least} bytes for ten of {each}");
 }
 

@@ -72,7 +72,8 @@ pub(super) async fn second_reader(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     // The first watch keeps the shared feed open and is not read.
     let _first = kv.watch_tree("d").await?;
-    for round in 0..ROUNDS {
+    // Fewer rounds: without history, each new watch reads all keys of the earlier ones.
+    for round in 0..ROUNDS / 4 {
         let (before, after) = (format!("d/before/{round}"), format!("d/after/{round}"));
         kv.put(&before, "1").await?;
         let mut second = kv.watch_tree("d").await?;
