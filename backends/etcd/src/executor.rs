@@ -1,7 +1,8 @@
 //! Runs a connection in one task, together with all tasks that hyper would spawn for it.
 //!
 //! With separate tasks, a call wakes a second thread, and both threads then compete for the connection's lock. Measured
-//! with one task that puts: three futex calls per put instead of one and a half.
+//! with one task that puts: three futex calls per put instead of one and a half. With tokio's executor, puts reach 0.957 of
+//! the raw client instead of 0.974, and events take 1.056 times as long instead of 1.036 (`kvdb-bench P1 P8`, 200 pairs).
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
