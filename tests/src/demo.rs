@@ -55,11 +55,11 @@ async fn embedded(store: &dyn Store) -> Proof {
 
 async fn show(store: &dyn Store, open: impl AsyncFn() -> kvdb::Result<Handle>) -> Proof {
     let mut delivered = Vec::new();
-    let mut report = |line: &demo::Line| {
+    let mut on_line = |line: &demo::Line| {
         delivered.push(line.to_string());
         Ok(())
     };
-    let report = demo::run(&open, &mut report).await;
+    let report = demo::run(&open, &mut on_line).await;
     let report = report.map_err(|failure| Failure::new(format_args!("the demo broke off: {failure:?}")))?;
     ensure!(report.exit_code() == 0, "{}:\n{}", report.summary(), delivered.join("\n"));
     // Only a store that ends with its process skips one.

@@ -147,7 +147,7 @@ fn run_and_kill(path: &Path, round: u64, after: Duration) -> Result<Vec<Note>, F
 /// Reads the child's notes to the end of the pipe; reports each acknowledgement.
 fn read(child: &mut Child) -> Result<(Receiver<()>, JoinHandle<Vec<Note>>), Failed> {
     let pipe = child.stdout.take().ok_or("the child has no pipe")?;
-    let (report, acks) = mpsc::channel();
+    let (sender, acks) = mpsc::channel();
     let reader = std::thread::spawn(move || {
         let mut pipe = BufReader::new(pipe);
         let (mut notes, mut line) = (Vec::new(), String::new());
@@ -156,7 +156,7 @@ fn read(child: &mut Child) -> Result<(Receiver<()>, JoinHandle<Vec<Note>>), Fail
             let Some(whole) = line.strip_suffix('\n') else { break };
             let note = whole.parse().unwrap_or_else(Note::Wrong);
             if matches!(note, Note::Wrote(..) | Note::Wrong(_)) {
-                let _ = report.send(());
+                let _ = sender.send(());
             }
             notes.push(note);
             line.clear();

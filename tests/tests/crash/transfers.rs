@@ -200,14 +200,14 @@ fn run_and_kill(path: &Path, after: Duration, counted: &mut [u64; TASKS]) -> Res
     let mut child =
         Command::new(std::env::current_exe()?).env(FILE, path).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let pipe = child.stdout.take().ok_or("the child has no pipe")?;
-    let (report, acks) = mpsc::channel();
+    let (sender, acks) = mpsc::channel();
     let reader = std::thread::spawn(move || {
         let (mut pipe, mut line, mut lines) = (BufReader::new(pipe), String::new(), Vec::new());
         while pipe.read_line(&mut line).is_ok_and(|read| read > 0) {
             // A line that the kill cut off acknowledges nothing.
             let Some(whole) = line.strip_suffix('\n') else { break };
             lines.push(whole.to_owned());
-            let _ = report.send(());
+            let _ = sender.send(());
             line.clear();
         }
         lines
