@@ -68,7 +68,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Every verb is one round trip. Only the connection and the TTLs of leases are kept in memory.
 #[derive(Debug)]
 pub struct EtcdBackend {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 /// The state that a handle shares with its streams.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::proto::{PbEvent, PbWatchResponse};
-use etcd_client::{WatchOptions, WatchStream};
+use etcd_client::{GetOptions, WatchOptions, WatchStream};
 use futures_util::future::{self, Either};
 use futures_util::{FutureExt, stream};
 use kvdb_core::backend::Gate;
@@ -126,6 +126,8 @@ struct Follower {
     batches: Batches,
     /// Whether puts have the previous entry.
     previous: bool,
+    /// A reply whose missing previous entries are being read.
+    unfinished: Option<PbWatchResponse>,
     /// When the last reply arrived.
     last_reply: Instant,
     /// When progress is requested next.
@@ -139,7 +141,7 @@ impl Follower {
     fn new(shared: Arc<Shared>, stream: WatchStream, floor: Revision, previous: bool) -> Self {
         let (last_reply, pause) = (Instant::now(), shared.interval());
         let batches = Batches::new(floor);
-        Self { shared, stream, batches, previous, last_reply, ask_at: last_reply + pause, pause }
+        Self { shared, stream, batches, previous, unfinished: None, last_reply, ask_at: last_reply + pause, pause }
     }
 
     /// Notes that there is no history up to `revision`.
@@ -161,25 +163,51 @@ impl Follower {
     }
 
     async fn step(&mut self) -> Result<()> {
-        tokio::select! {
-            biased;
-            () = self.shared.closed() => Err(Gate::closed_error()),
-            answer = self.stream.message() => {
-                let answer = answer.map_err(|source| error(Call::Read, source))?.ok_or_else(ended)?.0;
-                let is_complete = !answer.events.is_empty() && !answer.fragment;
-                self.take(answer)?;
-                self.last_reply = Instant::now();
-                if !self.batches.owes_progress() {
-                    self.pause = self.shared.interval();
-                } else if is_complete {
-                    // The member may have sent all of the history by now.
-                    self.ask();
-                }
-                self.ask_at = self.last_reply + self.pause;
-                Ok(())
-            }
-            () = tokio::time::sleep_until(self.ask_at) => self.tick(),
+        if self.unfinished.is_none() {
+            self.unfinished = tokio::select! {
+                biased;
+                () = self.shared.closed() => return Err(Gate::closed_error()),
+                reply = self.stream.message() => Some(reply.map_err(|source| error(Call::Read, source))?.ok_or_else(ended)?.0),
+                () = tokio::time::sleep_until(self.ask_at) => return self.tick(),
+            };
         }
+        self.read_missing_previous().await?;
+        let reply = self.unfinished.take().ok_or_else(mismatched)?;
+        let is_complete = !reply.events.is_empty() && !reply.fragment;
+        self.take(reply)?;
+        self.last_reply = Instant::now();
+        if !self.batches.owes_progress() {
+            self.pause = self.shared.interval();
+        } else if is_complete {
+            // The member may have sent all of the history by now.
+            self.ask();
+        }
+        self.ask_at = self.last_reply + self.pause;
+        Ok(())
+    }
+
+    /// Reads the previous entries that etcd has left out. It registers a watch first, and only then notes that the watch
+    /// wants them (`recvLoop` in its `v3rpc/watch.go`). So on a busy server the first events can come without them.
+    async fn read_missing_previous(&mut self) -> Result<()> {
+        // The newest first: if one is compacted, all earlier ones are, too.
+        for event in self.unfinished.iter_mut().flat_map(|reply| &mut reply.events).rev() {
+            let (Some(kv), None) = (&event.kv, &event.prev_kv) else { continue };
+            if event.r#type != DELETE && !(self.previous && kv.version > 1) {
+                continue;
+            }
+            let (mut client, before) = (self.shared.client()?.kv_unbounded(), kv.mod_revision.saturating_sub(1));
+            // Boxed, because it is large and seldom needed.
+            let read = Box::pin(client.get(kv.key.clone(), Some(GetOptions::new().with_revision(before))));
+            let silent =
+                |_| Error::new(ErrorKind::Unavailable, "etcd did not return the previous value of a key in time");
+            let reply = tokio::time::timeout(self.shared.interval().saturating_mul(2), read).await.map_err(silent)?;
+            match reply.map_err(|source| error(Call::Read, source)) {
+                Ok(mut reply) => event.prev_kv = reply.0.kvs.pop(),
+                Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     fn tick(&mut self) -> Result<()> {
@@ -232,7 +260,7 @@ impl Follower {
 
 impl Source for Follower {
     /// # Cancel safety
-    /// Dropping the future loses nothing: a reply is moved into `batches` before the next wait.
+    /// Dropping the future loses nothing: a reply is moved into `unfinished` or `batches` before the next wait.
     async fn next(&mut self) -> Result<Changes> {
         loop {
             if let Some(changes) = self.batches.pop() {
@@ -243,10 +271,11 @@ impl Source for Follower {
     }
 }
 
+/// etcd's `EventType::Delete`.
+const DELETE: i32 = 1;
+
 /// Converts an event. A put has the previous entry only if `wanted`, a deletion always.
 fn change(event: PbEvent, wanted: bool) -> Result<(Revision, Change)> {
-    /// etcd's `EventType::Delete`.
-    const DELETE: i32 = 1;
     let kv = event.kv.ok_or_else(mismatched)?;
     let at = revision(kv.mod_revision);
     let change = if event.r#type == DELETE {
@@ -274,7 +303,35 @@ fn refused(answer: &PbWatchResponse) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use kvdb_servers::{Etcd, EtcdSetup};
+
     use super::*;
+    use crate::{EtcdBackend, EtcdConfig};
+
+    #[tokio::test]
+    async fn previous_entries_that_etcd_leaves_out_are_read_unless_they_are_compacted() {
+        let etcd = Etcd::start(EtcdSetup::default()).unwrap();
+        let config = EtcdConfig { dial_timeout: Duration::from_secs(60), ..EtcdConfig::default() };
+        let store = EtcdBackend::connect(&etcd.endpoints(), &config).await.unwrap();
+        let client = store.shared.client().unwrap();
+        for revision in ["2", "3", "4"] {
+            client.kv().put("k", revision, None).await.unwrap();
+        }
+        client.kv().delete("k", None).await.unwrap();
+        client.kv().compact(3, None).await.unwrap();
+        let without_previous = WatchOptions::new().with_start_revision(3);
+        let stream = client.watch().watch("k", Some(without_previous)).await.unwrap();
+        let mut follower = Follower::new(Arc::clone(&store.shared), stream, Revision::new(2), true);
+        let mut values = Vec::new();
+        while values.len() < 3 {
+            let Changes::Batch { changes, .. } = follower.next().await.unwrap() else { continue };
+            for change in changes {
+                let (Change::Put { previous, .. } | Change::Delete { previous, .. }) = change;
+                values.push(previous.map(|entry| entry.value));
+            }
+        }
+        assert_eq!(values, [None, Some("3".into()), Some("4".into())]);
+    }
 
     #[test]
     fn the_end_of_a_watch_has_its_reason() {
