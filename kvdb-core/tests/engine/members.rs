@@ -105,6 +105,21 @@ async fn a_lock_and_a_lease_survive_replies_that_take_less_than_half_of_the_ttl(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lock_and_a_lease_that_waited_for_the_end_of_an_outage_have_their_whole_ttl() {
+    const TTL: Duration = Duration::from_secs(60);
+    let faulty = Arc::new(Faulty::default());
+    let kv = open(Arc::clone(&faulty) as _, &Options::new().timeout(TTL * 10));
+    faulty.refusals.store(usize::MAX, Ordering::SeqCst);
+    let outage = async {
+        tokio::time::sleep(TTL * 2).await;
+        faulty.refusals.store(0, Ordering::SeqCst);
+    };
+    let (lock, lease, ()) = tokio::join!(kv.lock("job").ttl(TTL), kv.lease(TTL).keep_alive(), outage);
+    tokio::time::sleep(TTL * 2).await;
+    assert!(lock.unwrap().is_held() && !lease.unwrap().is_lost());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lock_held_for_a_moment_is_not_watched_and_one_held_longer_is() {
     let (faulty, kv) = store();
     for _ in 0..10 {

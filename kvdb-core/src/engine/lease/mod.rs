@@ -33,23 +33,31 @@ pub(crate) struct Leases {
 /// The leases that were granted to users and may not have expired yet. `close` revokes them. The lock is
 /// never held across an await.
 #[derive(Debug, Default)]
-struct Granted(Mutex<HashMap<LeaseId, Instant>>);
+struct Granted(Mutex<HashMap<LeaseId, Lifetime>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Lifetime {
+    /// When the successful grant was sent.
+    sent: Instant,
+    /// When the lease has certainly expired.
+    until: Instant,
+}
 
 impl Granted {
     /// Notes that a lease lives for at most this long from now on.
-    fn note(&self, lease: LeaseId, ttl: Duration) {
+    fn note(&self, lease: LeaseId, ttl: Duration, sent: Instant) {
         let mut granted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Removing expired leases when the map would grow keeps it no larger than twice the living ones.
         if granted.len() == granted.capacity() {
             let now = Instant::now();
-            granted.retain(|_, until| *until > now);
+            granted.retain(|_, lifetime| lifetime.until > now);
         }
         // Twice the TTL, because the store may end a lease one TTL later than this clock.
-        granted.insert(lease, later(ttl.saturating_mul(2)));
+        granted.insert(lease, Lifetime { sent, until: later(ttl.saturating_mul(2)) });
     }
 
-    fn contains(&self, lease: &LeaseId) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains_key(lease)
+    fn sent(&self, lease: &LeaseId) -> Option<Instant> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(lease).map(|lifetime| lifetime.sent)
     }
 
     fn remove(&self, lease: &LeaseId) {
@@ -72,8 +80,8 @@ impl Leases {
         self.core.ensure_open()?;
         self.core.require(Capabilities::LEASES)?;
         self.check_ttl(ttl)?;
-        let (id, granted) = self.grant(ttl, &mut self.core.deadline(options.timeout)).await?;
-        self.granted.note(id.clone(), granted);
+        let (id, granted, sent) = self.grant(ttl, &mut self.core.deadline(options.timeout)).await?;
+        self.granted.note(id.clone(), granted, sent);
         if self.core.is_closed() {
             // The close may have run before the lease was noted.
             self.cleanup.revoke(id);
@@ -87,8 +95,8 @@ impl Leases {
         self.core.require(Capabilities::LEASES)?;
         // A second keep-alive is harmless, so one with an unknown outcome is retried like a read.
         let ttl = self.core.deadline(options.timeout).read(|| self.core.backend.keep_alive(lease)).await?;
-        if self.granted.contains(lease) {
-            self.granted.note(lease.clone(), ttl);
+        if let Some(sent) = self.granted.sent(lease) {
+            self.granted.note(lease.clone(), ttl, sent);
         }
         Ok(ttl)
     }
@@ -117,16 +125,21 @@ impl Leases {
     }
 
     /// Grants a lease with the TTL that was asked for, up to rounding. One that the store shortened or prolonged is revoked
-    /// again (contract 6.2).
-    async fn grant(&self, ttl: Duration, deadline: &mut Deadline) -> Result<(LeaseId, Duration)> {
+    /// again (contract 6.2). Also returns when the successful attempt was sent: the TTL does not begin before that.
+    async fn grant(&self, ttl: Duration, deadline: &mut Deadline) -> Result<(LeaseId, Duration, Instant)> {
+        let mut sent = Instant::now();
+        let attempt = || {
+            sent = Instant::now();
+            self.core.backend.grant(ttl)
+        };
         // If a reply is lost, nobody knows its lease: it expires.
-        let (lease, granted) = deadline.harmless(|| self.core.backend.grant(ttl)).await?;
+        let (lease, granted) = deadline.harmless(attempt).await?;
         let limits = self.core.backend.limits();
         if granted < ttl || granted >= ttl.saturating_add(limits.ttl_granularity.max(Duration::from_nanos(1))) {
             self.cleanup.revoke(lease);
             return Err(out_of_bounds(ttl, &limits));
         }
-        Ok((lease, granted))
+        Ok((lease, granted, sent))
     }
 
     pub(crate) fn check_ttl(&self, ttl: Duration) -> Result<()> {
@@ -141,12 +154,14 @@ impl Leases {
     /// Keeps a user's lease alive that was requested at `sent`. Resolves when it is lost: the store reports it, or a TTL
     /// has passed since the last successful keep-alive was sent.
     pub(crate) async fn keep_until_lost(&self, lease: &LeaseId, ttl: Duration, sent: Instant) {
+        // The grant may have been retried during an outage.
+        let sent = self.granted.sent(lease).map_or(sent, |last| last.max(sent));
         let mut expires = super::deadline::later_than(sent, ttl);
         loop {
             until_due(ttl, expires).await;
             let Some(next) = renew(&*self.core.backend, lease, ttl, expires).await else { return };
             expires = next;
-            self.granted.note(lease.clone(), ttl);
+            self.granted.note(lease.clone(), ttl, sent);
         }
     }
 

@@ -235,8 +235,7 @@ impl Leases {
             session.users.fetch_add(1, Ordering::AcqRel);
             return Ok(SessionUse::counted(Arc::clone(session)));
         }
-        let sent = Instant::now();
-        let (lease, granted) = self.grant(ttl, deadline).await?;
+        let (lease, granted, sent) = self.grant(ttl, deadline).await?;
         let session = Arc::new(LeaseSession {
             lease,
             ttl: granted,

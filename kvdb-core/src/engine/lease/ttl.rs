@@ -33,7 +33,7 @@ impl Leases {
     async fn put_with_ttl(&self, key: &Key, value: Bytes, ttl: Duration, options: PutOptions) -> Result<KvPair> {
         let mut deadline = self.core.deadline(options.timeout);
         loop {
-            let (lease, granted) = self.grant(ttl, &mut deadline).await?;
+            let (lease, granted, _) = self.grant(ttl, &mut deadline).await?;
             let attached = PutOptions { lease: Some(lease.clone()), ..options.clone() };
             match self.core.put_key(key, value.clone(), attached).await {
                 Ok(mut pair) => {
@@ -91,7 +91,8 @@ impl Leases {
         let mut leases: HashMap<Duration, (LeaseId, Duration)> = HashMap::new();
         let mut result = async {
             for ttl in ttls {
-                leases.insert(*ttl, self.grant(*ttl, deadline).await?);
+                let (lease, granted, _) = self.grant(*ttl, deadline).await?;
+                leases.insert(*ttl, (lease, granted));
             }
             let ids = leases.iter().map(|(ttl, (lease, _))| (*ttl, lease.clone())).collect();
             let fence = txn.fence.take();
