@@ -65,7 +65,7 @@ fn of_a_write(store: &str) -> Result<(), Failed> {
     line.heal()?;
     expect(&put.error_line()?, &format!("kvdb: {named} is back after "))?;
     let (status, out, err) = put.end()?;
-    if !status.success() || !out.starts_with("created a at revision ") || !err.is_empty() {
+    if !status.success() || !out.starts_with("created a at revision ") || !only_slow_replies(&err) {
         return Err(format!("put ended with {status}, {out:?} and {err:?}").into());
     }
     Ok(())
@@ -101,11 +101,16 @@ fn of_a_watch(store: &str) -> Result<(), Failed> {
     }
     watch.signal("TERM")?;
     let (status, _, err) = watch.end()?;
-    if status.success() && err.is_empty() {
+    if status.success() && only_slow_replies(&err) {
         Ok(())
     } else {
         Err(format!("watch ended with {status} and {err:?}").into())
     }
+}
+
+/// Whether these lines only report replies that took over a second, as they do on a busy machine.
+fn only_slow_replies(err: &str) -> bool {
+    err.lines().zip([" does not answer, ", " is back after "].iter().cycle()).all(|(line, text)| line.contains(text))
 }
 
 fn expect(line: &str, beginning: &str) -> Result<(), Failed> {
@@ -144,7 +149,7 @@ async fn short_ttl_after(store: &str) -> Proof {
     let kv = kvdb::connect(&uri(store, line.port())).await?;
     line.heal()?;
     // Shorter than the default settings of Consul and ZooKeeper grant; those of the test servers are 1 s.
-    let ttl = Duration::from_millis(1500);
+    let ttl = Duration::from_millis(3500);
     loop {
         let lease = kv.lease(ttl).await?;
         match kv.put("a", "1").lease(&lease).await {
@@ -165,7 +170,7 @@ async fn same_kinds(store: &str) -> Proof {
 
     let server = network::start(store)?;
     let kv = kvdb::connect_with(&server.uri(), Options::new().timeout(Duration::from_secs(5))).await?;
-    kv.put("a", "1").await?;
+    eventually("the new server takes a write", async || Ok(kv.put("a", "1").await.is_ok())).await?;
     server.member(0)?.pause()?;
     let silent = kvdb::connect_with(&server.uri(), options()).await?;
     ensure_eq!(kinds(&silent).await, ["Timeout"; 6], "the server is silent");

@@ -9,8 +9,6 @@ use kvdb_memory::ManualClock;
 
 use crate::common::{Faulty, open, soon, store};
 
-const TICK: Duration = Duration::from_millis(100);
-
 async fn copied(to: &Handle, value: &str) {
     soon("the copy", async {
         while to.get("a").await.unwrap().is_none_or(|pair| pair.value != value) {
@@ -22,14 +20,7 @@ async fn copied(to: &Handle, value: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn the_time_limit_of_an_outage_starts_again_with_each_outage() {
-    let clock = Arc::new(ManualClock::new());
-    let faulty = Arc::new(Faulty::with_clock(Arc::clone(&clock)));
-    tokio::spawn(async move {
-        loop {
-            tokio::time::sleep(TICK).await;
-            clock.advance(TICK);
-        }
-    });
+    let faulty = Arc::new(Faulty::with_clock(Arc::new(ManualClock::new())));
     let (from, to) = (store(), open(faulty.clone(), &Options::new()));
     from.put("a", "1").await.unwrap();
     let mirror = tokio::spawn(Mirror::new(&from, &to).run());
@@ -39,6 +30,8 @@ async fn the_time_limit_of_an_outage_starts_again_with_each_outage() {
         // Longer than the TTL of its lock.
         faulty.refusals.store(usize::MAX, Ordering::SeqCst);
         tokio::time::sleep(Duration::from_secs(15)).await;
+        // The store would do this on a thread, for which the paused clock does not wait.
+        faulty.delete_all("app/_kvdb/lock/").await;
         faulty.refusals.store(0, Ordering::SeqCst);
     }
     tokio::time::sleep(Duration::from_secs(30)).await;

@@ -99,38 +99,16 @@ async fn a_guarded_write_of_the_plain_layout_never_meets_what_other_programs_mad
     maker.stop().await;
 }
 
-/// Proves that the race is real: ZooKeeper's own condition fails in it, because the version of a new znode starts
-/// again.
-#[tokio::test(flavor = "multi_thread")]
+/// Shows why the generation nodes are needed: the version of a znode starts again when it is created again.
+#[tokio::test]
 async fn a_condition_on_a_version_alone_meets_another_incarnation() {
-    let place = place();
-    let leaf = format!("/{place}k=");
-    let (proxy, address) = proxy();
-    let client = Client::connect(&address).await.unwrap();
-    proxy.delay(LATE);
-    let maker = Maker::start(&Key::from(format!("{place}k"))).await;
-    let (mut won, mut met, mut tries) = (0, 0, 0);
-    let racing = async {
-        while tries < rounds() || met == 0 {
-            tries += 1;
-            // This is like a guarded write: the key was read once, and must still be the same.
-            let Ok((_, before)) = client.get_data(&leaf).await else { continue };
-            let Ok((_, again)) = client.get_data(&leaf).await else { continue };
-            if again.mzxid != before.mzxid {
-                continue;
-            }
-            if let Ok(after) = client.set_data(&leaf, b"guarded", Some(before.version)).await {
-                won += 1;
-                met += usize::from(after.czxid != before.czxid);
-            }
-        }
-    };
-    // The test runs until this happens.
-    tokio::time::timeout(SOON.max(Duration::from_millis(50) * u32::try_from(rounds()).unwrap()), racing)
-        .await
-        .expect("another incarnation is met");
-    maker.stop().await;
-    println!("{tries} tries, {won} writes by a version alone, {met} to another incarnation");
+    let (client, path) = (stranger().await, format!("/{}", place().trim_end_matches('/')));
+    let mode = CreateMode::Persistent.with_acls(Acls::anyone_all());
+    let (before, _) = client.create(&path, b"first", &mode).await.unwrap();
+    client.delete(&path, None).await.unwrap();
+    client.create(&path, b"second", &mode).await.unwrap();
+    let after = client.set_data(&path, b"guarded", Some(before.version)).await.unwrap();
+    assert_ne!(after.czxid, before.czxid);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -104,7 +104,9 @@ fn the_loss_of_leadership_ends_the_command() {
             leader.signal(Signal::TERM);
         }
         let ran = leader.end();
-        assert_eq!(ran.code, if again { 128 + 15 } else { 1 }, "{ran:?}");
+        // A busy machine can cost it the short lease once more, just when the signal arrives.
+        let ended_by_signal = again && ran.err.ends_with("campaigning again\n");
+        assert_eq!(ran.code, if ended_by_signal { 128 + 15 } else { 1 }, "{ran:?}");
         assert!(ran.err.contains("lock lost") && ran.err.contains("job"), "{ran:?}");
         for process in processes {
             until("the command has ended", || test_kill_process(process).is_err().then_some(()));

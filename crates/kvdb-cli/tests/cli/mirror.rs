@@ -119,6 +119,8 @@ fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
     let kvdb = Kvdb::new();
     fill(&kvdb, KEYS);
     let (mut copied, mut resumed, mut counted) = (0, 0, 0);
+    // The most milliseconds until a kill. This adapts to the speed of the machine.
+    let mut longest = 200;
     for kill in 1.. {
         assert!(kill < 100, "only {resumed} copies were continued, {counted} were checked");
         if resumed >= 3 && counted >= 3 {
@@ -128,8 +130,10 @@ fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
             // The copy was complete before the kill, so it starts again.
             std::fs::remove_file(kvdb.path("other.redb")).unwrap();
             copied = 0;
+            longest = (longest / 2).max(10);
         }
-        let mut mirror = kvdb.start(&["mirror", ONE, OTHER, "--ttl", "200ms", "--json"]);
+        let ttl = format!("{}ms", 200 + longest);
+        let mut mirror = kvdb.start(&["mirror", ONE, OTHER, "--ttl", &ttl, "--json"]);
         let first = until("it copies", || {
             let json: Value = serde_json::from_str(&mirror.line()).unwrap();
             (json["stage"] != "waiting").then_some(json)
@@ -138,8 +142,7 @@ fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
             assert!(first["reason"].as_str().unwrap().contains("an interrupted copy"), "{first}");
             resumed += 1;
         }
-        // A copy takes some tenths of a second.
-        let end = Instant::now() + Duration::from_millis(rand::random_range(0..300));
+        let end = Instant::now() + Duration::from_millis(rand::random_range(0..longest));
         until("it is killed", || (Instant::now() >= end).then_some(()));
         mirror.signal(Signal::KILL);
         mirror.end();
@@ -156,6 +159,9 @@ fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
             assert_eq!(kvdb.ok(&["diff", ONE, "redb:twin.redb"]), "");
             std::fs::remove_file(kvdb.path("twin.redb")).unwrap();
             counted += 1;
+        }
+        if now == copied {
+            longest = (longest * 3 / 2).min(10_000);
         }
         copied = now;
     }

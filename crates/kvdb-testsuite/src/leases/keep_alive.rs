@@ -56,18 +56,19 @@ pub(super) async fn moved(ctx: Ctx) -> Proof {
 
 pub(super) async fn kept_and_revoked(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
+    let mut watch = kv.watch_tree("").await?;
+    kv.put("free", "3").await?;
     let ttl = ctx.short_ttl();
     let lease = kv.lease(ttl).await?;
     ensure!(lease.ttl >= ttl, "granted {:?} for {ttl:?}", lease.ttl);
-    let mut watch = kv.watch_tree("").await?;
-    kv.put("a", "1").lease(&lease.id).await?;
-    kv.put("b", "2").lease(&lease.id).await?;
-    kv.put("free", "3").await?;
     // The lease is kept alive for three times its TTL. This test is about time, so it sleeps.
-    let began = Instant::now();
+    let (began, mut keys) = (Instant::now(), vec!["a", "b"]);
     while began.elapsed() < lease.ttl * 3 {
+        match keys.pop() {
+            Some(key) => drop(kv.put(key, "1").lease(&lease.id).await?),
+            None => tokio::time::sleep(lease.ttl / 8).await,
+        }
         ensure_eq!(kv.lease_keep_alive(&lease.id, default()).await?, lease.ttl);
-        tokio::time::sleep(lease.ttl / 8).await;
     }
     ensure_eq!(kv.list("").names().await?, ["a", "b", "free"]);
     kv.lease_revoke(&lease.id, default()).await?;
