@@ -160,6 +160,8 @@ fn member(setup: &PostgresSetup, name: String, data: &Path, certs: Option<&Certs
         "unix_socket_directories = ''".to_owned(),
         format!("port = {port}"),
         format!("fsync = {}", if setup.fsync { "on" } else { "off" }),
+        // Otherwise a killed server leaves files in /dev/shm.
+        "dynamic_shared_memory_type = mmap".to_owned(),
         // Many servers run on a small machine.
         "shared_buffers = 32MB".to_owned(),
         "max_wal_size = 256MB".to_owned(),
