@@ -102,7 +102,8 @@ impl EtcdSetup {
 
     /// The flags that are the same for every member.
     pub(super) fn flags(&self) -> Vec<String> {
-        let mut flags = vec!["--log-level=warn".to_owned()];
+        // With the default cost, checking a password takes 64 times as long, and many logins at once time out on a busy machine.
+        let mut flags = vec!["--log-level=warn".to_owned(), "--bcrypt-cost=4".to_owned()];
         let timing = match (self.timing, self.common.nodes) {
             (Timing::Servers, _) => None,
             (Timing::Set { heartbeat, election }, _) => Some((heartbeat.as_millis(), election.as_millis())),
