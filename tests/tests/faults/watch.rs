@@ -86,7 +86,8 @@ pub(crate) fn held(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
         let watching = opener(&cluster, behind)("held").await?;
         let mut watch = watching.watch_tree("").previous().await?;
         let mut delivered = Delivered::default();
-        let mut writes = tokio::spawn(write(kv.clone(), Arc::clone(&cluster), Arc::clone(&lines), seed));
+        let mut writes =
+            tokio::spawn(write([kv.clone(), watching.clone()], Arc::clone(&cluster), Arc::clone(&lines), seed));
         let (retried, expired) = loop {
             tokio::select! {
                 event = watch.next() => delivered.take(&event.ok_or("the watch ended")??)?,
@@ -113,7 +114,12 @@ pub(crate) fn held(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
 
 /// Writes and deletes keys, and repeats each call until it succeeds. Meanwhile, the sessions behind the proxies expire.
 /// Returns how many calls were repeated, and how many sessions expired.
-async fn write(kv: Handle, cluster: Arc<Servers>, lines: Arc<Vec<Proxy>>, seed: u64) -> Result<(usize, usize), Failed> {
+async fn write(
+    [kv, watching]: [Handle; 2],
+    cluster: Arc<Servers>,
+    lines: Arc<Vec<Proxy>>,
+    seed: u64,
+) -> Result<(usize, usize), Failed> {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x3a);
     let (mut retried, mut ending) = (0, None);
     for n in 0..WRITES {
@@ -130,6 +136,8 @@ async fn write(kv: Handle, cluster: Arc<Servers>, lines: Arc<Vec<Proxy>>, seed: 
         }
         if n == WRITES / 4 * 3 {
             blocking(&cluster, |cluster| cluster.ready()).await?;
+            // The restarts may have ended the watch's session. It needs a new one, or none could expire.
+            watching.get("any").timeout(COMES).await?;
             let (cluster, lines) = (Arc::clone(&cluster), Arc::clone(&lines));
             ending = Some(tokio::task::spawn_blocking(move || zookeeper::expire(&cluster, &lines)));
         }
