@@ -1,7 +1,7 @@
 //! Tests `kill -9` of the server, and a broken connection.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::{ErrorKind, Event, Handle, KvdbExt, Options, Retry};
@@ -9,11 +9,11 @@ use kvdb_servers::Proxy;
 
 use super::*;
 
-/// Writes until the server is gone; returns the keys and revisions of the writes that were acknowledged.
+/// Writes until the server is gone or `count` is dropped; returns the keys and revisions of the writes that were acknowledged.
 async fn write_until_the_end(
     store: Arc<PostgresBackend>,
     task: usize,
-    count: Arc<AtomicUsize>,
+    count: Weak<AtomicUsize>,
 ) -> Vec<(Revision, String)> {
     let mut acknowledged = Vec::new();
     for number in 0.. {
@@ -21,6 +21,7 @@ async fn write_until_the_end(
         match commit(&store, Vec::new(), put(&key, "x", None)).await {
             Ok(Outcome::Committed { revision, .. }) => {
                 acknowledged.push((revision, key));
+                let Some(count) = count.upgrade() else { break };
                 count.fetch_add(1, Relaxed);
             }
             Ok(Outcome::Conflict) => panic!("a conflict without a guard"),
@@ -45,7 +46,7 @@ async fn a_killed_server_loses_no_acknowledged_write_and_shows_no_lost_one() {
         let count = Arc::new(AtomicUsize::new(0));
         let tasks = (0..8).map(|task| {
             let store = Arc::clone(&stores[task % 2]);
-            tokio::spawn(write_until_the_end(store, round * 8 + task, Arc::clone(&count)))
+            tokio::spawn(write_until_the_end(store, round * 8 + task, Arc::downgrade(&count)))
         });
         let tasks: Vec<_> = tasks.collect();
         eventually("there are writes to lose", async || count.load(Relaxed) >= 100).await;
@@ -90,8 +91,9 @@ async fn over_several_failovers_revisions_rise_and_a_watch_misses_nothing() {
     for round in 0..3 {
         let (old, new) = (round % 2, (round + 1) % 2);
         let count = Arc::new(AtomicUsize::new(0));
-        let tasks = (0..4)
-            .map(|task| tokio::spawn(write_until_the_end(Arc::clone(&store), round * 4 + task, Arc::clone(&count))));
+        let tasks = (0..4).map(|task| {
+            tokio::spawn(write_until_the_end(Arc::clone(&store), round * 4 + task, Arc::downgrade(&count)))
+        });
         let tasks: Vec<_> = tasks.collect();
         eventually("there are writes to lose", async || count.load(Relaxed) >= 30).await;
         let failing = Arc::clone(&servers);
@@ -101,6 +103,8 @@ async fn over_several_failovers_revisions_rise_and_a_watch_misses_nothing() {
             failing.follow(old, new)
         };
         tokio::task::spawn_blocking(failover).await.unwrap().unwrap();
+        // A writer can reach the new primary without any error.
+        drop(count);
         let mut written = Vec::new();
         for task in tasks {
             written.extend(task.await.unwrap());
