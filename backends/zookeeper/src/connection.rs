@@ -40,9 +40,12 @@ pub(crate) async fn granted_timeout(connector: &Connector, endpoint: &Endpoint, 
         if stream.write_all(&close).await.is_ok() {
             let _ = stream.flush().await;
         }
-        let granted = u64::try_from(granted).ok().filter(|granted| *granted > 0);
-        let not_zookeeper = ConnectError::Protocol("the server that replies is not ZooKeeper: check the endpoints");
-        granted.map(Duration::from_millis).ok_or(not_zookeeper)
+        match u64::try_from(granted) {
+            // The session has expired before a busy server replied.
+            Ok(0) => Err(ConnectError::Closed("the server ended the new session at once")),
+            Ok(granted) => Ok(Duration::from_millis(granted)),
+            Err(_) => Err(ConnectError::Protocol("the server that replies is not ZooKeeper: check the endpoints")),
+        }
     };
     Ok(within(connector.timeout, opening).await?)
 }
@@ -68,4 +71,28 @@ pub(crate) async fn command(
         }
     };
     Ok(within(limit, asking).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvdb_core::{ErrorKind, Retry};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_that_expires_before_the_reply_can_be_asked_for_again() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint =
+            Endpoint { host: "127.0.0.1".to_owned(), port: listener.local_addr().unwrap().port(), tls: false };
+        let connector = Connector { tls: None, server_name: None, timeout: Duration::from_secs(60) };
+        let server = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.write_all(&[37_i32, 0, 0].map(i32::to_be_bytes).concat()).await.unwrap();
+            stream
+        };
+        let (granted, _stream) = tokio::join!(granted_timeout(&connector, &endpoint, Duration::from_millis(1)), server);
+        let error = granted.unwrap_err();
+        assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, Retry::Safe));
+    }
 }
