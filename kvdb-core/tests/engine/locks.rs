@@ -167,3 +167,10 @@ async fn locks_that_are_released_at_once_are_never_watched_and_those_that_stay_a
         assert_eq!(*soon("the loss", lock.lost()).await.kind(), ErrorKind::LockLost);
     }
 }
+
+#[tokio::test]
+async fn the_holder_of_a_name_that_is_too_long_is_not_requested() {
+    let kv = open(backend(), &Options::new());
+    let limit = kv.limits().key_bytes;
+    assert_eq!(*kv.lock_holder(&"x".repeat(limit)).await.unwrap_err().kind(), ErrorKind::TooLarge { limit });
+}

@@ -68,10 +68,10 @@ impl Locks {
     pub(crate) async fn lock_holder(&self, name: &str, options: CallOptions) -> Result<Option<LockHolder>> {
         self.core.ensure_open()?;
         let deadline = self.core.deadline(options.timeout);
+        let directory = self.directory(name, self.layout)?;
         if self.layout == LockLayout::Portworx {
             return self.portworx_holder(name, deadline).await;
         }
-        let directory = self.directory(name, self.layout)?;
         let queue = self.queue(&directory, deadline).await?;
         queue.waiters.first().map(|first| directory.holder(first)).transpose()
     }
@@ -85,11 +85,12 @@ impl Locks {
 
     /// The directory of a lock's waiters.
     fn directory(&self, name: &str, layout: LockLayout) -> Result<Directory> {
-        if layout == LockLayout::Etcd {
-            let key = self.core.domain.key(name)?;
-            return Ok(Directory::etcd(format!("{key}/")));
-        }
-        Ok(Directory::kvdb(self.core.domain.lock_directory(name)?))
+        let directory = match layout {
+            LockLayout::Etcd => Directory::etcd(format!("{}/", self.core.domain.key(name)?)),
+            _ => Directory::kvdb(self.core.domain.lock_directory(name)?),
+        };
+        self.core.check_key_size(&Key::copy_from(directory.prefix().as_bytes()))?;
+        Ok(directory)
     }
 
     /// Reads the present queue.
