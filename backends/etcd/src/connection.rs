@@ -13,6 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use kvdb_net::{ConnectError, Connector, Endpoint, root_cause, within};
 use tonic::body::Body;
 
+use crate::coalesce::Coalesce;
 use crate::executor::ConnectionExecutor;
 use crate::preface::{Preface, PrefaceReader};
 
@@ -67,7 +68,7 @@ async fn start_http2(
         // Each stream has a limit for unread data. A limit for the whole connection would let unread pages and events block all
         // other calls.
         .initial_connection_window_size(MOST_WINDOW)
-        .handshake(TokioIo::new(io))
+        .handshake(TokioIo::new(Coalesce::new(io)))
         .await
         .map_err(io_error)?;
     let connection = async move {
@@ -175,3 +176,51 @@ impl fmt::Display for Lost {
 }
 
 impl Error for Lost {}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+
+    use tokio::io::{AsyncWrite, AsyncWriteExt};
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Sends each write to a channel.
+    struct Writes(mpsc::UnboundedSender<Vec<u8>>);
+
+    impl AsyncWrite for Writes {
+        fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+            Poll::Ready(self.0.send(bytes.to_vec()).map(|()| bytes.len()).map_err(io::Error::other))
+        }
+
+        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    #[tokio::test]
+    async fn the_headers_and_the_body_of_a_call_are_one_write() {
+        let ((reader, mut server), (writer, mut writes)) = (tokio::io::duplex(64), mpsc::unbounded_channel());
+        let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        server.write_all(&empty_settings).await.unwrap();
+        let timeout = Duration::from_secs(60);
+        let connector = Connector { tls: None, server_name: None, timeout };
+        let options = ConnectionOptions { connector, keep_alive_time: timeout, keep_alive_timeout: timeout };
+        let (mut sender, driver) =
+            start_http2(Box::new(tokio::io::join(reader, Writes(writer))), &options).await.unwrap();
+        tokio::spawn(driver);
+        while writes.try_recv().is_ok() {}
+        let mut open = Vec::new();
+        for body in ["x".repeat(10), "x".repeat(2_000)] {
+            let request = http::Request::post("http://etcd/put").body(Body::new(body.clone())).unwrap();
+            open.push(sender.send_request(request));
+            assert!(writes.recv().await.unwrap().ends_with(body.as_bytes()), "{} bytes", body.len());
+        }
+    }
+}

@@ -6,13 +6,18 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::Poll;
+use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::task::AtomicWaker;
 use hyper::rt::Executor;
+
+/// How often the parts are polled in a row before other tasks get the thread.
+const ROUNDS: usize = 16;
 
 /// Collects the tasks that hyper wants to spawn. Hyper only does that before [`ConnectionExecutor::drive`], or while
 /// `drive` polls it.
@@ -38,7 +43,7 @@ impl ConnectionExecutor {
     pub(crate) async fn drive(self, connection: impl Future<Output = ()>) {
         let mut connection = pin!(connection);
         let (mut ended, mut running) = (false, FuturesUnordered::new());
-        poll_fn(|context| {
+        poll_in_place(|context| {
             if !ended {
                 ended = connection.as_mut().poll(context).is_ready();
             }
@@ -56,11 +61,63 @@ impl ConnectionExecutor {
     }
 }
 
+/// Like [`poll_fn`], but polls again at once after a wake-up that arrives meanwhile. The parts wake each other in every call,
+/// and tokio would wake another thread each time to offer it the task.
+async fn poll_in_place(mut poll: impl FnMut(&mut Context<'_>) -> Poll<()>) {
+    let signal = Arc::new(Signal::default());
+    let waker = Waker::from(Arc::clone(&signal));
+    poll_fn(|context| {
+        signal.task.take();
+        for _ in 0..ROUNDS {
+            signal.is_woken.swap(false, SeqCst);
+            if poll(&mut Context::from_waker(&waker)).is_ready() {
+                return Poll::Ready(());
+            }
+            if !signal.is_woken.load(SeqCst) {
+                break;
+            }
+        }
+        signal.task.register(context.waker());
+        if signal.is_woken.load(SeqCst) {
+            signal.task.wake();
+        }
+        Poll::Pending
+    })
+    .await;
+}
+
+#[derive(Default)]
+struct Signal {
+    is_woken: AtomicBool,
+    /// Empty while the task is being polled.
+    task: AtomicWaker,
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, SeqCst);
+        self.task.wake();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_connection_that_always_has_work_lets_other_tasks_run() {
+        let (other, mut polls) = (tokio::spawn(async {}), 0);
+        poll_in_place(|context| {
+            polls += 1;
+            assert!(polls <= 10 * ROUNDS, "the other task does not get the thread");
+            context.waker().wake_by_ref();
+            if other.is_finished() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        assert!(polls > ROUNDS);
+    }
 
     #[tokio::test]
     async fn parts_run_beside_the_connection_and_outlive_it() {

@@ -3,6 +3,7 @@
 mod admin;
 mod backend;
 mod client;
+mod coalesce;
 mod commit;
 mod config;
 mod connection;
