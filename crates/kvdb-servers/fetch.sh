@@ -74,7 +74,7 @@ unpacked_java() {
     ls "$1"/usr/lib/jvm/*/bin/java 2>/dev/null | head -n 1 || true
 }
 
-tell() {
+describe() {
     local line=
     read -r line <"$DEST/$1/.ok" || true
     printf '%s\n' "${line:-$1, unpacked before}"
@@ -136,7 +136,7 @@ unpack() {
     done
 }
 
-# Puts an unpacked tree in its place, with a marker that tells what it is.
+# Puts an unpacked tree in its place, with a marker that shows what it is.
 place() {
     printf '%s\n' "$3" >"$1/.ok"
     rm -rf "${DEST:?}/$2"
@@ -351,5 +351,5 @@ if [ -n "$missing" ]; then
 fi
 for what in "${WHAT[@]}"; do
     have "$what" "$(binary "$what")" || "fetch_$what"
-    tell "$what"
+    describe "$what"
 done

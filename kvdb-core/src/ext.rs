@@ -72,9 +72,9 @@ pub trait KvdbExt: Kvdb {
         }
     }
 
-    /// Checks that the store answers within a second: for a readiness probe.
+    /// Checks that the store replies within a second: for a readiness probe.
     ///
-    /// It is a read, which a cluster answers only with its quorum.
+    /// It is a read, which a cluster serves only with its quorum.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -87,8 +87,10 @@ pub trait KvdbExt: Kvdb {
     /// # Errors
     /// The error that every call has now, such as `Unavailable`.
     fn check(&self) -> impl Future<Output = Result<()>> + Send {
-        const ANSWER: Duration = Duration::from_secs(1);
-        async { self.get_opts("ready", GetOptions { timeout: Some(ANSWER), ..GetOptions::default() }).await.map(drop) }
+        const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+        async {
+            self.get_opts("ready", GetOptions { timeout: Some(REPLY_TIMEOUT), ..GetOptions::default() }).await.map(drop)
+        }
     }
 
     /// Writes a key and returns the pair as this write left it.

@@ -91,12 +91,12 @@ impl Options {
         self.set("timeout", humantime::format_duration(timeout))
     }
 
-    /// Sets how long `connect` waits until the server answers. By default it returns at once, and the first call waits.
+    /// Sets how long `connect` waits until the server replies. By default it returns at once, and the first call waits.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; use std::time::Duration;
-    /// // An error here means: there is no server that answers.
+    /// // An error here means: there is no server that replies.
     /// let kv = kvdb::connect_with("mem:", Options::new().connect_wait(Duration::from_secs(30))).await?;
     /// # kv.close().await }
     /// ```
@@ -181,8 +181,8 @@ impl Options {
         self.on_fatal.clone()
     }
 
-    /// Sets a callback for outages: it is called when no call was answered for a second, and again when the store
-    /// answers. Use it for logs and readiness checks. Calls, watches and locks are retried meanwhile, as always.
+    /// Sets a callback for outages: it is called when no call got a reply for a second, and again when the store
+    /// replies. Use it for logs and readiness checks. Calls, watches and locks are retried meanwhile, as always.
     ///
     /// The calls on the store wait for the callback, so it must return soon.
     ///

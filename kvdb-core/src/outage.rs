@@ -27,7 +27,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Outage<'a> {
-    /// No call was answered for a second or more.
+    /// No call got a reply for a second or more.
     #[non_exhaustive]
     Began {
         /// How long the store has been out of reach.
@@ -38,7 +38,7 @@ pub enum Outage<'a> {
         /// Why the last call failed.
         error: &'a Error,
     },
-    /// The store answers again.
+    /// The store replies again.
     #[non_exhaustive]
     Over {
         /// How long it was out of reach.
@@ -73,8 +73,8 @@ pub(crate) struct Outages {
 }
 
 struct State {
-    /// The time of the last answer.
-    answered: Instant,
+    /// The time of the last reply.
+    replied: Instant,
     /// When the current outage began.
     since: Option<Instant>,
     reported: bool,
@@ -88,7 +88,7 @@ impl Outages {
     /// `timeout`: how long a call is retried. `goes_on`: an earlier connect has reported an outage that is not over.
     pub(crate) fn new(callback: OutageCallback, timeout: Duration, goes_on: Arc<AtomicBool>) -> Self {
         let (now, reported) = (Instant::now(), goes_on.swap(false, Ordering::AcqRel));
-        let state = State { answered: now, since: reported.then_some(now), reported, reporting: false, ended: None };
+        let state = State { replied: now, since: reported.then_some(now), reported, reporting: false, ended: None };
         Self { callback, timeout, state: Mutex::new(state), store: OnceLock::new(), goes_on }
     }
 
@@ -99,13 +99,13 @@ impl Outages {
         let _ = self.store.set((Arc::downgrade(store), runtime));
         let began = self.state.lock().unwrap_or_else(PoisonError::into_inner).reported;
         if began {
-            self.ask_until_answered();
+            self.probe_until_reachable();
         }
     }
 
-    fn ask_until_answered(&self) {
+    fn probe_until_reachable(&self) {
         if let Some((store, runtime)) = self.store.get() {
-            runtime.spawn(until_answered(Weak::clone(store)));
+            runtime.spawn(until_reachable(Weak::clone(store)));
         }
     }
 
@@ -128,14 +128,14 @@ impl Outages {
         result
     }
 
-    /// Waits for a call. Counts it as unanswered after each second without an answer.
+    /// Waits for a call. Counts it as unanswered after each second without a reply.
     async fn check_while_pending<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         let now = Instant::now();
-        let mut pending = Pending { outages: self, since: now, checked: now, answered: false };
+        let mut pending = Pending { outages: self, since: now, checked: now, replied: false };
         let mut call = pin!(call);
         loop {
             if let Ok(result) = timeout(CHECK_INTERVAL, &mut call).await {
-                pending.answered = true;
+                pending.replied = true;
                 return result;
             }
             pending.check();
@@ -145,23 +145,23 @@ impl Outages {
     /// Evaluates the result of a call that started at `began`.
     pub(crate) fn note(&self, began: Instant, result: Result<(), &Error>) {
         match result {
-            Ok(()) => self.answered(),
+            Ok(()) => self.replied(),
             Err(error) => match error.kind() {
                 ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::Timeout => self.unanswered(began, error),
                 // These errors come from a server. Others may have been returned without asking one.
                 ErrorKind::LeaseNotFound
                 | ErrorKind::Compacted { .. }
                 | ErrorKind::FutureRevision { .. }
-                | ErrorKind::PermissionDenied => self.answered(),
+                | ErrorKind::PermissionDenied => self.replied(),
                 _ => {}
             },
         }
     }
 
-    fn answered(&self) {
+    fn replied(&self) {
         let over = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-            state.answered = Instant::now();
+            state.replied = Instant::now();
             let since = state.since.take();
             let over = since.filter(|_| std::mem::take(&mut state.reported)).map(|since| since.elapsed());
             if state.reporting {
@@ -175,12 +175,12 @@ impl Outages {
         }
     }
 
-    /// Counts a call without an answer. It started at `began`.
+    /// Counts a call without a reply. It started at `began`.
     fn unanswered(&self, began: Instant, error: &Error) {
         let lasted = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-            let answered = state.answered;
-            let lasted = state.since.get_or_insert(began.max(answered)).elapsed();
+            let replied = state.replied;
+            let lasted = state.since.get_or_insert(began.max(replied)).elapsed();
             if state.reported || lasted < REPORT_AFTER {
                 return;
             }
@@ -188,7 +188,7 @@ impl Outages {
             state.reporting = true;
             lasted
         };
-        self.ask_until_answered();
+        self.probe_until_reachable();
         self.report(&Outage::Began { lasted, left: self.timeout.saturating_sub(lasted), error });
         let ended = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -208,8 +208,8 @@ impl Outages {
     }
 }
 
-/// Asks a store until it answers. The calls themselves report the end of the outage.
-async fn until_answered(store: Weak<Engine>) {
+/// Asks a store until it replies. The calls themselves report the end of the outage.
+async fn until_reachable(store: Weak<Engine>) {
     loop {
         tokio::time::sleep(ASK_INTERVAL).await;
         let Some(store) = store.upgrade() else { return };
@@ -219,13 +219,13 @@ async fn until_answered(store: Weak<Engine>) {
     }
 }
 
-/// A call without an answer so far. If it is dropped as such, its timeout was over: the store is silent.
+/// A call without a reply so far. If it is dropped as such, its timeout was over: the store is silent.
 struct Pending<'a> {
     outages: &'a Outages,
     /// Since when the caller has been waiting without a break.
     since: Instant,
     checked: Instant,
-    answered: bool,
+    replied: bool,
 }
 
 impl Pending<'_> {
@@ -246,13 +246,13 @@ impl Pending<'_> {
     }
 
     fn note(&self) {
-        self.outages.unanswered(self.since, &Error::new(ErrorKind::Timeout, "the store does not answer"));
+        self.outages.unanswered(self.since, &Error::new(ErrorKind::Timeout, "the store does not reply"));
     }
 }
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        if !self.answered && self.is_awaited() && self.checked - self.since >= CHECK_INTERVAL {
+        if !self.replied && self.is_awaited() && self.checked - self.since >= CHECK_INTERVAL {
             self.note();
         }
     }

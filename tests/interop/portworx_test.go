@@ -11,7 +11,7 @@ import (
 )
 
 // portworx is the lock of github.com/portworx/kvdb on etcd: a key with a TTL of 16 s, created by the first who finds it
-// absent, written anew under another lease every 2 s, and deleted if its value is still the holder's.
+// absent, written again under another lease every 2 s, and deleted if its value is still the holder's.
 type portworx struct {
 	client *clientv3.Client
 	key    string

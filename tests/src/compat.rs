@@ -18,7 +18,7 @@ use kvdb::prelude::*;
 use kvdb_compat::hmetcd::Kvi;
 use kvdb_compat::libkv::KvStore;
 use kvdb_testsuite::help::SOON;
-use kvdb_testsuite::{Place, Proof, Store};
+use kvdb_testsuite::{Fixture, Proof, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::stores::of_table;
@@ -82,7 +82,7 @@ table! {
 
 /// Returns the tests on these stores. Those for memory only run if it is among them.
 #[must_use]
-pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
+pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
     let on_one = |store: &Arc<dyn Store>| {
         let here = if store.name() == "mem" { IN_MEMORY } else { &[] };
         let store = Arc::clone(store);
@@ -101,20 +101,20 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 
 fn start(store: Arc<dyn Store>, run: Run) -> Result<(), Failed> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let trial = async {
-        let place = store.place().await?;
-        let domain = format!("trial-{:016x}", rand::random::<u64>());
-        run(On { store, place: place.into(), domain }).await
+    let test = async {
+        let fixture = store.fixture().await?;
+        let domain = format!("test-{:016x}", rand::random::<u64>());
+        run(On { store, fixture: fixture.into(), domain }).await
     };
-    let proof = runtime.block_on(async { tokio::time::timeout(SOON * 2, trial).await });
-    proof.map_err(|_| Failed::from("the trial took too long"))?.map_err(|failure| Failed::from(failure.to_string()))
+    let proof = runtime.block_on(async { tokio::time::timeout(SOON * 2, test).await });
+    proof.map_err(|_| Failed::from("the test took too long"))?.map_err(|failure| Failed::from(failure.to_string()))
 }
 
-/// A place in a store, and a domain that nobody else uses.
+/// A fixture, and a domain that no other test uses.
 #[derive(Clone, Debug)]
 struct On {
     store: Arc<dyn Store>,
-    place: Arc<dyn Place>,
+    fixture: Arc<dyn Fixture>,
     domain: String,
 }
 
@@ -129,7 +129,7 @@ impl On {
         let ttl = std::time::Duration::from_secs(3).max(self.store.limits().ttl_min);
         Handle::open(
             self.store.name(),
-            self.place.connect(&Options::new()).await?,
+            self.fixture.connect(&Options::new()).await?,
             &self.domain,
             &options.lock_ttl(ttl),
         )

@@ -6,7 +6,7 @@ use kvdb::prelude::*;
 use kvdb_cli::demo::{self, Verdict};
 use kvdb_core::Capabilities;
 use kvdb_servers::{Cluster, Consul, ConsulSetup, Etcd, EtcdSetup, ZooKeeper, ZooKeeperSetup};
-use kvdb_testsuite::{Failure, Place, Proof, Store, ensure, ensure_eq};
+use kvdb_testsuite::{Failure, Fixture, Proof, Store, ensure, ensure_eq};
 use libtest_mimic::{Failed, Trial};
 
 /// The promises that the demo shows.
@@ -14,8 +14,8 @@ const PROMISES: usize = 7;
 
 /// A test of each store.
 #[must_use]
-pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
-    let trial = |store: &Arc<dyn Store>| {
+pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
+    let test = |store: &Arc<dyn Store>| {
         let store = Arc::clone(store);
         Trial::test(format!("demo: every promise that it shows holds [{}]", store.label()), move || {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -28,7 +28,7 @@ pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
             shown.map_err(|failure| Failed::from(failure.to_string()))
         })
     };
-    stores.iter().map(trial).collect()
+    stores.iter().map(test).collect()
 }
 
 /// A server with its default settings. The settings of the other tests make elections and sessions short.
@@ -42,12 +42,12 @@ fn server(store: &str) -> Proof<Option<Cluster>> {
 }
 
 async fn embedded(store: &dyn Store) -> Proof {
-    let place: Arc<dyn Place> = store.place().await?.into();
-    // A place may be shared.
-    let domain = format!("trial-{:016x}", rand::random::<u64>());
+    let fixture: Arc<dyn Fixture> = store.fixture().await?.into();
+    // A fixture may be shared.
+    let domain = format!("test-{:016x}", rand::random::<u64>());
     let (name, options) = (store.name(), Options::new());
     let open = async || {
-        let backend = place.connect(&options).await?;
+        let backend = fixture.connect(&options).await?;
         Handle::open(name, backend, &domain, &options)
     };
     show(store, open).await

@@ -7,7 +7,7 @@ use libtest_mimic::{Failed, Trial};
 
 /// Returns the tests.
 #[must_use]
-pub fn trials() -> Vec<Trial> {
+pub fn tests() -> Vec<Trial> {
     vec![Trial::test("9.10 the same history on memory and on redb serializes to the same pairs", || {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         runtime.block_on(same_history()).map_err(|failure| Failed::from(failure.to_string()))

@@ -24,27 +24,27 @@ const SECOND: &str = "exec 9>>\"$0\"; if flock -n 9; then echo alone; else echo 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
     StorePaused,
-    LineStalled,
+    ConnectionStalled,
     HolderKilled,
     HolderPaused,
 }
 
 /// The tests of these stores, by their names.
 #[must_use]
-pub fn trials(stores: &[&str]) -> Vec<Trial> {
-    let mut trials = Vec::new();
+pub fn tests(stores: &[&str]) -> Vec<Trial> {
+    let mut tests = Vec::new();
     for store in NETWORKS.into_iter().filter(|store| stores.contains(store)) {
         for (what, trouble) in [
             ("the store is paused", Trouble::StorePaused),
-            ("the holder's connection is stalled", Trouble::LineStalled),
+            ("the holder's connection is stalled", Trouble::ConnectionStalled),
             ("the holder is killed", Trouble::HolderKilled),
             ("the holder is paused", Trouble::HolderPaused),
         ] {
             let name = format!("command: two never run under one lock when {what} [{store}]");
-            trials.push(Trial::test(name, move || one_at_a_time(store, trouble)));
+            tests.push(Trial::test(name, move || one_at_a_time(store, trouble)));
         }
     }
-    trials
+    tests
 }
 
 fn one_at_a_time(store: &str, trouble: Trouble) -> Result<(), Failed> {
@@ -54,8 +54,8 @@ fn one_at_a_time(store: &str, trouble: Trouble) -> Result<(), Failed> {
     let lock = |uri: &str, ttl: &str, script: &str| -> io::Result<Running> {
         Running::start(&["--store", uri, "lock", "job", "--ttl", ttl, "--", "sh", "-c", script, file.as_str()])
     };
-    let line = Proxy::start(server.member(0)?.port())?;
-    let mut first = lock(&uri(store, line.port()), TTLS[0], FIRST)?;
+    let proxy = Proxy::start(server.member(0)?.port())?;
+    let mut first = lock(&uri(store, proxy.port()), TTLS[0], FIRST)?;
     expect(&first.line()?, "runs")?;
     let mut second = lock(&server.uri(), TTLS[1], SECOND)?;
     match trouble {
@@ -64,7 +64,7 @@ fn one_at_a_time(store: &str, trouble: Trouble) -> Result<(), Failed> {
             expect(&first.line()?, "asked")?;
             server.member(0)?.resume()?;
         }
-        Trouble::LineStalled => line.stall(),
+        Trouble::ConnectionStalled => proxy.stall(),
         Trouble::HolderKilled => first.signal("KILL")?,
         Trouble::HolderPaused => first.signal("STOP")?,
     }
@@ -72,7 +72,7 @@ fn one_at_a_time(store: &str, trouble: Trouble) -> Result<(), Failed> {
     if trouble == Trouble::HolderPaused {
         first.signal("CONT")?;
     }
-    line.heal()?;
+    proxy.heal()?;
     expect(&found, "alone")
 }
 

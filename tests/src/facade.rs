@@ -10,19 +10,19 @@ use libtest_mimic::{Failed, Trial};
 
 /// Returns the tests.
 #[must_use]
-pub fn trials() -> Vec<Trial> {
+pub fn tests() -> Vec<Trial> {
     vec![
-        trial("1.7 the limit of a value is raised by an option [mem]", || raised_limit("mem")),
-        trial("1.7 the limit of a value is raised by an option [redb]", || raised_limit("redb")),
-        trial("10.6 no secret shows, whichever way it came in", secrets),
-        trial("10.6 an error does not repeat its causes, and has the reason itself", causes),
-        trial("10.8 the instance is the handle that was set last", instance),
-        trial("registry: with every cargo feature every backend is linked, under all its names", linked),
-        trial("10.8 version returns the API and the server's version", version),
+        test("1.7 the limit of a value is raised by an option [mem]", || raised_limit("mem")),
+        test("1.7 the limit of a value is raised by an option [redb]", || raised_limit("redb")),
+        test("10.6 no secret shows, whichever way it came in", secrets),
+        test("10.6 an error does not repeat its causes, and has the reason itself", causes),
+        test("10.8 the instance is the handle that was set last", instance),
+        test("registry: with every cargo feature every backend is linked, under all its names", linked),
+        test("10.8 version returns the API and the server's version", version),
     ]
 }
 
-fn trial<F: Future<Output = Proof>>(name: &str, run: impl FnOnce() -> F + Send + 'static) -> Trial {
+fn test<F: Future<Output = Proof>>(name: &str, run: impl FnOnce() -> F + Send + 'static) -> Trial {
     Trial::test(name, move || {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         runtime.block_on(run()).map_err(|failure| Failed::from(failure.to_string()))
@@ -115,7 +115,7 @@ async fn causes() -> Proof {
         (format!("postgres://me@127.0.0.1/db?sslmode=verify-ca&sslrootcert={absent}"), MISSING),
         (format!("etcd+https://127.0.0.1?ca_file={junk}"), "has no certificate"),
         (format!("redb:{absent}/a.redb"), "create it first"),
-        (format!("redb:{junk}"), "away to start anew"),
+        (format!("redb:{junk}"), "away to start with an empty store"),
         ("etcd://127.0.0.1?timeout=soon".to_owned(), "500ms"),
     ] {
         // The check for repetitions is part of this.

@@ -76,23 +76,23 @@ impl Other for Consul {
         } else {
             ("/v1/txn".to_owned(), json!([{ "KV": { "Verb": "set", "Key": key, "Value": value.1 } }]).to_string())
         };
-        let (status, answer) = self.http("PUT", &path, body.as_bytes())?;
-        ensure_eq!(status, 200, "{key:?}: {}", String::from_utf8_lossy(&answer));
+        let (status, reply) = self.http("PUT", &path, body.as_bytes())?;
+        ensure_eq!(status, 200, "{key:?}: {}", String::from_utf8_lossy(&reply));
         Ok(())
     }
 
     fn expect(&self, key: &str, value: Option<Both>) -> Proof {
         let body = json!([{ "KV": { "Verb": "get", "Key": key } }]).to_string();
-        let (_, answer) = self.http("PUT", "/v1/txn", body.as_bytes())?;
-        let answer: Value = serde_json::from_slice(&answer)?;
-        ensure_eq!(answer["Results"][0]["KV"]["Value"].as_str(), value.map(|value| value.1), "{key:?}: {answer}");
+        let (_, reply) = self.http("PUT", "/v1/txn", body.as_bytes())?;
+        let reply: Value = serde_json::from_slice(&reply)?;
+        ensure_eq!(reply["Results"][0]["KV"]["Value"].as_str(), value.map(|value| value.1), "{key:?}: {reply}");
         Ok(())
     }
 }
 
 /// Returns the tests of the stores that are tested.
 #[must_use]
-pub fn trials(stores: &[&'static str]) -> Vec<Trial> {
+pub fn tests(stores: &[&'static str]) -> Vec<Trial> {
     const USED: &str = "1.2 keys of other programs can be used by their listed names";
     let of = |store: &'static str, name: &str, run: fn() -> Proof| {
         let run = move || run().map_err(|failure| Failed::from(failure.to_string()));
@@ -112,9 +112,9 @@ pub fn trials(stores: &[&'static str]) -> Vec<Trial> {
 fn held() -> Proof {
     let consul = Consul::start(ConsulSetup::default())?;
     let ask = |method: &'static str, path: &str, body: &str| -> Proof<Value> {
-        let (status, answer) = consul.http(method, path, body.as_bytes())?;
-        ensure_eq!(status, 200, "{path}: {}", String::from_utf8_lossy(&answer));
-        Ok(serde_json::from_slice(&answer)?)
+        let (status, reply) = consul.http(method, path, body.as_bytes())?;
+        ensure_eq!(status, 200, "{path}: {}", String::from_utf8_lossy(&reply));
+        Ok(serde_json::from_slice(&reply)?)
     };
     let session = ask("PUT", "/v1/session/create", r#"{"Name":"leader","TTL":"30s"}"#)?["ID"].clone();
     let acquire = format!("/v1/kv/leader?acquire={}", session.as_str().unwrap_or_default());

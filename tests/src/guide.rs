@@ -59,12 +59,12 @@ const LAINLET: &str = "
 
 /// The test that compares the tables with the names of all tests.
 #[must_use]
-pub fn trial(names: Vec<String>) -> libtest_mimic::Trial {
-    libtest_mimic::Trial::test("guide: the feature tables have every name, and their trials exist", move || {
-        let trials = names.iter().map(|name| without_store(name).to_owned()).collect();
+pub fn test(names: Vec<String>) -> libtest_mimic::Trial {
+    libtest_mimic::Trial::test("guide: the feature tables have every name, and their tests exist", move || {
+        let tests = names.iter().map(|name| without_store(name).to_owned()).collect();
         let mut tables = TABLES.iter();
         tables
-            .try_for_each(|(section, names)| compare(GUIDE, section, names, &trials))
+            .try_for_each(|(section, names)| compare(GUIDE, section, names, &tests))
             .map_err(libtest_mimic::Failed::from)
     })
 }
@@ -79,7 +79,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-fn compare(guide: &str, heading: &str, names: &str, trials: &BTreeSet<String>) -> Result<(), String> {
+fn compare(guide: &str, heading: &str, names: &str, tests: &BTreeSet<String>) -> Result<(), String> {
     let (_, section) = guide.split_once(heading).ok_or(format!("the guide has no section {heading:?}"))?;
     let section = section.split_once("\n## ").map_or(section, |(section, _)| section);
     let mut delivered = BTreeSet::new();
@@ -91,10 +91,10 @@ fn compare(guide: &str, heading: &str, names: &str, trials: &BTreeSet<String>) -
         };
         delivered.extend(quoted(theirs));
         if quoted(proofs).next().is_none() {
-            return Err(format!("a row without a trial: {row}"));
+            return Err(format!("a row without a test: {row}"));
         }
-        if let Some(proof) = quoted(proofs).find(|proof| !trials.contains(*proof)) {
-            return Err(format!("the table of {heading:?} names a trial that does not exist: {proof}"));
+        if let Some(proof) = quoted(proofs).find(|proof| !tests.contains(*proof)) {
+            return Err(format!("the table of {heading:?} names a test that does not exist: {proof}"));
         }
     }
     match names.split_whitespace().find(|name| !delivered.contains(name)) {
@@ -113,16 +113,16 @@ mod tests {
     }
 
     #[test]
-    fn every_name_needs_a_row_and_every_row_a_trial_that_exists() {
+    fn every_name_needs_a_row_and_every_row_a_test_that_exists() {
         assert_eq!(compared("| `Get` | get | `3.1 get` |\n| `Put` | put | `3.5 put`, `3.1 get` |"), Ok(()));
         assert!(compared("| `Get` | get | `3.1 get` |").unwrap_err().contains("lacks Put"));
         assert!(compared("| `Get`, `Put` | get | `3.1 get`, `3.2 gone` |").unwrap_err().contains("3.2 gone"));
-        assert!(compared("| `Get`, `Put` | get | proved |").unwrap_err().contains("without a trial"));
+        assert!(compared("| `Get`, `Put` | get | proved |").unwrap_err().contains("without a test"));
         assert!(compare("# Title", "## Coming", "", &BTreeSet::new()).is_err());
     }
 
     #[test]
-    fn a_trial_is_named_without_its_store() {
+    fn a_test_is_named_without_its_store() {
         assert_eq!(without_store("portworx: new [mem]"), "portworx: new");
         assert_eq!(without_store("10.8 version"), "10.8 version");
     }

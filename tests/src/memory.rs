@@ -2,11 +2,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kvdb_core::{Backend, Capabilities, Limits, Options, Result};
-use kvdb_testsuite::{Place, Store};
+use kvdb_testsuite::{Fixture, Store};
 
 use crate::WITHOUT_USERS_AND_MEMBERS;
 
-/// The memory store. Each place is a shared store with a name of its own.
+/// The memory store. Each fixture is a shared store with a name of its own.
 #[derive(Clone, Copy, Debug)]
 pub struct Memory;
 
@@ -14,7 +14,7 @@ pub struct Memory;
 struct Named {
     name: String,
     // A named store ends with its last client. This one keeps it open while the test closes others.
-    _keeper: Arc<dyn Backend>,
+    _keeps_it_open: Arc<dyn Backend>,
 }
 
 async fn connect(name: &str, options: &Options) -> Result<Arc<dyn Backend>> {
@@ -43,16 +43,16 @@ impl Store for Memory {
         true
     }
 
-    async fn place(&self) -> Result<Box<dyn Place>> {
+    async fn fixture(&self) -> Result<Box<dyn Fixture>> {
         static COUNT: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
-        let name = format!("trial-{}", COUNT.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
-        let keeper = connect(&name, &Options::new()).await?;
-        Ok(Box::new(Named { name, _keeper: keeper }))
+        let name = format!("test-{}", COUNT.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
+        let client = connect(&name, &Options::new()).await?;
+        Ok(Box::new(Named { name, _keeps_it_open: client }))
     }
 }
 
 #[async_trait]
-impl Place for Named {
+impl Fixture for Named {
     async fn connect(&self, options: &Options) -> Result<Arc<dyn Backend>> {
         connect(&self.name, options).await
     }

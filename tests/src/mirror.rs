@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use kvdb::prelude::*;
-use kvdb_testsuite::{Coverage, Place, Proof, Store};
+use kvdb_testsuite::{Coverage, Fixture, Proof, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::stores::coverage;
@@ -18,15 +18,15 @@ use crate::stores::coverage;
 /// Returns the tests of pairs of these stores, and of single ones. A mirror watches one side and writes to the other.
 /// So each store is tested as each side once, with memory and with itself.
 #[must_use]
-pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
-    let mut trials = Vec::new();
+pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
+    let mut tests = Vec::new();
     for from in stores {
         let is_tested = |to: &&Arc<dyn Store>| from.name() == to.name() || from.name() == "mem" || to.name() == "mem";
         for to in stores.iter().filter(is_tested) {
             let between = |name: &str| format!("mirror: {name} [{} to {}]", from.label(), to.label());
             let mut add = |name: &str, run: Run| {
                 let (from, to) = (Arc::clone(from), Arc::clone(to));
-                trials.push(trial(between(name), move || run(Side::of(from), Side::of(to))));
+                tests.push(test(between(name), move || run(Side::of(from), Side::of(to))));
             };
             add("both sides end equal under writes", |from, to| Box::pin(pairs::under_writes(from, to)));
             add("dropped anywhere it goes on from there", |from, to| Box::pin(pairs::dropped(from, to)));
@@ -34,7 +34,7 @@ pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
         let on = |name: &str| format!("mirror: {name} [{}]", from.label());
         let mut add = |name: &str, run: Run| {
             let store = Arc::clone(from);
-            trials.push(trial(on(name), move || run(Side::of(Arc::clone(&store)), Side::of(store))));
+            tests.push(test(on(name), move || run(Side::of(Arc::clone(&store)), Side::of(store))));
         };
         add("only differences are written, extra keys go, reserved ones stay", |a, b| {
             Box::pin(same::differences(a, b))
@@ -45,15 +45,15 @@ pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
         add("a prefix is a directory, and nothing beside it is touched", |a, b| Box::pin(same::prefix(a, b)));
         add("leased keys become permanent and go with the source's", |a, b| Box::pin(same::leased(a, b)));
         add("a transaction is one commit", |a, b| Box::pin(same::transactions(a, b)));
-        add("a mirror to its own keys is refused, to other keys it is not", |a, b| Box::pin(same::one_place(a, b)));
-        add("of two mirrors to one place the second is refused", |a, b| Box::pin(same::two(a, b)));
+        add("a mirror to its own keys is refused, to other keys it is not", |a, b| Box::pin(same::same_store(a, b)));
+        add("of two mirrors to one target the second is refused", |a, b| Box::pin(same::two(a, b)));
         add("a mirror from another source compares all keys", |a, b| Box::pin(same::other_source(a, b)));
         add("what others wrote to the target is lost only if that is allowed", |a, b| {
             Box::pin(same::refuse_loss(a, b))
         });
         add("if the history is gone, all keys are compared again", |a, b| Box::pin(same::compacted(a, b)));
-        add("writes whose answers are lost are not done by halves or twice", |a, b| {
-            Box::pin(faults::lost_answers(a, b))
+        add("writes whose replies are lost are not done by halves or twice", |a, b| {
+            Box::pin(faults::lost_replies(a, b))
         });
         add("a position that others changed is not used", |a, b| Box::pin(faults::position_changed(a, b)));
         add("a lock that was taken away is noticed with the next write", |a, b| Box::pin(faults::lock_taken(a, b)));
@@ -62,17 +62,15 @@ pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
     }
     let has = |name: &str| stores.iter().any(|store| store.name().starts_with(name));
     if has("etcd") && has("redb") {
-        trials.push(trial(
-            "mirror: killed at any moment it goes on from there [etcdv3 to redb]".to_owned(),
-            kill::rounds,
-        ));
+        tests
+            .push(test("mirror: killed at any moment it goes on from there [etcdv3 to redb]".to_owned(), kill::rounds));
     }
-    trials
+    tests
 }
 
 type Run = fn(Side, Side) -> Pin<Box<dyn Future<Output = Proof>>>;
 
-fn trial<F: Future<Output = Proof>>(name: String, run: impl FnOnce() -> F + Send + 'static) -> Trial {
+fn test<F: Future<Output = Proof>>(name: String, run: impl FnOnce() -> F + Send + 'static) -> Trial {
     Trial::test(name, move || {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         runtime.block_on(run()).map_err(|failure| Failed::from(failure.to_string()))
@@ -89,25 +87,25 @@ impl Side {
         Self { store }
     }
 
-    /// Opens a place, and a domain in it that nothing else uses.
+    /// Opens a fixture, and a domain in it that nothing else uses.
     async fn open(&self) -> kvdb::Result<There> {
-        self.at(self.store.place().await?)
+        self.at(self.store.fixture().await?)
     }
 
     /// Does the same in a store that nothing else uses.
     async fn open_own(&self) -> kvdb::Result<There> {
-        self.at(self.store.place_of_its_own().await?)
+        self.at(self.store.exclusive_fixture().await?)
     }
 
-    fn at(&self, place: Box<dyn Place>) -> kvdb::Result<There> {
-        Ok(There { store: Arc::clone(&self.store), place, domain: format!("trial-{:016x}", rand::random::<u64>()) })
+    fn at(&self, fixture: Box<dyn Fixture>) -> kvdb::Result<There> {
+        Ok(There { store: Arc::clone(&self.store), fixture, domain: format!("test-{:016x}", rand::random::<u64>()) })
     }
 }
 
-/// A domain in a place.
+/// A domain in a fixture.
 struct There {
     store: Arc<dyn Store>,
-    place: Box<dyn Place>,
+    fixture: Box<dyn Fixture>,
     domain: String,
 }
 
@@ -117,7 +115,7 @@ impl There {
     }
 
     async fn handle_in(&self, domain: &str) -> kvdb::Result<Handle> {
-        let backend = self.place.connect(&Options::new()).await?;
+        let backend = self.fixture.connect(&Options::new()).await?;
         Handle::open(self.store.name(), backend, domain, &Options::new())
     }
 
@@ -126,7 +124,7 @@ impl There {
         &self,
         plan: impl FnMut(&kvdb_testsuite::decorate::Call) -> kvdb_testsuite::decorate::Fault + Send + 'static,
     ) -> kvdb::Result<Handle> {
-        let backend = self.place.connect(&Options::new()).await?;
+        let backend = self.fixture.connect(&Options::new()).await?;
         let faulty = kvdb_testsuite::decorate::Faulty::new(backend, plan);
         Handle::open(self.store.name(), Arc::new(faulty), &self.domain, &Options::new())
     }

@@ -10,7 +10,7 @@ use kvdb_core::{Backend, Capabilities, Error, ErrorKind, Limits, LockLayout, Opt
 use kvdb_servers::{
     Cluster, Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup, Proxy, ZooKeeper, ZooKeeperSetup,
 };
-use kvdb_testsuite::{Coverage, Place, Store, Trial};
+use kvdb_testsuite::{Coverage, Fixture, Store, Test};
 use tokio::sync::OnceCell;
 
 /// The stores that processes share over a network, by the names of their backends.
@@ -63,11 +63,11 @@ struct Way {
     backend: Coverage,
     /// Which tests of the engine it runs.
     engine: Coverage,
-    runs: fn(&Trial) -> bool,
+    runs: fn(&Test) -> bool,
 }
 
 /// The domain of each test begins with this. Users with few rights may only use these keys.
-const PREFIX: &str = "trial-";
+const PREFIX: &str = "test-";
 const USER: (&str, &str) = ("suite", "only its prefix");
 
 const ETCD: Way = Way {
@@ -175,7 +175,7 @@ static WAYS: &[Way] = &[
         lock_layout: LockLayout::Portworx,
         backend: Coverage::Nothing,
         // That test deletes only the queue of a lock, but here the lock also has the Go library's key.
-        runs: |trial| in_etcds_layout(trial) && !trial.name.starts_with("8.7 a second release"),
+        runs: |test| in_etcds_layout(test) && !test.name.starts_with("8.7 a second release"),
         ..ETCD
     },
     CONSUL,
@@ -227,9 +227,9 @@ static WAYS: &[Way] = &[
         options: |_| Ok(vec![("layout", "plain".to_owned())]),
         backend: Coverage::EachStatement,
         engine: Coverage::EachStatement,
-        runs: |trial| {
-            ["1.", "2.", "3.", "4.", "5.", "7."].iter().any(|chapter| trial.name.starts_with(chapter))
-                && !NOT_PLAIN.contains(&trial.name)
+        runs: |test| {
+            ["1.", "2.", "3.", "4.", "5.", "7."].iter().any(|chapter| test.name.starts_with(chapter))
+                && !NOT_PLAIN.contains(&test.name)
         },
         ..ZOOKEEPER
     },
@@ -238,7 +238,7 @@ static WAYS: &[Way] = &[
         label: "zookeeper 3.8",
         start: |_| Ok(ZooKeeper::start(ZooKeeperSetup::default().version_3_8())?.cluster),
         engine: Coverage::Nothing,
-        runs: |trial| trial.name.starts_with("5.") || trial.name.starts_with("7."),
+        runs: |test| test.name.starts_with("5.") || test.name.starts_with("7."),
         ..ZOOKEEPER
     },
     POSTGRES,
@@ -250,35 +250,35 @@ fn as_user() -> Login {
 
 /// Only redb keeps the remaining time of a lease over a restart (6.8). Servers restart the time of every lease with a
 /// new leader.
-fn without_kept_leases(trial: &Trial) -> bool {
-    !trial.name.starts_with("6.8 ")
+fn without_kept_leases(test: &Test) -> bool {
+    !test.name.starts_with("6.8 ")
 }
 
-fn is_one_of(trial: &Trial, statements: &[&str]) -> bool {
-    trial.number().is_some_and(|number| statements.contains(&number))
+fn is_one_of(test: &Test, statements: &[&str]) -> bool {
+    test.number().is_some_and(|number| statements.contains(&number))
 }
 
 /// Whether a test may fail because its calls reach different members of a cluster: races, fresh reads, pages, watches.
-fn depends_on_members(trial: &Trial) -> bool {
+fn depends_on_members(test: &Test) -> bool {
     const STATEMENTS: &[&str] = &[
         "2.1", "3.2", "3.3", "3.13", "4.5", "4.8", "5.5", "6.4", "6.7", "6.9", "7.2", "7.5", "7.6", "7.7", "7.9",
         "9.1", "10.2",
     ];
-    is_one_of(trial, STATEMENTS)
+    is_one_of(test, STATEMENTS)
 }
 
 /// Whether a test may fail because the user has few rights. Together they send every kind of request.
-fn depends_on_rights(trial: &Trial) -> bool {
+fn depends_on_rights(test: &Test) -> bool {
     const STATEMENTS: &[&str] = &[
         "1.4", "3.2", "3.9", "4.3", "4.5", "5.5", "6.1", "6.7", "6.9", "6.10", "7.1", "7.7", "8.1", "8.5", "8.6",
         "9.1", "10.5", "13.13", "13.14",
     ];
-    is_one_of(trial, STATEMENTS)
+    is_one_of(test, STATEMENTS)
 }
 
 /// Whether a test of locks also holds in etcd's layout. Other tests check promises of kvdb's own layout, or use its
 /// keys and its shared lease.
-fn in_etcds_layout(trial: &Trial) -> bool {
+fn in_etcds_layout(test: &Test) -> bool {
     const OWN_LAYOUT: &[&str] = &[
         "8.1 a free lock takes one call",
         "8.4 an enqueue that arrives after",
@@ -289,7 +289,7 @@ fn in_etcds_layout(trial: &Trial) -> bool {
         "8.12 ",
         "8.13 ",
     ];
-    trial.name.starts_with("8.") && !OWN_LAYOUT.iter().any(|name| trial.name.starts_with(name))
+    test.name.starts_with("8.") && !OWN_LAYOUT.iter().any(|name| test.name.starts_with(name))
 }
 
 /// Tests of statements that do not hold in ZooKeeper's plain layout. The notes in the contract explain why.
@@ -314,7 +314,7 @@ const NOT_PLAIN: &[&str] = &[
     // Every znode is a key, and a znode with children cannot be deleted.
     "1.5 a key has a value and children at once",
     "1.5 implicit parents are no keys",
-    "2.4 a deleted pair has its old value and created index and the deletion's revision",
+    "2.4 a deleted pair has its old value and created revision and the deletion's revision",
     "3.1 get returns the pair or nothing",
     "3.3 without LINEARIZABLE_READS plain reads still work",
     "3.8 delete returns the old pair, and refuses an absent key",
@@ -368,7 +368,7 @@ struct On {
     /// Where the servers are returned, if the test has used them alone.
     idle: Option<Idle>,
     /// The proxies between the clients and the servers, if the test breaks connections.
-    lines: OnceCell<Arc<Vec<Proxy>>>,
+    proxies: OnceCell<Arc<Vec<Proxy>>>,
 }
 
 impl Network {
@@ -426,7 +426,7 @@ impl Store for Network {
         self.way.unsupported
     }
 
-    fn leases_make_anew(&self) -> bool {
+    fn leases_recreate_keys(&self) -> bool {
         self.name() == ZOOKEEPER.label
     }
 
@@ -438,52 +438,54 @@ impl Store for Network {
         self.way.lock_layout
     }
 
-    fn runs(&self, trial: &Trial) -> bool {
+    fn runs(&self, test: &Test) -> bool {
         // That bound is the engine's, so the stores in this process prove it. It takes 64 MiB of writes.
-        !trial.name.starts_with("9.6 a collector is bounded") && (self.way.runs)(trial)
+        !test.name.starts_with("9.6 a collector is bounded") && (self.way.runs)(test)
     }
 
-    async fn place(&self) -> Result<Box<dyn Place>> {
+    async fn fixture(&self) -> Result<Box<dyn Fixture>> {
         let start = |way: &Way| {
             if way.label == way.factory.name { shared(way.label) } else { Ok(Arc::new((way.start)(false)?)) }
         };
         let servers = self.shared.get_or_try_init(|| self.servers(start)).await?;
-        Ok(Box::new(On { way: self.way, servers: Arc::clone(servers), idle: None, lines: OnceCell::new() }))
+        Ok(Box::new(On { way: self.way, servers: Arc::clone(servers), idle: None, proxies: OnceCell::new() }))
     }
 
-    async fn place_of_its_own(&self) -> Result<Box<dyn Place>> {
+    async fn exclusive_fixture(&self) -> Result<Box<dyn Fixture>> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let servers = match idle {
             Some(servers) => servers,
             None => self.servers(|way| Ok(Arc::new((way.start)(true)?))).await?,
         };
-        Ok(Box::new(On { way: self.way, servers, idle: Some(Arc::clone(&self.idle)), lines: OnceCell::new() }))
+        Ok(Box::new(On { way: self.way, servers, idle: Some(Arc::clone(&self.idle)), proxies: OnceCell::new() }))
     }
 }
 
 #[async_trait]
-impl Place for On {
+impl Fixture for On {
     async fn connect(&self, options: &Options) -> Result<Arc<dyn Backend>> {
         let login = self.servers.login.iter();
         let options = login.fold(options.clone(), |options, (name, value)| options.set(name, value));
         let mut endpoints = self.servers.cluster.endpoints();
-        for (endpoint, line) in endpoints.iter_mut().zip(self.lines.get().into_iter().flat_map(|lines| lines.iter())) {
+        for (endpoint, proxy) in
+            endpoints.iter_mut().zip(self.proxies.get().into_iter().flat_map(|proxies| proxies.iter()))
+        {
             let host = endpoint.rsplit_once(':').map_or("", |(host, _)| host);
-            *endpoint = format!("{host}:{}", line.port());
+            *endpoint = format!("{host}:{}", proxy.port());
         }
         (self.way.factory.connect)(endpoints, options).await
     }
 
     async fn cut(&self) -> Result<bool> {
-        if let Some(lines) = self.lines.get() {
-            let lines = Arc::clone(lines);
-            blocking(move || lines.iter().try_for_each(|line| line.cut().and_then(|()| line.heal()))).await?;
+        if let Some(proxies) = self.proxies.get() {
+            let proxies = Arc::clone(proxies);
+            blocking(move || proxies.iter().try_for_each(|proxy| proxy.cut().and_then(|()| proxy.heal()))).await?;
             return Ok(true);
         }
         let cluster = Arc::clone(&self.servers.cluster);
         let start =
             move || cluster.members().iter().map(|member| Proxy::start(member.port())).collect::<io::Result<_>>();
-        self.lines.get_or_try_init(|| async { blocking(start).await.map(Arc::new) }).await?;
+        self.proxies.get_or_try_init(|| async { blocking(start).await.map(Arc::new) }).await?;
         Ok(true)
     }
 

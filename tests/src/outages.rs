@@ -29,17 +29,17 @@ fn named(uri: &str) -> String {
 
 /// The tests of these stores, by their names.
 #[must_use]
-pub fn trials(stores: &[&str]) -> Vec<Trial> {
-    let mut trials = Vec::new();
+pub fn tests(stores: &[&str]) -> Vec<Trial> {
+    let mut tests = Vec::new();
     for store in NETWORKS.into_iter().filter(|store| stores.contains(store)) {
-        trials.push(Trial::test(
+        tests.push(Trial::test(
             format!("outages: an outage has the same error kind on every store [{store}]"),
             move || {
                 let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
                 runtime.block_on(same_kinds(store)).map_err(|failure| Failed::from(failure.to_string()))
             },
         ));
-        trials.push(Trial::test(
+        tests.push(Trial::test(
             format!("outages: a handle opened during an outage grants the store's shortest TTL after it [{store}]"),
             move || {
                 let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -47,22 +47,22 @@ pub fn trials(stores: &[&str]) -> Vec<Trial> {
             },
         ));
         let name = |of: &str| format!("command: an outage of a {of} is one line, and its end another one [{store}]");
-        trials.push(Trial::test(name("write"), move || of_a_write(store)));
-        trials.push(Trial::test(name("watch"), move || of_a_watch(store)));
+        tests.push(Trial::test(name("write"), move || of_a_write(store)));
+        tests.push(Trial::test(name("watch"), move || of_a_watch(store)));
     }
-    trials
+    tests
 }
 
 /// Cuts the connection of a command that retries a write.
 fn of_a_write(store: &str) -> Result<(), Failed> {
     let server = network::start(store)?;
-    let line = Proxy::start(server.member(0)?.port())?;
-    let uri = uri(store, line.port());
+    let proxy = Proxy::start(server.member(0)?.port())?;
+    let uri = uri(store, proxy.port());
     let named = named(&uri);
-    line.cut()?;
+    proxy.cut()?;
     let mut put = Running::start(&["--store", &uri, "--timeout", "5m", "put", "a", "1"])?;
     expect(&put.error_line()?, &format!("kvdb: {named} refused the connection, retrying for 29"))?;
-    line.heal()?;
+    proxy.heal()?;
     expect(&put.error_line()?, &format!("kvdb: {named} is back after "))?;
     let (status, out, err) = put.end()?;
     if !status.success() || !out.starts_with("created a at revision ") || !only_slow_replies(&err) {
@@ -74,19 +74,19 @@ fn of_a_write(store: &str) -> Result<(), Failed> {
 /// Cuts the connection of a command that watches, twice.
 fn of_a_watch(store: &str) -> Result<(), Failed> {
     let server = network::start(store)?;
-    let line = Proxy::start(server.member(0)?.port())?;
-    let near = uri(store, line.port());
+    let proxy = Proxy::start(server.member(0)?.port())?;
+    let near = uri(store, proxy.port());
     let named = named(&near);
     let mut watch = Running::start(&["--store", &near, "watch", "--tree", "--current"])?;
     expect(&watch.line()?, "synced")?;
     for _ in 0..2 {
-        line.cut()?;
+        proxy.cut()?;
         let noticed = watch.error_line()?;
         expect(&noticed, &format!("kvdb: {named} "))?;
         if !noticed.ends_with(", retrying") {
             return Err(format!("the watch says {noticed:?}").into());
         }
-        line.heal()?;
+        proxy.heal()?;
         expect(&watch.error_line()?, &format!("kvdb: {named} is back after "))?;
         let (status, _, err) = Running::start(&["--store", &server.uri(), "put", "a", "1"])?.end()?;
         if !status.success() {
@@ -110,7 +110,7 @@ fn of_a_watch(store: &str) -> Result<(), Failed> {
 
 /// Whether these lines only report replies that took over a second, as they do on a busy machine.
 fn only_slow_replies(err: &str) -> bool {
-    err.lines().zip([" does not answer, ", " is back after "].iter().cycle()).all(|(line, text)| line.contains(text))
+    err.lines().zip([" does not reply, ", " is back after "].iter().cycle()).all(|(line, text)| line.contains(text))
 }
 
 fn expect(line: &str, beginning: &str) -> Result<(), Failed> {
@@ -144,10 +144,10 @@ async fn kinds(kv: &Handle) -> [String; 6] {
 /// The limits of a TTL are requested when a handle is opened, but here the server cannot reply.
 async fn short_ttl_after(store: &str) -> Proof {
     let server = network::start(store)?;
-    let line = Proxy::start(server.member(0)?.port())?;
-    line.cut()?;
-    let kv = kvdb::connect(&uri(store, line.port())).await?;
-    line.heal()?;
+    let proxy = Proxy::start(server.member(0)?.port())?;
+    proxy.cut()?;
+    let kv = kvdb::connect(&uri(store, proxy.port())).await?;
+    proxy.heal()?;
     // Shorter than the default settings of Consul and ZooKeeper grant; those of the test servers are 1 s.
     let ttl = Duration::from_millis(3500);
     loop {
@@ -176,7 +176,7 @@ async fn same_kinds(store: &str) -> Proof {
     ensure_eq!(kinds(&silent).await, ["Timeout"; 6], "the server is silent");
 
     server.member(0)?.resume()?;
-    eventually("it answers again", async || Ok(kv.get("a").await.is_ok())).await?;
+    eventually("it replies again", async || Ok(kv.get("a").await.is_ok())).await?;
     server.member(0)?.pause()?;
     // The calls are sent before it is killed.
     let (killed, done) = tokio::join!(kinds(&kv), async { server.member(0)?.kill() });

@@ -16,7 +16,7 @@ use crate::stores::of_table;
 
 /// A store of its own for one test.
 #[derive(Debug)]
-struct Place {
+struct Fixture {
     /// The Go library's name of the store.
     name: &'static str,
     /// Nothing else uses this domain.
@@ -26,7 +26,7 @@ struct Place {
     directory: TempDir,
 }
 
-impl Place {
+impl Fixture {
     fn new(store: &str) -> Proof<Self> {
         let directory = tempfile::tempdir()?;
         let file = directory.path().join("kvdb.redb").to_string_lossy().into_owned();
@@ -37,7 +37,7 @@ impl Place {
             "zookeeper" => ("zookeeper-kv", network::shared(store)?.endpoints()),
             _ => ("etcdv3-kv", network::shared(store)?.endpoints()),
         };
-        Ok(Self { name, domain: format!("trial-{:016x}", rand::random::<u64>()), machines, directory })
+        Ok(Self { name, domain: format!("test-{:016x}", rand::random::<u64>()), machines, directory })
     }
 
     fn machines(&self) -> Vec<&str> {
@@ -54,11 +54,11 @@ impl Place {
     }
 }
 
-type Run = fn(Place) -> Pin<Box<dyn Future<Output = Proof> + Send>>;
+type Run = fn(Fixture) -> Pin<Box<dyn Future<Output = Proof> + Send>>;
 
 macro_rules! on_every_store {
     ($($name:literal => $run:path;)*) => {
-        const TRIALS: &[(&str, Run)] = &[$(($name, |place| Box::pin($run(place)))),*];
+        const TESTS: &[(&str, Run)] = &[$(($name, |fixture| Box::pin($run(fixture)))),*];
     };
 }
 
@@ -92,11 +92,11 @@ const EMBEDDED: &[&str] = &[
 
 /// The tests on these stores.
 #[must_use]
-pub fn trials(stores: &[&'static str]) -> Vec<Trial> {
+pub fn tests(stores: &[&'static str]) -> Vec<Trial> {
     let on_one = |store: &'static str| {
         let runs = move |name: &str| ["mem", "redb"].contains(&store) || !EMBEDDED.contains(&name);
-        let trials = of_table(store, TRIALS).into_iter().filter(move |(name, _)| runs(name));
-        trials.map(move |(name, run)| Trial::test(format!("{name} [{store}]"), move || start(store, *run)))
+        let tests = of_table(store, TESTS).into_iter().filter(move |(name, _)| runs(name));
+        tests.map(move |(name, run)| Trial::test(format!("{name} [{store}]"), move || start(store, *run)))
     };
     // The Go library has no name for PostgreSQL.
     stores.iter().copied().filter(|store| *store != "postgres").flat_map(on_one).collect()
@@ -104,12 +104,12 @@ pub fn trials(stores: &[&'static str]) -> Vec<Trial> {
 
 /// The names of the tests, without their stores.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    TRIALS.iter().map(|(name, _)| *name)
+    TESTS.iter().map(|(name, _)| *name)
 }
 
 fn start(store: &'static str, run: Run) -> Result<(), Failed> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let trial = async { run(Place::new(store)?).await };
-    let proof = runtime.block_on(async { tokio::time::timeout(kvdb_testsuite::help::SOON * 2, trial).await });
-    proof.map_err(|_| Failed::from("the trial took too long"))?.map_err(|failure| Failed::from(failure.to_string()))
+    let test = async { run(Fixture::new(store)?).await };
+    let proof = runtime.block_on(async { tokio::time::timeout(kvdb_testsuite::help::SOON * 2, test).await });
+    proof.map_err(|_| Failed::from("the test took too long"))?.map_err(|failure| Failed::from(failure.to_string()))
 }

@@ -3,12 +3,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kvdb_core::{Backend, Capabilities, Error, ErrorKind, Limits, Options, Result};
 use kvdb_testsuite::decorate::Shared;
-use kvdb_testsuite::{Place, Store};
+use kvdb_testsuite::{Fixture, Store};
 use tokio::sync::Mutex;
 
 use crate::WITHOUT_USERS_AND_MEMBERS;
 
-/// The redb store. Each place is a file of its own, which one client of the process has open.
+/// The redb store. Each fixture is a file of its own, which one client of the process has open.
 #[derive(Clone, Copy, Debug)]
 pub struct Redb;
 
@@ -40,7 +40,7 @@ impl Store for Redb {
         true
     }
 
-    async fn place(&self) -> Result<Box<dyn Place>> {
+    async fn fixture(&self) -> Result<Box<dyn Fixture>> {
         let directory = tempfile::tempdir()
             .map_err(|source| Error::new(ErrorKind::Internal, "no temporary directory").with_source(source))?;
         Ok(Box::new(File { directory, open: Mutex::new(None) }))
@@ -48,7 +48,7 @@ impl Store for Redb {
 }
 
 #[async_trait]
-impl Place for File {
+impl Fixture for File {
     async fn connect(&self, options: &Options) -> Result<Arc<dyn Backend>> {
         let mut open = self.open.lock().await;
         let backend = match &*open {

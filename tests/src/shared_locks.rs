@@ -36,7 +36,7 @@ const ON_CONSUL: &[(&str, Run)] = &[
 
 /// The tests; those on a store that is not among `stores` are not run.
 #[must_use]
-pub fn trials(stores: &[&'static str]) -> Vec<Trial> {
+pub fn tests(stores: &[&'static str]) -> Vec<Trial> {
     let on = |tests: &'static [(&str, Run)], name: &'static str| {
         let skipped = !stores.contains(&name);
         tests.iter().map(move |(test, run)| {

@@ -45,7 +45,7 @@ pub fn print(tests: &[libtest_mimic::Trial]) -> ExitCode {
 
 /// The test that compares the contract with the names of all tests.
 #[must_use]
-pub fn trial(names: Vec<String>) -> libtest_mimic::Trial {
+pub fn test(names: Vec<String>) -> libtest_mimic::Trial {
     libtest_mimic::Trial::test("contract: each statement has a test, each test a statement", move || {
         check_tables();
         compare(CONTRACT, &names).map_err(libtest_mimic::Failed::from)
@@ -54,7 +54,7 @@ pub fn trial(names: Vec<String>) -> libtest_mimic::Trial {
 
 /// Checks the tables of all tests: names are unique, and for each needed capability there is a test of a store without it.
 fn check_tables() {
-    let all: Vec<_> = kvdb_testsuite::trials().chain(crate::engine::trials()).collect();
+    let all: Vec<_> = kvdb_testsuite::tests().chain(crate::engine::tests()).collect();
     let tested = all.iter().map(|test| test.lacks).fold(Capabilities::empty(), Capabilities::union);
     // No call needs these capabilities, so there is nothing to refuse.
     let without_call = Capabilities::DURABLE | Capabilities::SHARED | Capabilities::SHARED_LEASES;

@@ -63,8 +63,8 @@ impl Stores {
         let ways = self.ways.iter().cloned().chain(wrapped(&self.plain));
         let tests = ways.flat_map(|Way { store, backend, engine }| {
             mixed(
-                kvdb_testsuite::tests(&store, kvdb_testsuite::trials(), backend),
-                kvdb_testsuite::tests(&store, engine::trials(), engine),
+                kvdb_testsuite::tests_on(&store, kvdb_testsuite::tests(), backend),
+                kvdb_testsuite::tests_on(&store, engine::tests(), engine),
             )
         });
         tests.collect()
@@ -74,9 +74,9 @@ impl Stores {
 /// Spreads both lists evenly: many tests of the engine wait for a TTL, while those of the backend need the processors.
 fn mixed<T>(one: Vec<T>, other: Vec<T>) -> impl Iterator<Item = T> {
     let (ones, others) = (one.len(), other.len());
-    let places = (0..ones).map(|at| at * others).chain((0..others).map(|at| at * ones));
-    let mut all: Vec<(usize, T)> = places.zip(one.into_iter().chain(other)).collect();
-    all.sort_by_key(|(place, _)| *place);
+    let fixtures = (0..ones).map(|at| at * others).chain((0..others).map(|at| at * ones));
+    let mut all: Vec<(usize, T)> = fixtures.zip(one.into_iter().chain(other)).collect();
+    all.sort_by_key(|(fixture, _)| *fixture);
     all.into_iter().map(|(_, test)| test)
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kvdb::{Capabilities, Handle, Limits, Options, Result};
-use kvdb_testsuite::{Coverage, Place, Store, Trial};
+use kvdb_testsuite::{Coverage, Fixture, Store, Test};
 
 use crate::Way;
 
@@ -76,8 +76,8 @@ impl Store for Under {
         self.store.counts_exactly()
     }
 
-    fn leases_make_anew(&self) -> bool {
-        self.store.leases_make_anew()
+    fn leases_recreate_keys(&self) -> bool {
+        self.store.leases_recreate_keys()
     }
 
     fn label(&self) -> String {
@@ -88,16 +88,16 @@ impl Store for Under {
         kv.add_wrapper(self.wrapper, &self.options)
     }
 
-    fn runs(&self, trial: &Trial) -> bool {
-        let begins = |names: &[&str]| names.iter().any(|name| trial.name.starts_with(name));
-        self.store.runs(trial) && !begins(LEFT_OUT) && (self.store.name() == "mem" || begins(OVER_A_NETWORK))
+    fn runs(&self, test: &Test) -> bool {
+        let begins = |names: &[&str]| names.iter().any(|name| test.name.starts_with(name));
+        self.store.runs(test) && !begins(LEFT_OUT) && (self.store.name() == "mem" || begins(OVER_A_NETWORK))
     }
 
-    async fn place(&self) -> Result<Box<dyn Place>> {
-        self.store.place().await
+    async fn fixture(&self) -> Result<Box<dyn Fixture>> {
+        self.store.fixture().await
     }
 
-    async fn place_of_its_own(&self) -> Result<Box<dyn Place>> {
-        self.store.place_of_its_own().await
+    async fn exclusive_fixture(&self) -> Result<Box<dyn Fixture>> {
+        self.store.exclusive_fixture().await
     }
 }

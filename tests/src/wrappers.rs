@@ -11,19 +11,19 @@ use std::sync::Arc;
 
 use kvdb::prelude::*;
 use kvdb_testsuite::decorate::{Call, Fault, Faulty};
-use kvdb_testsuite::{Place, Proof, Store, ensure};
+use kvdb_testsuite::{Fixture, Proof, Store, ensure};
 use libtest_mimic::{Failed, Trial};
 
 use crate::stores::of_table;
 
 /// The tests, by their names without the store.
-const TRIALS: &[(&str, Run)] = &[
+const TESTS: &[(&str, Run)] = &[
     ("12.1 no-quorum refuses and allows exactly the calls in the table", |on| Box::pin(table::every_call(on))),
     ("12.1 held locks and open watches continue under no-quorum", |on| Box::pin(table::held_and_open(on))),
     ("12.1 new watches wait until no-quorum is gone", |on| Box::pin(table::watches_wait(on))),
     ("12.2 auto refuses calls when the quorum is lost, until a probe succeeds", |on| Box::pin(auto::lost_quorum(on))),
     ("12.2 auto refuses calls when the store is out of reach for too long", |on| Box::pin(auto::out_of_reach(on))),
-    ("12.2 any reply of the store restarts the time of auto", |on| Box::pin(auto::answer_in_between(on))),
+    ("12.2 any reply of the store restarts the time of auto", |on| Box::pin(auto::reply_in_between(on))),
     ("12.2 auto counts only calls that were sent to the store", |on| Box::pin(auto::only_what_was_asked(on))),
     ("12.2 auto does not count failures of an earlier outage", |on| Box::pin(auto::forgets_the_outage(on))),
     ("12.2 auto refuses nothing while the store is healthy", |on| Box::pin(auto::stays_down(on))),
@@ -42,9 +42,8 @@ type Run = fn(On) -> std::pin::Pin<Box<dyn Future<Output = Proof> + Send>>;
 
 /// The tests over these stores.
 #[must_use]
-pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
-    let all =
-        stores.iter().flat_map(|store| of_table(store.name(), TRIALS).into_iter().map(move |trial| (store, trial)));
+pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
+    let all = stores.iter().flat_map(|store| of_table(store.name(), TESTS).into_iter().map(move |test| (store, test)));
     all.map(|(store, (name, run))| {
         let (store, run) = (Arc::clone(store), *run);
         Trial::test(format!("{name} [{}]", store.name()), move || {
@@ -52,11 +51,11 @@ pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let limit = std::time::Duration::from_secs(60);
             let proof = runtime.block_on(async {
-                let place = store.place_of_its_own().await.map_err(kvdb_testsuite::Failure::from)?;
+                let fixture = store.exclusive_fixture().await.map_err(kvdb_testsuite::Failure::from)?;
                 // Makes the linked wrappers known, as opening a store through the facade does.
                 ensure!(!kvdb::wrappers().is_empty(), "no wrapper is linked");
-                let domain = format!("trial-{:016x}", rand::random::<u64>());
-                tokio::time::timeout(limit, run(On { store, place: place.into(), domain })).await?
+                let domain = format!("test-{:016x}", rand::random::<u64>());
+                tokio::time::timeout(limit, run(On { store, fixture: fixture.into(), domain })).await?
             });
             proof.map_err(|failure| Failed::from(failure.to_string()))
         })
@@ -64,11 +63,11 @@ pub fn trials(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
     .collect()
 }
 
-/// A place in a store, and a domain that nobody else uses.
+/// A fixture, and a domain that no other test uses.
 #[derive(Clone, Debug)]
 struct On {
     store: Arc<dyn Store>,
-    place: Arc<dyn Place>,
+    fixture: Arc<dyn Fixture>,
     domain: String,
 }
 
@@ -79,12 +78,12 @@ impl On {
     }
 
     async fn open_with(&self, options: Options) -> Result<Handle> {
-        Handle::open(self.store.name(), self.place.connect(&Options::new()).await?, &self.domain, &options)
+        Handle::open(self.store.name(), self.fixture.connect(&Options::new()).await?, &self.domain, &options)
     }
 
     /// Opens a handle over a store with faults. `plan` returns the fault of each call.
     async fn over(&self, options: Options, plan: impl FnMut(&Call) -> Fault + Send + 'static) -> Result<Handle> {
-        let faulty = Faulty::new(self.place.connect(&Options::new()).await?, plan);
+        let faulty = Faulty::new(self.fixture.connect(&Options::new()).await?, plan);
         Handle::open(self.store.name(), Arc::new(faulty), &self.domain, &options)
     }
 

@@ -1,6 +1,6 @@
 //! Every test of the contract, over every store. `--contract` prints its statements with their tests.
-//! `KVDB_TEST_STORES=memory,redb` narrows the stores, `KVDB_TEST_WRAPPERS=log,no-quorum` or `none` what the suite runs
-//! under once more.
+//! `KVDB_TEST_STORES=memory,redb` narrows the stores, `KVDB_TEST_WRAPPERS=log,no-quorum` or `none` selects the wrappers
+//! under which the suite also runs.
 
 use std::process::ExitCode;
 
@@ -15,20 +15,20 @@ fn main() -> ExitCode {
     }
     let stores = stores();
     let plain: Vec<&str> = stores.plain.iter().map(|store| store.name()).collect();
-    let mut tests = facade::trials();
-    tests.extend(portworx::trials(&plain));
-    tests.extend(admin::trials(&plain));
-    tests.extend(foreign::trials(&plain));
-    tests.extend(wrappers::trials(&stores.plain));
-    tests.extend(compat::trials(&stores.plain));
-    tests.extend(dumps::trials());
-    tests.extend(shared_locks::trials(&plain));
-    tests.extend(demo::trials(&stores.plain));
-    tests.extend(mirror::trials(&stores.plain));
-    tests.extend(outages::trials(&plain));
-    tests.extend(exclusive::trials(&plain));
+    let mut tests = facade::tests();
+    tests.extend(portworx::tests(&plain));
+    tests.extend(admin::tests(&plain));
+    tests.extend(foreign::tests(&plain));
+    tests.extend(wrappers::tests(&stores.plain));
+    tests.extend(compat::tests(&stores.plain));
+    tests.extend(dumps::tests());
+    tests.extend(shared_locks::tests(&plain));
+    tests.extend(demo::tests(&stores.plain));
+    tests.extend(mirror::tests(&stores.plain));
+    tests.extend(outages::tests(&plain));
+    tests.extend(exclusive::tests(&plain));
     if plain.contains(&"etcdv3") {
-        tests.extend(roundtrips::trials());
+        tests.extend(roundtrips::tests());
     }
     tests.extend(stores.tests());
     drop(stores);
@@ -36,10 +36,10 @@ fn main() -> ExitCode {
         return statements::print(&tests);
     }
     // Also those that do not run because the stores are narrowed.
-    let tables = kvdb_testsuite::trials().chain(engine::trials()).map(|test| test.name);
+    let tables = kvdb_testsuite::tests().chain(engine::tests()).map(|test| test.name);
     let tables = tables.chain(portworx::names()).chain(compat::names()).map(str::to_owned);
     let names: Vec<String> = tests.iter().map(|test| test.name().to_owned()).chain(tables).collect();
-    tests.push(statements::trial(names.clone()));
-    tests.push(guide::trial(names));
+    tests.push(statements::test(names.clone()));
+    tests.push(guide::test(names));
     kvdb_testsuite::main(Vec::new(), tests)
 }

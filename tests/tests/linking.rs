@@ -68,19 +68,19 @@ fn each_feature_set_links_exactly_its_backends() {
         let lines = output(&built, &["nosuch", "file", "memv1", "zk"]);
         let found: Vec<_> = lines.iter().filter_map(|line| line.strip_prefix("linked ")).collect();
         assert_eq!(found, linked, "with the features {features:?}");
-        let answer = |name: &str| {
-            let answer = lines.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-            answer.unwrap_or_else(|| panic!("no answer for {name}: {lines:?}"))
+        let reply = |name: &str| {
+            let reply = lines.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+            reply.unwrap_or_else(|| panic!("no reply for {name}: {lines:?}"))
         };
         let list = if linked.is_empty() { "none".to_owned() } else { linked.join(", ") };
         for unknown in ["nosuch", "zk"] {
-            assert!(answer(unknown).contains(&format!("linked are: {list}")), "{features:?}: {}", answer(unknown));
+            assert!(reply(unknown).contains(&format!("linked are: {list}")), "{features:?}: {}", reply(unknown));
         }
         for (name, feature) in [("file", "redb"), ("memv1", "memory")] {
             let missing = !features.contains(feature);
-            assert_eq!(answer(name).contains("is not linked in"), missing, "{features:?}: {}", answer(name));
-            let way_out = answer(name).contains(&format!("cargo feature `{feature}`"));
-            assert_eq!(way_out, missing, "{features:?}: {}", answer(name));
+            assert_eq!(reply(name).contains("is not linked in"), missing, "{features:?}: {}", reply(name));
+            let way_out = reply(name).contains(&format!("cargo feature `{feature}`"));
+            assert_eq!(way_out, missing, "{features:?}: {}", reply(name));
         }
     }
 }

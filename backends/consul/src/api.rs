@@ -124,7 +124,7 @@ impl fmt::Debug for Base64<'_> {
 /// The reply to a transaction, committed or not.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct TxnAnswer {
+pub(crate) struct TxnReply {
     pub(crate) results: Option<Vec<TxnResult>>,
     pub(crate) errors: Option<Vec<TxnError>>,
 }

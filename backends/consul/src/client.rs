@@ -160,7 +160,7 @@ impl Client {
                     failure = Some(error);
                 }
                 result => {
-                    agent.health.answered();
+                    agent.health.replied();
                     candidate.choose();
                     return result;
                 }
@@ -196,9 +196,9 @@ impl Client {
     }
 }
 
-async fn within<T>(call: Call, limit: Duration, answer: impl Future<Output = reqwest::Result<T>>) -> Result<T> {
-    let answer = tokio::time::timeout(limit, answer).await.map_err(|_| silent(call, limit))?;
-    answer.map_err(|source| unanswered(call, source))
+async fn within<T>(call: Call, limit: Duration, reply: impl Future<Output = reqwest::Result<T>>) -> Result<T> {
+    let reply = tokio::time::timeout(limit, reply).await.map_err(|_| silent(call, limit))?;
+    reply.map_err(|source| unanswered(call, source))
 }
 
 /// Reads the TLS options and prepares the agents. The first one is the current agent.
@@ -289,8 +289,8 @@ mod tests {
         let mut client = Client::new(&ConsulConfig::default(), &[endpoint]).unwrap();
         client.reply_timeout = Duration::from_millis(50);
         for (request, retry) in [(Request::get("/"), Retry::Safe), (Request::put("/", ""), Retry::Ambiguous)] {
-            let answer = tokio::time::timeout(Duration::from_secs(30), client.send(&request)).await;
-            assert_eq!(answer.expect("it ends").unwrap_err().retry(), retry);
+            let reply = tokio::time::timeout(Duration::from_secs(30), client.send(&request)).await;
+            assert_eq!(reply.expect("it ends").unwrap_err().retry(), retry);
         }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvdb_core::{Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
 use kvdb_net::{Call, key_of};
 
-use crate::api::{Item, TxnAnswer, TxnOp};
+use crate::api::{Item, TxnOp, TxnReply};
 use crate::backend::Shared;
 use crate::client::Request;
 use crate::config::{BODY_BYTES, TXN_OPS};
@@ -69,9 +69,9 @@ impl Shared {
                 }
                 reply => reply?,
             };
-            let answer: TxnAnswer = reply.json()?;
+            let response: TxnReply = reply.json()?;
             if reply.status == 200 {
-                let outcome = self.committed(batch, &expectations, writes, answer).await?;
+                let outcome = self.committed(batch, &expectations, writes, response).await?;
                 if let Outcome::Committed { revision, .. } = &outcome
                     && writes
                 {
@@ -79,7 +79,7 @@ impl Shared {
                 }
                 return Ok(outcome);
             }
-            if let Verdict::Done(outcome) = self.judge(batch, &mut expectations, &roles, answer, marker.as_ref())? {
+            if let Verdict::Done(outcome) = self.judge(batch, &mut expectations, &roles, response, marker.as_ref())? {
                 return Ok(outcome);
             }
         }
@@ -154,12 +154,12 @@ impl Shared {
         batch: &Batch,
         expectations: &mut [Expected],
         roles: &[Role],
-        answer: TxnAnswer,
+        response: TxnReply,
         marker: Option<&Marker>,
     ) -> Result<Verdict> {
         let (mut conflict, mut gone, mut again) = (false, None, false);
         let mut reported = None;
-        for refusal in answer.errors.unwrap_or_default() {
+        for refusal in response.errors.unwrap_or_default() {
             let role = roles.get(refusal.op_index).copied();
             if let Some(error) = operation_refused(&refusal.what) {
                 match (error.kind(), role, marker) {
@@ -212,9 +212,9 @@ impl Shared {
         batch: &Batch,
         expectations: &[Expected],
         writes: bool,
-        answer: TxnAnswer,
+        response: TxnReply,
     ) -> Result<Outcome> {
-        let items: Vec<Item> = answer.results.unwrap_or_default().into_iter().map(|result| result.kv).collect();
+        let items: Vec<Item> = response.results.unwrap_or_default().into_iter().map(|result| result.kv).collect();
         let mut revision = Revision::new(items.iter().map(|item| item.modify_index).max().unwrap_or(0));
         if !writes {
             // Nothing was written: return the store's current revision. The checked keys may have older ones.
@@ -284,7 +284,7 @@ impl Shared {
         self.last_index.saw(revision);
         let results = batch.ops.iter().zip(expectations).zip(found).map(|((op, expected), item)| match op {
             Op::Put { key, value, lease, .. } => {
-                // The key may have been written again since, but it must not have been created anew.
+                // The key may have been written again since, but it must not have been recreated.
                 let created = item.map(|item| item.create_index).filter(|created| *created <= revision)?;
                 let entry = entry(key, value, lease.as_ref(), created, Revision::new(revision));
                 Some(OpResult::Put { entry, previous: None })

@@ -97,9 +97,9 @@ fn server_failure(text: &str) -> Failure {
 /// Returns why one operation of a transaction was refused, unless the key's state was the reason.
 pub(crate) fn operation_refused(what: &str) -> Option<Error> {
     let text = what.strip_prefix("rpc error making call: ").unwrap_or(what);
-    let answer = || Refusal { status: 409, text: what.to_owned() };
+    let reply = || Refusal { status: 409, text: what.to_owned() };
     if let Some(failure) = identity(text) {
-        return Some(failure.error(Call::Write).with_source(answer()));
+        return Some(failure.error(Call::Write).with_source(reply()));
     }
     if text.starts_with("invalid session") || text.starts_with("failed session lookup") {
         return Some(lease_gone());
@@ -110,7 +110,7 @@ pub(crate) fn operation_refused(what: &str) -> Option<Error> {
             "another client's session held the key, and its lock delay has not ended yet",
         )
         .with_retry(Retry::Safe)
-        .with_source(answer())
+        .with_source(reply())
     })
 }
 
@@ -158,7 +158,7 @@ mod tests {
     const MAYBE: Retry = Retry::Ambiguous;
 
     #[test]
-    fn each_answer_has_a_kind_and_a_retry_class() {
+    fn each_reply_has_a_kind_and_a_retry_class() {
         use ErrorKind as K;
         let second = Duration::from_secs(1);
         let table = [
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_answer_is_cut() {
+    fn a_long_reply_is_cut() {
         let error = refused(Call::Read, 500, "x".repeat(100_000).as_bytes());
         assert!(format!("{error:?}").len() < 1000);
     }

@@ -6,7 +6,7 @@ use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Pa
 use kvdb_net::{invalid, pages};
 use serde::de::DeserializeOwned;
 
-use crate::api::{Item, KvOp, TxnAnswer, TxnOp};
+use crate::api::{Item, KvOp, TxnOp, TxnReply};
 use crate::backend::Shared;
 use crate::client::{Reply, Request};
 use crate::config::TXN_OPS;
@@ -89,12 +89,12 @@ impl Shared {
         let body = serde_json::to_vec(&[op])
             .map_err(|source| Error::new(ErrorKind::Internal, "a read has no JSON form").with_source(source))?;
         let reply = self.client.send(&Request::put(format!("/v1/txn?{mode}"), body).repeatable()).await?;
-        let answer: TxnAnswer = reply.json()?;
-        if let Some(result) = answer.results.unwrap_or_default().into_iter().next() {
+        let response: TxnReply = reply.json()?;
+        if let Some(result) = response.results.unwrap_or_default().into_iter().next() {
             let revision = Revision::new(index.max(result.kv.modify_index));
             return Ok((Some(result.kv), revision));
         }
-        let refusals = answer.errors.unwrap_or_default();
+        let refusals = response.errors.unwrap_or_default();
         match refusals.first() {
             Some(refusal) if state_in_refusal(&refusal.what) == Some(State::Absent) => Ok((None, Revision::new(index))),
             Some(refusal) => {
@@ -191,11 +191,11 @@ impl Shared {
                 .map_err(|source| Error::new(ErrorKind::Internal, "a read has no JSON form").with_source(source))?;
             let before = self.last_index.get();
             let reply = self.client.send(&Request::put("/v1/txn?consistent", body).repeatable()).await?;
-            let answer: TxnAnswer = reply.json()?;
+            let response: TxnReply = reply.json()?;
             if reply.status == 200 {
-                return self.fetched(keys, &present, answer, before);
+                return self.fetched(keys, &present, response, before);
             }
-            for refusal in answer.errors.unwrap_or_default() {
+            for refusal in response.errors.unwrap_or_default() {
                 match (
                     operation_refused(&refusal.what),
                     state_in_refusal(&refusal.what),
@@ -210,8 +210,8 @@ impl Shared {
         Ok(None)
     }
 
-    fn fetched(&self, keys: &[Key], present: &[bool], answer: TxnAnswer, before: u64) -> Result<Option<Vec<Fetched>>> {
-        let items: Vec<Item> = answer.results.unwrap_or_default().into_iter().map(|result| result.kv).collect();
+    fn fetched(&self, keys: &[Key], present: &[bool], response: TxnReply, before: u64) -> Result<Option<Vec<Fetched>>> {
+        let items: Vec<Item> = response.results.unwrap_or_default().into_iter().map(|result| result.kv).collect();
         // Transactions return no index. The read contains every write up to the newest index before it, and up to the
         // newest index that it returns.
         let index = items.iter().map(|item| item.modify_index).fold(before, u64::max);

@@ -105,13 +105,13 @@ impl Source for Follower {
         loop {
             let mut closed = self.closed.clone();
             let asked = Instant::now();
-            let answer = tokio::select! {
+            let reply = tokio::select! {
                 biased;
                 _ = closed.wait_for(|closed| *closed) => return Err(Gate::closed_error()),
-                answer = self.ask() => answer,
+                reply = self.ask() => reply,
             };
-            self.shared.gate.note(Instant::now(), &answer);
-            match answer {
+            self.shared.gate.note(Instant::now(), &reply);
+            match reply {
                 Ok(snapshot) => {
                     self.backoff.reset();
                     self.ready = Instant::now() + time_for(&snapshot, self.shared.watch_rate);

@@ -101,9 +101,9 @@ fn error(call: Call, source: etcd_client::Error) -> Error {
 }
 
 /// Returns the reply to a write, or `None` if etcd refused it with the message `expected`.
-fn unless<T>(expected: &str, answer: Result<T, etcd_client::Error>) -> Result<Option<T>> {
-    match answer {
-        Ok(answer) => Ok(Some(answer)),
+fn unless<T>(expected: &str, response: Result<T, etcd_client::Error>) -> Result<Option<T>> {
+    match response {
+        Ok(response) => Ok(Some(response)),
         Err(etcd_client::Error::GRpcStatus(status)) if messages::text(status.message()) == expected => Ok(None),
         Err(source) => Err(error(Call::Write, source)),
     }

@@ -36,20 +36,20 @@ async fn single(client: &Client, op: &Op) -> Result<Outcome> {
         Op::Put { .. } => {
             let put = put(op, &[]).ok_or_else(mismatched)?;
             let (key, value, options) = put.request()?;
-            let answer = kv.put(key, value, Some(options)).await.map_err(failed)?.0;
-            let revision = shown(answer.header.as_ref()).map_err(unsure)?;
-            (revision, put.result(answer, revision))
+            let response = kv.put(key, value, Some(options)).await.map_err(failed)?.0;
+            let revision = shown(response.header.as_ref()).map_err(unsure)?;
+            (revision, put.result(response, revision))
         }
         Op::Delete { key, previous } => {
             let options = delete_options(*previous);
-            let answer = kv.delete(key.as_bytes(), Some(options)).await.map_err(failed)?.0;
-            (shown(answer.header.as_ref()).map_err(unsure)?, deleted(answer))
+            let response = kv.delete(key.as_bytes(), Some(options)).await.map_err(failed)?.0;
+            (shown(response.header.as_ref()).map_err(unsure)?, deleted(response))
         }
         Op::DeleteRange { range } => match Span::of(range) {
             Some(span) => {
                 let options = DeleteOptions::new().with_range(span.end);
-                let answer = kv.delete(span.key, Some(options)).await.map_err(failed)?.0;
-                (shown(answer.header.as_ref()).map_err(unsure)?, deleted(answer))
+                let response = kv.delete(span.key, Some(options)).await.map_err(failed)?.0;
+                (shown(response.header.as_ref()).map_err(unsure)?, deleted(response))
             }
             None => (crate::read::present(client, crate::range::probe_key(range)).await?, NOTHING_DELETED),
         },
@@ -70,13 +70,13 @@ async fn transaction(client: &Client, batch: &Batch) -> Result<Outcome> {
         ops.push(up_to_date(guard.key().as_bytes().to_vec()));
     }
     let request = Txn::new().when(compares).and_then(ops);
-    let answer = client.kv_unbounded().txn(request).await.map_err(|source| error(call, source))?.0;
-    if !answer.succeeded {
+    let response = client.kv_unbounded().txn(request).await.map_err(|source| error(call, source))?.0;
+    if !response.succeeded {
         return Ok(Outcome::Conflict);
     }
-    let revision = shown(answer.header.as_ref()).map_err(unsure)?;
-    let mut answers = answer.responses.into_iter().filter_map(|answer| answer.response);
-    let results = batch.ops.iter().map(|op| result(op, &batch.guards, &mut answers, revision));
+    let revision = shown(response.header.as_ref()).map_err(unsure)?;
+    let mut responses = response.responses.into_iter().filter_map(|response| response.response);
+    let results = batch.ops.iter().map(|op| result(op, &batch.guards, &mut responses, revision));
     let results = results.collect::<Option<_>>().ok_or_else(|| unsure(mismatched()))?;
     Ok(Outcome::Committed { revision, results })
 }
@@ -96,7 +96,7 @@ pub(crate) fn lower(op: &Op, guards: &[Guard]) -> Result<Option<TxnOp>> {
 pub(crate) fn result(
     op: &Op,
     guards: &[Guard],
-    answers: &mut impl Iterator<Item = PbTxnOpResponse>,
+    responses: &mut impl Iterator<Item = PbTxnOpResponse>,
     revision: Revision,
 ) -> Option<OpResult> {
     if let Op::DeleteRange { range } = op
@@ -104,9 +104,9 @@ pub(crate) fn result(
     {
         return Some(NOTHING_DELETED);
     }
-    match answers.next()? {
-        PbTxnOpResponse::ResponsePut(answer) => Some(put(op, guards)?.result(answer, revision)),
-        PbTxnOpResponse::ResponseDeleteRange(answer) => Some(deleted(answer)),
+    match responses.next()? {
+        PbTxnOpResponse::ResponsePut(response) => Some(put(op, guards)?.result(response, revision)),
+        PbTxnOpResponse::ResponseDeleteRange(response) => Some(deleted(response)),
         _ => None,
     }
 }
@@ -180,8 +180,8 @@ impl Put<'_> {
     }
 
     /// Returns the entry that the write at `revision` stored.
-    pub(crate) fn result(&self, answer: PbPutResponse, revision: Revision) -> OpResult {
-        let previous = answer.prev_kv.map(entry);
+    pub(crate) fn result(&self, response: PbPutResponse, revision: Revision) -> OpResult {
+        let previous = response.prev_kv.map(entry);
         let before: Option<&Entry> = previous.as_ref();
         let entry = Entry {
             key: self.key.clone(),
@@ -204,10 +204,10 @@ fn delete_options(previous: bool) -> DeleteOptions {
     if previous { DeleteOptions::new().with_prev_key() } else { DeleteOptions::new() }
 }
 
-fn deleted(answer: PbDeleteResponse) -> OpResult {
+fn deleted(response: PbDeleteResponse) -> OpResult {
     OpResult::Deleted {
-        removed: u64::try_from(answer.deleted).unwrap_or_default(),
-        previous: answer.prev_kvs.into_iter().next().map(entry),
+        removed: u64::try_from(response.deleted).unwrap_or_default(),
+        previous: response.prev_kvs.into_iter().next().map(entry),
     }
 }
 

@@ -46,37 +46,37 @@ pub(crate) fn status_error(call: Call, status: Status) -> Error {
     if let Some(failure) = transport(&status) {
         return failure.error(call);
     }
-    let said = status.message().escape_debug().to_string();
-    let failure = messages::failure(status.message()).unwrap_or_else(|| by_code(status.code(), &said));
-    let quotes = failure.message.contains(&said);
+    let text = status.message().escape_debug().to_string();
+    let failure = messages::failure(status.message()).unwrap_or_else(|| by_code(status.code(), &text));
+    let quotes = failure.message.contains(&text);
     let error = failure.error(call);
     if quotes { error } else { error.with_source(status) }
 }
 
 /// Returns what an unknown message means.
-fn by_code(code: Code, said: &str) -> Failure {
+fn by_code(code: Code, text: &str) -> Failure {
     use Effect::{NotDone, Refused, Unknown};
     match code {
-        Code::Unavailable => Failure::new(ErrorKind::Unavailable, Unknown, format!("etcd is not available: {said}")),
+        Code::Unavailable => Failure::new(ErrorKind::Unavailable, Unknown, format!("etcd is not available: {text}")),
         Code::Cancelled | Code::Aborted | Code::ResourceExhausted => {
-            Failure::new(ErrorKind::Unavailable, Unknown, format!("etcd did not complete the call: {said}"))
+            Failure::new(ErrorKind::Unavailable, Unknown, format!("etcd did not complete the call: {text}"))
         }
         Code::DeadlineExceeded => Failure::new(ErrorKind::Timeout, Unknown, "the server's own deadline passed"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
-            Failure::new(ErrorKind::InvalidArgument, Refused, format!("etcd refused the call: {said}"))
+            Failure::new(ErrorKind::InvalidArgument, Refused, format!("etcd refused the call: {text}"))
         }
-        Code::NotFound => Failure::new(ErrorKind::NotFound, Refused, format!("etcd did not find it: {said}")),
-        Code::AlreadyExists => Failure::new(ErrorKind::AlreadyExists, Refused, format!("it exists already: {said}")),
-        Code::PermissionDenied => Failure::new(ErrorKind::PermissionDenied, Refused, format!("refused: {said}")),
-        Code::Unauthenticated => Failure::new(ErrorKind::Unauthenticated, Refused, format!("refused: {said}")),
-        Code::DataLoss => Failure::new(ErrorKind::Corrupt, Unknown, format!("etcd lost data: {said}")),
+        Code::NotFound => Failure::new(ErrorKind::NotFound, Refused, format!("etcd did not find it: {text}")),
+        Code::AlreadyExists => Failure::new(ErrorKind::AlreadyExists, Refused, format!("it exists already: {text}")),
+        Code::PermissionDenied => Failure::new(ErrorKind::PermissionDenied, Refused, format!("refused: {text}")),
+        Code::Unauthenticated => Failure::new(ErrorKind::Unauthenticated, Refused, format!("refused: {text}")),
+        Code::DataLoss => Failure::new(ErrorKind::Corrupt, Unknown, format!("etcd lost data: {text}")),
         Code::Unimplemented => Failure::new(
             ErrorKind::InvalidConfig,
             NotDone,
             "the server does not know this call: it is not etcd 3.5 or later",
         ),
         Code::Ok | Code::Unknown | Code::Internal => {
-            Failure::new(ErrorKind::Internal, Unknown, format!("etcd failed: {said}"))
+            Failure::new(ErrorKind::Internal, Unknown, format!("etcd failed: {text}"))
         }
     }
 }

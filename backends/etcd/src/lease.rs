@@ -45,12 +45,12 @@ impl Leases {
     pub(crate) async fn grant(&self, client: &Client, ttl: Duration) -> Result<(LeaseId, Duration)> {
         let whole = ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0)).max(1);
         let seconds = i64::try_from(whole).unwrap_or(i64::MAX);
-        let answer = client.lease().grant(seconds, None).await.map_err(|source| error(Call::Read, source))?.0;
-        let granted = u64::try_from(answer.ttl).unwrap_or_default();
+        let response = client.lease().grant(seconds, None).await.map_err(|source| error(Call::Read, source))?.0;
+        let granted = u64::try_from(response.ttl).unwrap_or_default();
         if granted > whole {
             self.shortest.fetch_max(granted, Ordering::Relaxed);
         }
-        Ok((LeaseId::Number(answer.id), Duration::from_secs(granted)))
+        Ok((LeaseId::Number(response.id), Duration::from_secs(granted)))
     }
 
     pub(crate) async fn keep_alive(&self, client: &Client, lease: &LeaseId) -> Result<Duration> {
@@ -82,8 +82,8 @@ impl Leases {
         if requests.keep_alive().await.is_err() {
             return Err(ended());
         }
-        let answer = replies.message().await.map_err(broken)?.ok_or_else(ended)?;
-        let ttl = u64::try_from(answer.ttl()).ok().filter(|ttl| *ttl > 0).map(Duration::from_secs);
+        let response = replies.message().await.map_err(broken)?.ok_or_else(ended)?;
+        let ttl = u64::try_from(response.ttl()).ok().filter(|ttl| *ttl > 0).map(Duration::from_secs);
         if let Some(ttl) = ttl {
             let mut known = self.known();
             if known.len() >= REMEMBERED {
@@ -106,17 +106,17 @@ impl Leases {
 pub(crate) async fn info(client: &Client, lease: &LeaseId) -> Result<LeaseInfo> {
     let number = lease_number(lease).ok_or_else(|| no_lease(lease))?;
     let options = LeaseTimeToLiveOptions::new().with_keys();
-    let answer = client.lease().time_to_live(number, Some(options)).await;
-    let answer = answer.map_err(|source| error(Call::Read, source))?.0;
+    let response = client.lease().time_to_live(number, Some(options)).await;
+    let response = response.map_err(|source| error(Call::Read, source))?.0;
     // For a lease that does not exist, etcd returns the TTL -1 and a granted TTL of 0.
-    if answer.granted_ttl <= 0 {
+    if response.granted_ttl <= 0 {
         return Err(no_lease(lease));
     }
     let seconds = |ttl: i64| Duration::from_secs(u64::try_from(ttl).unwrap_or_default());
-    let mut keys: Vec<Key> = answer.keys.into_iter().map(Key::new).collect();
+    let mut keys: Vec<Key> = response.keys.into_iter().map(Key::new).collect();
     keys.sort();
     let keys = keys.iter().map(Key::to_string).collect();
-    Ok(LeaseInfo::new(seconds(answer.granted_ttl), seconds(answer.ttl), keys))
+    Ok(LeaseInfo::new(seconds(response.granted_ttl), seconds(response.ttl), keys))
 }
 
 fn ended() -> Error {

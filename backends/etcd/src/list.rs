@@ -57,13 +57,13 @@ fn shape(mut options: GetOptions, scan: &Scan, limit: Option<usize>) -> GetOptio
 }
 
 /// Converts a reply to a page.
-pub(crate) fn page_of(answer: PbRangeResponse, scan: &Scan, revision: Revision) -> Page {
-    let count = (scan.total || scan.count_only).then_some(u64::try_from(answer.count).unwrap_or_default());
+pub(crate) fn page_of(response: PbRangeResponse, scan: &Scan, revision: Revision) -> Page {
+    let count = (scan.total || scan.count_only).then_some(u64::try_from(response.count).unwrap_or_default());
     let mut page = Page { count, revision, ..Page::default() };
     if scan.keys_only {
-        page.names = answer.kvs.into_iter().map(|kv| Key::new(kv.key)).collect();
+        page.names = response.kvs.into_iter().map(|kv| Key::new(kv.key)).collect();
     } else {
-        page.entries = answer.kvs.into_iter().map(entry).collect();
+        page.entries = response.kvs.into_iter().map(entry).collect();
     }
     page
 }
@@ -93,10 +93,10 @@ pub(crate) fn list(shared: &Arc<Shared>, range: &KeyRange, scan: &Scan) -> BoxSt
 }
 
 /// A page that was requested.
-type Asked = Pin<Box<dyn Future<Output = Result<Answer>> + Send>>;
+type Asked = Pin<Box<dyn Future<Output = Result<Reply>> + Send>>;
 
-struct Answer {
-    answer: PbRangeResponse,
+struct Reply {
+    response: PbRangeResponse,
     /// The part of the range that was requested.
     span: Span,
     /// The number of keys that were requested.
@@ -122,16 +122,16 @@ impl Lister {
             None => return self.nothing().await,
         };
         self.shared.client()?;
-        let Answer { answer, span, asked } = asked;
-        let more = answer.more && !answer.kvs.is_empty();
+        let Reply { response, span, asked } = asked;
+        let more = response.more && !response.kvs.is_empty();
         let revision = match self.scan.read.at {
             Some(at) => at,
-            None => shown(answer.header.as_ref())?,
+            None => shown(response.header.as_ref())?,
         };
-        self.left = self.left.saturating_sub(answer.kvs.len());
-        let rows = answer.kvs.len().max(1);
-        let size: usize = answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + ROW_BYTES).sum();
-        let mut page = page_of(answer, &self.scan, revision);
+        self.left = self.left.saturating_sub(response.kvs.len());
+        let rows = response.kvs.len().max(1);
+        let size: usize = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + ROW_BYTES).sum();
+        let mut page = page_of(response, &self.scan, revision);
         page.count = page.count.map(|count| *self.count.get_or_insert(count));
         let last = page.entries.last().map(|entry| &entry.key).or(page.names.last());
         let rest = last.filter(|_| more && self.left > 0).and_then(|last| span.beyond(last, self.scan.reverse));
@@ -143,7 +143,7 @@ impl Lister {
             let mut next = self.ask(rest, ReadMode::pinned(revision), keys);
             // Polling once sends the request. If the reply is already there, it is kept for the next call.
             self.next = Some(match poll!(&mut next) {
-                std::task::Poll::Ready(answer) => Box::pin(std::future::ready(answer)),
+                std::task::Poll::Ready(response) => Box::pin(std::future::ready(response)),
                 std::task::Poll::Pending => next,
             });
         }
@@ -169,7 +169,7 @@ impl Lister {
                 let bound = if asked > 1 { bytes } else { usize::MAX };
                 let mut kv = client.kv().max_decoding_message_size(bound);
                 match kv.get(span.key.clone(), Some(options)).await {
-                    Ok(answer) => return Ok(Answer { answer: answer.0, span, asked }),
+                    Ok(response) => return Ok(Reply { response: response.0, span, asked }),
                     Err(source) if asked > 1 && is_too_long(&source) => asked = (asked / SHRINK).max(1),
                     Err(source) => {
                         let failed = error(Call::Read, source);

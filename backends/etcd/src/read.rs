@@ -49,10 +49,10 @@ pub(crate) async fn get(client: &Client, key: &Key, read: &Read) -> Result<Fetch
     let mut mode = ReadMode::of(read);
     loop {
         match client.kv_unbounded().get(key.as_bytes(), Some(mode.options())).await {
-            Ok(answer) => {
-                let answer = answer.0;
-                let revision = read.at.map_or_else(|| shown(answer.header.as_ref()), Ok)?;
-                return Ok(Fetched { entry: answer.kvs.into_iter().next().map(entry), revision });
+            Ok(response) => {
+                let response = response.0;
+                let revision = read.at.map_or_else(|| shown(response.header.as_ref()), Ok)?;
+                return Ok(Fetched { entry: response.kvs.into_iter().next().map(entry), revision });
             }
             Err(source) => {
                 let failed = error(Call::Read, source);
@@ -67,8 +67,8 @@ pub(crate) async fn get(client: &Client, key: &Key, read: &Read) -> Result<Fetch
 /// Returns the store's present revision, by a read of this key that returns no entry.
 pub(crate) async fn present(client: &Client, key: Vec<u8>) -> Result<Revision> {
     let options = GetOptions::new().with_count_only();
-    let answer = client.kv().get(key, Some(options)).await.map_err(|source| error(Call::Read, source))?.0;
-    shown(answer.header.as_ref())
+    let response = client.kv().get(key, Some(options)).await.map_err(|source| error(Call::Read, source))?.0;
+    shown(response.header.as_ref())
 }
 
 /// Returns the revision of the member. This call needs no permission for keys.
@@ -96,7 +96,7 @@ pub(crate) async fn explain(client: &Client, key: Vec<u8>, at: Option<Revision>,
 
 /// Returns the oldest revision that can be read. Only the refusal of a watch contains it.
 async fn oldest(client: &Client, key: Vec<u8>) -> Result<Revision> {
-    let answer = async {
+    let response = async {
         let options = WatchOptions::new().with_start_revision(1);
         let mut stream = client.watch().watch(key, Some(options)).await?;
         while let Some(response) = stream.message().await? {
@@ -111,7 +111,7 @@ async fn oldest(client: &Client, key: Vec<u8>) -> Result<Revision> {
     };
     // A member that has not compacted yet sends nothing or events.
     let unknown = || Error::new(ErrorKind::Unavailable, "the members do not yet agree on what is compacted");
-    match tokio::time::timeout(REFUSAL_TIMEOUT, answer).await {
+    match tokio::time::timeout(REFUSAL_TIMEOUT, response).await {
         Ok(Ok(oldest)) => oldest.ok_or_else(unknown),
         Ok(Err(source)) => Err(error(Call::Read, source)),
         Err(_) => Err(unknown()),

@@ -179,11 +179,11 @@ impl Member {
         // A request of gRPC has a path, so all three parts are there.
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
         self.health.asked();
-        let answer = connection.sender.clone().try_send_request(request).await;
-        if answer.is_ok() {
-            self.health.answered();
+        let response = connection.sender.clone().try_send_request(request).await;
+        if response.is_ok() {
+            self.health.replied();
         }
-        answer
+        response
     }
 }
 
@@ -239,7 +239,7 @@ impl Router {
         let router = self.clone();
         Channel::Custom(BoxCloneSyncService::new(service_fn(move |request| {
             let router = router.clone();
-            async move { router.route(request).await.map(|answer| answer.map(Body::new)) }
+            async move { router.route(request).await.map(|response| response.map(Body::new)) }
         })))
     }
 
@@ -264,9 +264,9 @@ impl Router {
             }
             let watch = is_watch.then(|| Arc::clone(&connection.watches));
             let mut error = match member.send(&connection, request).await {
-                Ok(mut answer) => {
-                    read_status(&member, &mut answer);
-                    return Ok(answer.map(|body| Reply { body, _watch: watch }));
+                Ok(mut response) => {
+                    read_status(&member, &mut response);
+                    return Ok(response.map(|body| Reply { body, _watch: watch }));
                 }
                 Err(error) => error,
             };
@@ -334,20 +334,20 @@ impl Router {
 }
 
 /// Reads the status of a reply. Only errors have it in their headers.
-fn read_status(member: &Member, answer: &mut Response<Incoming>) {
-    let Some(status) = answer.headers().get(Status::GRPC_STATUS) else { return };
+fn read_status(member: &Member, response: &mut Response<Incoming>) {
+    let Some(status) = response.headers().get(Status::GRPC_STATUS) else { return };
     match Code::from_bytes(status.as_bytes()) {
         Code::Unavailable => member.health.failed(),
         // The token is older than a change of users or roles. The client only renews it if the status code says that it
         // has expired.
-        Code::InvalidArgument if has_message(answer, "etcdserver: revision of auth store is old") => {
+        Code::InvalidArgument if has_message(response, "etcdserver: revision of auth store is old") => {
             let code = HeaderValue::from(Code::Unauthenticated as i32);
-            answer.headers_mut().insert(Status::GRPC_STATUS, code);
+            response.headers_mut().insert(Status::GRPC_STATUS, code);
         }
         _ => {}
     }
 }
 
-fn has_message(answer: &Response<Incoming>, message: &str) -> bool {
-    answer.headers().get(Status::GRPC_MESSAGE).is_some_and(|found| found.as_bytes() == message.as_bytes())
+fn has_message(response: &Response<Incoming>, message: &str) -> bool {
+    response.headers().get(Status::GRPC_MESSAGE).is_some_and(|found| found.as_bytes() == message.as_bytes())
 }

@@ -28,10 +28,10 @@ pub(crate) async fn run(client: &Client, txn: &NativeTxn) -> Result<NativeReply>
         let compared = txn.compares.iter().find_map(|compare| Span::of(&compare.range));
         request.then.extend(compared.map(|span| up_to_date(span.key)));
     }
-    let answer = client.kv_unbounded().txn(request.into_txn()).await.map_err(|source| error(call, source))?.0;
+    let response = client.kv_unbounded().txn(request.into_txn()).await.map_err(|source| error(call, source))?.0;
     let certain = |error| if call == Call::Write { unsure(error) } else { error };
-    let revision = shown(answer.header.as_ref()).map_err(certain)?;
-    reply(txn, answer, revision).ok_or_else(|| certain(mismatched()))
+    let revision = shown(response.header.as_ref()).map_err(certain)?;
+    reply(txn, response, revision).ok_or_else(|| certain(mismatched()))
 }
 
 /// # Errors
@@ -221,35 +221,37 @@ fn put(op: &NativeOp) -> Option<Put<'_>> {
 }
 
 /// Returns the results in the order of the branch that ran. All have the revision of the whole transaction.
-fn reply(txn: &NativeTxn, answer: PbTxnResponse, revision: Revision) -> Option<NativeReply> {
-    let succeeded = answer.succeeded && !never(txn);
+fn reply(txn: &NativeTxn, response: PbTxnResponse, revision: Revision) -> Option<NativeReply> {
+    let succeeded = response.succeeded && !never(txn);
     let branch = if succeeded { &txn.then } else { &txn.otherwise };
-    let mut answers = answer.responses.into_iter().filter_map(|answer| answer.response);
-    let results = branch.iter().map(|op| result(op, &mut answers, revision)).collect::<Option<_>>()?;
+    let mut responses = response.responses.into_iter().filter_map(|response| response.response);
+    let results = branch.iter().map(|op| result(op, &mut responses, revision)).collect::<Option<_>>()?;
     Some(NativeReply { succeeded, revision, results })
 }
 
 fn result(
     op: &NativeOp,
-    answers: &mut impl Iterator<Item = PbTxnOpResponse>,
+    responses: &mut impl Iterator<Item = PbTxnOpResponse>,
     revision: Revision,
 ) -> Option<NativeResult> {
     match op {
-        NativeOp::Write(op) => return commit::result(op, &[], answers, revision).map(NativeResult::Written),
+        NativeOp::Write(op) => return commit::result(op, &[], responses, revision).map(NativeResult::Written),
         NativeOp::List { range, scan } if Span::of(range).is_none() => {
             return Some(NativeResult::List(empty_page(scan, revision)));
         }
         _ => {}
     }
-    Some(match (op, answers.next()?) {
-        (_, PbTxnOpResponse::ResponsePut(answer)) => NativeResult::Written(put(op)?.result(answer, revision)),
-        (NativeOp::Get { .. }, PbTxnOpResponse::ResponseRange(answer)) => {
-            NativeResult::Get(answer.kvs.into_iter().next().map(entry))
+    Some(match (op, responses.next()?) {
+        (_, PbTxnOpResponse::ResponsePut(response)) => NativeResult::Written(put(op)?.result(response, revision)),
+        (NativeOp::Get { .. }, PbTxnOpResponse::ResponseRange(response)) => {
+            NativeResult::Get(response.kvs.into_iter().next().map(entry))
         }
-        (NativeOp::List { scan, .. }, PbTxnOpResponse::ResponseRange(answer)) => {
-            NativeResult::List(page_of(answer, scan, scan.read.at.unwrap_or(revision)))
+        (NativeOp::List { scan, .. }, PbTxnOpResponse::ResponseRange(response)) => {
+            NativeResult::List(page_of(response, scan, scan.read.at.unwrap_or(revision)))
         }
-        (NativeOp::Txn(txn), PbTxnOpResponse::ResponseTxn(answer)) => NativeResult::Txn(reply(txn, answer, revision)?),
+        (NativeOp::Txn(txn), PbTxnOpResponse::ResponseTxn(response)) => {
+            NativeResult::Txn(reply(txn, response, revision)?)
+        }
         _ => return None,
     })
 }

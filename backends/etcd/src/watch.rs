@@ -239,22 +239,22 @@ impl Follower {
     ///
     /// # Errors
     /// The reason why etcd ended the watch; `Compacted` if progress was reported before the changes that it covers.
-    fn take(&mut self, answer: PbWatchResponse) -> Result<()> {
-        if answer.canceled {
-            return Err(refused(&answer));
+    fn take(&mut self, response: PbWatchResponse) -> Result<()> {
+        if response.canceled {
+            return Err(refused(&response));
         }
-        if answer.events.is_empty() {
+        if response.events.is_empty() {
             // The reply to a request for progress.
-            if !answer.created {
-                self.batches.advance(shown(answer.header.as_ref())?);
+            if !response.created {
+                self.batches.advance(shown(response.header.as_ref())?);
             }
             return Ok(());
         }
-        for event in answer.events {
+        for event in response.events {
             let (revision, change) = change(event, self.previous)?;
             self.batches.push(revision, change)?;
         }
-        if answer.fragment { Ok(()) } else { self.batches.complete() }
+        if response.fragment { Ok(()) } else { self.batches.complete() }
     }
 }
 
@@ -289,15 +289,16 @@ fn change(event: PbEvent, wanted: bool) -> Result<(Revision, Change)> {
 }
 
 /// Returns the reason why etcd ended a watch.
-fn refused(answer: &PbWatchResponse) -> Error {
-    if answer.compact_revision != 0 {
-        return compacted(revision(answer.compact_revision));
+fn refused(response: &PbWatchResponse) -> Error {
+    if response.compact_revision != 0 {
+        return compacted(revision(response.compact_revision));
     }
-    if answer.cancel_reason.is_empty() {
+    if response.cancel_reason.is_empty() {
         return Error::new(ErrorKind::Unavailable, "etcd ended the watch");
     }
     // Older servers send the text of a whole gRPC error.
-    let words = answer.cancel_reason.rsplit_once(" desc = ").map_or(answer.cancel_reason.as_str(), |(_, words)| words);
+    let words =
+        response.cancel_reason.rsplit_once(" desc = ").map_or(response.cancel_reason.as_str(), |(_, words)| words);
     status_error(Call::Read, Status::unknown(words))
 }
 
@@ -336,9 +337,9 @@ mod tests {
     #[test]
     fn the_end_of_a_watch_has_its_reason() {
         let end = |compact_revision, reason: &str| {
-            let answer =
+            let response =
                 PbWatchResponse { compact_revision, cancel_reason: reason.to_owned(), ..PbWatchResponse::default() };
-            refused(&answer).kind().clone()
+            refused(&response).kind().clone()
         };
         assert_eq!(end(7, ""), ErrorKind::Compacted { oldest: Revision::new(7) });
         assert_eq!(end(0, ""), ErrorKind::Unavailable);

@@ -151,7 +151,7 @@ impl Client {
             let host = candidate.server;
             match within(self.config.dial_timeout, self.connect_to(&host.endpoint)).await {
                 Ok(link) => {
-                    host.health.answered();
+                    host.health.replied();
                     if self.hosts.current().is_some_and(|current| !Arc::ptr_eq(current, host)) {
                         // The old server may come back before it knows that it was replaced.
                         locked(&self.links).iter().for_each(|link| link.leave());

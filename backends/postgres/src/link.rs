@@ -192,7 +192,7 @@ impl Link {
         }
     }
 
-    /// Returns when the server has not answered for so long that no new calls are sent here.
+    /// Returns when the server has not replied for so long that no new calls are sent here.
     pub(crate) async fn falls_silent(&self) {
         while let Some(left) = SILENT.checked_sub(self.silence()).filter(|left| !left.is_zero()) {
             sleep(left).await;

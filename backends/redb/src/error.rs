@@ -78,9 +78,10 @@ fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
             ErrorKind::AlreadyOpen,
             "another handle or process has the file open: close it first, share its handle, or read a copy with `copy=true`",
         ),
-        E::Corrupted(_) | E::RepairAborted => {
-            (ErrorKind::Corrupt, "the file is damaged: restore it from a copy, or move it away to start anew")
-        }
+        E::Corrupted(_) | E::RepairAborted => (
+            ErrorKind::Corrupt,
+            "the file is damaged: restore it from a copy, or move it away to start with an empty store",
+        ),
         E::UpgradeRequired(_) => (
             ErrorKind::Corrupt,
             "the file has another format of the storage library: open it with the release that wrote it",
@@ -89,9 +90,10 @@ fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
         | E::TableIsMultimap(_)
         | E::TableIsNotMultimap(_)
         | E::TypeDefinitionChanged { .. }
-        | E::TableDoesNotExist(_) => {
-            (ErrorKind::Corrupt, "the file is not a kvdb store: name another one, or move it away to start anew")
-        }
+        | E::TableDoesNotExist(_) => (
+            ErrorKind::Corrupt,
+            "the file is not a kvdb store: name another one, or move it away to start with an empty store",
+        ),
         E::Io(source) => io_meaning(source),
         E::PreviousIo => (ErrorKind::Unavailable, "the disk failed before: open the file again"),
         E::DatabaseClosed => (ErrorKind::Closed, "open the store again"),
@@ -115,7 +117,7 @@ fn io_meaning(error: &io::Error) -> (ErrorKind, &'static str) {
         }
         K::InvalidData | K::UnexpectedEof => (
             ErrorKind::Corrupt,
-            "the file is damaged or not a kvdb store: name another one, or move it away to start anew",
+            "the file is damaged or not a kvdb store: name another one, or move it away to start with an empty store",
         ),
         K::NotFound => (ErrorKind::InvalidConfig, "the directory of the file does not exist: create it first"),
         K::IsADirectory => (ErrorKind::InvalidConfig, "it is a directory: name a file"),
@@ -153,10 +155,10 @@ mod tests {
         ];
         for (error, kind, way_out) in table {
             let text = error.to_string();
-            let answer = Failure::of(error).error();
-            assert_eq!(*answer.kind(), kind, "{text}");
-            assert!(answer.to_string().contains(way_out), "{answer}");
-            assert!(std::error::Error::source(&answer).is_some(), "{answer}");
+            let result = Failure::of(error).error();
+            assert_eq!(*result.kind(), kind, "{text}");
+            assert!(result.to_string().contains(way_out), "{result}");
+            assert!(std::error::Error::source(&result).is_some(), "{result}");
         }
     }
 

@@ -126,7 +126,9 @@ fn refuse_foreign(file: &File, create: bool) -> Result<(), Failure> {
             }
         }
     }
-    Err(Failure::corrupt("it is not a kvdb store: name another file, or move this one away to start anew"))
+    Err(Failure::corrupt(
+        "it is not a kvdb store: name another file, or move this one away to start with an empty store",
+    ))
 }
 
 /// Whether a file begins as a database does, or is empty and a database may be created in it.
@@ -196,7 +198,7 @@ pub(crate) fn is_empty(database: &Database) -> Result<bool, Failure> {
         (0, 0) => Ok(true),
         (3, 0) => Ok(false),
         _ => Err(Failure::corrupt(
-            "it is the database of another program: name another file, or move this one away to start anew",
+            "it is the database of another program: name another file, or move this one away to start with an empty store",
         )),
     }
 }

@@ -12,14 +12,14 @@ use crate::disk_space::deletion_bytes;
 use crate::error::Failure;
 use crate::file::Opened;
 use crate::format::{LEASES, LOG, META, META_COMPACTED, META_REVISION, Stored, encode, millis, since_epoch};
-use crate::request::{Answer, Request};
+use crate::request::{Request, Response};
 use crate::store::{FileStore, LogView, Phase, read_value};
 
 /// What a group of requests writes and returns.
 pub(crate) struct Plan {
     staged: Staged,
     prune: Option<Prune>,
-    answers: Vec<Answer>,
+    responses: Vec<Response>,
 }
 
 impl Plan {
@@ -31,12 +31,12 @@ impl Plan {
 
     /// Refuses its requests and drops its writes. Its compaction stays.
     pub(crate) fn refuse(self, store: &FileStore, why: fn() -> Error) -> Self {
-        self.answers.into_iter().for_each(|answer| answer.refuse(why()));
+        self.responses.into_iter().for_each(|response| response.refuse(why()));
         // Leases expire in any case. That loads no values.
         let published = store.shared();
         let mut stage = Stage::new(&published.index, store.clock().now(), &|_| Ok(Bytes::new()));
         stage.expire();
-        Self { staged: stage.finish(), prune: self.prune, answers: Vec::new() }
+        Self { staged: stage.finish(), prune: self.prune, responses: Vec::new() }
     }
 
     /// The rows that it removes from the file, if it compacts.
@@ -62,10 +62,10 @@ pub(crate) fn evaluate(
     store: &FileStore,
     retention: &mut Retention,
     requests: Vec<Request>,
-    compactions: &mut Vec<Answer>,
+    compactions: &mut Vec<Response>,
 ) -> Plan {
     let now = store.clock().now();
-    let mut answers = Vec::with_capacity(requests.len());
+    let mut responses = Vec::with_capacity(requests.len());
     let due = retention.due(&store.shared().index.mvcc, || now);
     let asked = requests.iter().filter_map(|request| match request {
         Request::Compact { before, .. } => Some(*before),
@@ -84,20 +84,20 @@ pub(crate) fn evaluate(
     let mut stage = Stage::new(&published.index, now, &load);
     stage.expire();
     for request in requests {
-        answers.push(match request {
-            Request::Commit { batch, reply, room } => Answer::new(reply, stage.commit(&batch)).holding(room),
-            Request::Txn { txn, reply, room } => Answer::new(reply, stage.txn(&txn)).holding(room),
-            Request::Grant { ttl, reply } => Answer::new(reply, stage.grant(ttl)),
-            Request::KeepAlive { lease, reply } => Answer::new(reply, stage.keep_alive(&lease)),
-            Request::Revoke { lease, reply } => Answer::new(reply, stage.revoke(&lease)),
+        responses.push(match request {
+            Request::Commit { batch, reply, room } => Response::new(reply, stage.commit(&batch)).holding(room),
+            Request::Txn { txn, reply, room } => Response::new(reply, stage.txn(&txn)).holding(room),
+            Request::Grant { ttl, reply } => Response::new(reply, stage.grant(ttl)),
+            Request::KeepAlive { lease, reply } => Response::new(reply, stage.keep_alive(&lease)),
+            Request::Revoke { lease, reply } => Response::new(reply, stage.revoke(&lease)),
             Request::Compact { before, reply } => {
-                compactions.push(Answer::new(reply, published.index.mvcc.check_not_future(before)));
+                compactions.push(Response::new(reply, published.index.mvcc.check_not_future(before)));
                 continue;
             }
             Request::Wake | Request::Close => continue,
         });
     }
-    Plan { staged: stage.finish(), prune, answers }
+    Plan { staged: stage.finish(), prune, responses }
 }
 
 /// Decides which old versions to delete. Refuses reads of them from now on, so that none begins before they are
@@ -112,7 +112,7 @@ fn prune(store: &FileStore, requested: Vec<Revision>) -> Option<Prune> {
     Some(Prune { floor, compacted, revision, rows })
 }
 
-/// Writes a plan to disk, then publishes it, then sends the answers. The order matters: a write is neither visible nor
+/// Writes a plan to disk, then publishes it, then sends the replies. The order matters: a write is neither visible nor
 /// acknowledged before it is durable.
 pub(crate) fn carry_out(
     store: &FileStore,
@@ -120,7 +120,7 @@ pub(crate) fn carry_out(
     durability: config::Durability,
     plan: Plan,
 ) -> Result<(), Failure> {
-    let Plan { mut staged, prune, answers } = plan;
+    let Plan { mut staged, prune, responses } = plan;
     let work = if staged.is_empty() && prune.is_none() {
         Ok(None)
     } else {
@@ -133,13 +133,13 @@ pub(crate) fn carry_out(
                 restart_ttls(&mut staged, store.clock());
                 publish(store, view, Some(staged), prune);
             }
-            answers.into_iter().for_each(|answer| answer.send(None));
+            responses.into_iter().for_each(|response| response.send(None));
             Ok(())
         }
         Err(failure) => {
-            // Before the answers, so that every call after one of them fails, too.
+            // Before the replies, so that every call after one of them fails, too.
             store.end(Phase::Failed(failure.clone()));
-            answers.into_iter().for_each(|answer| answer.send(Some(&failure)));
+            responses.into_iter().for_each(|response| response.send(Some(&failure)));
             Err(failure)
         }
     }

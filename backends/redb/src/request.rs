@@ -67,12 +67,12 @@ impl Request {
 type Sender = Box<dyn FnOnce(Option<Error>)>;
 
 /// The result of a request, to be sent once its group is on disk.
-pub(crate) struct Answer {
+pub(crate) struct Response {
     send: Sender,
     room: Option<OwnedSemaphorePermit>,
 }
 
-impl Answer {
+impl Response {
     /// Sends an error instead of the result, because nothing was written.
     pub(crate) fn refuse(self, error: Error) {
         (self.send)(Some(error));
@@ -146,9 +146,9 @@ impl Queue {
 
     /// Sends a request and waits for its result.
     pub(crate) async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<Result<T>, Lost> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         self.sender.send(request(reply)).map_err(|_| Lost::Unsent)?;
-        answer.await.map_err(|_| Lost::InFlight)
+        receiver.await.map_err(|_| Lost::InFlight)
     }
 
     /// Sends a request that has no result.

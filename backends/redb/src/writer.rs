@@ -19,7 +19,7 @@ use crate::file::{Here, Opened};
 use crate::group::{self, Garbage};
 #[cfg(target_os = "linux")]
 use crate::place::notice::Notice;
-use crate::request::{Answer, Queue, Request, refuse};
+use crate::request::{Queue, Request, Response, refuse};
 use crate::restore::restore;
 use crate::store::{FileStore, Phase};
 
@@ -110,7 +110,7 @@ struct Writer {
     /// pages of the one before.
     garbage: Garbage,
     /// The results of compactions. They are sent when all garbage is removed, so that the next write finds room.
-    compactions: Vec<Answer>,
+    compactions: Vec<Response>,
 }
 
 impl Writer {
@@ -163,7 +163,7 @@ impl Writer {
             Phase::Open(_) | Phase::Closed => Box::new(Gate::closed_error),
         };
         self.store.end(end);
-        self.compactions.drain(..).for_each(|answer| answer.refuse(why()));
+        self.compactions.drain(..).for_each(|response| response.refuse(why()));
         // These requests never reached the disk.
         while let Ok(request) = self.queue.try_recv() {
             refuse(request, &why);
@@ -253,7 +253,7 @@ impl Writer {
             self.garbage.shrink_to_fit();
             self.space.iter_mut().for_each(DiskSpace::measure_again);
         }
-        self.compactions.drain(..).for_each(|answer| answer.send(None));
+        self.compactions.drain(..).for_each(|response| response.send(None));
         Ok(())
     }
 

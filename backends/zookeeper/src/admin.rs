@@ -9,7 +9,7 @@ use kvdb_core::{AdminReply, AdminRequest, Capabilities, Error, ErrorKind, Member
 use kvdb_net::{Call, Endpoint, invalid};
 
 use crate::backend::Shared;
-use crate::client::{Settings, answer};
+use crate::client::{Settings, reply};
 use crate::connection;
 
 /// How long to wait for a server's reply if the request sets no limit.
@@ -79,7 +79,7 @@ async fn members(shared: &Shared, within: Duration) -> Result<BTreeMap<u64, Memb
         Some(_) => Vec::new(),
         None => {
             let client = shared.sessions.client().await?;
-            let (text, _) = answer(Call::Read, client.get_config()).await?;
+            let (text, _) = reply(Call::Read, client.get_config()).await?;
             servers(&String::from_utf8_lossy(&text))
         }
     };

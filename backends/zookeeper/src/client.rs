@@ -253,7 +253,7 @@ impl Sessions {
     pub(crate) async fn fresh<T>(&self, client: &Client, read: impl Future<Output = Result<T>>) -> Result<T> {
         let caught_up = self.catch_up(client);
         let result = read.await;
-        answer(Call::Read, caught_up).await?;
+        reply(Call::Read, caught_up).await?;
         result
     }
 
@@ -276,7 +276,7 @@ pub(crate) async fn reconnected(client: &Client, limit: Duration) -> Result<()> 
 }
 
 /// Awaits the reply to a request and explains its error.
-pub(crate) async fn answer<T>(call: Call, request: impl Future<Output = Result<T, Cause>>) -> Result<T> {
+pub(crate) async fn reply<T>(call: Call, request: impl Future<Output = Result<T, Cause>>) -> Result<T> {
     request.await.map_err(|cause| explain(call, cause))
 }
 

@@ -9,7 +9,7 @@ use kvdb_net::{Call, key_of};
 use zookeeper::{Acls, Client, CreateMode, Error as Cause, MultiWriteError, MultiWriteResult, MultiWriter, Stat};
 
 use crate::backend::Shared;
-use crate::client::answer;
+use crate::client::reply;
 use crate::config::REQUEST_BYTES;
 use crate::error::{contention, explain, lease_gone, mismatched};
 use crate::layout::{Layout, RESERVED};
@@ -238,7 +238,7 @@ impl Shared {
             view.generations.insert(generation, version);
         }
         for (path, stat) in above {
-            view.directories.insert(path.to_owned(), answer(Call::Read, stat).await?);
+            view.directories.insert(path.to_owned(), reply(Call::Read, stat).await?);
         }
         for value_node in value_nodes {
             let node = found.next().and_then(Found::data);
@@ -342,10 +342,10 @@ fn stat_of(result: &MultiWriteResult) -> Option<Stat> {
 /// Returns the last change of the nodes that a multi wrote, for a multi whose results have no zxid.
 async fn last_change(client: &Client, steps: &[Step]) -> Result<i64> {
     let Some(step) = steps.last() else { return Err(mismatched()) };
-    if let Some(stat) = answer(Call::Write, client.check_stat(&step.path)).await? {
+    if let Some(stat) = reply(Call::Write, client.check_stat(&step.path)).await? {
         return Ok(stat.mzxid);
     }
-    let above = answer(Call::Write, client.check_stat(path::parent(&step.path))).await?;
+    let above = reply(Call::Write, client.check_stat(path::parent(&step.path))).await?;
     Ok(above.map_or(1, |stat| stat.pzxid))
 }
 

@@ -63,11 +63,11 @@ pub(crate) async fn command(
     let asking = async {
         let mut stream = connector.connect(endpoint).await?;
         stream.write_all(command.as_bytes()).await?;
-        let mut answer = Vec::new();
+        let mut reply = Vec::new();
         // It does not matter how the server ends the connection after its reply.
-        match stream.take(REPLY_BYTES).read_to_end(&mut answer).await {
-            Err(error) if answer.is_empty() => Err(error.into()),
-            _ => Ok::<_, ConnectError>(String::from_utf8_lossy(&answer).into_owned()),
+        match stream.take(REPLY_BYTES).read_to_end(&mut reply).await {
+            Err(error) if reply.is_empty() => Err(error.into()),
+            _ => Ok::<_, ConnectError>(String::from_utf8_lossy(&reply).into_owned()),
         }
     };
     Ok(within(limit, asking).await?)

@@ -51,33 +51,33 @@ impl Pending {
     /// Returns another zxid to continue with if a read does not show the state at this one. That is the zxid of the
     /// newest write that the read shows, or else of the last event of the nodes that were read, which can be newer than
     /// the read.
-    pub(crate) fn moved(&self, zxid: i64, answers: &HashMap<String, Node>) -> Option<Moved> {
-        if answers.iter().all(|(value_node, node)| self.is_exact(value_node, node, zxid)) {
+    pub(crate) fn moved(&self, zxid: i64, replies: &HashMap<String, Node>) -> Option<Moved> {
+        if replies.iter().all(|(value_node, node)| self.is_exact(value_node, node, zxid)) {
             return None;
         }
-        let newest = answers.values().flatten().map(|(_, _, stat)| stat.mzxid).max();
+        let newest = replies.values().flatten().map(|(_, _, stat)| stat.mzxid).max();
         match newest.filter(|newest| *newest > zxid) {
             Some(shown) => Some(Moved { to: shown, shown: true }),
             None => {
                 let noted =
-                    answers.keys().filter_map(|value_node| self.value_nodes.get(value_node)).map(|events| events.last);
+                    replies.keys().filter_map(|value_node| self.value_nodes.get(value_node)).map(|events| events.last);
                 Some(Moved { to: noted.max().unwrap_or(zxid), shown: false })
             }
         }
     }
 
     /// Removes the events up to `zxid`. Returns the value nodes whose state at `zxid` the read does not show.
-    pub(crate) fn take_up_to(&mut self, zxid: i64, shown: bool, answers: &HashMap<String, Node>) -> HashSet<String> {
+    pub(crate) fn take_up_to(&mut self, zxid: i64, shown: bool, replies: &HashMap<String, Node>) -> HashSet<String> {
         let unread = self
             .value_nodes
             .iter()
-            .filter(|(value_node, events)| events.first <= zxid && !answers.contains_key(*value_node));
+            .filter(|(value_node, events)| events.first <= zxid && !replies.contains_key(*value_node));
         let mut missing: HashSet<String> = unread.map(|(value_node, _)| value_node.clone()).collect();
         let written_since = |value_node: &String, node: &Node| match (self.value_nodes.get(value_node), node) {
             (Some(events), Some((_, _, stat))) => events.first <= zxid && stat.mzxid < events.last,
             _ => false,
         };
-        let inexact = answers.iter().filter(|(value_node, node)| {
+        let inexact = replies.iter().filter(|(value_node, node)| {
             !self.is_exact(value_node, node, zxid) || (!shown && written_since(value_node, node))
         });
         missing.extend(inexact.map(|(value_node, _)| value_node.clone()));
@@ -118,15 +118,15 @@ mod tests {
     }
 
     /// Returns the zxid that replaces zxid 10, and the nodes that must be read then.
-    fn step(noted: &[(&str, i64, EventType)], answers: &[(&str, Node)]) -> (Option<i64>, Vec<String>, Pending) {
+    fn step(noted: &[(&str, i64, EventType)], replies: &[(&str, Node)]) -> (Option<i64>, Vec<String>, Pending) {
         let mut pending = Pending::default();
         for (value_node, transaction, event) in noted {
             pending.note((*value_node).to_owned(), *transaction, *event);
         }
-        let answers = answers.iter().map(|(value_node, node)| ((*value_node).to_owned(), node.clone())).collect();
-        let moved = pending.moved(10, &answers);
+        let replies = replies.iter().map(|(value_node, node)| ((*value_node).to_owned(), node.clone())).collect();
+        let moved = pending.moved(10, &replies);
         let (zxid, shown) = moved.as_ref().map_or((10, true), |moved| (moved.to, moved.shown));
-        let mut missing: Vec<String> = pending.take_up_to(zxid, shown, &answers).into_iter().collect();
+        let mut missing: Vec<String> = pending.take_up_to(zxid, shown, &replies).into_iter().collect();
         missing.sort_unstable();
         (moved.map(|moved| moved.to), missing, pending)
     }

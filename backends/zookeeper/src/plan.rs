@@ -163,7 +163,7 @@ struct Pins<'a> {
 }
 
 impl Pins<'_> {
-    /// The key must not have been created anew since it was read. With `exactly` false, the plain layout does not check
+    /// The key must not have been recreated since it was read. With `exactly` false, the plain layout does not check
     /// this.
     fn rely_on(&mut self, key: &Key, value_node: &str, exactly: bool) {
         if !self.layout.is_plain(value_node) {

@@ -6,7 +6,7 @@ use kvdb_net::Call;
 use zookeeper::{Client, Error as Cause, MultiReadResult, Stat};
 
 use crate::backend::Shared;
-use crate::client::answer;
+use crate::client::reply;
 use crate::config::REQUEST_BYTES;
 use crate::error::{explain, mismatched};
 use crate::layout::Layout;
@@ -116,7 +116,7 @@ pub(crate) async fn look(client: &Client, looks: &[Look]) -> Result<Results> {
     let at_once = requests.len() == 1;
     let mut found = Vec::with_capacity(looks.len());
     for request in requests {
-        for result in answer(Call::Read, request).await? {
+        for result in reply(Call::Read, request).await? {
             found.push(match result {
                 MultiReadResult::Data { data, stat } => {
                     let stat = last_change(&data, stat);
@@ -156,7 +156,7 @@ impl Shared {
         let caught_up = (read.consistency == Consistency::Linearizable).then(|| self.sessions.catch_up(&client));
         let data = client.get_data(&value_node);
         if let Some(caught_up) = caught_up {
-            answer(Call::Read, caught_up).await?;
+            reply(Call::Read, caught_up).await?;
         }
         match data.await {
             Ok((value, stat)) => {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use zookeeper::{AddWatchMode, Client, EventType, PersistentWatcher, WatchedEvent};
 
 use crate::backend::Shared;
-use crate::client::answer;
+use crate::client::reply;
 use crate::error::{contention, is_lost};
 use crate::layout::Layout;
 use crate::list::{self, Known};
@@ -321,8 +321,8 @@ impl Follower {
         // Both requests are sent before either is awaited. What is read after them is not older than this call.
         let watching = client.watch(&self.root, AddWatchMode::PersistentRecursive);
         let caught_up = self.shared.sessions.catch_up(&client);
-        let watcher = answer(Call::Read, watching).await?;
-        answer(Call::Read, caught_up).await?;
+        let watcher = reply(Call::Read, watching).await?;
+        reply(Call::Read, caught_up).await?;
         self.registration = Some(Registration { client: Arc::clone(&client), watcher });
         if self.shared.sessions.events_are_undated() {
             return self.read_still().await;
@@ -406,20 +406,20 @@ impl Follower {
     /// completed even if keys are created or written all the time.
     async fn settle(&mut self, mut snapshot: Snapshot, mut missing: HashSet<String>) -> Result<Snapshot> {
         loop {
-            let (answers, at_once) = self.read_nodes(missing).await?;
+            let (replies, at_once) = self.read_nodes(missing).await?;
             self.drain()?;
             if self.shared.sessions.events_are_undated() {
                 // The first event without a zxid has arrived, so the range must be read in the other way
                 // (`read_still`).
                 return Err(broken());
             }
-            let moved = self.pending.moved(snapshot.last, &answers);
+            let moved = self.pending.moved(snapshot.last, &replies);
             snapshot.last = moved.as_ref().map_or(snapshot.last, |moved| moved.to);
             // Of several requests, the first can be older than the newest write that the last one shows.
             let shown = at_once && moved.as_ref().is_none_or(|moved| moved.shown);
-            missing = self.pending.take_up_to(snapshot.last, shown, &answers);
+            missing = self.pending.take_up_to(snapshot.last, shown, &replies);
             missing.iter().for_each(|value_node| drop(snapshot.nodes.remove(value_node)));
-            snapshot.nodes.extend(answers.into_iter().filter(|(value_node, _)| !missing.contains(value_node)));
+            snapshot.nodes.extend(replies.into_iter().filter(|(value_node, _)| !missing.contains(value_node)));
             if moved.is_none() && missing.is_empty() {
                 return Ok(snapshot);
             }
@@ -432,7 +432,7 @@ impl Follower {
         let Some(registration) = &self.registration else { return Err(broken()) };
         let client = Arc::clone(&registration.client);
         if value_nodes.is_empty() {
-            answer(Call::Read, client.check_stat(&self.root)).await?;
+            reply(Call::Read, client.check_stat(&self.root)).await?;
             return Ok((HashMap::new(), true));
         }
         let looks: Vec<Look> = value_nodes.into_iter().map(Look::Data).collect();

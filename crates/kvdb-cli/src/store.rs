@@ -196,7 +196,7 @@ impl Context {
         let started = Instant::now();
         let kv = loop {
             match self.connect(uri, options.clone()).await {
-                // No event says when the file is free.
+                // No event is sent when the file is free.
                 Err(error) if *error.kind() == ErrorKind::AlreadyOpen && started.elapsed() < wait => {
                     tokio::time::sleep(FILE_RETRY.min(wait.saturating_sub(started.elapsed()))).await;
                 }
@@ -220,7 +220,7 @@ impl Context {
         let connecting = kvdb::connect_with(uri, options);
         let Some(limit) = self.timeout else { return connecting.await };
         tokio::time::timeout(limit, connecting).await.unwrap_or_else(|_| {
-            let error = Error::new(ErrorKind::Timeout, format!("no answer within {limit:?}"));
+            let error = Error::new(ErrorKind::Timeout, format!("no reply within {limit:?}"));
             Err(error.with_retry(Retry::Safe).with_operation(Operation::Connect))
         })
     }
@@ -285,7 +285,7 @@ impl PlainLayout {
     }
 
     /// Whether other programs stored data that `kv` does not show. Call it only if `kv` found nothing, because it
-    /// connects once more.
+    /// connects again.
     pub(crate) async fn has_data(self, kv: &Handle, target: Target<'_>) -> bool {
         if kv.info().backend != "zookeeper" {
             return false;

@@ -85,9 +85,9 @@ fn ask(stage: &mut Stage<'_, Bytes>, request: &Request) -> String {
     }
 }
 
-fn shown<T: std::fmt::Debug>(answer: &Result<T>) -> String {
-    match answer {
-        Ok(answer) => format!("{answer:?}"),
+fn shown<T: std::fmt::Debug>(result: &Result<T>) -> String {
+    match result {
+        Ok(result) => format!("{result:?}"),
         Err(error) => format!("{:?}", error.kind()),
     }
 }

@@ -46,7 +46,7 @@ impl fmt::Display for ConnectError {
             Self::Io(error) => f.write_str(&root_cause(error)),
             Self::Tls(error) => write!(f, "TLS: {error}"),
             Self::Closed(message) | Self::Protocol(message) => f.write_str(message),
-            Self::Timeout(limit) => write!(f, "no answer within {limit:?}"),
+            Self::Timeout(limit) => write!(f, "no reply within {limit:?}"),
         }
     }
 }
@@ -74,7 +74,7 @@ impl From<ConnectError> for Error {
         match error {
             ConnectError::Protocol(message) => Self::new(ErrorKind::InvalidConfig, message),
             ConnectError::Timeout(limit) => {
-                Self::new(ErrorKind::Timeout, format!("the server did not answer within {limit:?}"))
+                Self::new(ErrorKind::Timeout, format!("the server did not reply within {limit:?}"))
                     .with_retry(Retry::Safe)
             }
             _ => Self::new(ErrorKind::Unavailable, format!("the server cannot be reached: {error}")),
@@ -202,19 +202,19 @@ mod tests {
         assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, Retry::Safe), "{error:?}");
         let limit = Duration::from_millis(1);
         let silent = within(limit, std::future::pending::<Result<(), ConnectError>>()).await.unwrap_err();
-        assert_eq!(silent.to_string(), "no answer within 1ms");
+        assert_eq!(silent.to_string(), "no reply within 1ms");
         assert_eq!(*Error::from(silent).kind(), ErrorKind::Timeout);
     }
 
     #[tokio::test]
-    async fn a_server_without_tls_is_recognised_however_it_answers() {
+    async fn a_server_without_tls_is_recognised_however_it_replies() {
         let options = crate::TlsOptions { insecure_skip_verify: true, ..Default::default() };
         let connector = Connector { tls: Some(Arc::new(options.client_config().unwrap())), ..connector() };
-        for answer in [&b""[..], b"HTTP/1.1 400 Bad Request\r\n\r\n"] {
+        for reply in [&b""[..], b"HTTP/1.1 400 Bad Request\r\n\r\n"] {
             let (listener, endpoint) = listen().await;
             let server = async {
                 let mut connection = listener.accept().await.unwrap().0;
-                connection.write_all(answer).await.unwrap();
+                connection.write_all(reply).await.unwrap();
             };
             let (connection, ()) = tokio::join!(connector.connect(&endpoint), server);
             let error = connection.err().unwrap();

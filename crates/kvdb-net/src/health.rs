@@ -58,7 +58,7 @@ impl Health {
     }
 
     /// Notes that the server replied.
-    pub fn answered(&self) {
+    pub fn replied(&self) {
         if self.unanswered_since.load(Relaxed) != 0 {
             self.unanswered_since.store(0, Relaxed);
         }
@@ -114,12 +114,12 @@ mod tests {
         advance(ms(1)).await;
         assert_eq!(health.state(), State::Suspect, "the later call does not hide the first");
         assert_eq!(health.state(), State::Ejected);
-        health.answered();
+        health.replied();
         assert_eq!(health.state(), State::Healthy);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_fails_is_ejected_for_longer_each_time_until_it_answers() {
+    async fn a_server_that_fails_is_ejected_for_longer_each_time_until_it_replies() {
         let health = Health::default();
         for ejection in [200, 400, 800, 1600, 3200, 6400, 10_000, 10_000] {
             health.failed();
@@ -128,9 +128,9 @@ mod tests {
             advance(ms(1)).await;
             assert_eq!(health.state(), State::Healthy, "{ejection}");
         }
-        health.answered();
+        health.replied();
         health.failed();
         advance(ms(200)).await;
-        assert_eq!(health.state(), State::Healthy, "the answer made it start again");
+        assert_eq!(health.state(), State::Healthy, "the reply made it start again");
     }
 }

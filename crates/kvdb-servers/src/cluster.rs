@@ -18,7 +18,7 @@ pub(crate) type Members = Mutex<Vec<Arc<Member>>>;
 pub struct Cluster {
     scheme: &'static str,
     pub(crate) members: Arc<Members>,
-    /// Whether a member that answers is the leader.
+    /// Whether a member that replies is the leader.
     leads: fn(&Member) -> bool,
     /// The members on the smaller side of a partition.
     cut_off: Mutex<HashSet<usize>>,
@@ -137,7 +137,7 @@ impl Cluster {
         self.partition(&[index])
     }
 
-    /// Cuts these members off from all others, both ways, until [`heal`](Self::heal); on each side they still hear each
+    /// Cuts these members off from all others, both ways, until [`heal`](Self::heal); on each side they still reach each
     /// other. Needs [`EtcdSetup::peer_proxy`](crate::EtcdSetup::peer_proxy): no proxy can stand between the servers of
     /// Consul and ZooKeeper.
     ///
@@ -160,7 +160,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Lets all members hear each other again, and ends every other fault of the peer proxies.
+    /// Lets all members reach each other again, and ends every other fault of the peer proxies.
     ///
     /// # Errors
     /// If the setup did not ask for the proxies.

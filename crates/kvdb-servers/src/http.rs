@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// The status and the body of an answer.
+/// The status and the body of a reply.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
@@ -21,8 +21,8 @@ pub(crate) fn get(port: u16, path: &str, patience: Duration) -> io::Result<Reply
     request(port, "GET", path, &[], b"", patience)
 }
 
-/// Sends one request on a connection of its own and reads the answer to its end. `patience` is how long it may wait for the
-/// connection, and for each piece of the answer.
+/// Sends one request on a connection of its own and reads the reply to its end. `patience` is how long it may wait for the
+/// connection, and for each piece of the reply.
 pub(crate) fn request(
     port: u16,
     method: &str,
@@ -41,15 +41,15 @@ pub(crate) fn request(
     head.push_str(&format!("Content-Length: {}\r\n\r\n", body.len()));
     stream.write_all(head.as_bytes())?;
     stream.write_all(body)?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    parse(&answer).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the answer is no HTTP/1.1"))
+    let mut reply = Vec::new();
+    stream.read_to_end(&mut reply)?;
+    parse(&reply).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the reply is no HTTP/1.1"))
 }
 
-fn parse(answer: &[u8]) -> Option<Reply> {
-    let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let head = std::str::from_utf8(answer.get(..end)?).ok()?;
-    let body = answer.get(end + 4..)?;
+fn parse(reply: &[u8]) -> Option<Reply> {
+    let end = reply.windows(4).position(|four| four == b"\r\n\r\n")?;
+    let head = std::str::from_utf8(reply.get(..end)?).ok()?;
+    let body = reply.get(end + 4..)?;
     let status = head.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()?;
     let has = |wanted: &str| head.lines().any(|line| line.to_ascii_lowercase().replace(' ', "") == wanted);
     let body = if has("transfer-encoding:chunked") { unchunk(body)? } else { body.to_vec() };
@@ -77,14 +77,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_in_chunks_is_put_together() {
+    fn a_reply_in_chunks_is_put_together() {
         let reply =
             parse(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2;x\r\nde\r\n0\r\n\r\n").unwrap();
         assert_eq!((reply.status, reply.text().as_str()), (200, "abcde"));
     }
 
     #[test]
-    fn what_ends_early_is_no_answer() {
+    fn what_ends_early_is_no_reply() {
         let chunked: &[u8] = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nff\r\nabc\r\n";
         assert!(
             [b"".as_slice(), b"HTTP/1.1 200", b"SSH-2.0\r\n\r\n", chunked]

@@ -121,7 +121,7 @@ impl Member {
         self.process()?.resume()
     }
 
-    /// Kills it if it runs, starts it anew with its data on its ports, and waits until it serves.
+    /// Kills it if it runs, starts it again with its data on its ports, and waits until it serves.
     ///
     /// # Errors
     /// If it does not serve within two minutes, as when the cluster has no quorum: see [`launch`](Self::launch).
@@ -130,7 +130,7 @@ impl Member {
         self.ready()
     }
 
-    /// Kills it if it runs and starts it anew, without waiting until it serves.
+    /// Kills it if it runs and starts it again, without waiting until it serves.
     ///
     /// # Errors
     /// If the old process is not gone after 10 s, or no new one can be started.

@@ -1,6 +1,6 @@
 //! Which process a TCP socket of the loopback device belongs to.
 //!
-//! A port that answers proves nothing: another server may have taken it. The socket behind it does.
+//! A port that replies proves nothing: another server may have taken it. The socket behind it does.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};

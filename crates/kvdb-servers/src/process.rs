@@ -79,7 +79,7 @@ impl Process {
         gone.ok_or_else(|| wait::timed_out(format!("process {} outlives SIGKILL", self.pid)))
     }
 
-    /// Stops it and its children with SIGSTOP, as a machine that hangs: its connections stay, and nothing answers. Comes back
+    /// Stops it and its children with SIGSTOP, as a machine that hangs: its connections stay, and nothing replies. Comes back
     /// when every thread of it stands still.
     ///
     /// # Errors

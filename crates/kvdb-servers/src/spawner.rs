@@ -25,9 +25,9 @@ pub(crate) fn command(program: &std::path::Path) -> Command {
 
 /// Starts a command on the thread that outlives its caller.
 pub(crate) fn spawn(command: Command) -> io::Result<Child> {
-    let (reply, answer) = channel();
+    let (reply, receiver) = channel();
     sender()?.send((command, reply)).map_err(gone)?;
-    answer.recv().map_err(gone)?.map_err(|e| match e.kind() {
+    receiver.recv().map_err(gone)?.map_err(|e| match e.kind() {
         io::ErrorKind::NotFound => io::Error::new(e.kind(), "there is no setpriv here (Debian package util-linux)"),
         _ => e,
     })

@@ -12,16 +12,16 @@ pub(crate) const READY: Duration = Duration::from_secs(120);
 /// How long a process may take to be gone after SIGKILL.
 pub(crate) const GONE: Duration = Duration::from_secs(10);
 
-/// How long a server may take to answer when it is asked again and again until it is ready or leads.
+/// How long a server may take to reply when it is asked again and again until it is ready or leads.
 pub(crate) const PROBE: Duration = Duration::from_secs(2);
 
-/// How long it may take to answer when it is asked once.
-pub(crate) const ANSWER: Duration = Duration::from_secs(30);
+/// How long it may take to reply when it is asked once.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The first and the longest pause between two checks. A check takes time, and many servers may start at once.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(40));
 
-/// Asks `condition` until it answers `Some` or `deadline` has passed; it is asked at least once.
+/// Asks `condition` until it returns `Some` or `deadline` has passed; it is asked at least once.
 pub(crate) fn until<T>(
     deadline: Duration,
     mut condition: impl FnMut() -> io::Result<Option<T>>,

@@ -28,9 +28,9 @@ fn get(consul: &Consul, key: &str) -> Option<String> {
 fn plain(endpoint: &str, path: &str, token: &str) -> u16 {
     let mut stream = TcpStream::connect(endpoint.strip_prefix("http://").unwrap()).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nX-Consul-Token: {token}\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok();
-    answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0)
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).ok();
+    reply.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0)
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn an_isolated_leader_is_replaced_and_comes_back() {
     let both = [next, 3 - first - next].map(|index| etcd.member(index).unwrap().endpoint().to_owned()).join(",");
     ok(etcd.etcdctl_at(&both, ["put", "k", "v"]).unwrap());
     let refused = etcd.etcdctl_at(old.endpoint(), ["--command-timeout=1s", "get", "k"]).unwrap();
-    assert!(!refused.status.success(), "a minority answers no linearizable read");
+    assert!(!refused.status.success(), "a minority serves no linearizable read");
 
     etcd.heal().unwrap();
     etcd.ready().unwrap();

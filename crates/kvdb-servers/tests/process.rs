@@ -1,4 +1,4 @@
-//! Servers die with who started them, and a port that answers is not taken for a server of ours.
+//! Servers die with who started them, and a port that replies is not taken for a server of ours.
 
 #![allow(clippy::unwrap_used)]
 

@@ -48,9 +48,9 @@ fn connect(proxy: &Proxy) -> TcpStream {
 
 fn echoed(mut stream: &TcpStream, text: &[u8]) {
     stream.write_all(text).unwrap();
-    let mut answer = vec![0; text.len()];
-    stream.read_exact(&mut answer).unwrap();
-    assert_eq!(answer, text);
+    let mut reply = vec![0; text.len()];
+    stream.read_exact(&mut reply).unwrap();
+    assert_eq!(reply, text);
 }
 
 fn read_error(mut stream: &TcpStream) -> ErrorKind {
@@ -72,10 +72,10 @@ fn what_is_forwarded_is_counted() {
     let one = connect(&proxy);
     let mut sender = one.try_clone().unwrap();
     let writer = thread::spawn(move || sender.write_all(&vec![7; 100_000]).unwrap());
-    let mut answer = vec![0; text.len()];
-    (&one).read_exact(&mut answer).unwrap();
+    let mut reply = vec![0; text.len()];
+    (&one).read_exact(&mut reply).unwrap();
     writer.join().unwrap();
-    assert_eq!(answer, text);
+    assert_eq!(reply, text);
     echoed(&connect(&proxy), b"x");
     eventually("all bytes are counted", || (proxy.bytes_up(), proxy.bytes_down()) == (100_001, 100_001));
     assert_eq!(proxy.connections(), 2);
@@ -120,9 +120,9 @@ fn a_stalled_connection_says_nothing_and_then_goes_on() {
     proxy.heal().unwrap();
     for mut stream in [&old, &new] {
         stream.set_read_timeout(Some(LONG)).unwrap();
-        let mut answer = [0; 4];
-        stream.read_exact(&mut answer).unwrap();
-        assert_eq!(&answer, b"held");
+        let mut reply = [0; 4];
+        stream.read_exact(&mut reply).unwrap();
+        assert_eq!(&reply, b"held");
     }
 }
 
@@ -142,14 +142,14 @@ fn requests_whose_replies_are_dropped_reach_the_server_and_then_the_connection_i
     proxy.drop_replies(hold);
     let held = &connect(&proxy);
     (&*held).write_all(b"lost").unwrap();
-    eventually("the answer is swallowed", || proxy.bytes_swallowed() == 8);
+    eventually("the reply is swallowed", || proxy.bytes_swallowed() == 8);
     proxy.heal().unwrap();
-    assert_eq!(read_error(held), ErrorKind::ConnectionReset, "what lost an answer does not go on");
+    assert_eq!(read_error(held), ErrorKind::ConnectionReset, "what lost a reply does not go on");
     echoed(&connect(&proxy), b"after");
 }
 
 #[test]
-fn a_connection_is_reset_after_so_many_bytes_of_answers() {
+fn a_connection_is_reset_after_so_many_bytes_of_replies() {
     let server = echo();
     let proxy = Proxy::start(server.port).unwrap();
     proxy.reset_after(10);
@@ -201,8 +201,8 @@ fn a_client_that_resets_takes_the_servers_side_along() {
     let server = echo();
     let proxy = Proxy::start(server.port).unwrap();
     let mut stream = connect(&proxy);
-    stream.write_all(b"unread answer").unwrap();
-    eventually("the answer is there", || proxy.bytes_down() == 13);
+    stream.write_all(b"unread reply").unwrap();
+    eventually("the reply is there", || proxy.bytes_down() == 13);
     drop(stream);
     eventually("the connection is over", || proxy.open() == 0);
 }

@@ -6,7 +6,7 @@ use kvdb_servers::{Tls, ZooKeeper, ZooKeeperSetup};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Opens a session with this timeout in milliseconds; answers the connection, the granted timeout and the id.
+/// Opens a session with this timeout in milliseconds; returns the connection, the granted timeout and the id.
 fn session(endpoint: &str, timeout: i32) -> (TcpStream, i32, i64) {
     let mut stream = TcpStream::connect(endpoint).unwrap();
     let mut request = Vec::new();
@@ -15,10 +15,10 @@ fn session(endpoint: &str, timeout: i32) -> (TcpStream, i32, i64) {
         request.extend_from_slice(part);
     }
     stream.write_all(&request).unwrap();
-    let mut answer = [0; 20];
-    stream.read_exact(&mut answer).unwrap();
-    let granted = i32::from_be_bytes(answer[8..12].try_into().unwrap());
-    (stream, granted, i64::from_be_bytes(answer[12..20].try_into().unwrap()))
+    let mut reply = [0; 20];
+    stream.read_exact(&mut reply).unwrap();
+    let granted = i32::from_be_bytes(reply[8..12].try_into().unwrap());
+    (stream, granted, i64::from_be_bytes(reply[12..20].try_into().unwrap()))
 }
 
 #[test]

@@ -223,7 +223,7 @@ impl Checker {
             }
             let created = before.as_ref().map_or(delivered.revision, |(created, _)| *created);
             if delivered.created != created {
-                return Err(format!("created index of {} is {}, not {created}", delivered.key, delivered.created));
+                return Err(format!("created revision of {} is {}, not {created}", delivered.key, delivered.created));
             }
             if self.previous {
                 let previous = pair.previous.as_ref().map(|pair| (pair.created_index, pair.value.clone()));

@@ -6,9 +6,9 @@ use kvdb_core::{Backend, Capabilities, Handle, Key, KeyRange, Limits, LockLayout
 
 use crate::decorate::{LastCall, Noted, Without};
 use crate::help::SOON;
-use crate::{Place, Store, Trial};
+use crate::{Fixture, Store, Test};
 
-/// The context of a test: its place in the store under test. A clone is the same place.
+/// The context of a test: its fixture and its domain. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Ctx {
     inner: Arc<Inner>,
@@ -16,7 +16,7 @@ pub struct Ctx {
 
 struct Inner {
     store: Arc<dyn Store>,
-    place: Box<dyn Place>,
+    fixture: Box<dyn Fixture>,
     domain: String,
     lacks: Capabilities,
     last: LastCall,
@@ -24,15 +24,15 @@ struct Inner {
 
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {:?} in {}", self.store.name(), self.place, self.domain)
+        write!(f, "{} at {:?} in {}", self.store.name(), self.fixture, self.domain)
     }
 }
 
 impl Ctx {
-    pub(crate) async fn new(store: Arc<dyn Store>, trial: &Trial, last: LastCall) -> Result<Self> {
-        let place = if trial.needs_its_own() { store.place_of_its_own().await? } else { store.place().await? };
-        let domain = format!("trial-{:016x}", rand::random::<u64>());
-        Ok(Self { inner: Arc::new(Inner { store, place, domain, lacks: trial.lacks, last }) })
+    pub(crate) async fn new(store: Arc<dyn Store>, test: &Test, last: LastCall) -> Result<Self> {
+        let fixture = if test.needs_its_own() { store.exclusive_fixture().await? } else { store.fixture().await? };
+        let domain = format!("test-{:016x}", rand::random::<u64>());
+        Ok(Self { inner: Arc::new(Inner { store, fixture, domain, lacks: test.lacks, last }) })
     }
 
     /// The store under test.
@@ -161,7 +161,7 @@ impl Ctx {
     /// # Errors
     /// The errors of opening the store.
     pub async fn connect(&self, options: &Options) -> Result<Arc<dyn Backend>> {
-        let backend = self.inner.place.connect(options).await?;
+        let backend = self.inner.fixture.connect(options).await?;
         Ok(Arc::new(Noted::new(backend, self.inner.last.clone())))
     }
 
@@ -174,12 +174,12 @@ impl Ctx {
         Ok([self.open().await?, self.open().await?, self.open().await?])
     }
 
-    /// Breaks every connection of the store's clients. They may connect again at once. See [`Place::cut`].
+    /// Breaks every connection of the store's clients. They may connect again at once. See [`Fixture::cut`].
     ///
     /// # Errors
-    /// The errors of the place.
+    /// The errors of the fixture.
     pub async fn cut(&self) -> Result<bool> {
-        self.inner.place.cut().await
+        self.inner.fixture.cut().await
     }
 
     /// Closes the store, so that the next `open` opens it again (DURABLE). Close or drop all handles first.
@@ -187,6 +187,6 @@ impl Ctx {
     /// # Errors
     /// The errors of the store.
     pub async fn restart(&self) -> Result<()> {
-        self.inner.place.restart().await
+        self.inner.fixture.restart().await
     }
 }

@@ -1,21 +1,21 @@
 use crate::{
-    Trial, calls, keys, leases, lists, property, revisions, single_keys, snapshots, transactions, unsupported, watches,
+    Test, calls, keys, leases, lists, property, revisions, single_keys, snapshots, transactions, unsupported, watches,
 };
 
 /// All tests of a backend, in the order of the contract.
-pub fn trials() -> impl Iterator<Item = &'static Trial> {
+pub fn tests() -> impl Iterator<Item = &'static Test> {
     [
-        keys::TRIALS,
-        revisions::TRIALS,
-        single_keys::TRIALS,
-        transactions::TRIALS,
-        lists::TRIALS,
-        leases::TRIALS,
-        watches::TRIALS,
-        snapshots::TRIALS,
-        calls::TRIALS,
-        unsupported::TRIALS,
-        property::TRIALS,
+        keys::TESTS,
+        revisions::TESTS,
+        single_keys::TESTS,
+        transactions::TESTS,
+        lists::TESTS,
+        leases::TESTS,
+        watches::TESTS,
+        snapshots::TESTS,
+        calls::TESTS,
+        unsupported::TESTS,
+        property::TESTS,
     ]
     .into_iter()
     .flatten()

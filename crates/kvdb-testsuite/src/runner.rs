@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use libtest_mimic::{Arguments, Conclusion, Failed};
 
 use crate::decorate::LastCall;
-use crate::{Ctx, Failure, Proof, Store, Trial, registry};
+use crate::{Ctx, Failure, Proof, Store, Test, registry};
 
 /// The time limit of a test.
 const DEADLINE: Duration = Duration::from_secs(180);
@@ -46,12 +46,12 @@ fn print_times() {
         *sum = (sum.0 + 1, sum.1 + *time);
     }
     println!("seconds of all tests by store ({AT_A_TIME} run at a time), and the slowest tests:");
-    for (store, (trials, time)) in stores {
-        println!("{:7.1} s  {trials} tests [{store}]", time.as_secs_f64());
+    for (store, (tests, time)) in stores {
+        println!("{:7.1} s  {tests} tests [{store}]", time.as_secs_f64());
     }
     times.sort_by_key(|(_, _, time)| std::cmp::Reverse(*time));
-    for (store, trial, time) in times.iter().take(SLOWEST) {
-        println!("{:7.1} s  {trial} [{store}]", time.as_secs_f64());
+    for (store, test, time) in times.iter().take(SLOWEST) {
+        println!("{:7.1} s  {test} [{store}]", time.as_secs_f64());
     }
 }
 
@@ -59,10 +59,10 @@ fn print_times() {
 pub fn run(stores: Vec<Arc<dyn Store>>, extra: Vec<libtest_mimic::Trial>, mut arguments: Arguments) -> Conclusion {
     arguments.test_threads.get_or_insert(AT_A_TIME);
     record_panics();
-    let suite = stores.iter().flat_map(|store| tests(store, registry::trials(), Coverage::Whole));
-    let trials = extra.into_iter().chain(suite).collect();
+    let suite = stores.iter().flat_map(|store| tests_on(store, registry::tests(), Coverage::Whole));
+    let tests = extra.into_iter().chain(suite).collect();
     drop(stores);
-    libtest_mimic::run(&arguments, trials)
+    libtest_mimic::run(&arguments, tests)
 }
 
 /// Which tests of a list a store runs.
@@ -78,47 +78,46 @@ pub enum Coverage {
 }
 
 /// The tests of a list on a store. Those that it cannot run are shown as ignored.
-pub fn tests(
+pub fn tests_on(
     store: &Arc<dyn Store>,
-    trials: impl IntoIterator<Item = &'static Trial>,
+    tests: impl IntoIterator<Item = &'static Test>,
     coverage: Coverage,
 ) -> Vec<libtest_mimic::Trial> {
     let can = store.capabilities();
-    let is_possible = |trial: &Trial| can.contains(trial.needs) && store.runs(trial);
-    let trials: Vec<&'static Trial> = trials.into_iter().collect();
-    let plain: HashSet<&str> = trials.iter().filter(|trial| trial.lacks.is_empty()).map(|trial| trial.proof).collect();
+    let is_possible = |test: &Test| can.contains(test.needs) && store.runs(test);
+    let tests: Vec<&'static Test> = tests.into_iter().collect();
+    let plain: HashSet<&str> = tests.iter().filter(|test| test.lacks.is_empty()).map(|test| test.proof).collect();
     // A capability that the store does not have need not be taken away.
-    let is_repeated =
-        |trial: &Trial| !can.intersects(trial.lacks) && !trial.lacks.is_empty() && plain.contains(trial.proof);
+    let is_repeated = |test: &Test| !can.intersects(test.lacks) && !test.lacks.is_empty() && plain.contains(test.proof);
     let mut statements = HashSet::new();
-    let mut is_wanted = |trial: &Trial| match coverage {
+    let mut is_wanted = |test: &Test| match coverage {
         Coverage::Whole => true,
         Coverage::EachStatement => {
-            is_possible(trial) && trial.number().is_some_and(|statement| statements.insert(statement))
+            is_possible(test) && test.number().is_some_and(|statement| statements.insert(statement))
         }
         Coverage::Nothing => false,
     };
-    let wanted = trials.into_iter().filter(|trial| !is_repeated(trial) && is_wanted(trial));
-    wanted.map(|trial| on_store(store, trial)).collect()
+    let wanted = tests.into_iter().filter(|test| !is_repeated(test) && is_wanted(test));
+    wanted.map(|test| on_store(store, test)).collect()
 }
 
-fn on_store(store: &Arc<dyn Store>, trial: &'static Trial) -> libtest_mimic::Trial {
-    let missing = trial.needs - store.capabilities();
-    let name = format!("{} [{}]", trial.name, store.label());
+fn on_store(store: &Arc<dyn Store>, test: &'static Test) -> libtest_mimic::Trial {
+    let missing = test.needs - store.capabilities();
+    let name = format!("{} [{}]", test.name, store.label());
     let on = Arc::clone(store);
     let thread = name.clone();
     let run = move || {
         let began = Instant::now();
         let last = LastCall::default();
-        let proof = run_one(Arc::clone(&on), trial, &thread, last.clone());
-        let time = (on.label(), trial.name, began.elapsed());
+        let proof = run_one(Arc::clone(&on), test, &thread, last.clone());
+        let time = (on.label(), test.name, began.elapsed());
         TIMES.lock().unwrap_or_else(PoisonError::into_inner).push(time);
         proof.map_err(|failure| {
-            let statement = trial.number().and_then(statement).map(|text| format!("\nbroken: {text}"));
+            let statement = test.number().and_then(statement).map(|text| format!("\nbroken: {text}"));
             Failed::from(format!("{failure}{}\nthe last call of the store: {last}", statement.unwrap_or_default()))
         })
     };
-    libtest_mimic::Trial::test(name, run).with_ignored_flag(!missing.is_empty() || !store.runs(trial))
+    libtest_mimic::Trial::test(name, run).with_ignored_flag(!missing.is_empty() || !store.runs(test))
 }
 
 /// The text of a statement of the contract.
@@ -127,12 +126,12 @@ fn statement(number: &str) -> Option<&'static str> {
 }
 
 /// Runs one test in a runtime of its own, so that its tasks end with it.
-fn run_one(store: Arc<dyn Store>, trial: &'static Trial, thread: &str, last: LastCall) -> Proof {
+fn run_one(store: Arc<dyn Store>, test: &'static Test, thread: &str, last: LastCall) -> Proof {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name(thread).enable_all().build()?;
     let task = runtime.spawn(async move {
-        let ctx = Ctx::new(store, trial, last).await?;
-        (trial.run)(ctx).await
+        let ctx = Ctx::new(store, test, last).await?;
+        (test.run)(ctx).await
     });
     let (end, ended) = mpsc::sync_channel(1);
     runtime.spawn(async move {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kvdb_core::{Backend, Capabilities, Error, Handle, Limits, LockLayout, Options, Result};
 
-use crate::Trial;
+use crate::Test;
 
 /// A store under test: what the author of a backend implements to run the suite.
 #[async_trait]
@@ -24,15 +24,15 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 
     /// Whether revisions have no gaps: an empty store is at revision 1, each changing commit takes exactly the next
     /// one, and nothing else takes a revision ([contract 2.1](kvdb_core::contract#2.1): memory and redb). Each
-    /// [`Place`] must then be a store of its own.
+    /// [`Fixture`] must then be a store of its own.
     fn counts_exactly(&self) -> bool {
         false
     }
 
-    /// Whether a put creates its key anew if the key is attached to a lease, detached from it, or moved to a lease with
+    /// Whether a put recreates its key if the key is attached to a lease, detached from it, or moved to a lease with
     /// another TTL ([contract 6.4](kvdb_core::contract#6.4)). That is so on ZooKeeper, where each TTL of a handle has
     /// its own session.
-    fn leases_make_anew(&self) -> bool {
+    fn leases_recreate_keys(&self) -> bool {
         false
     }
 
@@ -55,24 +55,24 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Whether a test is run. The others are shown as ignored.
-    fn runs(&self, _trial: &Trial) -> bool {
+    fn runs(&self, _test: &Test) -> bool {
         true
     }
 
-    /// Returns a new place for one test: an empty store, or a shared one in which nothing else uses the test's domain.
-    async fn place(&self) -> Result<Box<dyn Place>>;
+    /// Returns a new fixture for one test: an empty store, or a shared one in which nothing else uses the test's domain.
+    async fn fixture(&self) -> Result<Box<dyn Fixture>>;
 
-    /// Returns a place in a store that no other test uses at the same time, because the test restarts the store,
-    /// compacts it, or counts what it does. By default the same as [`Store::place`], which is right if every place is a
+    /// Returns a fixture with a store that no other test uses at the same time, because the test restarts the store,
+    /// compacts it, or counts what it does. By default the same as [`Store::fixture`], which is right if every fixture is a
     /// store of its own.
-    async fn place_of_its_own(&self) -> Result<Box<dyn Place>> {
-        self.place().await
+    async fn exclusive_fixture(&self) -> Result<Box<dyn Fixture>> {
+        self.fixture().await
     }
 }
 
 /// The store that one test uses. Dropping it removes the test's data.
 #[async_trait]
-pub trait Place: fmt::Debug + Send + Sync + 'static {
+pub trait Fixture: fmt::Debug + Send + Sync + 'static {
     /// Opens another client of the same store. Closing one client must not affect the others. If only one client of the
     /// process can open the store, return [`crate::decorate::Shared`] views of it.
     async fn connect(&self, options: &Options) -> Result<Arc<dyn Backend>>;
@@ -85,7 +85,7 @@ pub trait Place: fmt::Debug + Send + Sync + 'static {
 
     /// Breaks every connection between the store and its clients, as a network does. Clients may connect again at once.
     /// Returns false if there are no connections, which is the default. It is also called once before the first
-    /// `connect`, so that a place can put a proxy between the store and its clients.
+    /// `connect`, so that a fixture can put a proxy between the store and its clients.
     async fn cut(&self) -> Result<bool> {
         Ok(false)
     }

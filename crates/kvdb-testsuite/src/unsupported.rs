@@ -11,9 +11,9 @@ use kvdb_core::{
     Result, Secret,
 };
 
-use crate::{Ctx, Proof, ensure, ensure_eq, fail, trials};
+use crate::{Ctx, Proof, ensure, ensure_eq, fail, tests};
 
-trials! {
+tests! {
     "unsupported: exactly the calls of the store's table" => exactly_the_table;
 }
 

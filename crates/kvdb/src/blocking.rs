@@ -1,4 +1,4 @@
-//! The API without async: every call blocks its thread until the answer is there.
+//! The API without async: every call blocks its thread until it has the result.
 //!
 //! ```
 //! let kv = kvdb::blocking::connect("mem:")?;
@@ -73,11 +73,11 @@ impl Threads {
 
     fn wait<T: Send + 'static>(&self, future: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
         let gone = || Error::new(ErrorKind::Internal, "the call ended without a result; please report this");
-        let (answer, waiting) = mpsc::sync_channel(1);
+        let (result, waiting) = mpsc::sync_channel(1);
         let runtime = self.0.as_ref().ok_or_else(gone)?;
         runtime.spawn(async move {
             // The caller waits below until this is sent.
-            let _ = answer.send(future.await);
+            let _ = result.send(future.await);
         });
         waiting.recv().map_err(|_| gone())?
     }

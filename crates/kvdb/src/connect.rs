@@ -39,7 +39,7 @@ pub async fn new(name: &str, domain: &str, endpoints: &[&str], options: Options)
 ///
 /// Import `kvdb::prelude::*`, too: most calls of the handle are methods of traits.
 ///
-/// With a user, etcd must answer within the option `timeout`; otherwise this call fails. To wait for any store here, set the
+/// With a user, etcd must reply within the option `timeout`; otherwise this call fails. To wait for any store here, set the
 /// option `connect_wait`.
 ///
 /// | URI | store |

@@ -63,7 +63,7 @@ impl fmt::Debug for Pin {
 /// * `get` and `list` show every write that was acknowledged before they began, unless the caller accepts stale data.
 /// * A watch is registered when `watch` returns: no later write is missed.
 /// * A future may be dropped at any await: the write is then applied as a whole or not at all.
-/// * Errors carry an [`ErrorKind`] and a [`Retry`] class. A write that was sent without an answer is `Ambiguous`. The
+/// * Errors carry an [`ErrorKind`] and a [`Retry`] class. A write that was sent without a reply is `Ambiguous`. The
 ///   engine adds operation, key and backend.
 /// * Nothing panics.
 #[async_trait]

@@ -109,7 +109,7 @@ impl Deadline {
         let failed = self.failed.take();
         result.unwrap_or_else(|_| {
             // "Connection refused" helps more than "timeout".
-            let over = || Error::new(ErrorKind::Timeout, format!("no answer within {:?}", rounded(self.limit)));
+            let over = || Error::new(ErrorKind::Timeout, format!("no reply within {:?}", rounded(self.limit)));
             Err(failed.unwrap_or_else(over).with_retry(over_time))
         })
     }

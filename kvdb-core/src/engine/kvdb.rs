@@ -252,7 +252,7 @@ pub trait Kvdb: fmt::Debug + Send + Sync + 'static {
     /// Closes this handle: releases its leases and locks and ends its watches, so nothing else needs to be released before.
     /// Later calls return `Closed`, also a second `close`. Other handles of the same store stay open.
     ///
-    /// It ends within twice the option `timeout`, so 20 s unless set, also if the store does not answer. Leases and locks
+    /// It ends within twice the option `timeout`, so 20 s unless set, also if the store does not reply. Leases and locks
     /// that could not be released then end when their time to live is over.
     ///
     /// ```

@@ -42,7 +42,7 @@ macro_rules! timeout {
 
 macro_rules! freshness {
     () => {
-        /// Allows an older answer. The cheapest read.
+        /// Allows a stale result. The cheapest read.
         ///
         /// ```
         /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -1,6 +1,6 @@
 //! A lease that is renewed in the background.
 //!
-//! Keys: none of its own. Timing: a keep-alive after a third of the TTL. Loss: reported once the store says so, or a TTL
+//! Keys: none of its own. Timing: a keep-alive after a third of the TTL. Loss: reported once the store reports it, or a TTL
 //! after the last successful keep-alive was sent.
 
 use std::fmt;

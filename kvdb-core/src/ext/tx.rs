@@ -126,7 +126,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         let mut state = self.open()?;
         state.reads.entry(key.to_owned()).or_insert(found);
         drop(state);
-        // Another clone may have read or written the key meanwhile: the first answer counts.
+        // Another clone may have read or written the key meanwhile: the first result counts.
         Ok(self.known(key)?.flatten())
     }
 
@@ -172,7 +172,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
             let pages = self.kv.list_opts(Target::Tree(directory), ListOptions::default()).await?;
             let listing = pages.collect().await?;
             let mut state = self.open()?;
-            // Another clone may have listed it meanwhile: the first answer counts.
+            // Another clone may have listed it meanwhile: the first result counts.
             if !state.lists.contains_key(&*inside) {
                 state.lists.insert(inside.clone().into_owned(), listing.revision);
                 for pair in listing.pairs {
@@ -288,7 +288,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     ///
     /// # Errors
     /// `Modified` if something that was read has changed, and `LockLost` if the lock of its fence was lost; then nothing was
-    /// written. If the store did not answer, the error has [`Retry::Ambiguous`](crate::Retry::Ambiguous): everything was written
+    /// written. If the store did not reply, the error has [`Retry::Ambiguous`](crate::Retry::Ambiguous): everything was written
     /// or nothing. After any error, start a new transaction.
     pub async fn commit(&self) -> Result<Revision> {
         let txn = {
@@ -397,12 +397,12 @@ where
         tx.lock().fence.clone_from(&fence);
         let outcome = closure(tx.clone()).await;
         let conflict = match outcome {
-            Ok(answer) => {
+            Ok(result) => {
                 if tx.lock().ended {
-                    return Ok(answer);
+                    return Ok(result);
                 }
                 match tx.commit().await {
-                    Ok(_) => return Ok(answer),
+                    Ok(_) => return Ok(result),
                     Err(error) => error,
                 }
             }

@@ -219,7 +219,7 @@ async fn peer_urls<K: Kvdb + ?Sized>(kv: &K, request: AdminRequest) -> Result<BT
 }
 
 fn unexpected() -> Error {
-    Error::new(ErrorKind::Internal, "the store returned the answer to another request; please report this")
+    Error::new(ErrorKind::Internal, "the store sent the reply to another request; please report this")
 }
 
 fn port(text: &str) -> Result<u16> {

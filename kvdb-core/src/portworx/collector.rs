@@ -72,7 +72,7 @@ impl UpdatesCollector {
         self.collector.stop();
     }
 
-    /// Calls every callback with the collected updates of its prefix after its index, in order. Returns the index of the last
+    /// Calls every callback with the collected updates of its prefix after its revision, in order. Returns the index of the last
     /// collected update, or that of the start. It may be called again, also while updates are collected.
     ///
     /// # Errors

@@ -90,7 +90,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// Commits everything in one step and ends the transaction. Returns the index of its writes.
     ///
     /// # Errors
-    /// `Modified` if something that was read has changed; then nothing was written. If the store did not answer, the error
+    /// `Modified` if something that was read has changed; then nothing was written. If the store did not reply, the error
     /// has `Retry::Ambiguous`.
     pub async fn commit(&self) -> Result<Revision> {
         self.tx.commit().await

@@ -154,8 +154,8 @@ impl Election {
 
     /// Runs `work` while this process leads, and returns its result: for a job that one process at a time does.
     ///
-    /// `work` gets the fence for its writes. It is dropped as soon as another process may lead, and called again at the next
-    /// turn; the same happens if it returns `LockLost`. Tasks that it has started are not stopped. When it ends, also with
+    /// `work` gets the fence for its writes. It is dropped as soon as another process may lead, and called again when this
+    /// process leads again; the same happens if it returns `LockLost`. Tasks that it has started are not stopped. When it ends, also with
     /// an error, the next candidate leads: call this again after a pause to take part again.
     ///
     /// ```
@@ -191,7 +191,7 @@ impl Election {
                 }
                 done = work(fence).into_future() => done,
             };
-            // Without an answer, its key ends in the background.
+            // Without a reply, its key ends in the background.
             let _ = campaign.resign().await;
             if !done.as_ref().is_err_and(|error| *error == ErrorKind::LockLost) {
                 return done;

@@ -180,7 +180,7 @@ impl Mirror {
         self
     }
 
-    /// Counts the keys of the source before they are copied, for [`MirrorProgress::total`]. It reads all names once more.
+    /// Counts the keys of the source before they are copied, for [`MirrorProgress::total`]. It reads all names again.
     pub fn counted(mut self) -> Self {
         self.counted = true;
         self

@@ -183,11 +183,11 @@ impl PersistentLease {
         }
         let number = self.common.wanted.borrow().number;
         let mut status = self.common.status.subscribe();
-        let answer = match status.wait_for(|status| status.ready(number).is_some()).await {
+        let reply = match status.wait_for(|status| status.ready(number).is_some()).await {
             Ok(status) => status.ready(number),
             Err(_) => None,
         };
-        answer.unwrap_or_else(|| Err(closed())).map_err(|error| self.common.explain(error))
+        reply.unwrap_or_else(|| Err(closed())).map_err(|error| self.common.explain(error))
     }
 
     /// Sets the value. Never blocks, even if the store is out of reach. If it is called several times in a row, the last

@@ -4,10 +4,10 @@
 //! there while a worker has the job, attached to a lease of its own, so it goes with the worker. `tries/<id>` counts the
 //! claims. `dead/<id>` is a job that was claimed too often without being finished.
 //!
-//! Timing: a worker takes the first free job at once, in three round trips. If there is none, it queues up for the lock
+//! Timing: a worker takes the first free job at once, in three round trips. If there is none, it queues up for the *watch lock*
 //! `<name>/turn`. Its holder watches for jobs; the others send nothing meanwhile. Later workers leave the first free
-//! jobs to those in the line. After a crash of a worker its job is free within the TTL plus the slack of the store, and so is
-//! the turn within [`TURN`], if the worker had it. The same holds for a worker whose future is not polled.
+//! jobs to those that wait. After a crash of a worker its job is free within the TTL plus the slack of the store, and so is
+//! the watch lock within [`WATCH_LOCK_TTL`], if the worker had it. The same holds for a worker whose future is not polled.
 //!
 //! Loss: [`Job::lost`] reports it, and writes with the fence of a lost job are refused.
 
@@ -36,10 +36,10 @@ const TRIES: u32 = 5;
 const TTL: Duration = Duration::from_secs(16);
 
 /// If the first waiting worker dies or is no longer polled, the other waiting workers get no job for this long.
-const TURN: Duration = Duration::from_secs(5);
+const WATCH_LOCK_TTL: Duration = Duration::from_secs(5);
 
 /// The layouts of other programs would take the queue's own keys for waiters.
-const TURN_LAYOUT: LockLayout = LockLayout::Kvdb;
+const WATCH_LOCK_LAYOUT: LockLayout = LockLayout::Kvdb;
 
 /// Workers that want the same job choose among more jobs, at most this many.
 const SPREAD: usize = 64;
@@ -150,7 +150,7 @@ impl Queue {
     /// tasks of one process, with clones of this queue.
     ///
     /// Poll the future until it returns, or drop it. If it is not polled for 5 s, for example because another branch of the same
-    /// `select!` is awaiting something long, it goes to the end of the line. If it was first in line, the other workers get no
+    /// `select!` is awaiting something long, it loses its position among the waiting workers. If it was the first, the other workers get no
     /// jobs until then. A job that was being claimed at that moment stays claimed until the future is polled or dropped.
     ///
     /// # Errors
@@ -232,20 +232,20 @@ impl Queue {
         let (first, is_first) = oneshot::channel();
         let (polled, polls) = watch::channel(());
         // The task ends when this is dropped.
-        let mut turn = JoinSet::new();
-        turn.spawn_on(self.clone().hold_turn(first, polls), self.kv.engine().runtime());
+        let mut lock = JoinSet::new();
+        lock.spawn_on(self.clone().hold_watch_lock(first, polls), self.kv.engine().runtime());
         let polling = async {
             loop {
                 polled.send_replace(());
-                tokio::time::sleep(TURN / 5).await;
+                tokio::time::sleep(WATCH_LOCK_TTL / 5).await;
             }
         };
         let waiting = async {
             let job = async {
                 if is_first.await.is_err() {
-                    return Err(end_of(&mut turn).await);
+                    return Err(end_of(&mut lock).await);
                 }
-                self.wait(&mut turn).await
+                self.wait(&mut lock).await
             };
             tokio::select! {
                 job = job => job,
@@ -255,32 +255,32 @@ impl Queue {
         self.kv.engine().within(waiting).await
     }
 
-    /// Waits for the turn and holds it while the future of the worker is polled. Returns why it ended.
-    async fn hold_turn(self, first: oneshot::Sender<()>, mut polls: watch::Receiver<()>) -> Error {
-        let (name, ttl) = (self.turn(), self.kv.limits().nearest_ttl(TURN));
+    /// Waits for the watch lock and holds it while the future of the worker is polled. Returns why it ended.
+    async fn hold_watch_lock(self, first: oneshot::Sender<()>, mut polls: watch::Receiver<()>) -> Error {
+        let (name, ttl) = (self.watch_lock_name(), self.kv.limits().nearest_ttl(WATCH_LOCK_TTL));
         // It may be held for as long as there are no jobs, whatever `lock_hold` is.
-        let turn = self.kv.lock(&name).layout(TURN_LAYOUT).ttl(ttl).hold(Duration::ZERO).wait(Duration::MAX);
-        let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(TURN, polls.changed()).await {} };
+        let lock = self.kv.lock(&name).layout(WATCH_LOCK_LAYOUT).ttl(ttl).hold(Duration::ZERO).wait(Duration::MAX);
+        let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, polls.changed()).await {} };
         tokio::pin!(unpolled);
         let idle = || Error::new(ErrorKind::LockLost, "the worker does not poll its call");
-        // Also in the line: otherwise the others wait for each such worker in turn.
-        let turn = tokio::select! {
-            turn = turn.into_future() => match turn {
-                Ok(turn) => turn,
+        // Also while it waits for the lock: otherwise each such worker would delay the others.
+        let lock = tokio::select! {
+            lock = lock.into_future() => match lock {
+                Ok(lock) => lock,
                 Err(error) => return error,
             },
             () = &mut unpolled => return idle(),
         };
         let _ = first.send(());
-        // The turn is released in the background.
+        // The watch lock is released in the background.
         tokio::select! {
-            lost = turn.lost() => lost,
+            lost = lock.lost() => lost,
             () = &mut unpolled => idle(),
         }
     }
 
-    /// Waits for a job as the first in line.
-    async fn wait(&self, turn: &mut JoinSet<Error>) -> Result<Job> {
+    /// Waits for a job as the first waiting worker.
+    async fn wait(&self, lock: &mut JoinSet<Error>) -> Result<Job> {
         loop {
             if let Some(job) = self.take(true).await? {
                 return Ok(job);
@@ -292,18 +292,18 @@ impl Queue {
             }
             tokio::select! {
                 change = changes.next() => drop(change.transpose()?),
-                error = end_of(turn) => return Err(error),
+                error = end_of(lock) => return Err(error),
             }
         }
     }
 
-    /// Claims the first free job. Without the turn, leaves the first jobs to those who wait already. Returns `None` if no
+    /// Claims the first free job. Without the watch lock, leaves the first jobs to those who wait already. Returns `None` if no
     /// other one is there.
-    async fn take(&self, has_turn: bool) -> Result<Option<Job>> {
+    async fn take(&self, is_first: bool) -> Result<Option<Job>> {
         let mut spread = self.shared.spread.load(Ordering::Relaxed).max(1);
         let mut next_spread = spread / 2;
         loop {
-            let mut free = self.free(has_turn, spread).await?;
+            let mut free = self.free(is_first, spread).await?;
             if free.is_empty() {
                 return Ok(None);
             }
@@ -322,13 +322,13 @@ impl Queue {
     }
 
     /// Returns the first unclaimed jobs, at most `most`.
-    async fn free(&self, has_turn: bool, most: usize) -> Result<Vec<Free>> {
-        let (turn, claims, tries, jobs) =
-            (self.turn(), self.key("claims", ""), self.key("tries", ""), self.key("jobs", ""));
+    async fn free(&self, is_first: bool, most: usize) -> Result<Vec<Free>> {
+        let (lock, claims, tries, jobs) =
+            (self.watch_lock_name(), self.key("claims", ""), self.key("tries", ""), self.key("jobs", ""));
         loop {
             let passed = self.shared.passed.load(Ordering::Relaxed);
             let waiting =
-                async { if has_turn { Ok(0) } else { self.kv.engine().lock_queue(&turn, TURN_LAYOUT).await } };
+                async { if is_first { Ok(0) } else { self.kv.engine().lock_queue(&lock, WATCH_LOCK_LAYOUT).await } };
             // These reads may show different revisions: everything is checked again when the job is claimed.
             let (claims, tries) = (self.kv.keys(&claims), self.kv.list(&tries));
             let jobs = self.kv.list(&jobs).limit(passed + most);
@@ -385,7 +385,7 @@ impl Queue {
         txn.when(txn::modified(self.key("tries", &id)).eq(free.counted))
     }
 
-    fn turn(&self) -> String {
+    fn watch_lock_name(&self) -> String {
         format!("{}/turn", self.name)
     }
 
@@ -398,9 +398,9 @@ impl Queue {
     }
 }
 
-/// Returns why the turn of a worker ended.
-async fn end_of(turn: &mut JoinSet<Error>) -> Error {
-    match turn.join_next().await {
+/// Returns why the watch lock of a worker ended.
+async fn end_of(lock: &mut JoinSet<Error>) -> Error {
+    match lock.join_next().await {
         Some(Ok(error)) => error,
         _ => Error::new(ErrorKind::Closed, "the runtime in which the store was opened has ended"),
     }

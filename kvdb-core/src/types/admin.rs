@@ -175,7 +175,7 @@ pub enum AdminRequest {
     },
     /// Lists the members with their health (MEMBERS).
     ListMembers {
-        /// How long a member may take to answer before it counts as unhealthy. `None`: a quarter of the call's timeout. A
+        /// How long a member may take to reply before it counts as unhealthy. `None`: a quarter of the call's timeout. A
         /// backend always gets a value.
         within: Option<Duration>,
     },
@@ -215,7 +215,7 @@ impl AdminRequest {
         }
     }
 
-    /// Returns whether the request can be repeated without harm after a lost answer.
+    /// Returns whether the request can be repeated without harm after a lost reply.
     #[must_use]
     pub(crate) const fn repeats(&self) -> bool {
         matches!(
@@ -229,7 +229,7 @@ impl AdminRequest {
     }
 }
 
-/// The answer to an [`AdminRequest`].
+/// The reply to an [`AdminRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AdminReply {
@@ -272,17 +272,17 @@ pub struct MemberInfo {
     pub leader: bool,
     /// The size of its database in bytes.
     pub db_size: i64,
-    /// Whether it answered in time, knows a leader and has no alarm.
+    /// Whether it replied in time, knows a leader and has no alarm.
     pub healthy: bool,
     /// Whether it has ever started.
     pub started: bool,
     /// Whether it does not vote yet.
     pub learner: bool,
-    /// The version of its server. Empty if it did not answer.
+    /// The version of its server. Empty if it did not reply.
     pub version: String,
-    /// The revision that it has applied. Zero if it did not answer or the store does not return it.
+    /// The revision that it has applied. Zero if it did not reply or the store does not return it.
     pub revision: Revision,
-    /// How long it took to answer, including the connection. `None` if it did not answer.
+    /// How long it took to reply, including the connection. `None` if it did not reply.
     pub latency: Option<Duration>,
 }
 

@@ -12,7 +12,7 @@ use super::{Consistency, Key, KeyRange, LeaseId, Revision};
 pub struct Read {
     /// Reads at this past revision (REVISION_READS). `None`: now.
     pub at: Option<Revision>,
-    /// How fresh the answer must be.
+    /// How fresh the result must be.
     pub consistency: Consistency,
 }
 
@@ -20,7 +20,7 @@ pub struct Read {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Scan {
-    /// The revision, and how fresh the answer must be.
+    /// The revision, and how fresh the result must be.
     pub read: Read,
     /// Returns names only, no entries.
     pub keys_only: bool,
@@ -73,12 +73,12 @@ pub struct Entry {
     pub ttl: Option<Duration>,
 }
 
-/// The answer to a read of one key.
+/// The result of a read of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
     /// The entry, if the key is present.
     pub entry: Option<Entry>,
-    /// A revision: the answer contains every write to this key at or below it.
+    /// A revision: the result contains every write to this key at or below it.
     pub revision: Revision,
 }
 

@@ -42,7 +42,7 @@ pub struct CallOptions {
 pub struct GetOptions {
     /// Reads at this past revision (REVISION_READS).
     pub at: Option<Revision>,
-    /// How fresh the answer must be.
+    /// How fresh the result must be.
     pub consistency: Consistency,
     /// How long the call may take. `None`: the handle's timeout.
     pub timeout: Option<Duration>,
@@ -54,7 +54,7 @@ pub struct GetOptions {
 pub struct ListOptions {
     /// Lists at this past revision (REVISION_READS).
     pub at: Option<Revision>,
-    /// How fresh the answer must be.
+    /// How fresh the result must be.
     pub consistency: Consistency,
     /// Returns names only: pages have `names` instead of `pairs`.
     pub keys_only: bool,
@@ -119,7 +119,7 @@ pub struct Deleted {
     pub removed: u64,
     /// The revision of the last deletion.
     pub revision: Revision,
-    /// For a single key, the deleted pair: its old value and created index, and the revision of the deletion.
+    /// For a single key, the deleted pair: its old value and created revision, and the revision of the deletion.
     pub pair: Option<KvPair>,
 }
 

@@ -69,7 +69,7 @@ pub enum Retry {
     Never,
     /// Nothing was written. The same call may be repeated.
     Safe,
-    /// The write was sent, but no answer came: it may have been applied or not. Read before writing again.
+    /// The write was sent, but no reply came: it may have been applied or not. Read before writing again.
     Ambiguous,
 }
 
@@ -160,7 +160,7 @@ pub enum ErrorKind {
     LeaseNotFound,
     /// Others kept writing the same keys until the timeout.
     Contention,
-    /// The store did not answer in time, or the awaited condition was not met in time.
+    /// The store did not reply in time, or the awaited condition was not met in time.
     Timeout,
     /// A snapshot cannot be written.
     ReadOnly,

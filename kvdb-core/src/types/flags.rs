@@ -10,9 +10,9 @@ bitflags! {
     pub struct KvFlags: u64 {
         /// The key must exist.
         const PREV_EXISTS = 1;
-        /// The key must have the same created index as the pair.
+        /// The key must have the same created revision as the pair.
         const CREATED_INDEX = 2;
-        /// The key must have the same modified index as the pair. 0 means that the key must not exist.
+        /// The key must have the same modified revision as the pair. 0 means that the key must not exist.
         const MODIFIED_INDEX = 4;
         /// Not a condition: write with the TTL of the pair.
         const TTL = 8;
@@ -38,9 +38,9 @@ pub enum Consistency {
 pub struct Precondition {
     /// The key must exist (`true`) or must not exist (`false`).
     pub exists: Option<bool>,
-    /// The key must exist and have this created index.
+    /// The key must exist and have this created revision.
     pub created: Option<Revision>,
-    /// The key must exist and have this modified index.
+    /// The key must exist and have this modified revision.
     pub modified: Option<Revision>,
     /// The key must exist and have this value.
     pub value: Option<Bytes>,
@@ -77,7 +77,7 @@ impl Precondition {
         self.exists.is_some() && self.created.is_none() && self.modified.is_none() && self.value.is_none()
     }
 
-    /// Returns the conditions of `compare_and_set(pair, flags, previous)`. A modified index of 0 means that the key must
+    /// Returns the conditions of `compare_and_set(pair, flags, previous)`. A modified revision of 0 means that the key must
     /// not exist.
     ///
     /// # Errors

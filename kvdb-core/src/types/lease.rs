@@ -105,7 +105,7 @@ pub struct LeaseInfo {
 }
 
 impl LeaseInfo {
-    /// Makes the answer of a backend.
+    /// Creates the result of a backend.
     #[must_use]
     pub const fn new(granted: Duration, remaining: Duration, keys: Vec<String>) -> Self {
         Self { granted, remaining, keys }

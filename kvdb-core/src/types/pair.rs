@@ -82,7 +82,7 @@ pub struct KvPair {
     pub modified_index: Revision,
     /// 1 for a new key, and 1 more after each write. `None` if the store does not count (KEY_VERSION).
     pub version: Option<u64>,
-    /// A revision R: the answer contains every write to the requested keys at or below R.
+    /// A revision R: the result contains every write to the requested keys at or below R.
     pub kvdb_index: Revision,
     /// The pair before this write or deletion, if it was requested.
     pub previous: Option<Box<KvPair>>,

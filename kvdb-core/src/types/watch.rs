@@ -117,7 +117,7 @@ impl Change {
 pub enum Event {
     /// The key was written. The action of the pair is `Create` or `Set`.
     Put(KvPair),
-    /// The key was deleted. The pair has the revision of the deletion, and the old value and created index if known.
+    /// The key was deleted. The pair has the revision of the deletion, and the old value and created revision if known.
     Delete(KvPair),
     /// The key was deleted because its lease expired.
     Expire(KvPair),

@@ -66,7 +66,7 @@ impl<'a> Call<'a> {
 pub struct End<'a> {
     /// The error, if it failed.
     pub error: Option<&'a Error>,
-    /// The revision of the answer, if it has one.
+    /// The revision of the result, if it has one.
     pub revision: Option<Revision>,
     /// The size of the received values in bytes, if it is known when the call returns.
     pub received: usize,

@@ -48,7 +48,7 @@ impl<I: Interceptor> Intercepted<I> {
         };
         let (result, retries) = count_retries(forward).instrument(self.interceptor.span(&note)).await;
         let end = match &result {
-            Ok(answer) => look(answer),
+            Ok(reply) => look(reply),
             Err(error) => End { error: Some(error), ..End::default() },
         };
         self.interceptor.after(note, &call, &End { retries, ..end });

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The type that an async method of the trait returns after `async_trait` has expanded it.
-type Answer<'f, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'f>>;
+type CallFuture<'f, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'f>>;
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
@@ -35,7 +35,7 @@ impl Kvdb for Handle {
     }
 
     // `get` and `put` are called most. Without a wrapper they return the engine's future, so it is boxed only once.
-    fn get_opts<'s, 'k, 'f>(&'s self, key: &'k str, options: GetOptions) -> Answer<'f, Option<KvPair>>
+    fn get_opts<'s, 'k, 'f>(&'s self, key: &'k str, options: GetOptions) -> CallFuture<'f, Option<KvPair>>
     where
         's: 'f,
         'k: 'f,
@@ -53,7 +53,7 @@ impl Kvdb for Handle {
         self.top().kvdb.list_opts(target, options).await
     }
 
-    fn put_opts<'s, 'k, 'f>(&'s self, key: &'k str, value: Bytes, options: PutOptions) -> Answer<'f, KvPair>
+    fn put_opts<'s, 'k, 'f>(&'s self, key: &'k str, value: Bytes, options: PutOptions) -> CallFuture<'f, KvPair>
     where
         's: 'f,
         'k: 'f,

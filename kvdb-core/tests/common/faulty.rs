@@ -30,7 +30,7 @@ pub(crate) struct Faulty {
     pub(crate) lost_grants: AtomicUsize,
     /// How many of the next watches go to a member that is behind: it has only revision 1.
     pub(crate) lagging: AtomicUsize,
-    /// Nothing is answered, and nothing reaches the store.
+    /// No call gets a reply, and nothing reaches the store.
     pub(crate) silent: AtomicBool,
     /// How many of the next calls fail before they are sent.
     pub(crate) refusals: AtomicUsize,
@@ -43,7 +43,7 @@ pub(crate) struct Faulty {
     pub(crate) late_reads: AtomicUsize,
     late: Mutex<Option<Batch>>,
     /// How many of the next commits are applied but lose their reply.
-    pub(crate) lost_answers: AtomicUsize,
+    pub(crate) lost_replies: AtomicUsize,
     /// How many of the next leases end before a key is attached.
     pub(crate) short_leases: AtomicUsize,
     /// How long the reply to a keep-alive takes.
@@ -54,7 +54,7 @@ pub(crate) struct Faulty {
     pub(crate) script: Mutex<Option<UnboundedReceiver<Changes>>>,
     pub(crate) forgets: AtomicBool,
     /// After the next commit that loses its reply, no call gets a reply.
-    pub(crate) silent_after_answer: AtomicBool,
+    pub(crate) silent_after_reply: AtomicBool,
 }
 
 impl Default for Faulty {
@@ -73,13 +73,13 @@ impl Default for Faulty {
             late_requests: AtomicUsize::default(),
             late_reads: AtomicUsize::default(),
             late: Mutex::default(),
-            lost_answers: AtomicUsize::default(),
+            lost_replies: AtomicUsize::default(),
             short_leases: AtomicUsize::default(),
             keep_alive_delay: Mutex::default(),
             ending: AtomicUsize::default(),
             script: Mutex::default(),
             forgets: AtomicBool::default(),
-            silent_after_answer: AtomicBool::default(),
+            silent_after_reply: AtomicBool::default(),
         }
     }
 }
@@ -128,7 +128,7 @@ impl Faulty {
         }
     }
 
-    async fn line(&self, call: &'static str) -> Result<()> {
+    async fn before(&self, call: &'static str) -> Result<()> {
         self.calls.lock().unwrap().push(call);
         if self.silent.load(Ordering::SeqCst) {
             pending::<()>().await;
@@ -159,7 +159,7 @@ impl Backend for Faulty {
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        self.line("get").await?;
+        self.before("get").await?;
         if take(&self.late_reads) && self.late_reads.load(Ordering::SeqCst) == 0 {
             self.land().await?;
         }
@@ -178,7 +178,7 @@ impl Backend for Faulty {
     }
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
-        self.line("commit").await?;
+        self.before("commit").await?;
         check_batch(batch, &self.limits())?;
         if take(&self.lost_requests) {
             return Err(lost());
@@ -191,8 +191,8 @@ impl Backend for Faulty {
             return Err(lost());
         }
         let outcome = self.store().commit(batch).await;
-        if take(&self.lost_answers) {
-            let silent = self.silent_after_answer.swap(false, Ordering::SeqCst);
+        if take(&self.lost_replies) {
+            let silent = self.silent_after_reply.swap(false, Ordering::SeqCst);
             self.silent.fetch_or(silent, Ordering::SeqCst);
             return Err(lost());
         }
@@ -200,16 +200,16 @@ impl Backend for Faulty {
     }
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
-        self.line("native_txn").await?;
+        self.before("native_txn").await?;
         if take(&self.lost_requests) {
             return Err(lost());
         }
         let reply = self.store().native_txn(txn).await;
-        if take(&self.lost_answers) { Err(lost()) } else { reply }
+        if take(&self.lost_replies) { Err(lost()) } else { reply }
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
-        self.line("watch").await?;
+        self.before("watch").await?;
         self.watches.lock().unwrap().push(spec.clone());
         if take(&self.lagging) {
             match spec.after {
@@ -233,7 +233,7 @@ impl Backend for Faulty {
     }
 
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.line("grant").await?;
+        self.before("grant").await?;
         let granted = self.store().grant(ttl).await?;
         if take(&self.lost_grants) {
             return Err(lost());
@@ -245,7 +245,7 @@ impl Backend for Faulty {
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
-        self.line("keep_alive").await?;
+        self.before("keep_alive").await?;
         let reply = self.store().keep_alive(lease).await;
         let delay = *self.keep_alive_delay.lock().unwrap();
         tokio::time::sleep(delay).await;
@@ -253,17 +253,17 @@ impl Backend for Faulty {
     }
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        self.line("revoke").await?;
+        self.before("revoke").await?;
         self.store().revoke(lease).await
     }
 
     async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
-        self.line("lease_info").await?;
+        self.before("lease_info").await?;
         self.store().lease_info(lease).await
     }
 
     async fn compact(&self, before: Revision) -> Result<()> {
-        self.line("compact").await?;
+        self.before("compact").await?;
         self.store().compact(before).await
     }
 

@@ -8,7 +8,7 @@ use kvdb_core::{AdminRequest, CallOptions, Error};
 use crate::common::{Faulty, open, soon, store, two_stores, until};
 
 #[tokio::test]
-async fn every_call_after_close_answers_closed_on_every_clone() {
+async fn every_call_after_close_returns_closed_on_every_clone() {
     let kv = store();
     let lease = kv.lease(Duration::from_secs(60)).await.unwrap().id;
     let lock = kv.lock("job").await.unwrap();
@@ -117,7 +117,7 @@ async fn close_ends_a_call_that_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn close_ends_in_time_on_a_store_that_does_not_answer() {
+async fn close_ends_in_time_on_a_store_that_does_not_reply() {
     let faulty = Arc::new(Faulty::default());
     let kv = open(Arc::clone(&faulty) as _, &Options::new());
     for _ in 0..20 {

@@ -43,7 +43,7 @@ async fn a_condition_of_any_kind_takes_one_call_and_so_does_its_refusal() {
         (kv.put("a", "x").if_created(set.modified_index).await, ErrorKind::Modified),
         (kv.put("a", "x").if_unchanged(&first).if_value("4").await, ErrorKind::Modified),
         (kv.put("a", "x").if_value("4").fence(&gone).await, ErrorKind::LockLost),
-        // What the conditions say comes before the fence.
+        // The error of a condition comes before the fence.
         (kv.put("a", "x").if_value("other").fence(&gone).await, ErrorKind::ValueMismatch),
         // No write is at revision 0: it is no way to ask for an absent key.
         (kv.put("a", "x").if_created(Revision::ZERO).await, ErrorKind::Modified),
@@ -52,8 +52,8 @@ async fn a_condition_of_any_kind_takes_one_call_and_so_does_its_refusal() {
     ];
     let calls = faulty.take_calls();
     assert_eq!(calls, ["native_txn"; 9]);
-    for (answer, kind) in refused {
-        assert_eq!(*answer.unwrap_err().kind(), kind);
+    for (result, kind) in refused {
+        assert_eq!(*result.unwrap_err().kind(), kind);
     }
     let deleted = kv.delete("a").if_value("4").if_created(created).await.unwrap();
     assert_eq!(deleted.text(), Some("4"));
@@ -92,7 +92,7 @@ async fn a_write_after_which_its_condition_still_holds_is_not_applied_twice() {
         faulty.forgets.store(forgets, Ordering::SeqCst);
         let created = kv.put("a", "same").await.unwrap().created_index;
         for round in 0..3 {
-            faulty.lost_answers.store(1, Ordering::SeqCst);
+            faulty.lost_replies.store(1, Ordering::SeqCst);
             let put = kv.put("a", "same");
             let put = if round == 0 { put.if_value("same") } else { put.if_created(created) };
             assert_eq!(put.await.unwrap_err().retry(), Retry::Ambiguous);

@@ -1,4 +1,4 @@
-//! Deadlines and retries, over a memory store whose answers a test can hold back or lose.
+//! Deadlines and retries, over a memory store whose replies a test can hold back or lose.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,7 +61,7 @@ async fn every_wrapper_sees_how_often_a_call_was_repeated() {
 }
 
 #[tokio::test]
-async fn a_store_that_does_not_answer_is_a_timeout_safe_for_reads_and_ambiguous_for_writes() {
+async fn a_store_that_does_not_reply_is_a_timeout_safe_for_reads_and_ambiguous_for_writes() {
     let (faulty, kv) = store();
     faulty.silent.store(true, Ordering::SeqCst);
     let get = soon("the deadline", kv.get("a").timeout(SHORT)).await.unwrap_err();
@@ -89,29 +89,29 @@ async fn a_call_that_was_not_sent_is_retried_until_its_deadline() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_to_a_plain_put_is_ambiguous_and_written_once() {
+async fn a_lost_reply_to_a_plain_put_is_ambiguous_and_written_once() {
     let (faulty, kv) = store();
-    faulty.lost_answers.store(1, Ordering::SeqCst);
+    faulty.lost_replies.store(1, Ordering::SeqCst);
     let error = kv.put("a", "1").await.unwrap_err();
     assert_eq!(error.retry(), Retry::Ambiguous);
     assert_eq!(kv.get("a").await.unwrap().unwrap().version, Some(1));
 }
 
 #[tokio::test]
-async fn a_lost_answer_to_a_guarded_write_is_never_modified_exists_or_not_found() {
+async fn a_lost_reply_to_a_guarded_write_is_never_modified_exists_or_not_found() {
     let (faulty, kv) = store();
-    faulty.lost_answers.store(1, Ordering::SeqCst);
+    faulty.lost_replies.store(1, Ordering::SeqCst);
     let created = kv.create("a", "1").await;
     assert!(created.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |_| true), "{created:?}");
     let pair = kv.get("a").await.unwrap().unwrap();
     assert_eq!(pair.version, Some(1));
 
-    faulty.lost_answers.store(1, Ordering::SeqCst);
+    faulty.lost_replies.store(1, Ordering::SeqCst);
     let set = kv.put("a", "2").if_unchanged(&pair).await;
     assert!(set.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |_| true), "{set:?}");
     assert_eq!(kv.get("a").await.unwrap().unwrap().version, Some(2));
 
-    faulty.lost_answers.store(1, Ordering::SeqCst);
+    faulty.lost_replies.store(1, Ordering::SeqCst);
     let deleted = kv.delete("a").await;
     assert!(deleted.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |_| true), "{deleted:?}");
     assert_eq!(kv.get("a").await.unwrap(), None);
@@ -130,19 +130,19 @@ async fn a_guarded_write_whose_request_was_lost_is_repeated() {
 #[tokio::test]
 async fn what_cannot_be_settled_stays_ambiguous() {
     let (faulty, kv) = store();
-    faulty.silent_after_answer.store(true, Ordering::SeqCst);
-    faulty.lost_answers.store(1, Ordering::SeqCst);
+    faulty.silent_after_reply.store(true, Ordering::SeqCst);
+    faulty.lost_replies.store(1, Ordering::SeqCst);
     let error = soon("the deadline", kv.create("a", "1").timeout(SHORT)).await.unwrap_err();
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
 }
 
 #[tokio::test]
 async fn a_conditional_write_that_is_done_is_never_safe_to_repeat() {
-    // The first try is lost on its way, the guard still holds; the second is done, and its answer is lost.
+    // The first try is lost on its way, the guard still holds; the second is done, and its reply is lost.
     let (faulty, kv) = store();
     kv.put("a", "1").await.unwrap();
     faulty.lost_requests.store(1, Ordering::SeqCst);
-    faulty.lost_answers.store(1, Ordering::SeqCst);
+    faulty.lost_replies.store(1, Ordering::SeqCst);
     let set = kv.put("a", "2").if_value("1").await;
     assert!(set.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |_| true), "{set:?}");
     assert_eq!(kv.get("a").await.unwrap().unwrap().version, Some(2));
@@ -199,7 +199,7 @@ async fn calls_that_share_a_watch_or_a_lease_do_not_queue_up_their_deadlines() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn closing_a_store_that_does_not_answer_takes_one_deadline_and_not_one_for_each_lease() {
+async fn closing_a_store_that_does_not_reply_takes_one_deadline_and_not_one_for_each_lease() {
     let faulty = Arc::new(Faulty::default());
     let kv = open(Arc::clone(&faulty) as _, &Options::new().timeout(Duration::from_millis(200)));
     for _ in 0..50 {
@@ -271,7 +271,7 @@ async fn a_lease_that_the_store_has_ended_does_not_hold_up_the_next_lock() {
 async fn a_ttl_that_ends_before_the_write_is_an_error_and_no_endless_try() {
     let kv = crate::common::store();
     for _ in 0..20 {
-        let taken = soon("an answer", kv.lock("job").ttl(Duration::from_millis(1))).await;
+        let taken = soon("a reply", kv.lock("job").ttl(Duration::from_millis(1))).await;
         if let Err(error) = taken {
             assert_eq!((error.kind(), error.retry()), (&ErrorKind::LockLost, Retry::Safe), "{error}");
         }

@@ -111,7 +111,7 @@ async fn a_waiter_whose_key_was_deleted_loses_the_lock_and_its_fenced_writes_are
     watched(&faulty, &queue[0], 2).await;
     delete(&faulty, &queue[1]).await;
     held.release().await.unwrap();
-    let next = soon("the next one is answered", waiting).await.unwrap().unwrap();
+    let next = soon("the next one gets the lock", waiting).await.unwrap().unwrap();
     assert_eq!(*kv.put("x", "1").fence(&next).await.unwrap_err().kind(), ErrorKind::LockLost);
     assert_eq!(*soon("the loss", next.lost()).await.kind(), ErrorKind::LockLost);
     assert!(!next.is_held());

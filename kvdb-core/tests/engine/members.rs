@@ -43,8 +43,8 @@ async fn a_watch_asked_of_a_member_that_lags_begins_where_it_should() {
 #[tokio::test]
 async fn a_watch_that_moves_to_a_member_that_lags_goes_on() {
     let (faulty, kv) = store();
-    let (script, lines) = tokio::sync::mpsc::unbounded_channel();
-    *faulty.script.lock().unwrap() = Some(lines);
+    let (script, batches) = tokio::sync::mpsc::unbounded_channel();
+    *faulty.script.lock().unwrap() = Some(batches);
     let mut watch = kv.watch_key("a").await.unwrap();
     let quiet = kv.put("b", "1").await.unwrap().modified_index;
     script.send(Changes::Progress(quiet)).unwrap();
@@ -60,11 +60,11 @@ async fn a_watch_that_moves_to_a_member_that_lags_goes_on() {
 #[tokio::test]
 async fn after_a_restore_a_watch_ends_or_delivers_the_differences() {
     let (faulty, kv) = store();
-    let (script, lines) = tokio::sync::mpsc::unbounded_channel();
+    let (script, batches) = tokio::sync::mpsc::unbounded_channel();
     for _ in 0..5 {
         kv.put("d/lost", "1").await.unwrap();
     }
-    *faulty.script.lock().unwrap() = Some(lines);
+    *faulty.script.lock().unwrap() = Some(batches);
     let mut fails = kv.watch_tree("d").await.unwrap();
     let mut goes_on = kv.watch_tree("d").on_gap(OnGap::Resync).await.unwrap();
     faulty.restore();

@@ -54,7 +54,7 @@ fn flags_become_conditions_and_contradictions_are_refused() {
 }
 
 #[tokio::test]
-async fn a_read_pair_says_where_it_stands_in_history() {
+async fn a_read_pair_has_its_revisions() {
     let kv = store();
     let first = kv.put("a", "1").await.unwrap();
     kv.put("b", "1").await.unwrap();

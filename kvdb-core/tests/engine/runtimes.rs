@@ -14,7 +14,7 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
 }
 
-/// A store that answers over a line, so that calls wait.
+/// A store that replies after a delay, so that calls wait.
 async fn store() -> Handle {
     open(Arc::new(Faulty::default()), &Options::new())
 }
@@ -61,7 +61,7 @@ fn a_call_under_way_ends_with_the_runtime() {
         let Either::Right((_, call)) =
             futures_util::future::select(call, std::pin::pin!(tokio::time::sleep(Duration::from_millis(20)))).await
         else {
-            panic!("it was answered")
+            panic!("it has returned")
         };
         let ended = std::thread::spawn(move || drop(first));
         let error = soon("its end", call).await.unwrap_err();

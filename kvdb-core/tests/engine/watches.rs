@@ -172,8 +172,8 @@ async fn state(backend: &dyn Backend) -> Changes {
 async fn an_older_state_does_not_undo_delivered_events() {
     let faulty = Arc::new(Faulty::default());
     faulty.forgets.store(true, Ordering::SeqCst);
-    let (script, lines) = tokio::sync::mpsc::unbounded_channel();
-    *faulty.script.lock().unwrap() = Some(lines);
+    let (script, batches) = tokio::sync::mpsc::unbounded_channel();
+    *faulty.script.lock().unwrap() = Some(batches);
     let kv = open(faulty.clone(), &Options::new());
     kv.put("d/a", "1").await.unwrap();
     // The shared watch breaks and reads the state. After another write, a new watch starts and reads a newer state.

@@ -53,7 +53,7 @@ async fn a_port_that_is_none_is_refused_before_anything_is_asked() {
     }
 }
 
-/// A memory store that has users and members: it notes what it is asked and answers by the kind of the question.
+/// A memory store that has users and members: it records each request and returns a reply of the same kind.
 struct Administered {
     inner: Arc<dyn Backend>,
     asked: Mutex<Vec<AdminRequest>>,
@@ -178,7 +178,7 @@ async fn a_defragmentation_has_its_own_time_and_no_other() {
 }
 
 #[tokio::test]
-async fn what_is_set_on_a_store_is_what_it_answers() {
+async fn what_is_set_on_a_store_is_what_it_returns() {
     let kv = store();
     assert_eq!((kv.get_lock_hold_duration(), kv.get_lock_try_duration()), (Duration::ZERO, DefaultLockTryDuration));
     kv.set_lock_hold_duration(Duration::from_secs(5));

@@ -7,7 +7,7 @@ use kvdb_core::{ErrorKind, Handle};
 
 use crate::common::store;
 
-/// A store where `key` has the value `old`, and the pair that writing it answered.
+/// A store where `key` has the value `old`, and the pair that writing it returned.
 async fn present() -> (Handle, KvPair) {
     let kv = store();
     kv.put("key", "older", 0).await.unwrap();
@@ -66,7 +66,7 @@ async fn each_failed_condition_has_its_own_error_and_writes_nothing() {
 }
 
 #[tokio::test]
-async fn an_absent_key_is_created_by_index_zero_and_not_found_by_all_else() {
+async fn an_absent_key_is_created_by_revision_zero_and_not_found_by_all_else() {
     let (kv, pair) = present().await;
     kv.delete("key").await.unwrap();
     for (flags, previous) in [
@@ -99,7 +99,7 @@ async fn the_ttl_flag_writes_with_the_pairs_ttl_and_its_absence_makes_the_key_pe
 }
 
 #[tokio::test]
-async fn a_race_by_index_has_one_winner() {
+async fn a_race_by_revision_has_one_winner() {
     let (kv, pair) = present().await;
     let mut racers = tokio::task::JoinSet::new();
     for _ in 0..16 {
@@ -112,7 +112,7 @@ async fn a_race_by_index_has_one_winner() {
 }
 
 #[tokio::test]
-async fn compare_and_delete_answers_the_old_pair_and_without_a_flag_compares_the_value() {
+async fn compare_and_delete_returns_the_old_pair_and_without_a_flag_compares_the_value() {
     for flags in [KVFlags::empty(), KVTTL, KVModifiedIndex, KVCreatedIndex, KVPrevExists] {
         let (kv, pair) = present().await;
         let old = kv.compare_and_delete(&pair, flags).await.unwrap();

@@ -83,7 +83,7 @@ async fn get_val_decodes_json_and_leaves_the_target_alone_when_it_cannot() {
 }
 
 #[tokio::test]
-async fn get_with_copy_answers_what_the_copy_makes_of_the_value() {
+async fn get_with_copy_returns_what_the_copy_makes_of_the_value() {
     let kv = store();
     kv.put("a", "abc", 0).await.unwrap();
     assert_eq!(kv.get_with_copy("a", |value| value.len()).await.unwrap(), 3);
@@ -129,7 +129,7 @@ async fn keys_are_first_level_names() {
 }
 
 #[tokio::test]
-async fn deleting_answers_the_old_pair_and_a_tree_spares_its_siblings() {
+async fn deleting_returns_the_old_pair_and_a_tree_spares_its_siblings() {
     let kv = store();
     let put = kv.put("t/a", "1", 0).await.unwrap();
     for key in ["t/b/c", "t", "tt/a"] {

@@ -195,7 +195,7 @@ async fn cancel_waits_for_the_call_under_way() {
 
 #[tokio::test]
 async fn cancel_from_inside_makes_the_call_under_way_the_last() {
-    for answer in [Ok(()), Err(())] {
+    for result in [Ok(()), Err(())] {
         let kv = store();
         let (delivered, mut received) = mpsc::unbounded_channel();
         let own: Arc<OnceLock<CallbackWatch>> = Arc::default();
@@ -205,7 +205,7 @@ async fn cancel_from_inside_makes_the_call_under_way_the_last() {
                 own.get().unwrap().cancel();
                 own.get().unwrap().cancel();
                 delivered.send(change.map(|pair| pair.value)).unwrap();
-                answer.map_err(|()| unused())
+                result.map_err(|()| unused())
             })
             .await
             .unwrap()

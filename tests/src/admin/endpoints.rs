@@ -6,9 +6,9 @@ use kvdb::{AdminRequest, ErrorKind, Options, Retry};
 use kvdb_testsuite::help::expect_kind;
 use kvdb_testsuite::{Proof, ensure, ensure_eq};
 
-use super::{Place, blocking};
+use super::{Fixture, blocking};
 
-pub(super) async fn set(on: Place) -> Proof {
+pub(super) async fn set(on: Fixture) -> Proof {
     let all = on.cluster.endpoints();
     let kv = on.open_at(&all[..1], "app", Options::new()).await?;
     ensure_eq!(kv.get_endpoints().await?, all[..1]);
@@ -39,7 +39,7 @@ pub(super) async fn set(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn defragment(on: Place) -> Proof {
+pub(super) async fn defragment(on: Fixture) -> Proof {
     const VALUE: usize = 1 << 20;
     let kv = on.open().await?;
     for n in 0..8 {

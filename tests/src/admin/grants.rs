@@ -6,11 +6,11 @@ use kvdb::{ErrorKind, Options, PermissionType, Secret};
 use kvdb_testsuite::help::expect_kind;
 use kvdb_testsuite::{Proof, ensure, ensure_eq};
 
-use super::Place;
+use super::Fixture;
 
 const WORD: &str = "word";
 
-pub(super) async fn each(on: Place) -> Proof {
+pub(super) async fn each(on: Fixture) -> Proof {
     let root = on.root().await?;
     for key in ["a/b/c", "a/b", "a/bc", "a", "ab/c"] {
         root.put(key, "1").await?;
@@ -54,23 +54,23 @@ pub(super) async fn each(on: Place) -> Proof {
 }
 
 /// Returns whether this user may read a key, and whether it may write it.
-async fn by_etcdctl(on: &Place, user: &str, key: &str) -> Proof<(bool, bool)> {
+async fn by_etcdctl(on: &Fixture, user: &str, key: &str) -> Proof<(bool, bool)> {
     let user = format!("--user={user}:{WORD}");
     let (reads, _) = on.etcdctl(&["get", key, &user]).await?;
     let (writes, _) = on.etcdctl(&["put", key, "1", &user]).await?;
     Ok((reads, writes))
 }
 
-fn allowed<T: std::fmt::Debug>(answer: kvdb::Result<T>, may: bool) -> Proof {
+fn allowed<T: std::fmt::Debug>(result: kvdb::Result<T>, may: bool) -> Proof {
     if may {
-        answer?;
+        result?;
         return Ok(());
     }
-    expect_kind(answer, &ErrorKind::PermissionDenied)?;
+    expect_kind(result, &ErrorKind::PermissionDenied)?;
     Ok(())
 }
 
-pub(super) async fn locks(on: Place) -> Proof {
+pub(super) async fn locks(on: Fixture) -> Proof {
     let root = on.root().await?;
     root.add_user("me", WORD).await?;
     root.grant_user_access("me", PermissionType::ReadWrite, "a").await?;
@@ -100,7 +100,7 @@ pub(super) async fn locks(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn revoked(on: Place) -> Proof {
+pub(super) async fn revoked(on: Fixture) -> Proof {
     let root = on.root().await?;
     root.add_user("me", WORD).await?;
     root.grant_user_access("me", PermissionType::ReadWrite, "a").await?;
@@ -121,7 +121,7 @@ pub(super) async fn revoked(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn whole_domain(on: Place) -> Proof {
+pub(super) async fn whole_domain(on: Fixture) -> Proof {
     let root = on.root().await?;
     root.add_user("me", WORD).await?;
     root.grant_user_access("me", PermissionType::ReadWrite, "").await?;

@@ -5,7 +5,7 @@ use kvdb::prelude::*;
 use kvdb::{AdminReply, AdminRequest, CallOptions, MemberInfo};
 use kvdb_testsuite::{Proof, ensure, ensure_eq, fail};
 
-use super::{Place, blocking};
+use super::{Fixture, blocking};
 
 /// The time limit for each member, far more than a running one needs on a busy machine.
 const WITHIN: Duration = Duration::from_secs(3);
@@ -21,7 +21,7 @@ async fn list(kv: &Handle) -> Proof<BTreeMap<u64, MemberInfo>> {
 }
 
 /// Lists again and again until exactly these members are healthy and exactly these have replied.
-async fn until(kv: &Handle, healthy: &[u64], answered: &[u64]) -> Proof<BTreeMap<u64, MemberInfo>> {
+async fn until(kv: &Handle, healthy: &[u64], replied: &[u64]) -> Proof<BTreeMap<u64, MemberInfo>> {
     let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
     loop {
         let members = list(kv).await?;
@@ -30,13 +30,13 @@ async fn until(kv: &Handle, healthy: &[u64], answered: &[u64]) -> Proof<BTreeMap
             members.iter().filter(|(_, member)| holds(member)).map(|(id, _)| *id).collect()
         };
         let seen = (those(|member| member.healthy), those(|member| member.latency.is_some()));
-        if seen == (set(healthy), set(answered)) {
+        if seen == (set(healthy), set(replied)) {
             return Ok(members);
         }
     }
 }
 
-pub(super) async fn unhealthy(on: Place) -> Proof {
+pub(super) async fn unhealthy(on: Fixture) -> Proof {
     let kv = on.open().await?;
     let written = kv.put("k", "1").await?.modified_index;
     let cluster = on.cluster.clone();
@@ -72,7 +72,7 @@ pub(super) async fn unhealthy(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn no_quorum(on: Place) -> Proof {
+pub(super) async fn no_quorum(on: Fixture) -> Proof {
     let kv = on.open().await?;
     kv.put("k", "1").await?;
     for index in [0, 1] {

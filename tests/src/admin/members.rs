@@ -7,7 +7,7 @@ use kvdb::{AdminRequest, CallOptions, ErrorKind, Options, Retry};
 use kvdb_testsuite::help::expect_kind;
 use kvdb_testsuite::{Proof, ensure, ensure_eq, fail};
 
-use super::{Place, blocking};
+use super::{Fixture, blocking};
 
 const HOST: &str = "127.0.0.1";
 
@@ -17,11 +17,11 @@ fn initial_cluster(urls: &BTreeMap<String, Vec<String>>) -> String {
     all.collect::<Vec<_>>().join(",")
 }
 
-fn names(on: &Place) -> Vec<String> {
+fn names(on: &Fixture) -> Vec<String> {
     on.cluster.members().iter().map(|member| member.name().to_owned()).collect()
 }
 
-pub(super) async fn learner(on: Place) -> Proof {
+pub(super) async fn learner(on: Fixture) -> Proof {
     // In its first 5 s the cluster returns that it is not healthy. The call waits for that.
     let kv = on.open().await?;
     let spare = on.cluster.spare()?;
@@ -67,7 +67,7 @@ pub(super) async fn learner(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn moved(on: Place) -> Proof {
+pub(super) async fn moved(on: Fixture) -> Proof {
     let kv = on.open().await?;
     let all = names(&on);
     let (spare, name) = (on.cluster.spare()?, all[0].clone());
@@ -97,14 +97,14 @@ pub(super) async fn moved(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn removed(on: Place) -> Proof {
+pub(super) async fn removed(on: Fixture) -> Proof {
     let kv = on.open().await?;
     let there = async || -> Proof<bool> { Ok(kv.list_members().await?.len() == 4) };
     kv.add_learner("10.0.0.10", "2380", "new").await?;
     for other in ["10.0.0.1", "0.0.10", "10.0.0.10:238", "10.0.0.100"] {
         // An invalid address, or one of another member.
-        let answer = kv.remove_member("new", other).await;
-        ensure!(answer.is_ok() || answer.is_err_and(|error| *error.kind() == ErrorKind::InvalidArgument), "{other}");
+        let result = kv.remove_member("new", other).await;
+        ensure!(result.is_ok() || result.is_err_and(|error| *error.kind() == ErrorKind::InvalidArgument), "{other}");
         ensure!(there().await?, "{other} is 10.0.0.10");
     }
     // Other members have its host, but not its port.
@@ -126,7 +126,7 @@ pub(super) async fn removed(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn leaves(on: Place) -> Proof {
+pub(super) async fn leaves(on: Fixture) -> Proof {
     let all = on.cluster.endpoints();
     let leader = on.cluster.clone();
     let leader = blocking(move || leader.leader()).await?;
@@ -163,7 +163,7 @@ pub(super) async fn leaves(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn unknown(on: Place) -> Proof {
+pub(super) async fn unknown(on: Fixture) -> Proof {
     let kv = on.open().await?;
     let name = names(&on).swap_remove(0);
     for wrong in ["nobody", "", &name[..name.len() - 1]] {

@@ -20,7 +20,7 @@ use libtest_mimic::{Failed, Trial};
 /// The time limit of a test, far more than it needs on a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);
 
-type Run = fn(Place) -> std::pin::Pin<Box<dyn Future<Output = Proof> + Send>>;
+type Run = fn(Fixture) -> std::pin::Pin<Box<dyn Future<Output = Proof> + Send>>;
 
 /// What a test needs.
 #[derive(Clone, Copy)]
@@ -32,7 +32,7 @@ enum Needs {
 }
 
 /// The tests, by their names without the store.
-const TRIALS: &[(&str, Needs, Run)] = &[
+const TESTS: &[(&str, Needs, Run)] = &[
     ("11.1 a user is added with its role and removed with it", Needs::Users, |on| Box::pin(users::added(on))),
     ("11.1 a call that failed half way is completed by a retry", Needs::Users, |on| Box::pin(users::half_way(on))),
     ("11.1 a role that other users have stays", Needs::Users, |on| Box::pin(users::shared_role(on))),
@@ -60,12 +60,12 @@ const TRIALS: &[(&str, Needs, Run)] = &[
 
 /// Returns the tests. Without etcd in `stores`, none is run.
 #[must_use]
-pub fn trials(stores: &[&'static str]) -> Vec<Trial> {
+pub fn tests(stores: &[&'static str]) -> Vec<Trial> {
     let name = kvdb_etcd::FACTORY.name;
     let skipped = !stores.contains(&name);
-    let all = TRIALS.iter().map(|(trial, needs, run)| {
+    let all = TESTS.iter().map(|(test, needs, run)| {
         let (needs, run) = (*needs, *run);
-        Trial::test(format!("{trial} [{name}]"), move || start(needs, run)).with_ignored_flag(skipped)
+        Trial::test(format!("{test} [{name}]"), move || start(needs, run)).with_ignored_flag(skipped)
     });
     all.collect()
 }
@@ -75,19 +75,19 @@ fn start(needs: Needs, run: Run) -> Result<(), Failed> {
         Needs::Users => EtcdSetup::default().auth(),
         Needs::Three => EtcdSetup::default().nodes(3),
     };
-    let place = Place { cluster: Arc::new(Etcd::start(setup)?) };
+    let fixture = Fixture { cluster: Arc::new(Etcd::start(setup)?) };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let proof = runtime.block_on(async { tokio::time::timeout(LIMIT, run(place)).await.map_err(|_| "over time") })?;
+    let proof = runtime.block_on(async { tokio::time::timeout(LIMIT, run(fixture)).await.map_err(|_| "over time") })?;
     proof.map_err(|failure| Failed::from(failure.to_string()))
 }
 
 /// A cluster, and how to open it.
 #[derive(Clone)]
-struct Place {
+struct Fixture {
     cluster: Arc<Etcd>,
 }
 
-impl Place {
+impl Fixture {
     /// Opens the domain `app` on all members.
     async fn open(&self) -> Proof<Handle> {
         self.open_at(&self.cluster.endpoints(), "app", Options::new()).await

@@ -5,9 +5,9 @@ use kvdb::prelude::*;
 use kvdb::{AdminReply, AdminRequest, ErrorKind, PermissionType, Secret};
 use kvdb_testsuite::{Proof, ensure, ensure_eq, fail};
 
-use super::Place;
+use super::Fixture;
 
-pub(super) async fn every_call(on: Place) -> Proof {
+pub(super) async fn every_call(on: Fixture) -> Proof {
     let root = on.root().await?;
     root.add_user("me", "word").await?;
     root.grant_user_access("me", PermissionType::ReadWrite, "").await?;

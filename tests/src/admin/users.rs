@@ -5,10 +5,10 @@ use kvdb_servers::ROOT;
 use kvdb_testsuite::help::expect_kind;
 use kvdb_testsuite::{Proof, ensure, ensure_eq, fail};
 
-use super::{Place, blocking};
+use super::{Fixture, blocking};
 use crate::command::command;
 
-pub(super) async fn added(on: Place) -> Proof {
+pub(super) async fn added(on: Fixture) -> Proof {
     let root = on.root().await?;
     root.add_user("me", "word").await?;
     // The user exists, but may do nothing yet.
@@ -33,14 +33,14 @@ pub(super) async fn added(on: Place) -> Proof {
 }
 
 /// Opens the store as this user and makes a call. A missing right is no error here.
-async fn logged_in(on: &Place, user: &str, password: &str) -> kvdb::Result<()> {
+async fn logged_in(on: &Fixture, user: &str, password: &str) -> kvdb::Result<()> {
     match on.open_as(user, password).await?.get("k").await {
         Err(error) if *error.kind() != ErrorKind::PermissionDenied => Err(error),
         _ => Ok(()),
     }
 }
 
-pub(super) async fn listed(on: Place) -> Proof {
+pub(super) async fn listed(on: Fixture) -> Proof {
     let root = on.root().await?;
     root.add_user("me", "word").await?;
     root.add_user("you", "word").await?;
@@ -73,7 +73,7 @@ pub(super) async fn listed(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn half_way(on: Place) -> Proof {
+pub(super) async fn half_way(on: Fixture) -> Proof {
     let root = on.root().await?;
     on.must(&["role", "add", "one"]).await?;
     root.add_user("one", "word").await?;
@@ -96,7 +96,7 @@ pub(super) async fn half_way(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn shared_role(on: Place) -> Proof {
+pub(super) async fn shared_role(on: Fixture) -> Proof {
     let root = on.root().await?;
     root.add_user("team", "word").await?;
     on.must(&["user", "add", "colleague:word"]).await?;
@@ -109,7 +109,7 @@ pub(super) async fn shared_role(on: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn taken(on: Place) -> Proof {
+pub(super) async fn taken(on: Fixture) -> Proof {
     let root = on.root().await?;
     // A new user with this name would get the rights of the existing role.
     on.must(&["role", "add", "mighty"]).await?;

@@ -2,7 +2,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 /// Nanoseconds since the history began, by its own monotonic clock.
-pub type Moment = u64;
+pub type Timestamp = u64;
 
 /// The condition of a part of a call. Every write writes a unique number as the value, which identifies the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub enum Refusal {
 
 /// How a part of a call ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Reply {
     /// The condition held and the call was applied. It returned this pair: the one that was read, written or deleted.
     Done(Option<Seen>),
     /// The condition did not hold.
@@ -75,7 +75,7 @@ pub struct Part {
     /// What it does to the key.
     pub effect: Effect,
     /// How that ended.
-    pub answer: Answer,
+    pub reply: Reply,
 }
 
 /// One call; its parts happened in one atomic step.
@@ -86,9 +86,9 @@ pub struct Call {
     /// Its name, for messages.
     pub verb: &'static str,
     /// The time before the call.
-    pub invoked: Moment,
+    pub invoked: Timestamp,
     /// The time after the call has returned.
-    pub returned: Moment,
+    pub returned: Timestamp,
     /// What it did to each of its keys.
     pub parts: Vec<Part>,
     /// The revision of its writes, or the one that its reads show.
@@ -99,19 +99,19 @@ impl Call {
     /// Whether it certainly wrote something.
     #[must_use]
     pub fn wrote(&self) -> bool {
-        self.parts.iter().any(|part| part.effect != Effect::Read && matches!(part.answer, Answer::Done(_)))
+        self.parts.iter().any(|part| part.effect != Effect::Read && matches!(part.reply, Reply::Done(_)))
     }
 
     /// Whether its outcome is unknown.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
-        self.parts.iter().any(|part| part.answer == Answer::Unknown)
+        self.parts.iter().any(|part| part.reply == Reply::Unknown)
     }
 
     /// Whether its outcome is known: it was applied, or its condition did not hold.
     #[must_use]
-    pub fn is_answered(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part.answer, Answer::Done(_) | Answer::Refused(_)))
+    pub fn has_reply(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part.reply, Reply::Done(_) | Reply::Refused(_)))
     }
 }
 
@@ -131,8 +131,8 @@ impl Default for History {
 impl History {
     /// The present moment.
     #[must_use]
-    pub fn now(&self) -> Moment {
-        u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(Moment::MAX)
+    pub fn now(&self) -> Timestamp {
+        u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(Timestamp::MAX)
     }
 
     /// Notes a call that has ended.

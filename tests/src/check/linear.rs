@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 
 use super::register::{Held, Names, step};
-use super::{Answer, Call, Effect, Moment, Part, When};
+use super::{Call, Effect, Part, Reply, Timestamp, When};
 
 /// The most states to search for one key. A run that needs more is an error, because it was not decided: use fewer
 /// calls per key.
@@ -35,7 +35,7 @@ pub fn check(calls: &[Call]) -> Result<Checked, String> {
     let mut names: HashMap<&str, Names> = HashMap::new();
     for call in calls {
         for part in &call.parts {
-            if let Answer::Done(Some(seen)) = part.answer
+            if let Reply::Done(Some(seen)) = part.reply
                 && part.effect != Effect::Delete
             {
                 names.entry(&part.key).or_default().insert(seen.modified, seen.id);
@@ -60,33 +60,33 @@ pub fn check(calls: &[Call]) -> Result<Checked, String> {
 struct Item {
     client: usize,
     verb: &'static str,
-    invoked: Moment,
-    returned: Moment,
+    invoked: Timestamp,
+    returned: Timestamp,
     asked: (When, Effect),
-    answer: Answer,
+    reply: Reply,
 }
 
 impl Item {
     fn of(call: &Call, part: &Part) -> Option<Self> {
-        let unknown = part.answer == Answer::Unknown;
-        if part.answer == Answer::Failed || unknown && part.effect == Effect::Read {
+        let unknown = part.reply == Reply::Unknown;
+        if part.reply == Reply::Failed || unknown && part.effect == Effect::Read {
             return None;
         }
         Some(Self {
             client: call.client,
             verb: call.verb,
             invoked: call.invoked,
-            returned: if unknown { Moment::MAX } else { call.returned },
+            returned: if unknown { Timestamp::MAX } else { call.returned },
             asked: (part.when, part.effect),
-            answer: part.answer,
+            reply: part.reply,
         })
     }
 }
 
 impl fmt::Display for Item {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { client, verb, invoked, returned, asked: (when, effect), answer } = self;
-        write!(f, "client {client} {verb} ({when:?}, {effect:?}) from {invoked} to {returned}: {answer:?}")
+        let Self { client, verb, invoked, returned, asked: (when, effect), reply } = self;
+        write!(f, "client {client} {verb} ({when:?}, {effect:?}) from {invoked} to {returned}: {reply:?}")
     }
 }
 
@@ -111,8 +111,8 @@ struct Frame {
 
 impl<'a> Search<'a> {
     fn new(mut items: Vec<Item>, names: &'a Names) -> Self {
-        items.sort_by_key(|item| (item.returned == Moment::MAX, item.invoked));
-        let known = items.partition_point(|item| item.returned != Moment::MAX);
+        items.sort_by_key(|item| (item.returned == Timestamp::MAX, item.invoked));
+        let known = items.partition_point(|item| item.returned != Timestamp::MAX);
         let done = vec![0; items.len().div_ceil(64)];
         Self { items, known, names, done, low: 0 }
     }
@@ -128,7 +128,7 @@ impl<'a> Search<'a> {
     /// The candidates for the next call: no other open call may have returned before it was invoked. Calls with an
     /// unknown outcome come last, because they are rarely needed.
     fn candidates(&self) -> Vec<usize> {
-        let mut first_return = Moment::MAX;
+        let mut first_return = Timestamp::MAX;
         let mut candidates = Vec::new();
         for n in self.low..self.known {
             let item = &self.items[n];
@@ -167,8 +167,8 @@ impl<'a> Search<'a> {
                 continue;
             };
             frame.next += 1;
-            let Item { asked, answer, .. } = self.items[item];
-            let Some(next) = step(state, asked, answer, self.names) else { continue };
+            let Item { asked, reply, .. } = self.items[item];
+            let Some(next) = step(state, asked, reply, self.names) else { continue };
             self.flip(item);
             if !seen.insert((self.done.clone(), next)) {
                 self.flip(item);

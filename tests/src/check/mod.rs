@@ -4,7 +4,7 @@
 //! [`replay`] compares the results with the store's own history, if it has one. [`kvdb_testsuite::checker`] checks the
 //! events of watches.
 
-mod cuts;
+mod batches;
 mod history;
 pub mod linear;
 mod register;
@@ -12,6 +12,6 @@ pub mod replay;
 #[cfg(test)]
 mod tests;
 
-pub use cuts::Cuts;
-pub use history::{Answer, Call, Effect, History, Moment, Part, Refusal, Seen, When};
+pub use batches::Batches;
+pub use history::{Call, Effect, History, Part, Refusal, Reply, Seen, Timestamp, When};
 pub use replay::Written;

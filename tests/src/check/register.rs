@@ -1,6 +1,6 @@
 use std::collections::HashMap;
 
-use super::{Answer, Effect, Refusal, Seen, When};
+use super::{Effect, Refusal, Reply, Seen, When};
 
 /// The state of one key: its last write, the write that created it, and the number of writes since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -17,7 +17,7 @@ pub(super) type Names = HashMap<u64, u64>;
 pub(super) fn step(
     state: Option<Held>,
     (when, effect): (When, Effect),
-    answer: Answer,
+    reply: Reply,
     names: &Names,
 ) -> Option<Option<Held>> {
     let holds = match when {
@@ -34,20 +34,20 @@ pub(super) fn step(
             None => Held { id, first: id, version: 1 },
         }),
     };
-    match answer {
-        Answer::Unknown => holds.then_some(next),
-        Answer::Done(seen) => {
+    match reply {
+        Reply::Unknown => holds.then_some(next),
+        Reply::Done(seen) => {
             let shown = if effect == Effect::Delete { state } else { next };
             (holds && agrees(shown, seen, names)).then_some(next)
         }
-        Answer::Refused(refusal) => {
+        Reply::Refused(refusal) => {
             let delivered = match refusal {
                 Refusal::Absent => state.is_none(),
                 Refusal::Present | Refusal::Other => state.is_some(),
             };
             (!holds && delivered).then_some(state)
         }
-        Answer::Failed => Some(state),
+        Reply::Failed => Some(state),
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::{Answer, Call, Effect, Moment, Part, Seen, When};
+use super::{Call, Effect, Part, Reply, Seen, Timestamp, When};
 
 /// One change of a key in the store's history.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct Found {
     /// Results that differ from the history.
     pub wrong: Vec<String>,
     /// The number of calls with an unknown outcome that are in the history.
-    pub unknown_stand: usize,
+    pub unknown_applied: usize,
 }
 
 impl Found {
@@ -73,18 +73,18 @@ pub fn check(calls: &[Call], history: &[Written]) -> Found {
 }
 
 /// A part of a call, by the indexes of both.
-type Place = (usize, usize);
+type PartId = (usize, usize);
 
 struct Replay<'a> {
     calls: &'a [Call],
-    puts: HashMap<u64, Place>,
-    deletions: HashMap<(&'a str, u64), Place>,
+    puts: HashMap<u64, PartId>,
+    deletions: HashMap<(&'a str, u64), PartId>,
     /// Deletions with an unknown outcome that are not found yet.
-    maybe: HashMap<&'a str, Vec<Place>>,
+    maybe: HashMap<&'a str, Vec<PartId>>,
     state: BTreeMap<String, Seen>,
     /// The state of each key after each of its changes.
     past: HashMap<String, Vec<(u64, Option<Seen>)>>,
-    standing: HashMap<Place, u64>,
+    applied: HashMap<PartId, u64>,
     last: u64,
     found: Found,
 }
@@ -94,14 +94,14 @@ impl<'a> Replay<'a> {
         let (mut puts, mut deletions, mut maybe) = (HashMap::new(), HashMap::new(), HashMap::<_, Vec<_>>::new());
         for (n, call) in calls.iter().enumerate() {
             for (m, part) in call.parts.iter().enumerate() {
-                match (part.effect, part.answer) {
+                match (part.effect, part.reply) {
                     (Effect::Put(id), _) => {
                         puts.insert(id, (n, m));
                     }
-                    (Effect::Delete, Answer::Done(Some(seen))) => {
+                    (Effect::Delete, Reply::Done(Some(seen))) => {
                         deletions.insert((part.key.as_str(), seen.modified), (n, m));
                     }
-                    (Effect::Delete, Answer::Unknown) => maybe.entry(part.key.as_str()).or_default().push((n, m)),
+                    (Effect::Delete, Reply::Unknown) => maybe.entry(part.key.as_str()).or_default().push((n, m)),
                     _ => {}
                 }
             }
@@ -113,18 +113,18 @@ impl<'a> Replay<'a> {
             maybe,
             state: BTreeMap::new(),
             past: HashMap::new(),
-            standing: HashMap::new(),
+            applied: HashMap::new(),
             last: 0,
             found: Found::default(),
         }
     }
 
-    fn call(&self, place: Place) -> &'a Call {
-        &self.calls[place.0]
+    fn call(&self, part_id: PartId) -> &'a Call {
+        &self.calls[part_id.0]
     }
 
-    fn part(&self, place: Place) -> &'a Part {
-        &self.calls[place.0].parts[place.1]
+    fn part(&self, part_id: PartId) -> &'a Part {
+        &self.calls[part_id.0].parts[part_id.1]
     }
 
     fn walk(&mut self, written: &Written) {
@@ -155,7 +155,9 @@ impl<'a> Replay<'a> {
             self.found.wrong.push(format!("{written:?} over {before:?}"));
         }
         match self.puts.get(&id).copied() {
-            Some(place) if self.part(place).key == written.key => self.stands(place, written, before, after),
+            Some(part_id) if self.part(part_id).key == written.key => {
+                self.note_applied(part_id, written, before, after)
+            }
             _ => self.found.invented.push(format!("nobody wrote {written:?}")),
         }
         Some(after)
@@ -167,21 +169,21 @@ impl<'a> Replay<'a> {
             return None;
         };
         let gone = Seen { modified: written.revision, ..old };
-        if let Some(place) = self.deletions.get(&(written.key.as_str(), written.revision)).copied() {
-            self.stands(place, written, before, gone);
+        if let Some(part_id) = self.deletions.get(&(written.key.as_str(), written.revision)).copied() {
+            self.note_applied(part_id, written, before, gone);
             return None;
         }
         let parts = self.maybe.get(written.key.as_str()).map(Vec::as_slice).unwrap_or_default();
         // The earliest fitting call is chosen, because that allows the most orders.
-        let fits = |place: &&Place| {
-            !self.standing.contains_key(*place)
-                && match self.part(**place).when {
+        let fits = |part_id: &&PartId| {
+            !self.applied.contains_key(*part_id)
+                && match self.part(**part_id).when {
                     When::Is(id) => id == old.id,
                     _ => true,
                 }
         };
-        match parts.iter().filter(fits).min_by_key(|place| self.call(**place).invoked).copied() {
-            Some(place) => self.stands(place, written, before, gone),
+        match parts.iter().filter(fits).min_by_key(|part_id| self.call(**part_id).invoked).copied() {
+            Some(part_id) => self.note_applied(part_id, written, before, gone),
             None => self.found.invented.push(format!("nobody deleted {written:?}")),
         }
         None
@@ -189,9 +191,9 @@ impl<'a> Replay<'a> {
 
     /// Checks that this change is the part of a call: it has the returned pair, its condition held, and it was applied
     /// once.
-    fn stands(&mut self, place: Place, written: &Written, before: Option<Seen>, shown: Seen) {
-        let (call, part) = (self.call(place), self.part(place));
-        if let Some(earlier) = self.standing.insert(place, written.revision) {
+    fn note_applied(&mut self, part_id: PartId, written: &Written, before: Option<Seen>, shown: Seen) {
+        let (call, part) = (self.call(part_id), self.part(part_id));
+        if let Some(earlier) = self.applied.insert(part_id, written.revision) {
             self.found.doubled.push(format!("at {earlier} and {}: {call:?}", written.revision));
         }
         let holds = match part.when {
@@ -203,11 +205,11 @@ impl<'a> Replay<'a> {
         if !holds {
             self.found.wrong.push(format!("done over {before:?} at {}: {call:?}", written.revision));
         }
-        match part.answer {
-            Answer::Done(seen) if seen == Some(shown) => {}
-            Answer::Unknown => {}
-            Answer::Done(_) => self.found.wrong.push(format!("{shown:?} was answered so: {call:?}")),
-            Answer::Refused(_) | Answer::Failed => self.found.invented.push(format!("{shown:?} was refused: {call:?}")),
+        match part.reply {
+            Reply::Done(seen) if seen == Some(shown) => {}
+            Reply::Unknown => {}
+            Reply::Done(_) => self.found.wrong.push(format!("{shown:?} was returned as: {call:?}")),
+            Reply::Refused(_) | Reply::Failed => self.found.invented.push(format!("{shown:?} was refused: {call:?}")),
         }
     }
 
@@ -216,28 +218,28 @@ impl<'a> Replay<'a> {
         for (n, call) in self.calls.iter().enumerate() {
             let mut revisions = HashSet::new();
             for (m, part) in call.parts.iter().enumerate().filter(|(_, part)| part.effect != Effect::Read) {
-                match (self.standing.get(&(n, m)), part.answer) {
+                match (self.applied.get(&(n, m)), part.reply) {
                     (Some(revision), _) => {
                         revisions.insert(Some(*revision));
                     }
-                    (None, Answer::Done(_)) => self.found.lost.push(format!("{call:?}")),
+                    (None, Reply::Done(_)) => self.found.lost.push(format!("{call:?}")),
                     (None, _) => {
                         revisions.insert(None);
                     }
                 }
             }
             if revisions.len() > 1 {
-                self.found.wrong.push(format!("half of it stands: {call:?}"));
+                self.found.wrong.push(format!("half of it was applied: {call:?}"));
             }
-            let stood = revisions.into_iter().next().flatten();
-            self.found.unknown_stand += usize::from(stood.is_some() && call.is_unknown());
-            if let Some(stood) = stood
-                && call.revision.is_some_and(|delivered| delivered != stood)
+            let applied_at = revisions.into_iter().next().flatten();
+            self.found.unknown_applied += usize::from(applied_at.is_some() && call.is_unknown());
+            if let Some(applied_at) = applied_at
+                && call.revision.is_some_and(|delivered| delivered != applied_at)
             {
-                self.found.wrong.push(format!("stands at {stood}: {call:?}"));
+                self.found.wrong.push(format!("applied at {applied_at}: {call:?}"));
             }
             self.reads(call);
-            if let Some(revision) = call.revision.or(stood) {
+            if let Some(revision) = call.revision.or(applied_at) {
                 placed.push(Placed { call, revision, returned: returned(call) });
             }
         }
@@ -248,7 +250,7 @@ impl<'a> Replay<'a> {
     fn reads(&mut self, call: &Call) {
         let Some(revision) = call.revision else { return };
         for part in call.parts.iter().filter(|part| part.effect == Effect::Read) {
-            let Answer::Done(seen) = part.answer else { continue };
+            let Reply::Done(seen) = part.reply else { continue };
             let past = self.past.get(&part.key).map(Vec::as_slice).unwrap_or_default();
             let upto = past.partition_point(|(at, _)| *at <= revision);
             let there = upto.checked_sub(1).and_then(|n| past[n].1);
@@ -261,21 +263,22 @@ impl<'a> Replay<'a> {
     /// Checks that no call has an older revision than a call that returned before it began.
     fn in_real_time(&mut self, mut placed: Vec<Placed<'_>>) {
         placed.sort_by_key(|placed| placed.call.invoked);
-        let mut answered: Vec<(Moment, u64)> = placed.iter().map(|placed| (placed.returned, placed.revision)).collect();
-        answered.sort_unstable();
+        let mut replied: Vec<(Timestamp, u64)> =
+            placed.iter().map(|placed| (placed.returned, placed.revision)).collect();
+        replied.sort_unstable();
         let (mut next, mut greatest) = (0, 0);
         for Placed { call, revision, .. } in placed {
-            while let Some((_, earlier)) = answered.get(next).filter(|(returned, _)| *returned < call.invoked) {
+            while let Some((_, earlier)) = replied.get(next).filter(|(returned, _)| *returned < call.invoked) {
                 greatest = greatest.max(*earlier);
                 next += 1;
             }
-            let writes = call.parts.iter().any(|part| part.effect != Effect::Read && part.answer != Answer::Failed);
+            let writes = call.parts.iter().any(|part| part.effect != Effect::Read && part.reply != Reply::Failed);
             let late =
                 if writes && (call.wrote() || call.is_unknown()) { revision <= greatest } else { revision < greatest };
             if late {
                 self.found
                     .stale
-                    .push(format!("{greatest} was answered before it began, it is at {revision}: {call:?}"));
+                    .push(format!("{greatest} was returned before it began, it is at {revision}: {call:?}"));
             }
         }
     }
@@ -284,9 +287,9 @@ impl<'a> Replay<'a> {
 struct Placed<'a> {
     call: &'a Call,
     revision: u64,
-    returned: Moment,
+    returned: Timestamp,
 }
 
-fn returned(call: &Call) -> Moment {
-    if call.is_unknown() { Moment::MAX } else { call.returned }
+fn returned(call: &Call) -> Timestamp {
+    if call.is_unknown() { Timestamp::MAX } else { call.returned }
 }

@@ -103,7 +103,7 @@ pub(super) async fn lost(on: On) -> Proof {
     let (kvi, other) = (on.kvi().await?, on.kvi().await?);
     kvi.dist_lock().await?;
     // Another client deletes the lock's key in the store.
-    let backend = on.place.connect(&Options::new()).await?;
+    let backend = on.fixture.connect(&Options::new()).await?;
     let directory = if on.has(Capabilities::ETCD_LOCKS) { DIST_LOCK_KEY } else { "_kvdb/lock" };
     let range = KeyRange::prefix(format!("{}/{directory}/", on.domain).as_bytes());
     let pages: Vec<_> = backend.list(&range, &Scan::default()).try_collect().await?;
@@ -112,14 +112,14 @@ pub(super) async fn lost(on: On) -> Proof {
     let ops = keys.into_iter().map(|key| Op::Delete { key, previous: false }).collect();
     backend.commit(&Batch { guards: Vec::new(), ops }).await?;
     soon("the lock for another handle", other.dist_lock()).await??;
-    eventually("the handle learns of the loss", || async {
+    eventually("the handle detects the loss", || async {
         Ok(matches!(kvi.dist_timed_lock(0).await, Err(error) if matches!(error.kind(), ErrorKind::LockTimeout { .. })))
     })
     .await?;
     kvi.dist_unlock().await?;
     is_taken(&kvi).await?;
     other.dist_unlock().await?;
-    soon("the lock anew", kvi.dist_lock()).await??;
+    soon("the lock again", kvi.dist_lock()).await??;
     Ok(())
 }
 

@@ -2,7 +2,7 @@ use kvdb::prelude::*;
 use kvdb::{ErrorKind, Revision};
 use kvdb_compat::libkv::{DELETE, INIT, KvStore, Store, UPDATE};
 use kvdb_testsuite::help::expect_error;
-use kvdb_testsuite::{Place, Proof, ensure_eq};
+use kvdb_testsuite::{Fixture, Proof, ensure_eq};
 
 use super::On;
 use super::events::{data, next};
@@ -52,11 +52,11 @@ pub(super) async fn goes_on(on: On) -> Proof {
 pub(super) async fn begins_anew(on: On) -> Proof {
     // A test that compacts needs a store of its own.
     let compacts = on.has(Capabilities::COMPACT);
-    let place: Box<dyn Place> = match compacts {
-        true => on.store.place_of_its_own().await?,
-        false => on.store.place().await?,
+    let fixture: Box<dyn Fixture> = match compacts {
+        true => on.store.exclusive_fixture().await?,
+        false => on.store.fixture().await?,
     };
-    let on = On { place: place.into(), ..on };
+    let on = On { fixture: fixture.into(), ..on };
     let store: KvStore = on.libkv().await?;
     store.put("dir/a", b"1").await?;
     let since = store.get("dir/a").await?.last_index;

@@ -80,7 +80,7 @@ pub(super) async fn lives_with_its_handle(on: On) -> Proof {
         Ok(began.elapsed() > LONG)
     })
     .await?;
-    ensure_eq!(other.handle().get("me").await?.map(|pair| pair.created_index), put, "it was put anew");
+    ensure_eq!(other.handle().get("me").await?.map(|pair| pair.created_index), put, "it was put again");
     drop(kvi);
     eventually("the key of a dropped handle is gone", || async { Ok(!other.get("me").await?.1) }).await?;
     Ok(())

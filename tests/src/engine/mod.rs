@@ -7,11 +7,11 @@ mod recipes;
 mod transactions;
 mod watches;
 
-use kvdb_testsuite::Trial;
+use kvdb_testsuite::Test;
 
 /// All tests of the engine, in the order of the contract.
-pub fn trials() -> impl Iterator<Item = &'static Trial> {
-    [transactions::TRIALS, watches::TRIALS, locks::TRIALS, dumps::TRIALS, calls::TRIALS, recipes::TRIALS]
+pub fn tests() -> impl Iterator<Item = &'static Test> {
+    [transactions::TESTS, watches::TESTS, locks::TESTS, dumps::TESTS, calls::TESTS, recipes::TESTS]
         .into_iter()
         .flatten()
 }

@@ -21,7 +21,7 @@ fn keeps_position(call: &Call) -> bool {
 }
 
 fn ambiguous() -> Error {
-    Error::new(ErrorKind::Unavailable, "the answer was lost").with_retry(Retry::Ambiguous)
+    Error::new(ErrorKind::Unavailable, "the reply was lost").with_retry(Retry::Ambiguous)
 }
 
 async fn fill(kv: &Handle, keys: usize, value: &str) -> kvdb::Result<()> {
@@ -29,7 +29,7 @@ async fn fill(kv: &Handle, keys: usize, value: &str) -> kvdb::Result<()> {
     kv.import(&pairs).await.map(drop)
 }
 
-pub(super) async fn lost_answers(from: Side, to: Side) -> Proof {
+pub(super) async fn lost_replies(from: Side, to: Side) -> Proof {
     let (from, to) = (from.open().await?, to.open().await?);
     let source = from.handle().await?;
     let count = Arc::new(AtomicUsize::new(0));
@@ -47,7 +47,7 @@ pub(super) async fn lost_answers(from: Side, to: Side) -> Proof {
     fill(&source, 1_200, "1").await?;
     let mirror = |from: &Handle| Mirror::new(from, &target).delete().once().run();
     let done = soon("a mirror", mirror(&source)).await??;
-    ensure!(count.load(Ordering::SeqCst) >= 4, "no answer was lost");
+    ensure!(count.load(Ordering::SeqCst) >= 4, "no reply was lost");
     let plain = to.handle().await?;
     ensure_eq!(content(&plain).await?, content(&source).await?);
     // Writes that were applied although their replies were lost are not repeated.
@@ -73,7 +73,7 @@ pub(super) async fn late(from: Side, to: Side) -> Proof {
     let shot = Arc::clone(&armed);
     let target = to
         .faulty(move |call| match keeps_position(call).then(|| shot.lock().unwrap().take()).flatten() {
-            Some((go, done)) => Fault::Late { answer: ambiguous(), go, done },
+            Some((go, done)) => Fault::Late { result: ambiguous(), go, done },
             None => Fault::None,
         })
         .await?;
@@ -147,7 +147,7 @@ pub(super) async fn position_changed(from: Side, to: Side) -> Proof {
     let running = tokio::spawn(mirror.run());
     eventually("it follows", async || Ok(target.get("a").await?.is_some())).await?;
     let position = Key::from(format!("{}/_kvdb/mirror/_kvdb", to.domain));
-    let backend = to.place.connect(&Options::new()).await?;
+    let backend = to.fixture.connect(&Options::new()).await?;
     let value = Bytes::from_static(b"{}");
     let put = Op::Put { key: position, value, lease: None, previous: false };
     backend.commit(&Batch { guards: Vec::new(), ops: vec![put] }).await?;
@@ -180,7 +180,7 @@ pub(super) async fn lock_taken(from: Side, to: Side) -> Proof {
     eventually("it follows", async || Ok(plain.get("a").await?.is_some())).await?;
     let held = plain.lock_holder("kvdb-mirror/").await?.map(|holder| (holder.id, holder.token));
     ensure_eq!(held.as_ref().map(|(id, _)| id.as_str()), Some("me"));
-    let backend = to.place.connect(&Options::new()).await?;
+    let backend = to.fixture.connect(&Options::new()).await?;
     let pages = backend.list(&KeyRange::prefix(locks.as_bytes()), &Scan::default());
     let pages: Vec<_> = pages.try_collect().await?;
     let keys =

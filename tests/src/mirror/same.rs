@@ -69,8 +69,8 @@ pub(super) async fn prefix(from: Side, to: Side) -> Proof {
         wanted.into_iter().chain([("b/x", "target")]).map(|(key, value)| (key.to_owned(), value.into())).collect();
     ensure_eq!(content(&target).await?, wanted);
     for bad in ["_kvdb", "a/_kvdb"] {
-        let answer = soon("a mirror", Mirror::new(&source, &target).delete().prefix(bad).once().run()).await?;
-        expect_kind(answer, &ErrorKind::InvalidArgument)?;
+        let result = soon("a mirror", Mirror::new(&source, &target).delete().prefix(bad).once().run()).await?;
+        expect_kind(result, &ErrorKind::InvalidArgument)?;
     }
     Ok(())
 }
@@ -131,7 +131,7 @@ pub(super) async fn transactions(from: Side, to: Side) -> Proof {
     Ok(())
 }
 
-pub(super) async fn one_place(from: Side, _to: Side) -> Proof {
+pub(super) async fn same_store(from: Side, _to: Side) -> Proof {
     let there = from.open().await?;
     let (kv, other) = (there.handle().await?, there.handle().await?);
     kv.put("a/x", "1").await?;

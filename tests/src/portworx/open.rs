@@ -9,23 +9,23 @@ use kvdb_testsuite::help::{expect_error, expect_kind, soon};
 use kvdb_testsuite::{Failure, Proof, ensure, ensure_eq};
 use tokio::sync::mpsc;
 
-use super::Place;
+use super::Fixture;
 
-pub(super) async fn by_name(place: Place) -> Proof {
+pub(super) async fn by_name(fixture: Fixture) -> Proof {
     let (delivered, mut received) = mpsc::unbounded_channel();
     let fatal: FatalErrorCB = Arc::new(move |error| drop(delivered.send(error.kind().clone())));
-    let machines = place.machines();
+    let machines = fixture.machines();
     let options = [("timeout", "3s"), ("lock_hold", "10ms")].into_iter().collect();
-    let kv = new(place.name, "my/app/", &machines, options, Some(fatal)).await?;
+    let kv = new(fixture.name, "my/app/", &machines, options, Some(fatal)).await?;
     ensure_eq!(kv.info().domain, "my/app");
-    ensure_eq!(kv.string(), place.name);
+    ensure_eq!(kv.string(), fixture.name);
     kv.put("a", "1", 0).await?;
     let lock = kv.lock("job").await?;
     ensure_eq!(soon("the callback", received.recv()).await?, Some(ErrLockHoldTimeoutTriggered));
     kv.unlock(&lock).await?;
     kv.close().await?;
     let typo = [("timeuot", "3s")].into_iter().collect();
-    let error = expect_kind(new(place.name, "app", &machines, typo, None).await, &ErrorKind::InvalidConfig)?;
+    let error = expect_kind(new(fixture.name, "app", &machines, typo, None).await, &ErrorKind::InvalidConfig)?;
     ensure!(error.to_string().contains("`timeout`"), "{error} does not name the option that was meant");
     let unknown = new("no-such-kv", "app", &[], Options::new(), None).await;
     expect_kind(unknown, &ErrorKind::UnknownBackend)?;
@@ -44,7 +44,7 @@ static SEVENTH: BackendFactory = BackendFactory {
     version: |url, options| (kvdb_memory::FACTORY.version)(url, options),
 };
 
-pub(super) async fn registered(_place: Place) -> Proof {
+pub(super) async fn registered(_fixture: Fixture) -> Proof {
     register(&SEVENTH)?;
     register(&SEVENTH)?;
     let kv = new("seventh-kv", "app", &[], Options::new(), None).await?;
@@ -55,10 +55,10 @@ pub(super) async fn registered(_place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn wrappers(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn wrappers(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     let clone = kv.clone();
-    let log = place.path("audit.log");
+    let log = fixture.path("audit.log");
     let options: Options = [(LogPathOption, &log)].into_iter().collect();
     let kv = add_wrapper(Wrapper_Log, &kv, &options)?;
     kv.put("logged", "secret", 0).await?;
@@ -92,7 +92,7 @@ pub(super) async fn wrappers(place: Place) -> Proof {
         expect_kind(refused, &ErrNoQuorum)?;
     }
     let has_members = clone.capabilities().contains(Capabilities::MEMBERS);
-    let machines = place.machines();
+    let machines = fixture.machines();
     let users = clone.capabilities().contains(Capabilities::USERS);
     for (passed, always) in [
         (clone.list_members().await.map(drop), true),
@@ -104,7 +104,7 @@ pub(super) async fn wrappers(place: Place) -> Proof {
     ] {
         match passed {
             Ok(()) if has_members && always => {}
-            refused => drop(expect_error(refused, "the store's own answer", |kind| match users {
+            refused => drop(expect_error(refused, "the store's own reply", |kind| match users {
                 true => *kind == ErrMemberDoesNotExist && !always,
                 false => matches!(kind, ErrorKind::Unsupported(_)) && !(has_members && always),
             })?),
@@ -163,14 +163,14 @@ static COUNT: WrapperFactory = WrapperFactory {
     make: |_, _| Ok(Arc::new(Count) as Arc<dyn Wrapper>),
 };
 
-pub(super) async fn registered_wrapper(place: Place) -> Proof {
+pub(super) async fn registered_wrapper(fixture: Fixture) -> Proof {
     register_wrapper(&COUNT)?;
     register_wrapper(&COUNT)?;
-    let kv = place.open(Options::new()).await?;
+    let kv = fixture.open(Options::new()).await?;
     let clone = kv.clone();
     add_wrapper("Wrapper_Count", &kv, &Options::new())?;
     // Only keys of this store count, because the tests of other stores run at the same time.
-    let key = format!("counted/{}", place.name);
+    let key = format!("counted/{}", fixture.name);
     clone.put(&key, "1", 0).await?;
     ensure_eq!(seen(&key), 1, "calls through the wrapper");
     remove_wrapper("Wrapper_Count", &kv)?;
@@ -181,8 +181,8 @@ pub(super) async fn registered_wrapper(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn settings(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn settings(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     let clone = kv.clone();
     ensure_eq!(kv.get_lock_try_duration(), DefaultLockTryDuration);
     ensure_eq!(kv.get_lock_hold_duration(), Duration::ZERO);
@@ -200,7 +200,7 @@ pub(super) async fn settings(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn options(place: Place) -> Proof {
+pub(super) async fn options(fixture: Fixture) -> Proof {
     for (theirs, ours) in [
         (UsernameKey, "username"),
         (PasswordKey, "password"),
@@ -219,7 +219,7 @@ pub(super) async fn options(place: Place) -> Proof {
         ensure_eq!(Options::new().set(theirs, "canary").get(ours), Some("canary"), "the option {theirs}");
         // These stores have none of the options. The error names the option and the missing feature, but never the
         // value.
-        let refused = new(place.name, "app", &place.machines(), Options::new().set(theirs, "canary"), None).await;
+        let refused = new(fixture.name, "app", &fixture.machines(), Options::new().set(theirs, "canary"), None).await;
         let Err(error) = refused else { return Err(Failure::new(format_args!("{theirs} is taken without effect"))) };
         ensure!(!format!("{error} {error:?}").contains("canary"), "{error} shows the value of {theirs}");
         ensure!(error.to_string().contains(ours), "{error} does not name {ours}");

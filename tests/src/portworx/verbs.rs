@@ -5,16 +5,16 @@ use kvdb::portworx::*;
 use kvdb_testsuite::help::{eventually, expect_error, expect_kind};
 use kvdb_testsuite::{Failure, Proof, ensure, ensure_eq};
 
-use super::Place;
+use super::Fixture;
 
-pub(super) async fn numbers(place: Place) -> Proof {
+pub(super) async fn numbers(fixture: Fixture) -> Proof {
     let actions = [KVSet, KVCreate, KVGet, KVDelete, KVExpire, KVUknown].map(KVAction::number);
     ensure_eq!(actions, [1, 2, 4, 8, 16, 32]);
     ensure_eq!([KVPrevExists, KVCreatedIndex, KVModifiedIndex, KVTTL].map(|flag| flag.bits()), [1, 2, 4, 8]);
     let permissions = [ReadPermission, WritePermission, ReadWritePermission].map(PermissionType::number);
     ensure_eq!(permissions, [0, 1, 2]);
     ensure_eq!((PeerPort, ClientPort, DefaultSeparator), ("2380", "2379", "/"));
-    let kv = place.open(Options::new()).await?;
+    let kv = fixture.open(Options::new()).await?;
     let ordered = kv.capabilities().contains(Capabilities::ORDERED_UPDATES);
     ensure_eq!(kv.capabilities_number(), if ordered { KVCapabilityOrderedUpdates } else { 0 });
     ensure_eq!(KVCapabilityOrderedUpdates, 1);
@@ -22,7 +22,7 @@ pub(super) async fn numbers(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn errors(_place: Place) -> Proof {
+pub(super) async fn errors(_fixture: Fixture) -> Proof {
     // An error of each kind, and the library's names that it equals.
     let (min, max) = (Duration::from_secs(1), None);
     for (kind, expected) in [
@@ -69,8 +69,8 @@ pub(super) async fn errors(_place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn creates(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn creates(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     for (key, flags, prev_value) in [
         ("a", KVModifiedIndex, None),
         ("b", KVModifiedIndex, Some(&b"whatever it was"[..])),
@@ -87,8 +87,8 @@ pub(super) async fn creates(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn values(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn values(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     ensure_eq!(kv.put("text", "a \"b\"", 0).await?.action, KVCreate);
     kv.create("bytes", vec![0, 0xff], 0).await?;
     kv.put("number", 11, 0).await?;
@@ -108,8 +108,8 @@ pub(super) async fn values(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn selects(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn selects(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     for (key, value) in [("d/b", 2), ("d/a", 1), ("d/c/x", 3), ("dd/a", 9)] {
         kv.put(key, value, 0).await?;
     }
@@ -124,8 +124,8 @@ pub(super) async fn selects(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn snapshot(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn snapshot(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     kv.put("a", "own", 0).await?;
     kv.put("a-beside", "x", 0).await?;
     let last = kv.put("a/1", "old", 0).await?.modified_index;
@@ -144,8 +144,8 @@ pub(super) async fn snapshot(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn transaction(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn transaction(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     kv.put("count", 1, 0).await?;
     let tx = kv.tx_new()?;
     let mut count = 0;
@@ -175,8 +175,8 @@ pub(super) async fn transaction(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn collector(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn collector(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     let start = kv.put("v/a", "1", 0).await?.modified_index;
     let collector = new_updates_collector(&kv, "v", start).await?;
     let second = kv.put("v/a", "2", 0).await?.modified_index;
@@ -202,8 +202,8 @@ pub(super) async fn collector(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn dump(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn dump(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     kv.put("a/b", vec![0, 0xff], 0).await?;
     let dump = kv.serialize().await?;
     let pairs = kv.deserialize(&dump)?;
@@ -217,8 +217,8 @@ pub(super) async fn dump(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn locks(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn locks(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     ensure_eq!(kv.is_key_locked("job").await?, (false, String::new()));
     let lock = kv.lock_with_id("job", "me").await?;
     ensure_eq!(kv.is_key_locked("job").await?, (true, "me".to_owned()));
@@ -234,8 +234,8 @@ pub(super) async fn locks(place: Place) -> Proof {
     Ok(())
 }
 
-pub(super) async fn administration(place: Place) -> Proof {
-    let kv = place.open(Options::new()).await?;
+pub(super) async fn administration(fixture: Fixture) -> Proof {
+    let kv = fixture.open(Options::new()).await?;
     let (ip, name) = ("10.0.0.1", "node");
     let calls = [
         (Capabilities::USERS, kv.add_user("me", "word").await),
@@ -253,8 +253,8 @@ pub(super) async fn administration(place: Place) -> Proof {
         (Capabilities::MEMBERS, kv.get_endpoints().await.map(drop)),
         (Capabilities::MEMBERS, kv.defragment(ip, 30).await),
     ];
-    for (lacking, answer) in calls {
-        let error = expect_kind(answer, &ErrorKind::Unsupported(lacking))?;
+    for (lacking, result) in calls {
+        let error = expect_kind(result, &ErrorKind::Unsupported(lacking))?;
         ensure!(error.to_string().contains(&lacking.to_string()), "{error} does not name {lacking}");
     }
     kv.close().await?;

@@ -6,13 +6,13 @@ use kvdb::{KvFlags, KvPair};
 use kvdb_testsuite::{Proof, ensure, ensure_eq};
 use libtest_mimic::Trial;
 
-use super::etcd::{Counted, trial};
+use super::etcd::{Counted, test};
 
 const TIMES: u64 = 200;
 
-pub(super) fn trials() -> Vec<Trial> {
+pub(super) fn tests() -> Vec<Trial> {
     vec![
-        trial("round trips: a list of 1,000 keys is one call", async |on| {
+        test("round trips: a list of 1,000 keys is one call", async |on| {
             let keys: Vec<KvPair> = (0..1_000).map(|number| KvPair::new(format!("l/{number}"), "value")).collect();
             on.kv.import(&keys).await?;
             let before = on.calls()?;
@@ -37,7 +37,7 @@ pub(super) fn trials() -> Vec<Trial> {
             ensure_eq!((written.action, written.created_index), (KvAction::Set, pair.created_index));
             Ok(())
         }),
-        present("put that answers the pair before", async |kv, pair| {
+        present("put that returns the pair before", async |kv, pair| {
             let old = kv.put(&pair.key, "2").previous().await?.previous;
             ensure_eq!(old.map(|old| (old.value, old.modified_index)), Some((pair.value, pair.modified_index)));
             Ok(())
@@ -50,7 +50,7 @@ pub(super) fn trials() -> Vec<Trial> {
             ensure_eq!(kv.update(&pair.key, "2").await?.created_index, pair.created_index);
             Ok(())
         }),
-        present("compare and set by index", async |kv, pair| {
+        present("compare and set by revision", async |kv, pair| {
             let written = kv.compare_and_set(&with_value(&pair, "2"), KvFlags::MODIFIED_INDEX, None).await?;
             ensure!(written.modified_index > pair.modified_index);
             Ok(())
@@ -61,7 +61,7 @@ pub(super) fn trials() -> Vec<Trial> {
             ensure!(written.modified_index > pair.modified_index);
             Ok(())
         }),
-        present("compare and delete by index", async |kv, pair| {
+        present("compare and delete by revision", async |kv, pair| {
             let deleted = kv.compare_and_delete(&pair, KvFlags::MODIFIED_INDEX).await?;
             ensure_eq!((deleted.value, deleted.created_index), (pair.value, pair.created_index));
             Ok(())
@@ -71,7 +71,7 @@ pub(super) fn trials() -> Vec<Trial> {
             ensure_eq!((deleted.value, deleted.created_index), (pair.value, pair.created_index));
             Ok(())
         }),
-        present("delete that answers the old pair", async |kv, pair| {
+        present("delete that returns the old pair", async |kv, pair| {
             let deleted = kv.delete(&pair.key).await?;
             ensure_eq!((deleted.value, deleted.created_index), (pair.value, pair.created_index));
             Ok(())
@@ -118,7 +118,7 @@ where
     F: AsyncFn(&Handle, KvPair) -> Proof + Send + 'static,
 {
     let name = format!("round trips: {TIMES} times {what} are {TIMES} calls");
-    trial(&name, async move |counted| {
+    test(&name, async move |counted| {
         let pairs = prepare(&counted).await?;
         let before = counted.calls()?;
         for pair in pairs {

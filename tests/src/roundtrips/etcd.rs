@@ -55,7 +55,7 @@ impl Counted {
 }
 
 /// A test on a server of its own.
-pub(super) fn trial(name: &str, run: impl AsyncFnOnce(Counted) -> Proof + Send + 'static) -> Trial {
+pub(super) fn test(name: &str, run: impl AsyncFnOnce(Counted) -> Proof + Send + 'static) -> Trial {
     Trial::test(format!("{name} [etcd]"), move || {
         let server = Etcd::start(EtcdSetup::default())?;
         let member = server.member(0)?;

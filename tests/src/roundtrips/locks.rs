@@ -4,14 +4,14 @@ use kvdb::prelude::*;
 use kvdb_testsuite::{Proof, ensure_eq};
 use libtest_mimic::Trial;
 
-use super::etcd::{Calls, Counted, trial};
+use super::etcd::{Calls, Counted, test};
 
 const LOCKS: u64 = 100;
 
-pub(super) fn trials() -> Vec<Trial> {
+pub(super) fn tests() -> Vec<Trial> {
     vec![
-        trial("round trips: 100 free locks are 100 transactions, the handle's lease warm", free_locks),
-        trial("round trips: releasing 100 locks is 100 transactions", releases),
+        test("round trips: 100 free locks are 100 transactions, the handle's lease warm", free_locks),
+        test("round trips: releasing 100 locks is 100 transactions", releases),
     ]
 }
 

@@ -9,9 +9,9 @@ use libtest_mimic::Trial;
 
 /// Returns the tests. Each starts an etcd of its own, so that no other calls are counted.
 #[must_use]
-pub fn trials() -> Vec<Trial> {
-    let mut trials = calls::trials();
-    trials.extend(locks::trials());
-    trials.extend(watches::trials());
-    trials
+pub fn tests() -> Vec<Trial> {
+    let mut tests = calls::tests();
+    tests.extend(locks::tests());
+    tests.extend(watches::tests());
+    tests
 }

@@ -5,12 +5,12 @@ use kvdb_testsuite::help::{eventually, next_event};
 use kvdb_testsuite::{Proof, ensure_eq};
 use libtest_mimic::Trial;
 
-use super::etcd::{Counted, trial};
+use super::etcd::{Counted, test};
 
 const READERS: usize = 1_000;
 
-pub(super) fn trials() -> Vec<Trial> {
-    vec![trial("7.12 1,000 readers of one tree are one watch of the server, and none when they are gone", one_watch)]
+pub(super) fn tests() -> Vec<Trial> {
+    vec![test("7.12 1,000 readers of one tree are one watch of the server, and none when they are gone", one_watch)]
 }
 
 async fn one_watch(counted: Counted) -> Proof {

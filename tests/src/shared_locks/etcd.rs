@@ -144,7 +144,7 @@ pub(super) async fn etcdctl() -> Proof {
         }
         waiter.wait().map(|status| (status.success(), said))
     });
-    ensure_eq!(soon("etcdctl's turn", said).await???, (true, "taken\n".to_owned()));
+    ensure_eq!(soon("etcdctl gets the lock", said).await???, (true, "taken\n".to_owned()));
     // If a waiter disappears without leaving the queue, its lease removes it.
     let dying = open(&there.server, LockLayout::Etcd).await?;
     let abandoned = dying.lock("job").ttl(Duration::from_secs(3)).await?;

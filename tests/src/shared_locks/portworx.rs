@@ -135,8 +135,8 @@ impl OnConsul {
 
     async fn ask(&self, method: &'static str, path: String, body: &str) -> Proof<serde_json::Value> {
         let (server, body, asked) = (Arc::clone(&self.server), body.to_owned(), path.clone());
-        let answer = tokio::task::spawn_blocking(move || server.http(method, &asked, body.as_bytes())).await??;
-        match answer {
+        let result = tokio::task::spawn_blocking(move || server.http(method, &asked, body.as_bytes())).await??;
+        match result {
             (200, body) => Ok(serde_json::from_slice(&body)?),
             (status, body) => {
                 Err(Failure::new(format_args!("{method} {path}: {status} {}", String::from_utf8_lossy(&body))))

@@ -12,7 +12,7 @@ use super::On;
 
 /// The present state of the store.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Weather {
+enum State {
     Up,
     NoQuorum,
     Away,
@@ -20,14 +20,14 @@ enum Weather {
 }
 
 #[derive(Clone, Debug)]
-struct Line {
-    weather: Arc<Mutex<Weather>>,
+struct Network {
+    state: Arc<Mutex<State>>,
     asked: Arc<AtomicUsize>,
 }
 
-impl Line {
-    fn set(&self, weather: Weather) {
-        *self.weather.lock().unwrap() = weather;
+impl Network {
+    fn set(&self, state: State) {
+        *self.state.lock().unwrap() = state;
     }
 
     fn asked(&self) -> usize {
@@ -40,34 +40,34 @@ const LONG: Duration = Duration::from_secs(20);
 const UNREACHABLE: Duration = Duration::from_millis(1500);
 
 /// Opens a handle with short timeouts and the wrapper. The state of its store can be set.
-async fn open(on: &On) -> Proof<(Handle, Line)> {
-    let line = Line { weather: Arc::new(Mutex::new(Weather::Up)), asked: Arc::default() };
-    let seen = line.clone();
+async fn open(on: &On) -> Proof<(Handle, Network)> {
+    let network = Network { state: Arc::new(Mutex::new(State::Up)), asked: Arc::default() };
+    let seen = network.clone();
     let plan = move |_: &Call| {
         seen.asked.fetch_add(1, Ordering::SeqCst);
-        match *seen.weather.lock().unwrap() {
-            Weather::Up => Fault::None,
-            Weather::NoQuorum => Fault::Refuse(Error::new(ErrorKind::NoQuorum, "no leader")),
-            Weather::Away => Fault::Refuse(Error::new(ErrorKind::Unavailable, "no route")),
-            Weather::Silent => Fault::Stall,
+        match *seen.state.lock().unwrap() {
+            State::Up => Fault::None,
+            State::NoQuorum => Fault::Refuse(Error::new(ErrorKind::NoQuorum, "no leader")),
+            State::Away => Fault::Refuse(Error::new(ErrorKind::Unavailable, "no route")),
+            State::Silent => Fault::Stall,
         }
     };
     let kv = on.over(Options::new().timeout(Duration::from_millis(150)), plan).await?;
     let options = Options::new().set("auto", true).set("unreachable", "1500ms").set("probe", "30ms");
     kv.add_wrapper("no-quorum", &options)?;
-    Ok((kv, line))
+    Ok((kv, network))
 }
 
 /// Checks that the wrapper refuses calls without a request to the store. Only its probes send requests.
-async fn refused(kv: &Handle, line: &Line) -> Proof {
-    line.set(Weather::Silent);
+async fn refused(kv: &Handle, network: &Network) -> Proof {
+    network.set(State::Silent);
     let error = expect_kind(soon("a refused call", kv.put("k", "refused").into_future()).await?, &ErrorKind::NoQuorum)?;
-    ensure!(error.to_string().contains("no-quorum"), "the store itself answered: {error}");
-    let (before, began) = (line.asked(), Instant::now());
+    ensure!(error.to_string().contains("no-quorum"), "the store itself replied: {error}");
+    let (before, began) = (network.asked(), Instant::now());
     let mut probed = 0;
     for _ in 0..200 {
         expect_kind(kv.get("k").await, &ErrorKind::NoQuorum)?;
-        probed = line.asked() - before;
+        probed = network.asked() - before;
     }
     // The 200 calls take less time than one that waits for the store. If the machine was suspended, this proves
     // nothing.
@@ -76,8 +76,8 @@ async fn refused(kv: &Handle, line: &Line) -> Proof {
 }
 
 /// Checks that the wrapper lets calls pass again when the store is back.
-async fn falls(kv: &Handle, line: &Line) -> Proof {
-    line.set(Weather::Up);
+async fn recovers(kv: &Handle, network: &Network) -> Proof {
+    network.set(State::Up);
     eventually("the wrapper is down again", async || Ok(kv.get("k").timeout(LONG).await.is_ok())).await?;
     kv.put("k", "back").timeout(LONG).await?;
     ensure_eq!(kv.get("k").timeout(LONG).await?.map(|pair| pair.value), Some("back".into()));
@@ -86,21 +86,21 @@ async fn falls(kv: &Handle, line: &Line) -> Proof {
 }
 
 pub(super) async fn lost_quorum(on: On) -> Proof {
-    let (kv, line) = open(&on).await?;
+    let (kv, network) = open(&on).await?;
     kv.put("k", "1").timeout(LONG).await?;
     for round in 0..3 {
-        line.set(Weather::NoQuorum);
+        network.set(State::NoQuorum);
         // The first call returns the store's error. After that the wrapper refuses calls.
         let first = expect_kind(soon("the first call", kv.get("k").into_future()).await?, &ErrorKind::NoQuorum)?;
         ensure!(first.to_string().contains("no leader"), "round {round}: {first}");
-        refused(&kv, &line).await?;
+        refused(&kv, &network).await?;
         let waiting = {
             let kv = kv.clone();
             tokio::spawn(async move { kv.watch_tree("").timeout(LONG).await })
         };
         tokio::task::yield_now().await;
         ensure!(!waiting.is_finished(), "round {round}: a watch did not wait");
-        falls(&kv, &line).await?;
+        recovers(&kv, &network).await?;
         let mut watch = soon("the watch that waited", waiting).await???;
         kv.put("seen", "1").timeout(LONG).await?;
         while next_pair(&mut watch).await?.key != "seen" {}
@@ -109,44 +109,44 @@ pub(super) async fn lost_quorum(on: On) -> Proof {
 }
 
 pub(super) async fn out_of_reach(on: On) -> Proof {
-    let (kv, line) = open(&on).await?;
-    for weather in [Weather::Away, Weather::Silent] {
-        line.set(weather);
+    let (kv, network) = open(&on).await?;
+    for state in [State::Away, State::Silent] {
+        network.set(state);
         let began = Instant::now();
         let raised = loop {
             let error = expect_error(kv.get("k").await, "a failure", |_| true)?;
             match error.kind() {
                 ErrorKind::NoQuorum => break began.elapsed(),
                 ErrorKind::Unavailable | ErrorKind::Timeout => {}
-                other => kvdb_testsuite::fail!("{weather:?}: {other:?}"),
+                other => kvdb_testsuite::fail!("{state:?}: {other:?}"),
             }
-            ensure!(began.elapsed() < Duration::from_secs(20), "{weather:?}: it does not rise");
+            ensure!(began.elapsed() < Duration::from_secs(20), "{state:?}: it does not rise");
         };
-        ensure!(raised >= UNREACHABLE, "{weather:?}: up after {raised:?} of {UNREACHABLE:?}");
-        refused(&kv, &line).await?;
-        falls(&kv, &line).await?;
+        ensure!(raised >= UNREACHABLE, "{state:?}: up after {raised:?} of {UNREACHABLE:?}");
+        refused(&kv, &network).await?;
+        recovers(&kv, &network).await?;
     }
     Ok(())
 }
 
-pub(super) async fn answer_in_between(on: On) -> Proof {
-    let (kv, line) = open(&on).await?;
+pub(super) async fn reply_in_between(on: On) -> Proof {
+    let (kv, network) = open(&on).await?;
     let unavailable = |kind: &ErrorKind| matches!(kind, ErrorKind::Unavailable | ErrorKind::Timeout);
-    line.set(Weather::Away);
+    network.set(State::Away);
     expect_error(kv.get("k").await, "Unavailable", unavailable)?;
-    line.set(Weather::Up);
+    network.set(State::Up);
     // Any reply of the store counts, also an error.
     expect_kind(kv.update("absent", "1").timeout(LONG).await, &ErrorKind::NotFound)?;
     // This test is about time. It sleeps longer than the wrapper waits before it refuses calls.
     tokio::time::sleep(UNREACHABLE).await;
-    line.set(Weather::Away);
+    network.set(State::Away);
     expect_error(kv.get("k").await, "Unavailable", unavailable)?;
     expect_error(kv.get("k").await, "Unavailable", unavailable)?;
     Ok(())
 }
 
 pub(super) async fn stays_down(on: On) -> Proof {
-    let (kv, line) = open(&on).await?;
+    let (kv, network) = open(&on).await?;
     let other = on.open().await?;
     // Errors of a healthy store do not count as an outage.
     for n in 0..50 {
@@ -156,14 +156,14 @@ pub(super) async fn stays_down(on: On) -> Proof {
         ensure!(kv.get("k").timeout(LONG).await?.is_some());
     }
     // There are no probes while the store can be reached.
-    let asked = line.asked();
+    let asked = network.asked();
     tokio::time::sleep(Duration::from_millis(200)).await;
-    ensure_eq!(line.asked(), asked, "what an idle handle asked of the store");
+    ensure_eq!(network.asked(), asked, "what an idle handle asked of the store");
     // If the wrapper is removed while it refuses calls, it refuses nothing and sends no probes any more.
-    line.set(Weather::NoQuorum);
+    network.set(State::NoQuorum);
     expect_kind(kv.get("k").await, &ErrorKind::NoQuorum)?;
     kv.remove_wrapper("no-quorum")?;
-    line.set(Weather::Up);
+    network.set(State::Up);
     kv.put("k", "1").timeout(LONG).await?;
     kv.close().await?;
     Ok(())
@@ -172,8 +172,8 @@ pub(super) async fn stays_down(on: On) -> Proof {
 /// Only calls that reached the store show its state. Calls that were refused before, and lists that were never read, do
 /// not count.
 pub(super) async fn only_what_was_asked(on: On) -> Proof {
-    let (kv, line) = open(&on).await?;
-    line.set(Weather::Away);
+    let (kv, network) = open(&on).await?;
+    network.set(State::Away);
     let began = Instant::now();
     let up = |error: &Error| *error.kind() == ErrorKind::NoQuorum;
     while !up(&expect_error(kv.get("a/_kvdb/b").await, "a failure", |_| true)?) {
@@ -181,32 +181,32 @@ pub(super) async fn only_what_was_asked(on: On) -> Proof {
         ensure!(began.elapsed() < Duration::from_secs(20), "lists alone do not make it rise: {error}");
     }
     ensure!(began.elapsed() >= UNREACHABLE, "up after {:?} of {UNREACHABLE:?}", began.elapsed());
-    refused(&kv, &line).await?;
-    falls(&kv, &line).await
+    refused(&kv, &network).await?;
+    recovers(&kv, &network).await
 }
 
 /// Calls that began before the wrapper refused others, and end meanwhile, do not count later.
 pub(super) async fn forgets_the_outage(on: On) -> Proof {
-    let (kv, line) = open(&on).await?;
-    line.set(Weather::Silent);
+    let (kv, network) = open(&on).await?;
+    network.set(State::Silent);
     let under_way = {
         let kv = kv.clone();
         tokio::spawn(async move { kv.get("k").await })
     };
-    let asked = line.asked();
-    eventually("the call is under way", async || Ok(line.asked() > asked)).await?;
-    line.set(Weather::NoQuorum);
+    let asked = network.asked();
+    eventually("the call is under way", async || Ok(network.asked() > asked)).await?;
+    network.set(State::NoQuorum);
     expect_kind(kv.get("k").await, &ErrorKind::NoQuorum)?;
-    refused(&kv, &line).await?;
+    refused(&kv, &network).await?;
     expect_kind(soon("the call that was under way", under_way).await??, &ErrorKind::Timeout)?;
-    line.set(Weather::Up);
+    network.set(State::Up);
     eventually("the wrapper is down again", async || {
         Ok(!kv.put("a/_kvdb/b", "1").await.is_err_and(|error| *error.kind() == ErrorKind::NoQuorum))
     })
     .await?;
     // This test is about time. It sleeps longer than the wrapper waits before it refuses calls.
     tokio::time::sleep(UNREACHABLE).await;
-    line.set(Weather::Away);
+    network.set(State::Away);
     let error = expect_error(kv.get("k").await, "one failure", |_| true)?;
     ensure!(*error.kind() != ErrorKind::NoQuorum, "{error}");
     expect_kind(kv.put("a/_kvdb/b", "1").await, &ErrorKind::InvalidArgument)?;

@@ -135,7 +135,7 @@ fn member(call: &str) -> AdminRequest {
 }
 
 pub(super) async fn every_call(on: On) -> Proof {
-    let faulty = Faulty::recording(on.place.connect(&Options::new()).await?);
+    let faulty = Faulty::recording(on.fixture.connect(&Options::new()).await?);
     let calls = faulty.calls();
     let kv = Handle::open(on.store.name(), Arc::new(faulty), &on.domain, &Options::new())?;
     kv.put("k", "1").await?;

@@ -26,14 +26,14 @@ struct Shared {
     /// Odd from before no-quorum is added until after it was removed.
     epoch: AtomicUsize,
     stop: AtomicBool,
-    answered: AtomicUsize,
+    replied: AtomicUsize,
     refused: AtomicUsize,
 }
 
 /// One task, which writes rising numbers to its key. Every write returns, and was applied exactly if it returned Ok.
 async fn calls(kv: Handle, task: usize, shared: Arc<Shared>) -> Proof<usize> {
     let key = format!("task/{task}");
-    let (mut stands, mut made) = (0, 0);
+    let (mut applied, mut made) = (0, 0);
     for n in 1u64.. {
         if shared.stop.load(Ordering::SeqCst) {
             break;
@@ -44,7 +44,7 @@ async fn calls(kv: Handle, task: usize, shared: Arc<Shared>) -> Proof<usize> {
         let quiet = before.is_multiple_of(2) && shared.epoch.load(Ordering::SeqCst) == before;
         for (call, error) in [("put", put.as_ref().err()), ("get", read.as_ref().err())] {
             match error {
-                None => shared.answered.fetch_add(1, Ordering::SeqCst),
+                None => shared.replied.fetch_add(1, Ordering::SeqCst),
                 Some(error) if *error.kind() == ErrorKind::NoQuorum && !quiet => {
                     shared.refused.fetch_add(1, Ordering::SeqCst)
                 }
@@ -54,16 +54,16 @@ async fn calls(kv: Handle, task: usize, shared: Arc<Shared>) -> Proof<usize> {
             };
         }
         if put.is_ok() {
-            stands = n;
+            applied = n;
         }
         if let Ok(found) = read {
-            ensure_eq!(found.unwrap_or(0), stands, "what {key} holds after number {n}");
+            ensure_eq!(found.unwrap_or(0), applied, "what {key} holds after number {n}");
         }
         // Other tests need the processors, too.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let found = kv.base().get_opts(&key, kvdb::GetOptions::default()).await?;
-    ensure_eq!(found.map(|pair| pair.json::<u64>()).transpose()?.unwrap_or(0), stands, "what {key} holds in the end");
+    ensure_eq!(found.map(|pair| pair.json::<u64>()).transpose()?.unwrap_or(0), applied, "what {key} holds in the end");
     Ok(made)
 }
 
@@ -124,7 +124,7 @@ pub(super) async fn on_and_off(on: On) -> Proof {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build()?;
         runtime.block_on(under_traffic(on))
     });
-    tokio::task::spawn_blocking(move || handle.join()).await?.map_err(|_| Failure::new("the trial panicked"))?
+    tokio::task::spawn_blocking(move || handle.join()).await?.map_err(|_| Failure::new("the test panicked"))?
 }
 
 async fn under_traffic(on: On) -> Proof {
@@ -159,9 +159,9 @@ async fn under_traffic(on: On) -> Proof {
     ensure!(kv.txn().when(lock.fence()).await?.succeeded, "the lock's fence does not hold");
     ensure_eq!(fatal.load(Ordering::SeqCst), 0, "calls of the fatal callback");
     lock.release().await?;
-    let (answered, refused) = (shared.answered.load(Ordering::SeqCst), shared.refused.load(Ordering::SeqCst));
-    ensure_eq!(answered + refused, made, "calls that were answered");
-    ensure!(answered > 100 && refused >= SEEN, "{answered} calls answered and {refused} refused prove little");
+    let (replied, refused) = (shared.replied.load(Ordering::SeqCst), shared.refused.load(Ordering::SeqCst));
+    ensure_eq!(replied + refused, made, "calls that have returned");
+    ensure!(replied > 100 && refused >= SEEN, "{replied} calls succeeded and {refused} refused prove little");
     // The log was on all the time: it has a line for each call of the tasks, of the one that changed the wrappers, and
     // for the two calls at the end.
     let lines = std::fs::read_to_string(&path)?.lines().count();

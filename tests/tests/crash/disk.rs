@@ -36,7 +36,7 @@ enum Change {
     Resize(u64),
 }
 
-/// An error that the disk answers once.
+/// An error that the disk returns once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     /// Not before this operation.
@@ -134,7 +134,7 @@ impl Disk {
 }
 
 impl State {
-    /// Counts an operation; answers how it fails, if it does.
+    /// Counts an operation; returns how it fails, if it does.
     fn step(&mut self, on: On) -> Result<Option<Kind>, Error> {
         self.operations += 1;
         if self.cut_at.is_some_and(|at| self.operations >= at) {

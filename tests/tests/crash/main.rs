@@ -29,17 +29,17 @@ fn main() -> ExitCode {
     let seed = seed();
     println!("crash seed: KVDB_SEED={seed}");
     let without_redb = !kvdb_tests::stores().plain.iter().any(|store| store.name() == kvdb_redb::FACTORY.name);
-    let trial = |name: &str, run: fn(u64) -> Result<(), Failed>| {
+    let test = |name: &str, run: fn(u64) -> Result<(), Failed>| {
         Trial::test(name, move || run(seed)).with_ignored_flag(without_redb)
     };
-    let trials = vec![
-        trial("F1 kill -9 loses no acknowledged write and leaves no partial one [redb]", kill::rounds),
-        trial("F1 kill -9 leaves no partial transaction, and transactions stay serializable [redb]", transfers::rounds),
-        trial("F2 power loss at 512 B sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 512)),
-        trial("F2 power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 4096)),
-        trial("F3 a failed write or fsync poisons the store and never acknowledges [redb]", faults::rounds),
-        trial("F3 a full disk refuses writes, and takes deletions and compaction [redb]", full::run)
+    let tests = vec![
+        test("F1 kill -9 loses no acknowledged write and leaves no partial one [redb]", kill::rounds),
+        test("F1 kill -9 leaves no partial transaction, and transactions stay serializable [redb]", transfers::rounds),
+        test("F2 power loss at 512 B sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 512)),
+        test("F2 power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 4096)),
+        test("F3 a failed write or fsync poisons the store and never acknowledges [redb]", faults::rounds),
+        test("F3 a full disk refuses writes, and takes deletions and compaction [redb]", full::run)
             .with_ignored_flag(without_redb || !full::is_possible()),
     ];
-    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+    libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
 }

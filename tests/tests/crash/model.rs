@@ -17,7 +17,7 @@ const TOLERANCE: u64 = 100;
 struct Unit {
     /// The last step that was begun.
     started: u8,
-    /// The last step that was acknowledged, or found to stand.
+    /// The last step that was acknowledged, or found to be applied.
     done: u8,
     /// The revision of each step, where it is known.
     revisions: [u64; 4],
@@ -50,7 +50,7 @@ pub(crate) struct Model {
     units: BTreeMap<UnitId, Unit>,
     used: HashMap<u64, (UnitId, u8)>,
     seen: Vec<(u64, String)>,
-    /// Steps that the last comparison found to stand without an acknowledgement.
+    /// Steps that the last comparison found to be applied without an acknowledgement.
     unacknowledged: Vec<(UnitId, u8)>,
     /// Acknowledged steps.
     pub(crate) acks: usize,
@@ -71,11 +71,11 @@ impl Model {
                     state.done = step;
                     state.revisions[usize::from(step)] = revision;
                 }
-                Note::Leased(unit, step, Granted { lease, ttl, asked, answered }) => {
+                Note::Leased(unit, step, Granted { lease, ttl, asked, replied }) => {
                     self.acks += 1;
                     let state = self.units.entry(unit).or_default();
                     state.done = step;
-                    state.lease = Some(Window { lease, ttl, earliest: asked + ttl, latest: answered + ttl });
+                    state.lease = Some(Window { lease, ttl, earliest: asked + ttl, latest: replied + ttl });
                 }
                 Note::TooLate(unit, step) => {
                     let state = self.units.entry(unit).or_default();
@@ -115,11 +115,11 @@ impl Model {
             let begun = state.started > state.done;
             in_flight.steps += usize::from(begun);
             let pairs = found.remove(&unit).unwrap_or_default();
-            let stands = match Kind::of(unit) {
+            let applied = match Kind::of(unit) {
                 Kind::Lease => self.leased(store, unit, &mut state, &pairs, opening, listed).await,
                 _ => self.plain(unit, &mut state, &pairs),
             };
-            if begun && stands {
+            if begun && applied {
                 in_flight.whole += 1;
                 self.unacknowledged.push((unit, before.started));
             }
@@ -221,15 +221,15 @@ impl Model {
     /// Checks that the lease ends at its last acknowledged deadline, neither earlier nor later.
     async fn deadline(&mut self, store: &Store, unit: UnitId, state: &Unit, window: Window, over: bool) {
         let asked = wall();
-        let answer = store.kv.lease_info(&LeaseId::from(window.lease), CallOptions::default()).await;
-        let answered = wall();
-        match answer {
+        let reply = store.kv.lease_info(&LeaseId::from(window.lease), CallOptions::default()).await;
+        let replied = wall();
+        match reply {
             Ok(_) if over => {
                 self.loss(unit, state, "has a lease that should be gone");
             }
             Ok(info) => {
                 let remaining = info.remaining.as_millis() as u64;
-                let least = window.earliest.saturating_sub(answered + TOLERANCE);
+                let least = window.earliest.saturating_sub(replied + TOLERANCE);
                 let most = (window.latest + TOLERANCE).saturating_sub(asked);
                 if remaining < least || remaining > most {
                     let why = format!("has {remaining} ms left of its lease and not {least} to {most} ms");
@@ -237,7 +237,7 @@ impl Model {
                 }
             }
             Err(error) if *error.kind() == ErrorKind::LeaseNotFound => {
-                if answered + TOLERANCE < window.earliest {
+                if replied + TOLERANCE < window.earliest {
                     self.loss(unit, state, "lost its lease before the deadline");
                 }
             }

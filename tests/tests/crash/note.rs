@@ -17,8 +17,8 @@ pub(crate) struct Granted {
     pub(crate) ttl: u64,
     /// Before the store was asked.
     pub(crate) asked: u64,
-    /// After it had answered.
-    pub(crate) answered: u64,
+    /// After it had replied.
+    pub(crate) replied: u64,
 }
 
 /// One line.
@@ -34,7 +34,7 @@ pub(crate) enum Note {
     TooLate(UnitId, u8),
     /// A watch of the same process saw this revision write this key.
     Saw(u64, String),
-    /// The store answered something that it must not.
+    /// The store returned something that it must not.
     Wrong(String),
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for Note {
             Self::Leased(unit, step, granted) => write!(
                 f,
                 "L {} {} {step} {} {} {} {}",
-                unit.writer, unit.number, granted.lease, granted.ttl, granted.asked, granted.answered
+                unit.writer, unit.number, granted.lease, granted.ttl, granted.asked, granted.replied
             ),
             Self::TooLate(unit, step) => write!(f, "T {} {} {step}", unit.writer, unit.number),
             Self::Saw(revision, key) => write!(f, "E {revision} {key}"),
@@ -75,8 +75,8 @@ impl FromStr for Note {
             ("W", &[writer, number, step, revision]) => {
                 Ok(Self::Wrote(unit(writer, number), step as u8, revision as u64))
             }
-            ("L", &[writer, number, step, lease, ttl, asked, answered]) => {
-                let granted = Granted { lease, ttl: ttl as u64, asked: asked as u64, answered: answered as u64 };
+            ("L", &[writer, number, step, lease, ttl, asked, replied]) => {
+                let granted = Granted { lease, ttl: ttl as u64, asked: asked as u64, replied: replied as u64 };
                 Ok(Self::Leased(unit(writer, number), step as u8, granted))
             }
             ("T", &[writer, number, step]) => Ok(Self::TooLate(unit(writer, number), step as u8)),

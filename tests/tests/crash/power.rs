@@ -97,7 +97,7 @@ pub(crate) fn rounds(seed: u64, sector: u64) -> Result<(), Failed> {
             };
             steps += left.steps;
             whole += left.whole;
-            // Every other time the next round recovers from the torn image once more.
+            // Every other time the next round recovers from the torn image again.
             if cut % 2 == 0 {
                 image = recovered.live();
             }
@@ -107,7 +107,7 @@ pub(crate) fn rounds(seed: u64, sector: u64) -> Result<(), Failed> {
     }
     println!(
         "power F2 at {sector} B: {cuts} cuts ({in_recovery} while opening, {unborn} of a file without a write), {acks} \
-         acknowledged steps, {steps} in flight, of which {whole} stand whole; {} losses",
+         acknowledged steps, {steps} in flight, of which {whole} were applied completely; {} losses",
         losses.len()
     );
     report(&losses)?;

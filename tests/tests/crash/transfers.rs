@@ -162,12 +162,12 @@ pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
                 let now = kv.list("").listing().await?;
                 judge(&now.pairs, &format!("round {round}"), &mut broken);
                 for (task, acknowledged) in counted.iter_mut().enumerate().filter(|(task, _)| task % 2 == 0) {
-                    let stands: u64 = kv.get_value(&format!("count/{task}")).await?.unwrap_or_default();
-                    if stands < *acknowledged || stands > *acknowledged + 1 {
-                        broken.push(format!("round {round}: task {task} got {acknowledged}, {stands} stand"));
+                    let applied: u64 = kv.get_value(&format!("count/{task}")).await?.unwrap_or_default();
+                    if applied < *acknowledged || applied > *acknowledged + 1 {
+                        broken.push(format!("round {round}: task {task} got {acknowledged}, {applied} are applied"));
                     }
-                    unanswered += stands.saturating_sub(*acknowledged);
-                    *acknowledged = stands;
+                    unanswered += applied.saturating_sub(*acknowledged);
+                    *acknowledged = applied;
                 }
                 // Every state between this kill and the one before.
                 let span = now.revision.get().saturating_sub(floor.get());

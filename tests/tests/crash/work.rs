@@ -100,7 +100,7 @@ pub(crate) fn wall() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// Works from unit `first` on until the store fails; answers that error.
+/// Works from unit `first` on until the store fails; returns that error.
 pub(crate) async fn write(store: Store, writer: u32, first: u64, sink: Sink) -> Error {
     let mut number = first;
     loop {
@@ -176,7 +176,7 @@ impl Work<'_> {
         match self.store.backend.commit(&batch).await? {
             Outcome::Committed { revision, .. } => Ok(revision),
             Outcome::Conflict => {
-                self.wrong(format!("a batch without a guard in {directory} answered Conflict"));
+                self.wrong(format!("a batch without a guard in {directory} returned Conflict"));
                 Ok(Revision::ZERO)
             }
         }
@@ -206,7 +206,7 @@ impl Work<'_> {
             lease: lease.number().unwrap_or_default(),
             ttl: self.ttl().as_millis() as u64,
             asked: before,
-            answered: wall(),
+            replied: wall(),
         };
         (self.sink)(Note::Leased(self.unit, step, granted));
         Ok(lease)

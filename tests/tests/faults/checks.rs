@@ -71,10 +71,10 @@ async fn by_history(
     let found = replay::check(calls, &written);
     broken.extend(found.explain());
     Ok(format!(
-        "{} lost, {} doubled, {} of the unknown stand, {delivered}, {resumed} reported again after a resume",
+        "{} lost, {} doubled, {} of the unknown applied, {delivered}, {resumed} reported again after a resume",
         found.lost.len(),
         found.doubled.len(),
-        found.unknown_stand,
+        found.unknown_applied,
     ))
 }
 

@@ -1,11 +1,11 @@
-//! One client: random calls on few keys, each recorded with what it was answered.
+//! One client: random calls on few keys, each recorded with its result.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use kvdb::prelude::*;
 use kvdb::txn::{absent, get, put, value};
-use kvdb_tests::check::{Answer, Call, Effect, Moment, Part, Refusal, Seen, When};
+use kvdb_tests::check::{Call, Effect, Part, Refusal, Reply, Seen, Timestamp, When};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -38,16 +38,14 @@ pub(crate) fn seen(pair: &KvPair) -> Option<Seen> {
 }
 
 /// How a refused or failed call ended, or `None` if it must not fail so.
-fn failed(error: &Error, writes: bool) -> Option<Answer> {
+fn failed(error: &Error, writes: bool) -> Option<Reply> {
     Some(match (error.retry(), error.kind()) {
-        (Retry::Ambiguous, _) if writes => Answer::Unknown,
+        (Retry::Ambiguous, _) if writes => Reply::Unknown,
         (Retry::Ambiguous, _) => return None,
-        (_, ErrorKind::NotFound) => Answer::Refused(Refusal::Absent),
-        (_, ErrorKind::AlreadyExists) => Answer::Refused(Refusal::Present),
-        (_, ErrorKind::Modified | ErrorKind::ValueMismatch) => Answer::Refused(Refusal::Other),
-        (_, ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::Timeout | ErrorKind::Contention) => {
-            Answer::Failed
-        }
+        (_, ErrorKind::NotFound) => Reply::Refused(Refusal::Absent),
+        (_, ErrorKind::AlreadyExists) => Reply::Refused(Refusal::Present),
+        (_, ErrorKind::Modified | ErrorKind::ValueMismatch) => Reply::Refused(Refusal::Other),
+        (_, ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::Timeout | ErrorKind::Contention) => Reply::Failed,
         _ => return None,
     })
 }
@@ -78,10 +76,10 @@ impl Client {
             (52..64, _) => self.put(key, "put", When::Any).await,
             (64..70, _) => self.put(key, "update", When::Present).await,
             (70..75, _) => self.delete(key, "delete", None).await,
-            (75..80, Some(known)) => self.delete(key, "delete by index", Some((known, true))).await,
+            (75..80, Some(known)) => self.delete(key, "delete by revision", Some((known, true))).await,
             (80..83, Some(known)) => self.delete(key, "delete by value", Some((known, false))).await,
             (83..90, Some(known)) => self.swap(key, "set by value", &known, false).await,
-            (_, Some(known)) => self.swap(key, "set by index", &known, true).await,
+            (_, Some(known)) => self.swap(key, "set by revision", &known, true).await,
             (_, None) => self.get(key).await,
         }
     }
@@ -91,7 +89,7 @@ impl Client {
         (self.number as u64 + 1) << 32 | self.written
     }
 
-    /// The pair of an answer: known from now on.
+    /// The pair of a reply: known from now on.
     fn shown(&mut self, pair: &KvPair) -> Option<Seen> {
         self.known.insert(pair.key.clone(), pair.clone());
         let seen = seen(pair);
@@ -101,14 +99,14 @@ impl Client {
         seen
     }
 
-    fn failed(&mut self, verb: &'static str, error: &Error, writes: bool) -> Answer {
+    fn failed(&mut self, verb: &'static str, error: &Error, writes: bool) -> Reply {
         failed(error, writes).unwrap_or_else(|| {
             self.load.found(format!("{verb} may not fail so: {error:?}"));
-            if writes { Answer::Unknown } else { Answer::Failed }
+            if writes { Reply::Unknown } else { Reply::Failed }
         })
     }
 
-    fn note(&self, verb: &'static str, invoked: Moment, parts: Vec<Part>, revision: Option<Revision>) {
+    fn note(&self, verb: &'static str, invoked: Timestamp, parts: Vec<Part>, revision: Option<Revision>) {
         let (client, returned) = (self.number, self.load.history.now());
         self.load.note(Call { client, verb, invoked, returned, parts, revision: revision.map(Revision::get) });
     }
@@ -117,12 +115,12 @@ impl Client {
         let invoked = self.load.history.now();
         let result = self.kv.get(&key).await;
         let revision = result.as_ref().ok().and_then(|pair| pair.as_ref().map(|pair| pair.kvdb_index));
-        let answer = match result {
-            Ok(Some(pair)) => Answer::Done(self.shown(&pair)),
-            Ok(None) => Answer::Done(None),
+        let reply = match result {
+            Ok(Some(pair)) => Reply::Done(self.shown(&pair)),
+            Ok(None) => Reply::Done(None),
             Err(error) => self.failed("get", &error, false),
         };
-        self.note("get", invoked, vec![Part { key, when: When::Any, effect: Effect::Read, answer }], revision);
+        self.note("get", invoked, vec![Part { key, when: When::Any, effect: Effect::Read, reply }], revision);
     }
 
     /// Reads a whole directory.
@@ -130,19 +128,19 @@ impl Client {
         let invoked = self.load.history.now();
         let prefix = format!("d{directory:04}");
         let result = self.kv.list(&prefix).listing().await;
-        let read = |key, answer| Part { key, when: When::Any, effect: Effect::Read, answer };
+        let read = |key, reply| Part { key, when: When::Any, effect: Effect::Read, reply };
         let (parts, revision) = match result {
             Ok(listing) => {
-                let mut found: HashMap<String, Answer> = HashMap::new();
+                let mut found: HashMap<String, Reply> = HashMap::new();
                 for pair in &listing.pairs {
-                    let answer = Answer::Done(self.shown(pair));
-                    if found.insert(pair.key.clone(), answer).is_some() {
+                    let reply = Reply::Done(self.shown(pair));
+                    if found.insert(pair.key.clone(), reply).is_some() {
                         self.load.found(format!("a listing has {} twice", pair.key));
                     }
                 }
                 let mut part = |key: String| {
-                    let answer = found.remove(&key).unwrap_or(Answer::Done(None));
-                    read(key, answer)
+                    let reply = found.remove(&key).unwrap_or(Reply::Done(None));
+                    read(key, reply)
                 };
                 let parts = load::keys(directory).map(&mut part).collect();
                 if !found.is_empty() {
@@ -151,8 +149,8 @@ impl Client {
                 (parts, Some(listing.revision))
             }
             Err(error) => {
-                let answer = self.failed("list", &error, false);
-                (load::keys(directory).map(|key| read(key, answer)).collect(), None)
+                let reply = self.failed("list", &error, false);
+                (load::keys(directory).map(|key| read(key, reply)).collect(), None)
             }
         };
         self.note("list", invoked, parts, revision);
@@ -169,22 +167,30 @@ impl Client {
         self.wrote(verb, key, when, id, invoked, result);
     }
 
-    async fn swap(&mut self, key: String, verb: &'static str, known: &KvPair, by_index: bool) {
+    async fn swap(&mut self, key: String, verb: &'static str, known: &KvPair, by_revision: bool) {
         let id = self.fresh();
         let invoked = self.load.history.now();
         let put = self.kv.put(&key, id.to_string());
-        let put = if by_index { put.if_unchanged(known) } else { put.if_value(known.value.clone()) };
+        let put = if by_revision { put.if_unchanged(known) } else { put.if_value(known.value.clone()) };
         let result = put.await;
         self.wrote(verb, key, is(known), id, invoked, result);
     }
 
-    fn wrote(&mut self, verb: &'static str, key: String, when: When, id: u64, invoked: Moment, result: Result<KvPair>) {
+    fn wrote(
+        &mut self,
+        verb: &'static str,
+        key: String,
+        when: When,
+        id: u64,
+        invoked: Timestamp,
+        result: Result<KvPair>,
+    ) {
         let revision = result.as_ref().ok().map(|pair| pair.modified_index);
-        let answer = match result {
-            Ok(pair) => Answer::Done(self.shown(&pair)),
+        let reply = match result {
+            Ok(pair) => Reply::Done(self.shown(&pair)),
             Err(error) => self.failed(verb, &error, true),
         };
-        self.note(verb, invoked, vec![Part { key, when, effect: Effect::Put(id), answer }], revision);
+        self.note(verb, invoked, vec![Part { key, when, effect: Effect::Put(id), reply }], revision);
     }
 
     async fn delete(&mut self, key: String, verb: &'static str, known: Option<(KvPair, bool)>) {
@@ -197,12 +203,12 @@ impl Client {
             Some((known, false)) => delete.if_value(known.value.clone()).await,
         };
         let revision = result.as_ref().ok().map(|pair| pair.modified_index);
-        let answer = match result {
-            Ok(pair) => Answer::Done(self.shown(&pair)),
+        let reply = match result {
+            Ok(pair) => Reply::Done(self.shown(&pair)),
             Err(error) => self.failed(verb, &error, true),
         };
         self.known.remove(&key);
-        self.note(verb, invoked, vec![Part { key, when, effect: Effect::Delete, answer }], revision);
+        self.note(verb, invoked, vec![Part { key, when, effect: Effect::Delete, reply }], revision);
     }
 
     /// If one key is as it was, both are written, else both are read.
@@ -223,18 +229,18 @@ impl Client {
             .otherwise(get(&other))
             .await;
         let when = known.as_ref().map_or(When::Absent, is);
-        let part = |key: &str, when, effect, answer| Part { key: key.to_owned(), when, effect, answer };
+        let part = |key: &str, when, effect, reply| Part { key: key.to_owned(), when, effect, reply };
         let (parts, revision) = match result {
             Ok(TxnReply { succeeded, revision, results, .. }) => {
                 let shown: Vec<_> =
                     results.iter().map(|result| result.pair().and_then(|pair| self.shown(pair))).collect();
                 let [first, second] = shown[..] else {
-                    return self.load.found(format!("a transaction of two operations answers {results:?}"));
+                    return self.load.found(format!("a transaction of two operations returns {results:?}"));
                 };
                 let parts = if succeeded {
                     vec![
-                        part(&one, when, Effect::Put(ids.0), Answer::Done(first)),
-                        part(&other, When::Any, Effect::Put(ids.1), Answer::Done(second)),
+                        part(&one, when, Effect::Put(ids.0), Reply::Done(first)),
+                        part(&other, When::Any, Effect::Put(ids.1), Reply::Done(second)),
                     ]
                 } else {
                     let refusal = match (when, first) {
@@ -243,18 +249,18 @@ impl Client {
                         _ => Refusal::Other,
                     };
                     vec![
-                        part(&one, when, Effect::Put(ids.0), Answer::Refused(refusal)),
-                        part(&one, When::Any, Effect::Read, Answer::Done(first)),
-                        part(&other, When::Any, Effect::Read, Answer::Done(second)),
+                        part(&one, when, Effect::Put(ids.0), Reply::Refused(refusal)),
+                        part(&one, When::Any, Effect::Read, Reply::Done(first)),
+                        part(&other, When::Any, Effect::Read, Reply::Done(second)),
                     ]
                 };
                 (parts, Some(revision))
             }
             Err(error) => {
-                let answer = self.failed("txn", &error, true);
+                let reply = self.failed("txn", &error, true);
                 let parts = vec![
-                    part(&one, when, Effect::Put(ids.0), answer),
-                    part(&other, When::Any, Effect::Put(ids.1), answer),
+                    part(&one, when, Effect::Put(ids.0), reply),
+                    part(&other, When::Any, Effect::Put(ids.1), reply),
                 ];
                 (parts, None)
             }

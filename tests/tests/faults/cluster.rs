@@ -34,7 +34,7 @@ impl Deref for Servers {
     }
 }
 
-/// Longer than a server needs to apply a request whose answer is swallowed.
+/// Longer than a server needs to apply a request whose reply is swallowed.
 const APPLIED: Duration = Duration::from_millis(200);
 
 /// A fault of a cluster or of the connections to it.
@@ -70,15 +70,15 @@ pub(crate) async fn blocking<T: Send + 'static>(
 }
 
 /// Starts a proxy in front of each member. Returns the proxies and their endpoints.
-pub(crate) fn lines(cluster: &Servers) -> Result<(Vec<Proxy>, Vec<String>), Failed> {
-    let mut lines = (Vec::new(), Vec::new());
+pub(crate) fn proxies(cluster: &Servers) -> Result<(Vec<Proxy>, Vec<String>), Failed> {
+    let mut proxies = (Vec::new(), Vec::new());
     for endpoint in cluster.endpoints() {
         let (host, port) = endpoint.rsplit_once(':').ok_or("an endpoint has a port")?;
-        let line = Proxy::start(port.parse()?)?;
-        lines.1.push(format!("{host}:{}", line.port()));
-        lines.0.push(line);
+        let proxy = Proxy::start(port.parse()?)?;
+        proxies.1.push(format!("{host}:{}", proxy.port()));
+        proxies.0.push(proxy);
     }
-    Ok(lines)
+    Ok(proxies)
 }
 
 /// Opens clients of these endpoints.
@@ -97,7 +97,7 @@ pub(crate) fn opener(cluster: &Arc<Servers>, endpoints: Vec<String>) -> Open {
 /// Injects the faults in a random order that depends on the seed, with calls in between. Returns a summary.
 pub(crate) async fn inject_faults(
     cluster: &Arc<Servers>,
-    lines: &[Proxy],
+    proxies: &[Proxy],
     faults: &[Fault],
     load: &Load,
     (seed, between): (u64, usize),
@@ -109,7 +109,7 @@ pub(crate) async fn inject_faults(
     }
     for fault in &faults {
         progress(load, load.acknowledged() + between).await?;
-        one(cluster, lines, *fault, &mut rng).await.map_err(|failed| format!("{fault:?}: {failed:?}"))?;
+        one(cluster, proxies, *fault, &mut rng).await.map_err(|failed| format!("{fault:?}: {failed:?}"))?;
     }
     progress(load, load.acknowledged() + between).await?;
     faults.sort_unstable();
@@ -117,7 +117,7 @@ pub(crate) async fn inject_faults(
     Ok(counted.collect::<Vec<_>>().join(", "))
 }
 
-async fn one(cluster: &Arc<Servers>, lines: &[Proxy], fault: Fault, rng: &mut StdRng) -> Result<(), Failed> {
+async fn one(cluster: &Arc<Servers>, proxies: &[Proxy], fault: Fault, rng: &mut StdRng) -> Result<(), Failed> {
     let mut lasts = |from: u64, to: u64| Duration::from_millis(rng.random_range(from..=to));
     let (moment, long) = (lasts(100, 1000), lasts(1000, 5000));
     match fault {
@@ -145,17 +145,17 @@ async fn one(cluster: &Arc<Servers>, lines: &[Proxy], fault: Fault, rng: &mut St
             blocking(cluster, |cluster| cluster.ready()).await
         }
         Fault::Cut | Fault::Stall | Fault::HalfOpen | Fault::Trickle | Fault::DropReplies => {
-            for line in lines {
+            for proxy in proxies {
                 match fault {
-                    Fault::Cut => line.cut()?,
-                    Fault::Stall => line.stall(),
-                    Fault::HalfOpen => line.half_close(),
-                    Fault::Trickle => line.limit(1),
-                    _ => line.drop_replies(APPLIED),
+                    Fault::Cut => proxy.cut()?,
+                    Fault::Stall => proxy.stall(),
+                    Fault::HalfOpen => proxy.half_close(),
+                    Fault::Trickle => proxy.limit(1),
+                    _ => proxy.drop_replies(APPLIED),
                 }
             }
             tokio::time::sleep(if fault == Fault::Cut { moment } else { long }).await;
-            Ok(lines.iter().try_for_each(Proxy::heal)?)
+            Ok(proxies.iter().try_for_each(Proxy::heal)?)
         }
     }
 }

@@ -8,7 +8,7 @@ use kvdb_tests::is_long;
 use libtest_mimic::{Failed, Trial};
 
 use crate::cluster::{Fault, Servers};
-use crate::trials::{Start, Way, under_load};
+use crate::scenarios::{Start, Way, under_load};
 use crate::{holder, quorum, refusals, restored, watch};
 
 /// Starts three servers.
@@ -23,18 +23,18 @@ pub(crate) fn servers_of(setup: ConsulSetup) -> io::Result<Servers> {
 
 /// All tests of Consul. There can be no proxies between its servers, so none can be isolated from the others (F8).
 /// Instead, a leader is paused and still believes that it leads. Some clients use only this server.
-pub(crate) fn trials(seed: u64) -> Vec<Trial> {
-    let trial = |what: &str, run: fn(&str, Start, u64) -> Result<(), Failed>| {
+pub(crate) fn tests(seed: u64) -> Vec<Trial> {
+    let test = |what: &str, run: fn(&str, Start, u64) -> Result<(), Failed>| {
         Trial::test(format!("{what} [consul]"), move || run("consul", start, seed))
     };
     vec![
-        trial("F4 F5 F8 no write is lost, repeated or reordered when leaders are killed or paused", servers),
-        trial("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", lines),
-        trial("F8 calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
-        trial("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
-        trial("F4 a watch delivers the right state and every deletion while servers are killed", watch::held),
-        trial("F14 after a restore, a watch delivers the differences or ends with an error", restored::gone_back),
-        trial("F16 F17 each refusal of Consul has its error kind and names the next step", refusals::explained),
+        test("F4 F5 F8 no write is lost, repeated or reordered when leaders are killed or paused", servers),
+        test("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("F8 calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
+        test("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
+        test("F4 a watch delivers the right state and every deletion while servers are killed", watch::held),
+        test("F14 after a restore, a watch delivers the differences or ends with an error", restored::gone_back),
+        test("F16 F17 each refusal of Consul has its error kind and names the next step", refusals::explained),
     ]
 }
 
@@ -44,8 +44,8 @@ fn servers(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     under_load(&format!("{name} F4 F5 F8"), start, seed, operations, &faults, Way::Pinned)
 }
 
-fn lines(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
+fn connections(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let (operations, times) = if is_long() { (50_000, 4) } else { (2_500, 1) };
     let kinds = [Fault::Cut, Fault::Stall, Fault::HalfOpen, Fault::Trickle, Fault::DropReplies];
-    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times), Way::Lines)
+    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times), Way::Proxies)
 }

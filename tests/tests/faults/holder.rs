@@ -8,10 +8,10 @@ use kvdb::prelude::*;
 use kvdb_servers::Proxy;
 use libtest_mimic::Failed;
 
-use crate::cluster::{lines, opener};
+use crate::cluster::{opener, proxies};
 use crate::locks::is_outage;
 use crate::runtime;
-use crate::trials::Start;
+use crate::scenarios::Start;
 
 /// The TTL of the old holder's lock, and of the leased key.
 const TTL: Duration = Duration::from_secs(2);
@@ -19,7 +19,7 @@ const TTL: Duration = Duration::from_secs(2);
 const COMES: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 3;
 
-/// Repeats a call until the store is in reach; answers how it ended.
+/// Repeats a call until the store is in reach; returns how it ended.
 async fn settled<T, F: IntoFuture<Output = Result<T>>>(mut call: impl FnMut() -> F) -> Result<T> {
     let began = Instant::now();
     loop {
@@ -54,14 +54,14 @@ async fn hold(kv: &Handle) -> Result<LockGuard> {
 /// Cuts the holder off, over and over.
 pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed> {
     let cluster = Arc::new(start()?);
-    let (lines, behind) = lines(&cluster)?;
+    let (proxies, behind) = proxies(&cluster)?;
     runtime().block_on(async {
         let old = opener(&cluster, behind)("locks").await?;
         let new = opener(&cluster, cluster.endpoints())("locks").await?;
         let (mut unfenced, mut fenced, mut delivered) = (0, 0, Vec::new());
         for round in 0..ROUNDS {
             let lock = hold(&old).await?;
-            lines.iter().for_each(Proxy::stall);
+            proxies.iter().for_each(Proxy::stall);
             let cut = Instant::now();
             let (lost, next) = tokio::join!(
                 tokio::time::timeout(COMES, lock.lost()),
@@ -78,12 +78,12 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
             for key in ["fenced", "unfenced"] {
                 new.put(key, "new").fence(&next).await?;
             }
-            lines.iter().try_for_each(Proxy::heal)?;
+            proxies.iter().try_for_each(Proxy::heal)?;
             // The old holder wakes up and believes that the lock is its own.
             settled(|| old.put("unfenced", "old")).await?;
             match settled(|| old.put("fenced", "old").fence(&lock)).await {
                 Err(error) if *error.kind() == ErrorKind::LockLost => {}
-                other => return Err(format!("the old holder's fenced write answers {other:?}").into()),
+                other => return Err(format!("the old holder's fenced write returns {other:?}").into()),
             }
             unfenced += usize::from(value_of(&new, "unfenced").await? == "old");
             fenced += usize::from(value_of(&new, "fenced").await? == "old");
@@ -93,7 +93,7 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
             }
             next.release().await?;
         }
-        let gone = lease(&old, &new, &lines).await?;
+        let gone = lease(&old, &new, &proxies).await?;
         println!(
             "faults {name} F9 F12: {ROUNDS} holders cut off past a TTL of {TTL:?}, {ROUNDS} greater tokens, lost() within \
              {:.1?}, {fenced} updates lost with a fence, {unfenced} without; {gone}",
@@ -106,7 +106,7 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
     })
 }
 
-/// Puts a key on a lease and keeps that alive past its first end; answers when the last keep-alive was sent.
+/// Puts a key on a lease and keeps that alive past its first end; returns when the last keep-alive was sent.
 async fn keep(kv: &Handle, key: &str) -> Result<(Lease, Instant)> {
     let lease = kv.lease(TTL).await?;
     kv.put(key, "here").lease(&lease).await?;
@@ -122,7 +122,7 @@ async fn keep(kv: &Handle, key: &str) -> Result<(Lease, Instant)> {
 }
 
 /// The keep-alives of a lease stop: its key goes, not before its time and not long after.
-async fn lease(old: &Handle, new: &Handle, lines: &[Proxy]) -> Result<String, Failed> {
+async fn lease(old: &Handle, new: &Handle, proxies: &[Proxy]) -> Result<String, Failed> {
     if !old.capabilities().contains(Capabilities::LEASES) {
         return Ok("no leases".to_owned());
     }
@@ -138,7 +138,7 @@ async fn lease(old: &Handle, new: &Handle, lines: &[Proxy]) -> Result<String, Fa
             kept => break (watch, kept?),
         }
     };
-    lines.iter().for_each(Proxy::stall);
+    proxies.iter().for_each(Proxy::stall);
     let latest = lease.ttl + new.limits().ttl_slack + COMES;
     let gone = async {
         while let Some(event) = watch.next().await.transpose()? {
@@ -150,7 +150,7 @@ async fn lease(old: &Handle, new: &Handle, lines: &[Proxy]) -> Result<String, Fa
     };
     let gone =
         tokio::time::timeout(latest, gone).await.map_err(|_| format!("the leased key is there after {latest:?}"))??;
-    lines.iter().try_for_each(Proxy::heal)?;
+    proxies.iter().try_for_each(Proxy::heal)?;
     if gone < lease.ttl {
         return Err(format!("the leased key was gone {gone:?} after a keep-alive of {:?}", lease.ttl).into());
     }

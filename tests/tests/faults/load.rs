@@ -36,7 +36,7 @@ impl Load {
         self.begun.fetch_add(1, Ordering::Relaxed) / CALLS_A_DIRECTORY
     }
 
-    /// How many calls were answered so far.
+    /// How many calls got a reply so far.
     pub(crate) fn acknowledged(&self) -> usize {
         self.acknowledged.load(Ordering::Relaxed)
     }
@@ -47,7 +47,7 @@ impl Load {
         if took > TIMEOUT * HANGS {
             self.found(format!("hung for {took:?}: {call:?}"));
         }
-        if call.is_answered() {
+        if call.has_reply() {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
         self.history.note(call);

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use kvdb::backend::Backend;
 use kvdb::prelude::*;
 use kvdb_testsuite::decorate::{Call, Fault, Faulty, Without};
-use kvdb_testsuite::{Place, Store};
+use kvdb_testsuite::{Fixture, Store};
 use libtest_mimic::Failed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -20,7 +20,7 @@ const RUNS: u64 = 5;
 
 /// The error that the client gets for a write whose reply was lost.
 #[derive(Clone, Copy, Debug)]
-enum Says {
+enum Report {
     /// That nobody knows.
     Unknown,
     /// The write was certainly not sent. This is wrong on purpose.
@@ -28,11 +28,11 @@ enum Says {
 }
 
 /// Loses four of 100 calls: the request or the reply.
-fn fault(call: &Call, says: Says, rng: &mut StdRng) -> Fault {
-    let unsent = || Error::new(ErrorKind::Unavailable, "the line is cut");
-    let lost = || match says {
-        Says::Unknown => unsent().with_retry(Retry::Ambiguous),
-        Says::Unsent => unsent(),
+fn fault(call: &Call, report: Report, rng: &mut StdRng) -> Fault {
+    let unsent = || Error::new(ErrorKind::Unavailable, "the connection is cut");
+    let lost = || match report {
+        Report::Unknown => unsent().with_retry(Retry::Ambiguous),
+        Report::Unsent => unsent(),
     };
     let writes = matches!(call, Call::Commit(_) | Call::NativeTxn(_));
     match rng.random_range(0..100) {
@@ -44,23 +44,23 @@ fn fault(call: &Call, says: Says, rng: &mut StdRng) -> Fault {
     }
 }
 
-/// Opens clients; `says` makes their lines faulty.
+/// Opens clients; `report` makes their connections faulty.
 fn opener(
     name: &'static str,
-    (place, domains): (&Arc<dyn Place>, &str),
+    (fixture, domains): (&Arc<dyn Fixture>, &str),
     lacks: Capabilities,
-    says: Option<Says>,
+    report: Option<Report>,
     seed: u64,
 ) -> Open {
-    let (place, domains) = (Arc::clone(place), domains.to_owned());
+    let (fixture, domains) = (Arc::clone(fixture), domains.to_owned());
     let rng = Arc::new(Mutex::new(StdRng::seed_from_u64(seed)));
     Arc::new(move |domain| {
-        let (place, rng, domain) = (Arc::clone(&place), Arc::clone(&rng), format!("{domains}/{domain}"));
+        let (fixture, rng, domain) = (Arc::clone(&fixture), Arc::clone(&rng), format!("{domains}/{domain}"));
         async move {
             let options = Options::new().timeout(TIMEOUT);
-            let mut backend: Arc<dyn Backend> = Arc::new(Without::new(place.connect(&options).await?, lacks));
-            if let Some(says) = says {
-                backend = Arc::new(Faulty::new(backend, move |call| fault(call, says, &mut crate::locked(&rng))));
+            let mut backend: Arc<dyn Backend> = Arc::new(Without::new(fixture.connect(&options).await?, lacks));
+            if let Some(report) = report {
+                backend = Arc::new(Faulty::new(backend, move |call| fault(call, report, &mut crate::locked(&rng))));
             }
             Handle::open(name, backend, &domain, &options)
         }
@@ -68,46 +68,46 @@ fn opener(
     })
 }
 
-fn one(store: &Arc<dyn Store>, lacks: Capabilities, says: Says, seed: u64) -> Result<Ended, Failed> {
+fn one(store: &Arc<dyn Store>, lacks: Capabilities, report: Report, seed: u64) -> Result<Ended, Failed> {
     crate::runtime().block_on(async {
-        let place: Arc<dyn Place> = store.place().await?.into();
-        // A place may be shared.
-        let domains = format!("trial-{:016x}", rand::random::<u64>());
+        let fixture: Arc<dyn Fixture> = store.fixture().await?.into();
+        // A fixture may be shared.
+        let domains = format!("test-{:016x}", rand::random::<u64>());
         let plan = Plan {
-            name: format!("{} F7{}", store.name(), if lacks.is_empty() { "" } else { " by cuts" }),
+            name: format!("{} F7{}", store.name(), if lacks.is_empty() { "" } else { " without ordered updates" }),
             clients: 16,
             operations: OPERATIONS,
             seed,
-            open: opener(store.name(), (&place, &domains), lacks, Some(says), seed),
+            open: opener(store.name(), (&fixture, &domains), lacks, Some(report), seed),
             // The checks may use all capabilities.
-            calm: opener(store.name(), (&place, &domains), Capabilities::empty(), None, seed),
+            calm: opener(store.name(), (&fixture, &domains), Capabilities::empty(), None, seed),
             pinned: Vec::new(),
         };
-        run(plan, async |_| Ok("3 of 100 writes without an answer".to_owned())).await
+        run(plan, async |_| Ok("3 of 100 writes without a reply".to_owned())).await
     })
 }
 
-/// Runs the clients against a store whose line loses requests and answers.
-pub(crate) fn lost_answers(store: &Arc<dyn Store>, seed: u64) -> Result<(), Failed> {
-    (0..RUNS).try_for_each(|n| one(store, Capabilities::empty(), Says::Unknown, seed.wrapping_add(n))?.report())
+/// Runs the clients against a store whose connection loses requests and replies.
+pub(crate) fn lost_replies(store: &Arc<dyn Store>, seed: u64) -> Result<(), Failed> {
+    (0..RUNS).try_for_each(|n| one(store, Capabilities::empty(), Report::Unknown, seed.wrapping_add(n))?.report())
 }
 
 /// The same run on a store without ORDERED_UPDATES, REVISION_READS and NATIVE_TXN.
 pub(crate) fn with_few_capabilities(store: &Arc<dyn Store>, seed: u64) -> Result<(), Failed> {
-    // With WATCH_RESUME: without it a create whose answer was lost, and that somebody deletes at once, is done again.
+    // With WATCH_RESUME: without it a create whose reply was lost, and that somebody deletes at once, is done again.
     let lacks = Capabilities::ORDERED_UPDATES | Capabilities::REVISION_READS | Capabilities::NATIVE_TXN;
-    one(store, lacks, Says::Unknown, seed)?.report()
+    one(store, lacks, Report::Unknown, seed)?.report()
 }
 
 /// Checks that the run fails if writes with a lost reply are reported as not sent.
 pub(crate) fn detects_false_reports(store: &Arc<dyn Store>, seed: u64) -> Result<(), Failed> {
-    let Ended { broken, .. } = one(store, Capabilities::empty(), Says::Unsent, seed)?;
+    let Ended { broken, .. } = one(store, Capabilities::empty(), Report::Unsent, seed)?;
     let by_history = store.capabilities().contains(Capabilities::ORDERED_UPDATES | Capabilities::WATCH_RESUME);
     for kind in ["is not linearizable", "doubled: "].iter().take(1 + usize::from(by_history)) {
         if !broken.iter().any(|broken| broken.contains(kind)) {
-            return Err(format!("a lying line goes unnoticed, {kind:?} is not in {broken:#?}").into());
+            return Err(format!("a false report goes unnoticed, {kind:?} is not in {broken:#?}").into());
         }
     }
-    println!("faults {} F7: a line that lies is found", store.name());
+    println!("faults {} F7: a false report is found", store.name());
     Ok(())
 }

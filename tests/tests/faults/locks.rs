@@ -15,7 +15,7 @@ use crate::load::{Load, Open};
 
 /// The TTL of every lock here. Some of the faults last longer, others do not.
 const TTL: Duration = Duration::from_secs(3);
-/// How long `lost()` may take after a fence was refused: the store says so at once, the local deadline after a TTL.
+/// How long `lost()` may take after a fence was refused: the store reports it at once, the local deadline after a TTL.
 const REPORT_WITHIN: Duration = Duration::from_secs(30);
 /// Where the lockers' keys are.
 pub(crate) const DOMAIN: &str = "locks";

@@ -22,7 +22,7 @@ mod quorum;
 mod refusals;
 mod restored;
 mod run;
-mod trials;
+mod scenarios;
 mod watch;
 mod watchers;
 mod zookeeper;
@@ -40,42 +40,42 @@ type Run = fn(&Arc<dyn Store>, u64) -> Result<(), Failed>;
 fn main() -> ExitCode {
     let seed = seed();
     println!("faults seed: KVDB_SEED={seed}");
-    let mut trials = Vec::new();
+    let mut tests = Vec::new();
     for store in kvdb_tests::stores().plain {
         let name = store.name();
         if name == kvdb_etcd::FACTORY.name {
-            trials.extend(trials::trials(name, etcd::start, seed));
+            tests.extend(scenarios::tests(name, etcd::start, seed));
             continue;
         }
         if name == kvdb_consul::FACTORY.name {
-            trials.extend(consul::trials(seed));
+            tests.extend(consul::tests(seed));
             continue;
         }
         if name == kvdb_zookeeper::FACTORY.name {
-            trials.extend(zookeeper::trials(seed));
+            tests.extend(zookeeper::tests(seed));
             continue;
         }
         if name == kvdb_postgres::FACTORY.name {
-            trials.extend(postgres::trials(seed));
+            tests.extend(postgres::tests(seed));
             continue;
         }
-        // Stores of this process; of the others a line alone is not all that can fail.
+        // Only embedded stores: the others have their own tests, in which servers fail, too.
         if !store.counts_exactly() {
             continue;
         }
         let runs: [(&str, Run); 3] = [
-            ("F7 calls stay linearizable when replies are lost", local::lost_answers),
+            ("F7 calls stay linearizable when replies are lost", local::lost_replies),
             ("F7 calls stay linearizable on a store with few capabilities", local::with_few_capabilities),
             ("F7 the checks detect applied writes that are reported as not sent", local::detects_false_reports),
         ];
         for (what, run) in runs {
             let store = Arc::clone(&store);
-            trials.push(Trial::test(format!("{what} [{name}]"), move || run(&store, seed)));
+            tests.push(Trial::test(format!("{what} [{name}]"), move || run(&store, seed)));
         }
     }
     // Most tests wait for leases and elections. More than two at a time would only compete for the processors.
     let arguments = Arguments { test_threads: Some(2), ..Arguments::from_args() };
-    libtest_mimic::run(&arguments, trials).exit_code()
+    libtest_mimic::run(&arguments, tests).exit_code()
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

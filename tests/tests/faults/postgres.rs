@@ -9,7 +9,7 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::cluster::{Fault, Servers};
 use crate::holder;
-use crate::trials::{Start, Way, under_load};
+use crate::scenarios::{Start, Way, under_load};
 
 /// Starts a server.
 fn start() -> io::Result<Servers> {
@@ -20,15 +20,15 @@ fn start() -> io::Result<Servers> {
     Ok(Servers { factory: &kvdb_postgres::FACTORY, options, cluster })
 }
 
-/// Every trial of PostgreSQL.
-pub(crate) fn trials(seed: u64) -> Vec<Trial> {
-    let trial = |what: &str, run: fn(&str, Start, u64) -> Result<(), Failed>| {
+/// Every test of PostgreSQL.
+pub(crate) fn tests(seed: u64) -> Vec<Trial> {
+    let test = |what: &str, run: fn(&str, Start, u64) -> Result<(), Failed>| {
         Trial::test(format!("{what} [postgres]"), move || run("postgres", start, seed))
     };
     vec![
-        trial("F4 F5 no write is lost, repeated or reordered when the server is killed or paused", servers),
-        trial("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", lines),
-        trial("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
+        test("F4 F5 no write is lost, repeated or reordered when the server is killed or paused", servers),
+        test("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
     ]
 }
 
@@ -38,8 +38,8 @@ fn servers(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     under_load(&format!("{name} F4 F5"), start, seed, operations, &faults, Way::Direct)
 }
 
-fn lines(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
+fn connections(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let (operations, times) = if is_long() { (50_000, 4) } else { (3_000, 1) };
     let kinds = [Fault::Cut, Fault::Stall, Fault::HalfOpen, Fault::Trickle, Fault::DropReplies];
-    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times), Way::Lines)
+    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times), Way::Proxies)
 }

@@ -9,7 +9,7 @@ use libtest_mimic::Failed;
 use crate::cluster::{blocking, opener};
 use crate::load::{HANGS, TIMEOUT};
 use crate::runtime;
-use crate::trials::Start;
+use crate::scenarios::Start;
 
 /// How long the store may take to be there again.
 const RECOVERS: Duration = Duration::from_secs(60);
@@ -20,16 +20,16 @@ async fn refused<T: std::fmt::Debug>(
     call: impl IntoFuture<Output = Result<T>>,
 ) -> Result<Duration, Failed> {
     let asked = Instant::now();
-    let answer = call.await;
+    let reply = call.await;
     let took = asked.elapsed();
     if took > TIMEOUT * HANGS {
         return Err(format!("{what} without a quorum hung for {took:?}").into());
     }
-    match answer {
+    match reply {
         Err(error) if matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::Unavailable | ErrorKind::Timeout) => {
             Ok(took)
         }
-        other => Err(format!("{what} without a quorum answers {other:?}").into()),
+        other => Err(format!("{what} without a quorum returns {other:?}").into()),
     }
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn lost(name: &str, start: Start, _seed: u64) -> Result<(), Failed> {
             "faults {name} quorum: {} of {members} members dead, 5 of 5 calls refused, the slowest after {longest:.1?} \
              of {TIMEOUT:?}, stale read {}, writes again by themselves {:.1?} after a member",
             dead.len(),
-            if stale { "answered" } else { "refused" },
+            if stale { "served" } else { "refused" },
             back.elapsed(),
         );
         drop(Arc::clone(&cluster));

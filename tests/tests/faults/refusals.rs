@@ -10,9 +10,9 @@ use libtest_mimic::Failed;
 
 use crate::load::HANGS;
 use crate::runtime;
-use crate::trials::Start;
+use crate::scenarios::Start;
 
-/// The deadline of a call on a line that says nothing.
+/// The deadline of a call on a silent connection.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Counts the errors that were as expected.
@@ -27,11 +27,11 @@ impl Refusals {
     fn expect<T: Debug>(
         &mut self,
         what: &str,
-        answer: Result<T>,
+        result: Result<T>,
         is: impl Fn(&ErrorKind) -> bool,
         words: &[&str],
     ) -> Result<(), Failed> {
-        let Err(error) = answer else { return Err(format!("{what} is answered {answer:?}").into()) };
+        let Err(error) = result else { return Err(format!("{what} returns {result:?}").into()) };
         // As the command shows it: with its causes.
         let causes = std::iter::successors(std::error::Error::source(&error), |&cause| cause.source());
         let text = causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"));
@@ -89,7 +89,7 @@ pub(crate) fn explained(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
 
         let denied = |kind: &ErrorKind| *kind == ErrorKind::PermissionDenied;
         let beside = open("theirs", &token).await?;
-        for (what, answer) in [
+        for (what, result) in [
             ("a read", beside.get("k").await.map(drop)),
             ("a write", beside.put("k", "1").await.map(drop)),
             ("a listing", beside.list("").await.map(drop)),
@@ -98,21 +98,21 @@ pub(crate) fn explained(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
             ("a watch", beside.watch_tree("").await.map(drop)),
             ("a lock", beside.lock("job").wait(Duration::from_secs(5)).await.map(drop)),
         ] {
-            refusals.expect(what, answer, denied, &["key_prefix"])?;
+            refusals.expect(what, result, denied, &["key_prefix"])?;
         }
         let stranger = open("mine", wrong).await?;
         let unknown = |kind: &ErrorKind| *kind == ErrorKind::Unauthenticated;
-        for (what, answer) in [
+        for (what, result) in [
             ("a stranger's read", stranger.get("k").await.map(drop)),
             ("a stranger's write", stranger.put("k", "1").await.map(drop)),
             ("a stranger's listing", stranger.list("").await.map(drop)),
             ("a stranger's watch", stranger.watch_tree("").await.map(drop)),
             ("a stranger's lease", stranger.lease(min).await.map(drop)),
         ] {
-            refusals.expect(what, answer, unknown, &["acl_token"])?;
+            refusals.expect(what, result, unknown, &["acl_token"])?;
         }
 
-        // Connections that are half open, and then a line that says nothing at all.
+        // Connections that are half open, and then one that sends nothing at all.
         let silent = |kind: &ErrorKind| matches!(kind, ErrorKind::Timeout | ErrorKind::Unavailable);
         for stalled in [false, true] {
             if stalled {
@@ -124,18 +124,18 @@ pub(crate) fn explained(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
                 let got = kv.get("k").timeout(TIMEOUT).await.map(drop);
                 (got, kv.put("k", "3").timeout(TIMEOUT).await.map(drop))
             };
-            let hung = |_| "calls on a silent line hang";
+            let hung = |_| "calls on a silent connection hang";
             let (got, put) = tokio::time::timeout(2 * HANGS * TIMEOUT, calls).await.map_err(hung)?;
             if stalled {
-                refusals.expect("a read on a silent line", got, silent, &[])?;
-                refusals.expect("a write on a silent line", put, silent, &[])?;
+                refusals.expect("a read on a silent connection", got, silent, &[])?;
+                refusals.expect("a write on a silent connection", put, silent, &[])?;
             }
             proxy.heal()?;
         }
         kv.get("k").await?.ok_or("the key is gone")?;
         println!(
             "faults {name} F16 F17: {} refusals, each of its kind and with what to do; nothing too large was sent, no \
-             token shows, and calls on lines that say nothing end within {TIMEOUT:?}",
+             token shows, and calls on silent connections end within {TIMEOUT:?}",
             refusals.count,
         );
         Ok(())

@@ -11,7 +11,7 @@ use libtest_mimic::Failed;
 use crate::cluster::{blocking, opener};
 use crate::consul::servers_of;
 use crate::runtime;
-use crate::trials::Start;
+use crate::scenarios::Start;
 use crate::watch::Delivered;
 
 /// How long anything here may take that must come.
@@ -71,7 +71,7 @@ pub(crate) fn gone_back(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
         let next = kv.lock("job").wait(COMES).await?;
         match kv.put("d/fenced", "stale").fence(&lock).await {
             Err(error) if *error.kind() == ErrorKind::LockLost => {}
-            other => return Err(format!("a fence from before the restore is answered {other:?}").into()),
+            other => return Err(format!("a fence from before the restore returns {other:?}").into()),
         }
         next.release().await?;
         // What follows is reported as ever.

@@ -86,7 +86,7 @@ pub(crate) async fn run(
          broken promises; {seconds} s",
         plan.name,
         calls.len(),
-        count(Call::is_answered),
+        count(Call::has_reply),
         count(Call::is_unknown),
         checked.keys,
         broken.len(),
@@ -124,7 +124,7 @@ pub(crate) async fn progress(load: &Load, acknowledged: usize) -> Result<(), Fai
         if load.acknowledged() > last {
             (last, at) = (load.acknowledged(), Instant::now());
         } else if at.elapsed() > STUCK {
-            return Err(format!("no call was answered for {STUCK:?}, after {last}").into());
+            return Err(format!("no call got a reply for {STUCK:?}, after {last}").into());
         }
     }
     Ok(())

@@ -11,9 +11,9 @@ use libtest_mimic::Failed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::{Servers, blocking, lines, opener};
+use crate::cluster::{Servers, blocking, opener, proxies};
 use crate::locks::is_outage;
-use crate::trials::Start;
+use crate::scenarios::Start;
 use crate::{runtime, zookeeper};
 
 /// Writes and deletes, on few keys: most deletions find one.
@@ -80,14 +80,14 @@ pub(crate) fn held(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let cluster = Arc::new(start()?);
     let began = Instant::now();
     runtime().block_on(async {
-        let (lines, behind) = lines(&cluster)?;
-        let lines = Arc::new(lines);
+        let (proxies, behind) = proxies(&cluster)?;
+        let proxies = Arc::new(proxies);
         let kv = opener(&cluster, cluster.endpoints())("held").await?;
         let watching = opener(&cluster, behind)("held").await?;
         let mut watch = watching.watch_tree("").previous().await?;
         let mut delivered = Delivered::default();
         let mut writes =
-            tokio::spawn(write([kv.clone(), watching.clone()], Arc::clone(&cluster), Arc::clone(&lines), seed));
+            tokio::spawn(write([kv.clone(), watching.clone()], Arc::clone(&cluster), Arc::clone(&proxies), seed));
         let (retried, expired) = loop {
             tokio::select! {
                 event = watch.next() => delivered.take(&event.ok_or("the watch ended")??)?,
@@ -117,7 +117,7 @@ pub(crate) fn held(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
 async fn write(
     [kv, watching]: [Handle; 2],
     cluster: Arc<Servers>,
-    lines: Arc<Vec<Proxy>>,
+    proxies: Arc<Vec<Proxy>>,
     seed: u64,
 ) -> Result<(usize, usize), Failed> {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x3a);
@@ -138,8 +138,8 @@ async fn write(
             blocking(&cluster, |cluster| cluster.ready()).await?;
             // The restarts may have ended the watch's session. It needs a new one, or none could expire.
             watching.get("any").timeout(COMES).await?;
-            let (cluster, lines) = (Arc::clone(&cluster), Arc::clone(&lines));
-            ending = Some(tokio::task::spawn_blocking(move || zookeeper::expire(&cluster, &lines)));
+            let (cluster, proxies) = (Arc::clone(&cluster), Arc::clone(&proxies));
+            ending = Some(tokio::task::spawn_blocking(move || zookeeper::expire(&cluster, &proxies)));
         }
         let key = format!("d{}/k{}", rng.random_range(0..2), rng.random_range(0..KEYS / 2));
         let deletes = rng.random_bool(0.4);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvdb::Capabilities;
 use kvdb::prelude::*;
-use kvdb_tests::check::Cuts;
+use kvdb_tests::check::Batches;
 use kvdb_testsuite::checker::{Checker, Truth};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -37,28 +37,28 @@ pub(crate) enum Judge {
     /// Every change, in order (contract 7.5).
     Changes(Box<Checker>),
     /// Differences between atomic snapshots (contract 7.6).
-    Cuts(Cuts),
+    Batches(Batches),
 }
 
 impl Judge {
     fn take(&mut self, event: &Event) -> Result<(), String> {
         match self {
             Self::Changes(checker) => checker.take(event),
-            Self::Cuts(cuts) => cuts.take(event),
+            Self::Batches(batches) => batches.take(event),
         }
     }
 
     fn reached(&self, goal: &Goal) -> bool {
         match self {
             Self::Changes(checker) => checker.last() >= goal.last,
-            Self::Cuts(cuts) => *cuts.state() == goal.state,
+            Self::Batches(batches) => *batches.state() == goal.state,
         }
     }
 
     fn delivered(&self) -> usize {
         match self {
             Self::Changes(checker) => checker.delivered().len(),
-            Self::Cuts(cuts) => cuts.delivered(),
+            Self::Batches(batches) => batches.delivered(),
         }
     }
 }
@@ -92,7 +92,7 @@ impl Watcher {
         let (goal, mut delivered) = watch::channel(None::<Goal>);
         let mut judge = match kv.capabilities().contains(Capabilities::ORDERED_UPDATES) {
             true => Judge::Changes(Box::new(Checker::from_empty(prefix, start).with_previous())),
-            false => Judge::Cuts(Cuts::of(prefix)),
+            false => Judge::Batches(Batches::of(prefix)),
         };
         let task = tokio::spawn(async move {
             // Its client lives as long as the watch.

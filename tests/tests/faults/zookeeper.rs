@@ -9,7 +9,7 @@ use kvdb_tests::is_long;
 use libtest_mimic::{Failed, Trial};
 
 use crate::cluster::{Fault, Servers};
-use crate::trials::{Start, Way, under_load};
+use crate::scenarios::{Start, Way, under_load};
 use crate::{holder, quorum, watch};
 
 /// Of the sessions that carry calls and watches.
@@ -30,16 +30,16 @@ fn start() -> io::Result<Servers> {
 
 /// All tests of ZooKeeper. There are no proxies between its servers, so none can be isolated from the others (F8).
 /// Instead, a leader is paused and still believes that it leads. Some clients use only this server.
-pub(crate) fn trials(seed: u64) -> Vec<Trial> {
-    let trial = |what: &str, run: fn(&str, Start, u64) -> Result<(), Failed>| {
+pub(crate) fn tests(seed: u64) -> Vec<Trial> {
+    let test = |what: &str, run: fn(&str, Start, u64) -> Result<(), Failed>| {
         Trial::test(format!("{what} [zookeeper]"), move || run("zookeeper", start, seed))
     };
     vec![
-        trial("F4 F5 F8 no write is lost, repeated or reordered when leaders are killed or paused", servers),
-        trial("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", lines),
-        trial("F8 calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
-        trial("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
-        trial(
+        test("F4 F5 F8 no write is lost, repeated or reordered when leaders are killed or paused", servers),
+        test("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("F8 calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
+        test("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
+        test(
             "F4 F9 a watch delivers the right state and every deletion although servers and a session end",
             watch::held,
         ),
@@ -55,32 +55,32 @@ fn servers(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     under_load(&format!("{name} F4 F5 F8"), start, seed, operations, &faults.repeat(times), Way::Pinned)
 }
 
-fn lines(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
+fn connections(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let (operations, times) = if is_long() { (50_000, 4) } else { (1_500, 1) };
     let mut kinds = vec![Fault::Stall, Fault::HalfOpen, Fault::DropReplies];
     if is_long() {
         kinds.extend([Fault::Cut, Fault::Trickle]);
     }
-    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times), Way::Lines)
+    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times), Way::Proxies)
 }
 
 /// Breaks these connections until a session has expired, then repairs them. Returns how many sessions have expired. On
 /// stores without sessions it does nothing.
-pub(crate) fn expire(servers: &Servers, lines: &[Proxy]) -> io::Result<usize> {
+pub(crate) fn expire(servers: &Servers, proxies: &[Proxy]) -> io::Result<usize> {
     if servers.factory.name != kvdb_zookeeper::FACTORY.name {
         return Ok(0);
     }
     let before = servers.sessions()?;
-    lines.iter().try_for_each(Proxy::cut)?;
+    proxies.iter().try_for_each(Proxy::cut)?;
     let cut = Instant::now();
     while cut.elapsed() < ENDS {
-        // Those of clients that reach the servers past the lines live on.
+        // Those of clients that reach the servers past the proxies live on.
         let ended = before.difference(&servers.sessions()?).count();
         if ended > 0 {
-            lines.iter().try_for_each(Proxy::heal)?;
+            proxies.iter().try_for_each(Proxy::heal)?;
             return Ok(ended);
         }
         std::thread::sleep(SESSION / 100);
     }
-    Err(io::Error::new(io::ErrorKind::TimedOut, "a session outlives its lines"))
+    Err(io::Error::new(io::ErrorKind::TimedOut, "a session outlives its proxies"))
 }

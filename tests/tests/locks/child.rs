@@ -1,4 +1,4 @@
-//! A second process: this binary once more, which takes locks or jobs until it is done or killed.
+//! A second process: this binary again, which takes locks or jobs until it is done or killed.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, ExitCode, Stdio};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvdb::prelude::*;
 use libtest_mimic::Failed;
 
-use crate::{queue, runtime, turns};
+use crate::{handover, queue, runtime};
 
 /// How long anything here may take that must come.
 pub(crate) const COMES: Duration = Duration::from_secs(60);
@@ -18,8 +18,8 @@ const WORK: &str = "KVDB_LOCKS_WORK";
 /// What a child does.
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
-    /// Takes its turns, so many of them.
-    Turns(usize),
+    /// Takes and releases a lock this many times.
+    HandOver(usize),
     /// Takes the lock of this name and holds it.
     Hold(String, Duration),
     /// Takes jobs from a queue. A victim holds its first one until it is killed.
@@ -41,7 +41,7 @@ pub(crate) fn run() -> Option<ExitCode> {
             Some(("worker", worker)) => queue::work(&kv, worker, false).await,
             Some(("victim", worker)) => queue::work(&kv, worker, true).await,
             Some((ttl, name)) => hold(&kv, name, Duration::from_millis(ttl.parse()?)).await,
-            None => take_turns(&kv, work.parse()?).await,
+            None => hand_over(&kv, work.parse()?).await,
         }
     });
     match ended {
@@ -58,9 +58,9 @@ pub(crate) fn say(line: &str) {
     let _ = std::io::stdout().lock().write_all(format!("{line}\n").as_bytes());
 }
 
-async fn take_turns(kv: &Handle, rounds: usize) -> Result<(), Failed> {
+async fn hand_over(kv: &Handle, rounds: usize) -> Result<(), Failed> {
     say("ready");
-    let passed = turns::take(kv, "child", rounds).await?;
+    let passed = handover::take(kv, "child", rounds).await?;
     say(&passed.to_string());
     kv.close().await?;
     Ok(())
@@ -89,7 +89,7 @@ impl Process {
     /// Starts one.
     pub(crate) fn start(uri: &str, work: &Work) -> Result<Self, Failed> {
         let work = match work {
-            Work::Turns(rounds) => rounds.to_string(),
+            Work::HandOver(rounds) => rounds.to_string(),
             Work::Hold(name, ttl) => format!("{} {name}", ttl.as_millis()),
             Work::Jobs { worker, is_victim } => format!("{} {worker}", if *is_victim { "victim" } else { "worker" }),
         };

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use kvdb::prelude::*;
 use kvdb::recipes::{Campaign, Election, ElectionEvent, ElectionOptions};
-use kvdb_testsuite::{Place, Store};
+use kvdb_testsuite::{Fixture, Store};
 use libtest_mimic::Failed;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -50,10 +50,10 @@ pub(crate) fn paused(store: &Arc<dyn Store>) -> Result<(), Failed> {
     let (lanes, rounds) = if store.counts_exactly() { INSIDE } else { ON_SERVERS };
     let began = Instant::now();
     let (terms, ttl) = runtime().block_on(async {
-        let place: Arc<dyn Place> = store.place().await?.into();
-        // A place may be shared.
-        let domain = format!("trial-{:016x}", rand::random::<u64>());
-        let open = Open { name: store.name(), place, domain };
+        let fixture: Arc<dyn Fixture> = store.fixture().await?.into();
+        // A fixture may be shared.
+        let domain = format!("test-{:016x}", rand::random::<u64>());
+        let open = Open { name: store.name(), fixture, domain };
         let kv = open.handle().await?;
         let ttl = TTL.max(kv.limits().ttl_min);
         let mut elections = JoinSet::new();
@@ -89,18 +89,18 @@ pub(crate) fn paused(store: &Arc<dyn Store>) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Opens handles on one domain of one place.
+/// Opens handles on one domain of one fixture.
 #[derive(Clone)]
 struct Open {
     name: &'static str,
-    place: Arc<dyn Place>,
+    fixture: Arc<dyn Fixture>,
     domain: String,
 }
 
 impl Open {
     async fn handle(&self) -> Result<Handle> {
         let options = Options::new();
-        Handle::open(self.name, self.place.connect(&options).await?, &self.domain, &options)
+        Handle::open(self.name, self.fixture.connect(&options).await?, &self.domain, &options)
     }
 }
 
@@ -141,7 +141,7 @@ async fn terms(kv: &Handle, open: Open, name: &str, ttl: Duration, rounds: usize
         // The control: without a fence the old leader writes over what the next one wrote.
         terms.unfenced += usize::from(woken.unfenced && value_of(kv, name, "unfenced").await? == token.to_string());
         if !next.is_leader() {
-            return Err(format!("{name}: the old leader took the next one's place").into());
+            return Err(format!("{name}: the old leader took the next one's leadership").into());
         }
         next.resign().await?;
     }
@@ -193,7 +193,7 @@ async fn wake_up(kv: &Handle, name: &str, token: Revision, fence: Fence) -> Resu
     let fenced = match settled(|| kv.put(&fenced, token.to_string()).fenced_by(fence.clone())).await {
         Ok(_) => true,
         Err(error) if *error.kind() == ErrorKind::LockLost => false,
-        Err(error) => return Err(format!("a fenced write of an old leader is answered {error:?}")),
+        Err(error) => return Err(format!("a fenced write of an old leader returns {error:?}")),
     };
     Ok(Woken { fenced, unfenced: unfenced.value == token.to_string() })
 }

@@ -53,7 +53,7 @@ pub(crate) fn rounds(name: &'static str, _seed: u64) -> Result<(), Failed> {
 
 /// Returns the time from the disconnection until the next one holds the lock.
 async fn one(kv: &Handle, uri: &str, name: &str, within: Duration) -> Result<Duration, Failed> {
-    let (line, near) = line(uri)?;
+    let (proxy, near) = proxy(uri)?;
     let cut_off = kvdb::connect(&near).await?;
     let key = format!("out/{name}");
     let mut tries = 0;
@@ -69,7 +69,7 @@ async fn one(kv: &Handle, uri: &str, name: &str, within: Duration) -> Result<Dur
             Err(error) => return Err(error.into()),
         }
     };
-    line.stall();
+    proxy.stall();
     let cut = Instant::now();
     let next = async {
         // Its TTL is longer, so that it keeps its position on a busy machine.
@@ -84,14 +84,14 @@ async fn one(kv: &Handle, uri: &str, name: &str, within: Duration) -> Result<Dur
         return Err(format!("{name}: token {after} after {before}, both hold: {both}, {lost:?}").into());
     }
     kv.put(&key, "next").fence(&next).await?;
-    line.heal()?;
+    proxy.heal()?;
     let healed = Instant::now();
     loop {
         match cut_off.put(&key, "stale").fenced_by(lock.fence()).await {
             Err(error) if *error.kind() == ErrorKind::LockLost => break,
-            // The line has to be found again.
+            // The client has to reconnect.
             Err(error) if error.retry() != Retry::Never && healed.elapsed() < COMES => {}
-            other => return Err(format!("{name}: the fence of a lost lock is answered {other:?}").into()),
+            other => return Err(format!("{name}: the fence of a lost lock returns {other:?}").into()),
         }
     }
     if kv.get(&key).await?.is_none_or(|pair| pair.value != "next") {
@@ -102,11 +102,11 @@ async fn one(kv: &Handle, uri: &str, name: &str, within: Duration) -> Result<Dur
     Ok(took)
 }
 
-/// A line to the server of this URI, and the URI at its near end.
-fn line(uri: &str) -> Result<(Proxy, String), Failed> {
-    let (place, options) = uri.split_once('?').unwrap_or((uri, ""));
-    let (before, port) = place.rsplit_once(':').ok_or("the URI has a port")?;
-    let line = Proxy::start(port.parse()?)?;
-    let near = format!("{before}:{}?{options}", line.port());
-    Ok((line, near))
+/// A proxy to the server of this URI, and the URI at its near end.
+fn proxy(uri: &str) -> Result<(Proxy, String), Failed> {
+    let (fixture, options) = uri.split_once('?').unwrap_or((uri, ""));
+    let (before, port) = fixture.rsplit_once(':').ok_or("the URI has a port")?;
+    let proxy = Proxy::start(port.parse()?)?;
+    let near = format!("{before}:{}?{options}", proxy.port());
+    Ok((proxy, near))
 }

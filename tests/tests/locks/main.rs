@@ -9,9 +9,9 @@
 mod child;
 mod election;
 mod expired;
+mod handover;
 mod killed;
 mod queue;
-mod turns;
 
 use std::process::ExitCode;
 
@@ -25,23 +25,23 @@ fn main() -> ExitCode {
     }
     let seed = seed();
     println!("locks seed: KVDB_SEED={seed}");
-    let mut trials = Vec::new();
+    let mut tests = Vec::new();
     let stores = kvdb_tests::stores().plain;
     for name in NETWORKS.into_iter().filter(|name| stores.iter().any(|store| store.name() == *name)) {
-        let mut trial = |what: &str, run: fn(&'static str, u64) -> Result<(), Failed>| {
-            trials.push(Trial::test(format!("{what} [{name}]"), move || run(name, seed)));
+        let mut test = |what: &str, run: fn(&'static str, u64) -> Result<(), Failed>| {
+            tests.push(Trial::test(format!("{what} [{name}]"), move || run(name, seed)));
         };
-        trial("8.1 8.6 two processes pass a lock on and never hold it at once", turns::passed_on);
-        trial("8.2 a lock whose holder's process is killed goes to the next one in time", killed::rounds);
-        trial("8.1 8.2 8.5 8.6 a disconnected holder detects the loss before another one holds it", expired::rounds);
+        test("8.1 8.6 two processes pass a lock on and never hold it at once", handover::passed_on);
+        test("8.2 a lock whose holder's process is killed goes to the next one in time", killed::rounds);
+        test("8.1 8.2 8.5 8.6 a disconnected holder detects the loss before another one holds it", expired::rounds);
         if queue::STORES.contains(&name) {
-            trial("13.16 jobs of killed workers come again, and each job is done once", queue::killed_workers);
+            test("13.16 jobs of killed workers come again, and each job is done once", queue::killed_workers);
         }
     }
     for store in stores {
         let what =
             format!("13.13 a leader that is paused past its TTL cannot write after the next one [{}]", store.name());
-        trials.push(Trial::test(what, move || election::paused(&store)));
+        tests.push(Trial::test(what, move || election::paused(&store)));
     }
-    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+    libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
 }

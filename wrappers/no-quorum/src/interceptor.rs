@@ -114,13 +114,13 @@ impl Interceptor for NoQuorum {
     }
 }
 
-/// Probes the store until it answers, then lets calls pass. Ends with the handle, or when the wrapper is removed.
+/// Probes the store until it replies, then lets calls pass. Ends with the handle, or when the wrapper is removed.
 async fn probe(base: Weak<dyn Kvdb>, pause: Duration, state: watch::Sender<State>) {
     while *state.borrow() == State::Refusing {
         tokio::time::sleep(pause).await;
         let Some(kvdb) = base.upgrade() else { return };
-        let answer = kvdb.get("no-quorum-probe").timeout(pause.max(Duration::from_millis(100))).await;
-        if reached(Operation::Get, answer.as_ref().err()) != Some(false) {
+        let reply = kvdb.get("no-quorum-probe").timeout(pause.max(Duration::from_millis(100))).await;
+        if reached(Operation::Get, reply.as_ref().err()) != Some(false) {
             state.send_modify(|state| *state = if *state == State::Removed { *state } else { State::Passing(None) });
             tracing::info!(target: "kvdb::no_quorum", "the store is back");
         }

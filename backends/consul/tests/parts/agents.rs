@@ -5,10 +5,10 @@ use kvdb_core::Retry;
 async fn an_agent_that_is_gone_or_silent_is_left_for_the_next() {
     let ((one, first), (two, second)) = (proxy(), proxy());
     let store = open_at(&[first, second], &ConsulConfig::default()).await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     drop(written(&store, vec![], put(&key, "1")).await);
     let asked = two.connections();
-    assert_eq!(asked, 0, "one agent is kept as long as it answers");
+    assert_eq!(asked, 0, "one agent is kept as long as it replies");
     one.cut().unwrap();
     // This begins with a read, because a write on a connection that is being reset can be ambiguous.
     assert_eq!(get(&store, &key).await.unwrap().value, "1");
@@ -58,7 +58,7 @@ async fn the_endpoints_can_be_read_and_set() {
 
 #[tokio::test]
 async fn a_datacenter_can_be_named() {
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let named = |name: &str| ConsulConfig { datacenter: Some(name.into()), ..ConsulConfig::default() };
     let store = open_at(&server().endpoints(), &named("dc1")).await;
     let entry = written(&store, vec![], put(&key, "1")).await;

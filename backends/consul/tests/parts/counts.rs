@@ -27,8 +27,8 @@ impl Counter {
 async fn each_verb_takes_the_fewest_requests_there_can_be() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ConsulConfig::default()).await;
-    let place = place();
-    let key = Key::from(format!("{place}k"));
+    let prefix = prefix();
+    let key = Key::from(format!("{prefix}k"));
     let beside = open().await;
     let (lease, _) = beside.grant(Duration::from_secs(60)).await.unwrap();
     let (other, _) = beside.grant(Duration::from_secs(60)).await.unwrap();
@@ -51,16 +51,16 @@ async fn each_verb_takes_the_fewest_requests_there_can_be() {
     count("a CAS that loses", 1, vec![Guard::Unchanged(key.clone(), now.modified)], put(&key, "8")).await;
     count("an update", 1, vec![Guard::Present(key.clone())], put(&key, "9")).await;
     count("a create of a present key", 1, vec![Guard::Absent(key.clone())], put(&key, "x")).await;
-    let guarded = put(&Key::from(format!("{place}l")), "x");
+    let guarded = put(&Key::from(format!("{prefix}l")), "x");
     count("a put guarded by another key", 1, vec![Guard::Present(key.clone())], guarded).await;
     count("a deletion", 1, vec![], delete(&key)).await;
     count("a deletion of an absent key", 2, vec![], delete(&key)).await;
     count("a create", 1, vec![Guard::Absent(key.clone())], put(&key, "x")).await;
     counter.call("a get", 1, get(&store, &key)).await;
-    let both = [key.clone(), Key::from(format!("{place}l"))];
+    let both = [key.clone(), Key::from(format!("{prefix}l"))];
     counter.call("two keys together", 1, store.get_together(&both)).await;
     counter.call("a check", 1, commit(&store, vec![Guard::Present(key.clone())], vec![])).await;
-    counter.call("a listing", 1, names(&store, &KeyRange::prefix(place.as_bytes()))).await;
+    counter.call("a listing", 1, names(&store, &KeyRange::prefix(prefix.as_bytes()))).await;
     let fresh = open_at(&[address], &ConsulConfig::default()).await;
     counter.call("opening", 1, async {}).await;
     counter.call("a put on a present key that was never seen", 2, commit(&fresh, vec![], vec![put(&key, "y")])).await;

@@ -4,7 +4,7 @@ use kvdb_core::ErrorKind::{LeaseNotFound, TtlNotSupported};
 #[tokio::test]
 async fn a_lease_ends_its_keys_not_early_and_when_revoked() {
     let (store, other) = (open().await, open().await);
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let (began, lease, ttl) = loop {
         let began = tokio::time::Instant::now();
         let (lease, ttl) = store.grant(Duration::from_millis(1500)).await.unwrap();
@@ -66,7 +66,7 @@ async fn the_bounds_of_a_ttl_are_those_of_the_servers() {
 /// The handle has never seen the key, so it finds each form of the write from the refusal of the previous one.
 #[tokio::test]
 async fn a_key_of_one_lease_goes_to_that_of_another_handle() {
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let first = open().await;
     let (lease, _) = first.grant(Duration::from_secs(60)).await.unwrap();
     drop(written(&first, vec![], put_held(&key, "first", &lease)).await);

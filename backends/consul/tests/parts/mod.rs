@@ -46,7 +46,7 @@ fn proxy() -> (Proxy, String) {
 }
 
 /// Returns a directory that no other test uses.
-fn place() -> String {
+fn prefix() -> String {
     format!("t{:016x}/", rand::random::<u64>())
 }
 
@@ -105,8 +105,8 @@ async fn names(store: &ConsulBackend, range: &KeyRange) -> Vec<String> {
     pages.into_iter().flat_map(|page| page.unwrap().names).map(|key| key.to_string()).collect()
 }
 
-async fn kind<T: std::fmt::Debug>(answer: impl Future<Output = kvdb_core::Result<T>>) -> ErrorKind {
-    answer.await.unwrap_err().kind().clone()
+async fn kind<T: std::fmt::Debug>(reply: impl Future<Output = kvdb_core::Result<T>>) -> ErrorKind {
+    reply.await.unwrap_err().kind().clone()
 }
 
 async fn watch(store: &ConsulBackend, range: KeyRange, after: Option<Revision>) -> Feed {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[tokio::test]
 async fn every_text_is_a_key_and_every_byte_a_value() {
     let store = open().await;
-    let place = place();
+    let prefix = prefix();
     let names_ = [
         "a b",
         "a%2Fb",
@@ -29,7 +29,7 @@ async fn every_text_is_a_key_and_every_byte_a_value() {
     ];
     let value = Bytes::from((0..=255).collect::<Vec<u8>>());
     for name in names_ {
-        let key = Key::from(format!("{place}{name}"));
+        let key = Key::from(format!("{prefix}{name}"));
         assert_eq!(get(&store, &key).await, None, "{name:?}");
         let op = Op::Put { key: key.clone(), value: value.clone(), lease: None, previous: false };
         let entry = written(&store, vec![Guard::Absent(key.clone())], op).await;
@@ -45,9 +45,9 @@ async fn every_text_is_a_key_and_every_byte_a_value() {
         assert_eq!(next_batch(&mut feed).await.1, [format!("-{key}")]);
         drop(written(&store, vec![], put(&key, "")).await);
     }
-    let mut expected: Vec<String> = names_.iter().map(|name| format!("{place}{name}")).collect();
+    let mut expected: Vec<String> = names_.iter().map(|name| format!("{prefix}{name}")).collect();
     expected.sort();
-    assert_eq!(names(&store, &KeyRange::prefix(place.as_bytes())).await, expected);
+    assert_eq!(names(&store, &KeyRange::prefix(prefix.as_bytes())).await, expected);
 }
 
 use kvdb_core::Bytes;
@@ -55,15 +55,15 @@ use kvdb_core::Bytes;
 #[tokio::test]
 async fn a_listing_is_cut_as_it_was_asked_for() {
     let store = open().await;
-    let place = place();
-    let keys: Vec<Key> = ["a", "b", "b/c", "ba", "c"].iter().map(|name| Key::from(format!("{place}{name}"))).collect();
+    let prefix = prefix();
+    let keys: Vec<Key> = ["a", "b", "b/c", "ba", "c"].iter().map(|name| Key::from(format!("{prefix}{name}"))).collect();
     let ops = keys.iter().map(|key| put(key, "12345678")).collect();
     let Outcome::Committed { revision, .. } = commit(&store, vec![], ops).await else { panic!("a conflict") };
     let range = |start: Bound<&str>, end: Bound<&str>| KeyRange {
-        start: start.map(|name| Key::from(format!("{place}{name}"))),
-        end: end.map(|name| Key::from(format!("{place}{name}"))),
+        start: start.map(|name| Key::from(format!("{prefix}{name}"))),
+        end: end.map(|name| Key::from(format!("{prefix}{name}"))),
     };
-    let whole = KeyRange::prefix(place.as_bytes());
+    let whole = KeyRange::prefix(prefix.as_bytes());
     let scan = |change: &dyn Fn(&mut Scan)| {
         let mut scan = Scan::default();
         change(&mut scan);
@@ -81,7 +81,7 @@ async fn a_listing_is_cut_as_it_was_asked_for() {
         (range(Bound::Included("b"), Bound::Excluded("c")), scan(&|_| ()), &[1, 2, 3]),
         (range(Bound::Included("d"), Bound::Excluded("a")), scan(&|_| ()), &[]),
         (KeyRange::single(keys[1].clone()), scan(&|_| ()), &[1]),
-        (KeyRange::single(Key::from(format!("{place}zz"))), scan(&|_| ()), &[]),
+        (KeyRange::single(Key::from(format!("{prefix}zz"))), scan(&|_| ()), &[]),
     ];
     for (range, mut scan, expected) in table {
         let expected: Vec<&Key> = expected.iter().map(|at| &keys[*at]).collect();
@@ -107,24 +107,24 @@ async fn a_listing_is_cut_as_it_was_asked_for() {
 #[tokio::test]
 async fn a_key_that_is_not_text_can_be_written_read_and_listed() {
     let store = open().await;
-    let place = place();
-    let key = Key::new([place.as_bytes(), &[b'a', 0xff]].concat());
+    let prefix = prefix();
+    let key = Key::new([prefix.as_bytes(), &[b'a', 0xff]].concat());
     written(&store, vec![], put(&key, "1")).await;
     assert_eq!(get(&store, &key).await.map(|entry| entry.value), Some("1".into()));
-    let page = store.list(&KeyRange::prefix(place.as_bytes()), &Scan::default()).next().await.unwrap().unwrap();
+    let page = store.list(&KeyRange::prefix(prefix.as_bytes()), &Scan::default()).next().await.unwrap().unwrap();
     assert_eq!(page.entries.into_iter().map(|entry| entry.key).collect::<Vec<_>>(), [key]);
 }
 
 #[tokio::test]
-async fn a_revision_is_never_behind_what_the_handle_was_answered() {
+async fn a_revision_is_never_behind_what_the_handle_has_received() {
     let store = open().await;
-    let (one, other) = (place(), place());
+    let (one, other) = (prefix(), prefix());
     let old = written(&store, vec![], put(&Key::from(format!("{one}k")), "1")).await;
     let last = written(&store, vec![], put(&Key::from(format!("{other}k")), "1")).await;
     assert!(last.modified > old.modified);
     let range = KeyRange::prefix(one.as_bytes());
     let page = store.list(&range, &Scan::default()).next().await.unwrap().unwrap();
-    assert_eq!(page.revision, last.modified, "Consul's own answer has {}", old.modified);
+    assert_eq!(page.revision, last.modified, "Consul's own reply has {}", old.modified);
     assert_eq!(store.get(&old.key, &Read::default()).await.unwrap().revision, last.modified);
     assert_eq!(watch(&store, range, None).await.revision, last.modified);
     let check = commit(&store, vec![Guard::Present(old.key), Guard::Present(last.key)], vec![]).await;
@@ -133,8 +133,8 @@ async fn a_revision_is_never_behind_what_the_handle_was_answered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn several_keys_are_read_at_one_revision() {
-    let (store, writer, place) = (open().await, open().await, place());
-    let keys = ["a", "b", "c"].map(|name| Key::from(format!("{place}{name}")));
+    let (store, writer, prefix) = (open().await, open().await, prefix());
+    let keys = ["a", "b", "c"].map(|name| Key::from(format!("{prefix}{name}")));
     let first = written(&writer, vec![], put(&keys[0], "1")).await;
     let together = async || store.get_together(&keys).await.unwrap().unwrap();
     let read = together().await;
@@ -165,6 +165,6 @@ async fn several_keys_are_read_at_one_revision() {
     writing.await.unwrap();
     assert!(seen.len() > 2, "{seen:?}");
     // More keys than a transaction can hold are not read this way.
-    let many: Vec<Key> = (0..65).map(|n| Key::from(format!("{place}{n}"))).collect();
+    let many: Vec<Key> = (0..65).map(|n| Key::from(format!("{prefix}{n}"))).collect();
     assert_eq!(store.get_together(&many).await.unwrap(), None);
 }

@@ -133,7 +133,7 @@ async fn both_sides_must_show_a_certificate_that_the_other_trusts() {
     assert!(error.to_string().contains("has expired: renew it"), "{error}");
     let plain = own.endpoints()[0].replace("https", "http");
     let store = open_at(&[plain], &ConsulConfig::default()).await;
-    assert!(store.get(&key, &Read::default()).await.is_err(), "plain HTTP is answered by TLS");
+    assert!(store.get(&key, &Read::default()).await.is_err(), "a TLS port accepts plain HTTP");
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@ use super::*;
 use kvdb_core::Retry;
 
 /// Runs a commit whose reply is lost, and then ends the fault.
-async fn with_lost_answer(proxy: &Proxy, store: &ConsulBackend, ops: Vec<Op>) -> kvdb_core::Result<Outcome> {
+async fn with_lost_reply(proxy: &Proxy, store: &ConsulBackend, ops: Vec<Op>) -> kvdb_core::Result<Outcome> {
     let batch = Batch { guards: vec![], ops };
     let swallowed = proxy.bytes_swallowed();
     proxy.drop_replies(SOON);
@@ -16,13 +16,13 @@ async fn with_lost_answer(proxy: &Proxy, store: &ConsulBackend, ops: Vec<Op>) ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_whose_answer_is_lost_is_known_by_its_number() {
+async fn a_write_whose_reply_is_lost_is_known_by_its_number() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ConsulConfig::default()).await;
-    let place = place();
-    let (a, b) = (Key::from(format!("{place}a")), Key::from(format!("{place}b")));
+    let prefix = prefix();
+    let (a, b) = (Key::from(format!("{prefix}a")), Key::from(format!("{prefix}b")));
     let first = written(&store, vec![], put(&a, "same")).await;
-    let outcome = with_lost_answer(&proxy, &store, vec![put(&a, "same"), put(&b, "2")]).await.unwrap();
+    let outcome = with_lost_reply(&proxy, &store, vec![put(&a, "same"), put(&b, "2")]).await.unwrap();
     let Outcome::Committed { revision, results } = outcome else { panic!("a conflict") };
     let entries = results.into_iter().map(|result| match result {
         OpResult::Put { entry, .. } => entry,
@@ -33,7 +33,7 @@ async fn a_write_whose_answer_is_lost_is_known_by_its_number() {
     assert_eq!((entries[0].created, entries[0].modified), (first.created, revision));
     assert_eq!(vec![get(&store, &a).await.unwrap(), get(&store, &b).await.unwrap()], entries);
     let gone = Op::Delete { key: a.clone(), previous: false };
-    let outcome = with_lost_answer(&proxy, &store, vec![gone]).await.unwrap();
+    let outcome = with_lost_reply(&proxy, &store, vec![gone]).await.unwrap();
     let Outcome::Committed { revision: at, results } = outcome else { panic!("a conflict") };
     assert_eq!(results, [OpResult::Deleted { removed: 1, previous: None }]);
     assert!(at > revision && get(&store, &a).await.is_none());
@@ -43,10 +43,10 @@ async fn a_write_whose_answer_is_lost_is_known_by_its_number() {
 async fn a_write_that_nothing_proves_stays_ambiguous() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ConsulConfig::default()).await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     drop(written(&store, vec![], put(&key, "1")).await);
     // Only the lost reply had the previous entry.
-    let error = with_lost_answer(&proxy, &store, vec![delete(&key)]).await.unwrap_err();
+    let error = with_lost_reply(&proxy, &store, vec![delete(&key)]).await.unwrap_err();
     assert_eq!(error.retry(), Retry::Ambiguous);
     assert!(matches!(error.kind(), ErrorKind::Unavailable), "{error:?}");
 }

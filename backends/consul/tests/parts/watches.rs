@@ -3,25 +3,25 @@ use super::*;
 #[tokio::test]
 async fn a_transaction_is_one_batch_and_deletions_come_last() {
     let store = open().await;
-    let place = place();
-    let key = |name: &str| Key::from(format!("{place}{name}"));
+    let prefix = prefix();
+    let key = |name: &str| Key::from(format!("{prefix}{name}"));
     drop(commit(&store, vec![], vec![put(&key("a"), "1"), put(&key("b"), "1")]).await);
-    let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
+    let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
     let ops = vec![delete(&key("a")), put(&key("z"), "2"), put(&key("b"), "2")];
     let Outcome::Committed { revision, .. } = commit(&store, vec![], ops).await else { panic!("a conflict") };
     let (at, delivered) = next_batch(&mut feed).await;
     assert_eq!(at, revision);
-    assert_eq!(delivered, [format!("+{place}b=2"), format!("+{place}z=2"), format!("-{place}a")]);
+    assert_eq!(delivered, [format!("+{prefix}b=2"), format!("+{prefix}z=2"), format!("-{prefix}a")]);
     // A neighbouring key whose name begins with the same text is not in the directory.
-    drop(written(&store, vec![], put(&Key::from(place.trim_end_matches('/')), "x")).await);
+    drop(written(&store, vec![], put(&Key::from(prefix.trim_end_matches('/')), "x")).await);
     drop(deleted(&store, &key("z")).await);
-    assert_eq!(next_batch(&mut feed).await.1, [format!("-{place}z")]);
+    assert_eq!(next_batch(&mut feed).await.1, [format!("-{prefix}z")]);
 }
 
 #[tokio::test]
 async fn a_key_that_is_not_there_yet_can_be_watched() {
     let store = open().await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let mut feed = watch(&store, KeyRange::single(key.clone()), None).await;
     let entry = written(&store, vec![], put(&key, "1")).await;
     assert_eq!(next_batch(&mut feed).await, (entry.modified, vec![format!("+{key}=1")]));
@@ -35,11 +35,11 @@ async fn changes_while_the_agent_is_gone_are_delivered_in_one_batch() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ConsulConfig::default()).await;
     let beside = open().await;
-    let place = place();
-    let key = |name: &str| Key::from(format!("{place}{name}"));
+    let prefix = prefix();
+    let key = |name: &str| Key::from(format!("{prefix}{name}"));
     let old = written(&beside, vec![], put(&key("again"), "1")).await;
     drop(written(&beside, vec![], put(&key("gone"), "1")).await);
-    let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
+    let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
     proxy.cut().unwrap();
     drop(deleted(&beside, &key("gone")).await);
     drop(deleted(&beside, &key("again")).await);
@@ -62,12 +62,12 @@ async fn a_connection_that_died_unnoticed_is_given_up() {
     let (proxy, address) = proxy();
     let config = ConsulConfig { watch_wait: Duration::from_secs(1), ..ConsulConfig::default() };
     let store = open_at(&[address], &config).await;
-    let place = place();
-    let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
+    let prefix = prefix();
+    let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
     proxy.stall();
     let before = proxy.connections();
     let write = async {
-        drop(written(&open().await, vec![], put(&Key::from(format!("{place}k")), "1")).await);
+        drop(written(&open().await, vec![], put(&Key::from(format!("{prefix}k")), "1")).await);
         // A new connection shows that the client has given up the stalled one.
         while proxy.connections() == before {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -76,15 +76,15 @@ async fn a_connection_that_died_unnoticed_is_given_up() {
     };
     let delivered = async { next_batch(&mut feed).await.1 };
     let (delivered, ()) = tokio::time::timeout(SOON, futures_util::future::join(delivered, write)).await.unwrap();
-    assert_eq!(delivered, [format!("+{place}k=1")]);
+    assert_eq!(delivered, [format!("+{prefix}k=1")]);
 }
 
 #[tokio::test]
 async fn the_past_is_granted_only_if_nothing_has_changed_since() {
     let store = open().await;
-    let place = place();
-    let range = KeyRange::prefix(place.as_bytes());
-    let (a, b) = (Key::from(format!("{place}a")), Key::from(format!("{place}b")));
+    let prefix = prefix();
+    let range = KeyRange::prefix(prefix.as_bytes());
+    let (a, b) = (Key::from(format!("{prefix}a")), Key::from(format!("{prefix}b")));
     let first = written(&store, vec![], put(&a, "1")).await;
     let second = written(&store, vec![], put(&b, "1")).await;
     let spec = |after| WatchSpec::new(range.clone(), Some(after), false);
@@ -137,7 +137,7 @@ async fn after_the_index_went_back_the_current_state_is_delivered() {
 #[tokio::test]
 async fn a_closed_handle_ends_its_feeds_and_refuses_calls() {
     let store = open().await;
-    let mut feed = watch(&store, KeyRange::prefix(place().as_bytes()), None).await;
+    let mut feed = watch(&store, KeyRange::prefix(prefix().as_bytes()), None).await;
     store.close().await.unwrap();
     assert_eq!(*next(&mut feed).await.unwrap_err().kind(), ErrorKind::Closed);
     assert!(feed.changes.next().await.is_none());
@@ -151,26 +151,26 @@ async fn a_closed_handle_ends_its_feeds_and_refuses_calls() {
 async fn a_directory_that_changes_all_the_time_is_read_a_few_times_a_second() {
     let config = ConsulConfig { watch_rate: 2_000, ..ConsulConfig::default() };
     let store = open_at(&server().endpoints(), &config).await;
-    let place = place();
-    let key = Key::from(format!("{place}large"));
+    let prefix = prefix();
+    let key = Key::from(format!("{prefix}large"));
     written(&store, vec![], put(&key, &"v".repeat(600))).await;
-    let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
+    let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
     let begun = std::time::Instant::now();
     let writes = async {
         for number in 0..200 {
             written(&store, vec![], put(&key, &format!("{number}{}", "v".repeat(600)))).await;
         }
-        written(&store, vec![], put(&Key::from(format!("{place}last")), "1")).await;
+        written(&store, vec![], put(&Key::from(format!("{prefix}last")), "1")).await;
     };
     let read = async {
-        let mut cuts = 1;
+        let mut batches = 1;
         while !next_batch(&mut feed).await.1.iter().any(|change| change.ends_with("last=1")) {
-            cuts += 1;
+            batches += 1;
         }
-        cuts
+        batches
     };
-    let (cuts, ()) = tokio::time::timeout(SOON, futures_util::future::join(read, writes)).await.unwrap();
+    let (batches, ()) = tokio::time::timeout(SOON, futures_util::future::join(read, writes)).await.unwrap();
     // At this rate, about 950 bytes take half a second.
     let most = begun.elapsed().as_millis() / 400 + 2;
-    assert!(cuts <= most, "{cuts} cuts, {most} at most");
+    assert!(batches <= most, "{batches} batches, {most} at most");
 }

@@ -3,7 +3,7 @@ use super::*;
 #[tokio::test]
 async fn a_put_replaces_or_clears_the_lease_and_keeps_the_incarnation() {
     let store = open().await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let (one, _) = store.grant(Duration::from_secs(60)).await.unwrap();
     let (two, _) = store.grant(Duration::from_secs(60)).await.unwrap();
     let first = written(&store, vec![], put(&key, "1")).await;
@@ -26,7 +26,7 @@ async fn a_put_replaces_or_clears_the_lease_and_keeps_the_incarnation() {
 #[tokio::test]
 async fn a_write_succeeds_even_if_the_handle_remembers_an_older_state() {
     let (mine, theirs) = (open().await, open().await);
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let (lease, _) = theirs.grant(Duration::from_secs(60)).await.unwrap();
     // The other handle brings the key into another state than this handle remembers: absent, free or held.
     for remembered in 0..3 {
@@ -59,7 +59,7 @@ async fn a_write_succeeds_even_if_the_handle_remembers_an_older_state() {
 #[tokio::test]
 async fn a_guard_that_does_not_hold_is_a_conflict_whatever_is_believed() {
     let (mine, theirs) = (open().await, open().await);
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let (lease, _) = theirs.grant(Duration::from_secs(60)).await.unwrap();
     let old = written(&mine, vec![], put(&key, "1")).await;
     let held = written(&theirs, vec![], put_held(&key, "2", &lease)).await;
@@ -88,9 +88,9 @@ async fn a_guard_that_does_not_hold_is_a_conflict_whatever_is_believed() {
 #[tokio::test]
 async fn a_deletion_has_an_index_and_its_marker_is_seen_by_nobody() {
     let store = open().await;
-    let place = place();
-    let (a, b) = (Key::from(format!("{place}a")), Key::from(format!("{place}b")));
-    let range = KeyRange::prefix(place.as_bytes());
+    let prefix = prefix();
+    let (a, b) = (Key::from(format!("{prefix}a")), Key::from(format!("{prefix}b")));
+    let range = KeyRange::prefix(prefix.as_bytes());
     let first = written(&store, vec![], put(&a, "1")).await;
     let second = written(&store, vec![], put(&b, "1")).await;
     let (revision, previous) = deleted(&store, &a).await;
@@ -110,9 +110,9 @@ async fn a_deletion_has_an_index_and_its_marker_is_seen_by_nobody() {
 #[tokio::test]
 async fn batches_up_to_the_limits_go_through_in_one_step() {
     let store = open().await;
-    let place = place();
+    let prefix = prefix();
     let limits = store.limits();
-    let keys: Vec<Key> = (0..limits.batch_ops).map(|at| Key::from(format!("{place}{at}"))).collect();
+    let keys: Vec<Key> = (0..limits.batch_ops).map(|at| Key::from(format!("{prefix}{at}"))).collect();
     let (one, _) = store.grant(Duration::from_secs(60)).await.unwrap();
     let (two, _) = store.grant(Duration::from_secs(60)).await.unwrap();
     let all = |make: &dyn Fn(&Key) -> Op| keys.iter().map(make).collect::<Vec<_>>();
@@ -133,7 +133,7 @@ async fn batches_up_to_the_limits_go_through_in_one_step() {
         }
     }
     // The longest key, with two bytes for every character in JSON, with the largest value, in the longest form.
-    let key = Key::from(format!("{place}{}", "\"".repeat(limits.key_bytes - place.len())));
+    let key = Key::from(format!("{prefix}{}", "\"".repeat(limits.key_bytes - prefix.len())));
     let value = vec![0xff; limits.value_bytes];
     for lease in [None, Some(&one), Some(&two), None] {
         let op = Op::Put { key: key.clone(), value: value.clone().into(), lease: lease.cloned(), previous: true };
@@ -161,9 +161,9 @@ async fn what_is_too_large_once_encoded_is_not_sent() {
 
 #[tokio::test]
 async fn one_of_many_writers_wins_also_across_deletion_and_new_creation() {
-    let place = place();
+    let prefix = prefix();
     for round in 0..10 {
-        let key = Key::from(format!("{place}{}", round % 2));
+        let key = Key::from(format!("{prefix}{}", round % 2));
         let mut racers = tokio::task::JoinSet::new();
         for racer in 0..8 {
             let key = key.clone();

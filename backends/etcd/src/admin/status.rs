@@ -41,18 +41,18 @@ pub(crate) async fn list(client: &Client, within: Duration) -> Result<BTreeMap<u
     }
     let (mut replies, mut failed) = (Replies::default(), None);
     while !replies.is_complete() {
-        let answer = tokio::select! {
-            answer = open.next() => answer,
+        let response = tokio::select! {
+            response = open.next() => response,
             () = &mut over => break,
         };
-        match answer {
-            Some(Ok(answer)) => {
-                for url in answer.members.iter().flatten().flat_map(Member::client_urls) {
+        match response {
+            Some(Ok(response)) => {
+                for url in response.members.iter().flatten().flat_map(Member::client_urls) {
                     if asked.insert(url.clone()) {
                         open.push(ask(client, url.clone()));
                     }
                 }
-                replies.keep(answer);
+                replies.keep(response);
             }
             Some(Err(error)) if is_refusal(&error) => return Err(error),
             Some(Err(error)) => failed = Some(error),
@@ -78,18 +78,18 @@ async fn ask(client: &Client, endpoint: String) -> Result<Reply> {
 impl Replies {
     /// Keeps one reply of each member, which can have several URLs: the first one, or the first one that lists the
     /// members.
-    fn keep(&mut self, answer: Reply) {
-        let Some(id) = answer.status.header().map(|header| header.member_id()) else { return };
-        let better = self.by_member.get(&id).is_none_or(|known| known.members.is_none() && answer.members.is_some());
+    fn keep(&mut self, response: Reply) {
+        let Some(id) = response.status.header().map(|header| header.member_id()) else { return };
+        let better = self.by_member.get(&id).is_none_or(|known| known.members.is_none() && response.members.is_some());
         if better {
-            self.by_member.insert(id, answer);
+            self.by_member.insert(id, response);
         }
     }
 
     /// Returns the member list of the server that has applied the most entries.
     fn list(&self) -> Option<&[Member]> {
-        let lists = self.by_member.values().filter_map(|answer| Some((answer, answer.members.as_deref()?)));
-        lists.max_by_key(|(answer, _)| answer.status.raft_applied_index()).map(|(_, members)| members)
+        let lists = self.by_member.values().filter_map(|response| Some((response, response.members.as_deref()?)));
+        lists.max_by_key(|(response, _)| response.status.raft_applied_index()).map(|(_, members)| members)
     }
 
     /// Whether every member that has started has replied.
@@ -101,14 +101,14 @@ impl Replies {
 
     fn members(&self) -> Option<BTreeMap<u64, MemberInfo>> {
         // A member that was disconnected may still consider itself the leader, but in an older term.
-        let leader = self.by_member.values().max_by_key(|answer| answer.status.raft_term());
-        let leader = leader.map_or(0, |answer| answer.status.leader());
+        let leader = self.by_member.values().max_by_key(|response| response.status.raft_term());
+        let leader = leader.map_or(0, |response| response.status.leader());
         let info = |member: &Member| info(member, self.by_member.get(&member.id()), leader);
         self.list().map(|members| members.iter().map(|member| (member.id(), info(member))).collect())
     }
 }
 
-fn info(member: &Member, answer: Option<&Reply>, leader: u64) -> MemberInfo {
+fn info(member: &Member, response: Option<&Reply>, leader: u64) -> MemberInfo {
     let mut info = MemberInfo::default();
     info.id = format!("{:x}", member.id());
     info.name = member.name().to_owned();
@@ -116,7 +116,7 @@ fn info(member: &Member, answer: Option<&Reply>, leader: u64) -> MemberInfo {
     info.client_urls = member.client_urls().to_vec();
     info.started = !member.name().is_empty();
     info.learner = member.is_learner();
-    let Some(Reply { status, latency, .. }) = answer else { return info };
+    let Some(Reply { status, latency, .. }) = response else { return info };
     info.leader = member.id() == leader;
     info.db_size = status.db_size();
     // `errors` has the alarms, and "no leader".

@@ -112,10 +112,10 @@ fn user_grant(granted: &Permission) -> Option<UserGrant> {
 }
 
 /// Returns `None` for a user or role that does not exist.
-fn found<T>(answer: std::result::Result<T, etcd_client::Error>) -> Result<Option<T>> {
-    match answer.map_err(read) {
+fn found<T>(response: std::result::Result<T, etcd_client::Error>) -> Result<Option<T>> {
+    match response.map_err(read) {
         Err(error) if *error.kind() == ErrorKind::NotFound => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }
 

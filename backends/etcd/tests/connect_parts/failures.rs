@@ -107,7 +107,7 @@ async fn when_its_member_dies_only_calls_that_were_sent_fail_and_as_ambiguous() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn when_its_member_is_shut_down_no_call_is_in_doubt() {
+async fn when_its_member_is_shut_down_no_call_is_ambiguous() {
     let etcd = three();
     let member = follower(&etcd);
     let store = at(&member, &etcd).await;
@@ -165,7 +165,7 @@ async fn a_stopped_member_costs_each_caller_one_deadline_at_most() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_at_a_stopped_member_is_answered_by_another_one() {
+async fn a_read_at_a_stopped_member_is_served_by_another_one() {
     let etcd = start(nodes(3).extra_args(["--grpc-keepalive-min-time=100ms"]));
     let member = follower(&etcd);
     let options = Options::new().set("timeout", "30s").set("keep_alive_time", "500ms");
@@ -182,7 +182,7 @@ async fn a_single_stopped_server_is_not_connected_to() {
     let store = backend(&etcd.endpoints(), Options::new().set("dial_timeout", "300ms")).await.unwrap();
     let error = timeout(LIMIT, put(&*store, "a")).await.unwrap().unwrap_err();
     assert_eq!((error.kind(), error.retry()), (&ErrorKind::Timeout, Retry::Safe), "{error:?}");
-    assert!(error.to_string().contains("no answer within 300ms"), "{error}");
+    assert!(error.to_string().contains("no reply within 300ms"), "{error}");
     etcd.member(0).unwrap().resume().unwrap();
     put_at_last(&*store).await;
 }

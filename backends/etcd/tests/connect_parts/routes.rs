@@ -178,12 +178,12 @@ async fn however_a_server_hangs_up_on_plain_text_https_is_advised() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_not_etcd_says_so() {
-    let (listener, answer) = (TcpListener::bind("127.0.0.1:0").unwrap(), "SSH-2.0-OpenSSH_9.2\r\n");
+    let (listener, reply) = (TcpListener::bind("127.0.0.1:0").unwrap(), "SSH-2.0-OpenSSH_9.2\r\n");
     let endpoint = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
         let mut open = Vec::new();
         while let Ok((mut connection, _)) = listener.accept() {
-            let _ = std::io::Write::write_all(&mut connection, answer.as_bytes());
+            let _ = std::io::Write::write_all(&mut connection, reply.as_bytes());
             open.push(connection);
         }
     });

@@ -124,7 +124,7 @@ async fn a_compare_of_a_range_is_about_each_of_its_keys() {
 }
 
 #[tokio::test]
-async fn a_branch_runs_in_order_and_is_answered_in_order() {
+async fn a_branch_runs_in_order_and_returns_results_in_order() {
     let cluster = start();
     let store = open(&cluster).await;
     let before = write(&store, vec![put("a", "1"), put("d/x", ""), put("d/y", "")]).await;

@@ -255,7 +255,7 @@ async fn a_member_that_lags_reports_nothing_from_before_the_watch() {
     for round in 0..20 {
         let before = write(&ahead, vec![put("a", &format!("before {round}"))]).await;
         let mut feed = feed(&lagging, KeyRange::all(), None).await;
-        assert!(feed.revision >= before, "a feed from now on begins behind what was answered");
+        assert!(feed.revision >= before, "a feed from now on begins behind an acknowledged write");
         let after = write(&ahead, vec![put("a", "after")]).await;
         assert_eq!(batch(&mut feed).await.0, after);
         // The same with a revision that the member may not have reached.

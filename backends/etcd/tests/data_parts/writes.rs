@@ -53,7 +53,7 @@ async fn every_verb_is_one_round_trip() {
 }
 
 #[tokio::test]
-async fn a_put_answers_the_entry_as_it_left_it() {
+async fn a_put_returns_the_entry_as_it_left_it() {
     let cluster = start();
     let store = open(&cluster).await;
     let (lease, _) = store.grant(std::time::Duration::from_secs(60)).await.unwrap();
@@ -187,7 +187,7 @@ async fn limits_are_what_the_server_takes() {
 }
 
 #[tokio::test]
-async fn answers_may_be_larger_than_requests() {
+async fn replies_may_be_larger_than_requests() {
     let cluster = start();
     let store = open(&cluster).await;
     let size = store.limits().value_bytes;

@@ -68,7 +68,7 @@ pub(crate) async fn feed(store: &dyn Backend, range: KeyRange, after: Option<Rev
 
 /// Returns the next step of a feed.
 pub(crate) async fn step(feed: &mut Feed) -> Result<Changes> {
-    tokio::time::timeout(SOON, feed.changes.next()).await.expect("a feed has something to say").expect("not over")
+    tokio::time::timeout(SOON, feed.changes.next()).await.expect("a feed delivers something").expect("not over")
 }
 
 pub(crate) async fn batch(feed: &mut Feed) -> (Revision, Vec<Change>) {
@@ -81,8 +81,8 @@ pub(crate) async fn batch(feed: &mut Feed) -> (Revision, Vec<Change>) {
     }
 }
 
-pub(crate) async fn kind<T: std::fmt::Debug>(answer: Result<T>) -> ErrorKind {
-    answer.unwrap_err().kind().clone()
+pub(crate) async fn kind<T: std::fmt::Debug>(reply: Result<T>) -> ErrorKind {
+    reply.unwrap_err().kind().clone()
 }
 
 /// Waits until `name` is gone.
@@ -231,9 +231,9 @@ async fn listings_obey_limits_and_counts(store: &dyn Backend) {
     scan.limit = Some(300);
     scan.total = true;
     scan.keys_only = true;
-    let answer = pages(store, &range, &scan).await;
-    assert!(answer.iter().all(|page| page.count == Some(700) && page.entries.is_empty()));
-    assert_eq!(answer.iter().map(|page| page.names.len()).sum::<usize>(), 300);
+    let reply = pages(store, &range, &scan).await;
+    assert!(reply.iter().all(|page| page.count == Some(700) && page.entries.is_empty()));
+    assert_eq!(reply.iter().map(|page| page.names.len()).sum::<usize>(), 300);
     scan.count_only = true;
     match pages(store, &range, &scan).await.as_slice() {
         [page] => assert_eq!((page.count, page.names.len(), page.revision), (Some(700), 0, Revision::new(2))),
@@ -242,9 +242,9 @@ async fn listings_obey_limits_and_counts(store: &dyn Backend) {
     for empty in
         [KeyRange::prefix(b"none/"), KeyRange { start: Bound::Excluded(key("b")), end: Bound::Excluded(key("b")) }]
     {
-        let answer = pages(store, &empty, &Scan::default()).await;
-        assert_eq!(answer.len(), 1, "nothing there is one empty page");
-        assert!(answer.iter().all(|page| page.entries.is_empty() && page.revision == Revision::new(2)));
+        let reply = pages(store, &empty, &Scan::default()).await;
+        assert_eq!(reply.len(), 1, "nothing there is one empty page");
+        assert!(reply.iter().all(|page| page.entries.is_empty() && page.revision == Revision::new(2)));
     }
 }
 

@@ -55,7 +55,7 @@ async fn a_killed_server_loses_no_acknowledged_write_and_shows_no_lost_one() {
         for task in tasks {
             acknowledged.extend(task.await.unwrap());
         }
-        eventually("the store answers", async || stores[0].get(&Key::from("start"), &Read::default()).await.is_ok())
+        eventually("the store replies", async || stores[0].get(&Key::from("start"), &Read::default()).await.is_ok())
             .await;
     }
     for (revision, key) in &acknowledged {
@@ -155,25 +155,25 @@ async fn a_replaced_server_that_comes_back_is_left_for_good() {
 }
 
 #[tokio::test]
-async fn a_write_without_an_answer_is_ambiguous_and_a_read_is_not() {
-    let line = Proxy::start(server().member(0).unwrap().port()).unwrap();
-    let endpoints = [format!("127.0.0.1:{}", line.port())];
+async fn a_write_without_a_reply_is_ambiguous_and_a_read_is_not() {
+    let proxy = Proxy::start(server().member(0).unwrap().port()).unwrap();
+    let endpoints = [format!("127.0.0.1:{}", proxy.port())];
     let store = PostgresBackend::open(&endpoints, &owner()).await.unwrap();
     write(&store, "a", "1").await;
-    line.stall();
+    proxy.stall();
     let (written, read, ()) = tokio::join!(
         commit(&store, Vec::new(), put("b", "2", None)),
         async { store.get(&Key::from("a"), &Read::default()).await },
         async {
             tokio::time::sleep(Duration::from_millis(200)).await;
-            line.cut().unwrap();
+            proxy.cut().unwrap();
         }
     );
     assert_eq!(written.unwrap_err().retry(), Retry::Ambiguous);
     assert_eq!(read.unwrap_err().retry(), Retry::Safe);
     let error = commit(&store, Vec::new(), put("c", "3", None)).await.unwrap_err();
     assert_eq!(error.retry(), Retry::Safe, "there is no connection, so nothing was sent: {error:?}");
-    line.heal().unwrap();
+    proxy.heal().unwrap();
     eventually("it connects again", async || store.get(&Key::from("a"), &Read::default()).await.is_ok()).await;
 }
 
@@ -181,13 +181,13 @@ async fn a_write_without_an_answer_is_ambiguous_and_a_read_is_not() {
 #[tokio::test]
 async fn writes_go_on_while_others_still_wait_for_a_connection_that_is_dead() {
     let port = server().member(0).unwrap().port();
-    let lines = [Proxy::start(port).unwrap(), Proxy::start(port).unwrap()];
-    let endpoints = lines.each_ref().map(|line| format!("127.0.0.1:{}", line.port()));
+    let proxies = [Proxy::start(port).unwrap(), Proxy::start(port).unwrap()];
+    let endpoints = proxies.each_ref().map(|proxy| format!("127.0.0.1:{}", proxy.port()));
     let config = PostgresConfig { connections: 1, ..owner() };
     let store = PostgresBackend::open(&endpoints, &config).await.unwrap();
     write(&store, "a", "1").await;
-    assert_eq!(lines[1].connections(), 0);
-    lines[0].stall();
+    assert_eq!(proxies[1].connections(), 0);
+    proxies[0].stall();
     // The first ones are lost with the connection. They wait until it is closed, and the others must not wait for them.
     let mut writes = FuturesUnordered::new();
     let first = async {

@@ -13,7 +13,7 @@ async fn after_a_crash_every_lease_starts_again() {
     tokio::time::sleep(ttl / 6).await;
     let crashed = std::time::Instant::now();
     server.restart().unwrap();
-    eventually("the store answers", async || store.get(&Key::from("a"), &Read::default()).await.is_ok()).await;
+    eventually("the store replies", async || store.get(&Key::from("a"), &Read::default()).await.is_ok()).await;
     let remaining = store.lease_info(&lease).await.unwrap().remaining;
     assert!(remaining + crashed.elapsed() >= ttl, "{remaining:?}");
     store.keep_alive(&lease).await.unwrap();

@@ -36,8 +36,8 @@ const VALUE: &str = "v";
 
 /// Writes `k0`, `k1` and so on until it is dropped. The number counts the acknowledged writes.
 fn keep_writing(store: &Arc<RedbBackend>) -> (Arc<AtomicU64>, tokio::task::JoinHandle<()>) {
-    let answered = Arc::new(AtomicU64::new(0));
-    let (store, count) = (Arc::clone(store), Arc::clone(&answered));
+    let replied = Arc::new(AtomicU64::new(0));
+    let (store, count) = (Arc::clone(store), Arc::clone(&replied));
     let task = tokio::spawn(async move {
         // The values are large, so that the file changes while it is read.
         let value = VALUE.repeat(5_000);
@@ -46,12 +46,12 @@ fn keep_writing(store: &Arc<RedbBackend>) -> (Arc<AtomicU64>, tokio::task::JoinH
             count.store(number + 1, Ordering::SeqCst);
         }
     });
-    (answered, task)
+    (replied, task)
 }
 
-async fn has_all(store: &RedbBackend, answered: u64) {
+async fn has_all(store: &RedbBackend, replied: u64) {
     let last: u64 = String::from_utf8(read(store, "last").await.unwrap().value.to_vec()).unwrap().parse().unwrap();
-    assert!(last + 1 >= answered, "{last} after {answered}");
+    assert!(last + 1 >= replied, "{last} after {replied}");
     let all = content(store).await.unwrap();
     assert_eq!(all.len() as u64, last + 2, "all up to the last one, and `last`");
     assert!(all.iter().all(|(key, value)| key == "last" || value.as_ref() == VALUE.repeat(5_000).as_bytes()));
@@ -62,16 +62,16 @@ async fn a_copy_of_a_file_in_use_is_refused_or_whole() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
     let store = Arc::new(open_full(&path).await.unwrap());
-    let (answered, writer) = keep_writing(&store);
+    let (replied, writer) = keep_writing(&store);
     let begun = async {
-        while answered.load(Ordering::SeqCst) < 1_000 {
+        while replied.load(Ordering::SeqCst) < 1_000 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(120), begun).await.expect("1,000 writes");
     let (mut whole, rounds) = (0, rounds(25));
     for round in 0..rounds {
-        let before = answered.load(Ordering::SeqCst);
+        let before = replied.load(Ordering::SeqCst);
         let copy = directory.path().join(format!("{round}.redb"));
         std::fs::copy(&path, &copy).unwrap();
         match open_full(&copy).await {
@@ -94,9 +94,9 @@ async fn a_backup_of_a_store_in_use_is_whole_and_so_is_what_another_process_read
     let path = directory.path().join("a.redb");
     let store = Arc::new(open_full(&path).await.unwrap());
     let (lease, _) = store.grant(Duration::from_secs(600)).await.unwrap();
-    let (answered, writer) = keep_writing(&store);
+    let (replied, writer) = keep_writing(&store);
     for round in 0..10 {
-        let before = answered.load(Ordering::SeqCst);
+        let before = replied.load(Ordering::SeqCst);
         let copy = directory.path().join(format!("{round}.redb"));
         let request = AdminRequest::Backup { path: copy.clone() };
         store.admin(&request).await.unwrap();
@@ -112,7 +112,7 @@ async fn a_backup_of_a_store_in_use_is_whole_and_so_is_what_another_process_read
     let _ = writer.await;
     // This is how another process opens a file that is in use.
     let copied = RedbBackend::open(&path, RedbConfig { copy: true, ..RedbConfig::default() }).await.unwrap();
-    has_all(&copied, answered.load(Ordering::SeqCst)).await;
+    has_all(&copied, replied.load(Ordering::SeqCst)).await;
     let batch = kvdb_core::Batch { guards: Vec::new(), ops: vec![put("a", "1")] };
     assert_eq!(kind(copied.commit(&batch).await).await, ErrorKind::ReadOnly);
     assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 11, "nothing else is left");
@@ -181,7 +181,7 @@ async fn a_file_with_a_flipped_bit_is_refused_or_whole() {
 }
 
 /// The file of a process that was killed has a journal. Only the last write in it can be missing: a power cut could have damaged
-/// it before it was answered.
+/// it before it was acknowledged.
 #[tokio::test]
 async fn a_journal_with_a_flipped_bit_is_refused_or_lacks_at_most_the_last_write() {
     let directory = tempfile::tempdir().unwrap();

@@ -112,8 +112,8 @@ async fn poisons(break_it: impl Fn(&Shared, bool), expected: ErrorKind) {
     batch(&mut caught_up).await;
     break_it(&disk.0, true);
     let writes = (0..8).map(|n| commit(&store, vec![], vec![put("a", &n.to_string())]));
-    for answer in futures_util::future::join_all(writes).await {
-        let error = answer.unwrap_err();
+    for reply in futures_util::future::join_all(writes).await {
+        let error = reply.unwrap_err();
         assert_eq!(*error.kind(), expected, "{error}");
         assert!(error.to_string().contains("open the file again"), "{error}");
     }
@@ -173,7 +173,7 @@ async fn nobody_sees_a_write_before_it_is_on_disk() {
     tokio::task::spawn_blocking(move || waiting.0.wait_until_inside()).await.unwrap();
     assert_eq!(read(&*store, "a").await.unwrap().value.as_ref(), b"old");
     assert!(open_feed.changes.next().now_or_never().is_none(), "no event of what may yet be lost");
-    assert!(!writer.is_finished(), "no answer either");
+    assert!(!writer.is_finished(), "no reply either");
     disk.0.set(Stall::Never);
     let revision = writer.await.unwrap();
     assert_eq!(batch(&mut open_feed).await.0, revision);
@@ -181,7 +181,7 @@ async fn nobody_sees_a_write_before_it_is_on_disk() {
 }
 
 #[tokio::test]
-async fn a_keep_alive_is_on_disk_before_it_answers() {
+async fn a_keep_alive_is_on_disk_before_it_returns() {
     let disk = Disk::default();
     let store = disk.open().await.unwrap();
     let (lease, _) = store.grant(Duration::from_secs(60)).await.unwrap();

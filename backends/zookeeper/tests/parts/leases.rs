@@ -8,8 +8,8 @@ const LASTING: Duration = Duration::from_secs(5);
 #[tokio::test]
 async fn a_lease_ends_at_its_deadline_though_its_session_lives() {
     let store = open().await;
-    let place = place();
-    let key = |name: &str| Key::from(format!("{place}{name}"));
+    let prefix = prefix();
+    let key = |name: &str| Key::from(format!("{prefix}{name}"));
     let (short, ttl) = store.grant(LASTING).await.unwrap();
     assert_eq!(ttl, LASTING);
     let (kept, _) = store.grant(LASTING).await.unwrap();
@@ -18,7 +18,7 @@ async fn a_lease_ends_at_its_deadline_though_its_session_lives() {
         assert_eq!(entry.lease.as_ref(), Some(lease));
         assert_eq!(get(&store, &key(name)).await, Some(entry));
     }
-    let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
+    let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
     let keeping = async {
         loop {
             assert_eq!(store.keep_alive(&kept).await.unwrap(), LASTING);
@@ -62,7 +62,7 @@ async fn leases_of_one_ttl_share_a_session_and_others_have_their_own() {
 #[tokio::test]
 async fn a_put_moves_a_key_from_lease_to_lease_and_to_none() {
     let store = open().await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let mut leases = Vec::new();
     for seconds in [30, 30, 20] {
         leases.push(store.grant(Duration::from_secs(seconds)).await.unwrap().0);
@@ -73,7 +73,7 @@ async fn a_put_moves_a_key_from_lease_to_lease_and_to_none() {
     assert_eq!((moved.created, &moved.lease), (first.created, &Some(other.clone())));
     store.revoke(one).await.unwrap();
     assert_eq!(get(&store, &key).await, Some(moved));
-    // Attaching the key to another session creates it anew.
+    // Attaching the key to another session recreates it.
     let again = written(&store, vec![], put_held(&key, "3", elsewhere)).await;
     assert!(again.created > first.created);
     let free = written(&store, vec![], put(&key, "4")).await;
@@ -103,7 +103,7 @@ async fn a_lease_is_its_handles_own() {
     let (store, other) = (open().await, open().await);
     let (lease, _) = store.grant(Duration::from_secs(30)).await.unwrap();
     assert_eq!(kind(other.keep_alive(&lease)).await, ErrorKind::LeaseNotFound);
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let foreign = Batch { guards: vec![], ops: vec![put_held(&key, "1", &lease)] };
     assert_eq!(kind(other.commit(&foreign)).await, ErrorKind::LeaseNotFound);
     drop(written(&store, vec![], put_held(&key, "1", &lease)).await);
@@ -118,7 +118,7 @@ async fn a_lease_whose_session_expires_is_gone_with_its_keys() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
     let beside = open().await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let (lease, _) = store.grant(LASTING).await.unwrap();
     drop(written(&store, vec![], put_held(&key, "1", &lease)).await);
     proxy.cut().unwrap();
@@ -140,7 +140,7 @@ async fn the_keys_of_a_lease_are_gone_after_revoke_and_close_though_its_deadline
         let (proxy, address) = proxy();
         let store = open_at(&[address], &ZooKeeperConfig::default()).await;
         let beside = open().await;
-        let key = Key::from(format!("{}k", place()));
+        let key = Key::from(format!("{}k", prefix()));
         let (lease, ttl) = store.grant(Duration::from_secs(3)).await.unwrap();
         drop(written(&store, vec![], put_held(&key, "1", &lease)).await);
         // The session continues for a while after the deadline, and the keys cannot be deleted yet.

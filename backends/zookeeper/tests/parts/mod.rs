@@ -56,7 +56,7 @@ fn proxy() -> (Proxy, String) {
 }
 
 /// Returns a directory that no other test uses.
-fn place() -> String {
+fn prefix() -> String {
     format!("t{:016x}/", rand::random::<u64>())
 }
 
@@ -73,7 +73,7 @@ fn delete(key: &Key) -> Op {
 }
 
 async fn commit(store: &ZooKeeperBackend, guards: Vec<Guard>, ops: Vec<Op>) -> Outcome {
-    answered(store, &Batch { guards, ops }).await.unwrap()
+    replied(store, &Batch { guards, ops }).await.unwrap()
 }
 
 /// Repeats a call that can be repeated, as the engine does. On a busy machine a connection can break because pings are late.
@@ -89,7 +89,7 @@ where
     }
 }
 
-async fn answered(store: &ZooKeeperBackend, batch: &Batch) -> kvdb_core::Result<Outcome> {
+async fn replied(store: &ZooKeeperBackend, batch: &Batch) -> kvdb_core::Result<Outcome> {
     repeated(|| store.commit(batch)).await
 }
 
@@ -141,8 +141,8 @@ async fn listed(store: &ZooKeeperBackend, range: &KeyRange) -> (Vec<Entry>, Revi
     (pages.into_iter().flat_map(|page| page.entries).collect(), revision)
 }
 
-async fn kind<T: std::fmt::Debug>(answer: impl Future<Output = kvdb_core::Result<T>>) -> ErrorKind {
-    answer.await.unwrap_err().kind().clone()
+async fn kind<T: std::fmt::Debug>(reply: impl Future<Output = kvdb_core::Result<T>>) -> ErrorKind {
+    reply.await.unwrap_err().kind().clone()
 }
 
 async fn watch(store: &ZooKeeperBackend, range: KeyRange, after: Option<Revision>) -> Feed {

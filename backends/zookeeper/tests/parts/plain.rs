@@ -21,7 +21,7 @@ async fn handle(layout: Layout, domain: &str) -> Handle {
 
 /// Returns a domain that no other test uses, and a handle of the plain layout on it.
 async fn plain() -> (String, Handle) {
-    let domain = place().trim_end_matches('/').to_owned();
+    let domain = prefix().trim_end_matches('/').to_owned();
     let kv = handle(Layout::Plain, &domain).await;
     (domain, kv)
 }

@@ -58,7 +58,7 @@ impl Maker {
     }
 }
 
-/// Writes a key under the condition that it is unchanged since it was read, while it is created anew all the time.
+/// Writes a key under the condition that it is unchanged since it was read, while it is recreated all the time.
 async fn write_guarded(store: &ZooKeeperBackend, key: &Key) {
     let (mut won, mut tries) = (0, 0);
     while tries < rounds() || won == 0 {
@@ -78,7 +78,7 @@ async fn write_guarded(store: &ZooKeeperBackend, key: &Key) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guarded_write_never_meets_another_incarnation() {
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
     proxy.delay(LATE);
@@ -89,7 +89,7 @@ async fn a_guarded_write_never_meets_another_incarnation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guarded_write_of_the_plain_layout_never_meets_what_other_programs_made_anew() {
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig { layout: Layout::Plain, ..ZooKeeperConfig::default() }).await;
     drop(written(&store, vec![], put(&key, "1")).await);
@@ -102,7 +102,7 @@ async fn a_guarded_write_of_the_plain_layout_never_meets_what_other_programs_mad
 /// Shows why the generation nodes are needed: the version of a znode starts again when it is created again.
 #[tokio::test]
 async fn a_condition_on_a_version_alone_meets_another_incarnation() {
-    let (client, path) = (stranger().await, format!("/{}", place().trim_end_matches('/')));
+    let (client, path) = (stranger().await, format!("/{}", prefix().trim_end_matches('/')));
     let mode = CreateMode::Persistent.with_acls(Acls::anyone_all());
     let (before, _) = client.create(&path, b"first", &mode).await.unwrap();
     client.delete(&path, None).await.unwrap();
@@ -113,10 +113,10 @@ async fn a_condition_on_a_version_alone_meets_another_incarnation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_create_that_is_raced_has_one_winner() {
-    let place = place();
+    let prefix = prefix();
     let stores = [open().await, open().await, open().await];
     for n in 0..rounds() / 10 {
-        let key = Key::from(format!("{place}d{n}/k"));
+        let key = Key::from(format!("{prefix}d{n}/k"));
         let batch = Batch { guards: vec![Guard::Absent(key.clone())], ops: vec![put(&key, "1")] };
         let racing = stores.iter().map(|store| store.commit(&batch));
         let outcomes = futures_util::future::join_all(racing).await;
@@ -135,14 +135,14 @@ fn whole(state: &BTreeMap<String, String>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_and_watches_never_show_a_partial_transaction() {
-    let place = place();
-    let range = KeyRange::prefix(format!("{place}set/").as_bytes());
-    let set = format!("{place}set");
+    let prefix = prefix();
+    let range = KeyRange::prefix(format!("{prefix}set/").as_bytes());
+    let set = format!("{prefix}set");
     let key = move |n: usize| Key::from(format!("{set}/{}/{n}", n % 3));
     let store = open().await;
     let mut feed = watch(&store, range.clone(), None).await;
     let stop = Arc::new(AtomicBool::new(false));
-    let (writer, done, beside) = (open().await, Arc::clone(&stop), place.clone());
+    let (writer, done, beside) = (open().await, Arc::clone(&stop), prefix.clone());
     let writing = tokio::spawn(async move {
         for n in 0.. {
             if done.load(Ordering::Relaxed) {

@@ -10,7 +10,7 @@ fn read(consistency: Consistency) -> Read {
 #[tokio::test]
 async fn any_bytes_are_a_key_and_come_back_in_byte_order() {
     let store = open().await;
-    let place = place();
+    let prefix = prefix();
     let names = [
         "a",
         "a/b",
@@ -33,13 +33,13 @@ async fn any_bytes_are_a_key_and_come_back_in_byte_order() {
         "a//b",
         "end/",
     ];
-    let mut keys: Vec<Key> = names.iter().map(|name| Key::from(format!("{place}{name}"))).collect();
-    keys.push(Key::new([place.as_bytes(), &[0xff, b'/', 0]].concat()));
+    let mut keys: Vec<Key> = names.iter().map(|name| Key::from(format!("{prefix}{name}"))).collect();
+    keys.push(Key::new([prefix.as_bytes(), &[0xff, b'/', 0]].concat()));
     for key in &keys {
         drop(written(&store, vec![Guard::Absent(key.clone())], put(key, &format!("{key:?}"))).await);
     }
     keys.sort();
-    let (entries, _) = listed(&store, &KeyRange::prefix(place.as_bytes())).await;
+    let (entries, _) = listed(&store, &KeyRange::prefix(prefix.as_bytes())).await;
     assert_eq!(entries.iter().map(|entry| entry.key.clone()).collect::<Vec<_>>(), keys);
     for key in &keys {
         assert_eq!(get(&store, key).await.unwrap().value, format!("{key:?}"));
@@ -60,12 +60,12 @@ async fn names_of(store: &ZooKeeperBackend) -> Vec<String> {
 async fn a_range_is_cut_where_it_says() {
     use std::ops::Bound;
     let store = open().await;
-    let place = place();
-    let key = |name: &str| Key::from(format!("{place}{name}"));
+    let prefix = prefix();
+    let key = |name: &str| Key::from(format!("{prefix}{name}"));
     for name in ["a", "b", "b/x", "b/y", "b0", "c"] {
         drop(written(&store, vec![], put(&key(name), "")).await);
     }
-    let shown = |names: Vec<String>| names.iter().map(|name| name[place.len()..].to_owned()).collect::<Vec<_>>();
+    let shown = |names: Vec<String>| names.iter().map(|name| name[prefix.len()..].to_owned()).collect::<Vec<_>>();
     let range = KeyRange { start: Bound::Excluded(key("b")), end: Bound::Included(key("b0")) };
     assert_eq!(shown(names(&store, &range).await), ["b/x", "b/y", "b0"]);
     assert_eq!(shown(names(&store, &KeyRange::prefix(key("b/").as_bytes())).await), ["b/x", "b/y"]);
@@ -75,18 +75,18 @@ async fn a_range_is_cut_where_it_says() {
     );
     let mut scan = Scan::default();
     (scan.reverse, scan.limit, scan.total, scan.page_bytes) = (true, Some(3), true, 1);
-    let pages: Vec<_> = store.list(&KeyRange::prefix(place.as_bytes()), &scan).collect().await;
+    let pages: Vec<_> = store.list(&KeyRange::prefix(prefix.as_bytes()), &scan).collect().await;
     let pages: Vec<_> = pages.into_iter().map(Result::unwrap).collect();
     assert_eq!(pages.iter().map(|page| (page.entries.len(), page.count)).collect::<Vec<_>>(), [(1, Some(6)); 3]);
     assert_eq!(pages[0].entries[0].key, key("c"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_range_that_no_request_holds_is_listed_at_one_moment() {
+async fn a_range_that_no_request_holds_is_listed_at_one_revision() {
     let store = open().await;
-    let place = place();
+    let prefix = prefix();
     // 1,500 paths of 900 bytes do not fit in one request.
-    let key = |n: usize| Key::from(format!("{place}{}/{n:04}", "d".repeat(880)));
+    let key = |n: usize| Key::from(format!("{prefix}{}/{n:04}", "d".repeat(880)));
     for part in 0..3 {
         let ops = (part * 500..(part + 1) * 500).map(|n| put(&key(n), "1")).collect();
         assert!(matches!(commit(&store, vec![], ops).await, Outcome::Committed { .. }));
@@ -102,7 +102,7 @@ async fn a_range_that_no_request_holds_is_listed_at_one_moment() {
     });
     let mut seen = std::collections::BTreeSet::new();
     while seen.len() < 3 {
-        let (entries, revision) = listed(&store, &KeyRange::prefix(place.as_bytes())).await;
+        let (entries, revision) = listed(&store, &KeyRange::prefix(prefix.as_bytes())).await;
         assert_eq!(entries.len(), 1500);
         assert_eq!((&entries[0].value, entries[0].modified), (&entries[1499].value, entries[1499].modified));
         assert!(revision >= entries[0].modified);
@@ -114,7 +114,7 @@ async fn a_range_that_no_request_holds_is_listed_at_one_moment() {
 #[tokio::test]
 async fn every_kind_of_read_shows_what_the_handle_wrote() {
     let store = open().await;
-    let (other, key) = (open().await, Key::from(format!("{}k", place())));
+    let (other, key) = (open().await, Key::from(format!("{}k", prefix())));
     let absent = other.get(&key, &read(Consistency::Strict)).await.unwrap();
     assert_eq!(absent.entry, None);
     let entry = written(&store, vec![], put(&key, "1")).await;
@@ -137,8 +137,8 @@ async fn every_kind_of_read_shows_what_the_handle_wrote() {
 #[tokio::test]
 async fn a_commit_that_writes_nothing_does_not_return_stale_data() {
     let (store, barrier) = (open().await, stranger().await);
-    let place = place();
-    let (key, absent) = (Key::from(format!("{place}k")), Key::from(format!("{place}absent")));
+    let prefix = prefix();
+    let (key, absent) = (Key::from(format!("{prefix}k")), Key::from(format!("{prefix}absent")));
     let entry = written(&store, vec![], put(&key, "1")).await;
     let present = || vec![Guard::Present(key.clone())];
     let Outcome::Committed { revision, .. } = commit(&store, present(), vec![]).await else { panic!("a conflict") };
@@ -147,7 +147,7 @@ async fn a_commit_that_writes_nothing_does_not_return_stale_data() {
         panic!("a conflict")
     };
     assert!(deletion > revision, "nor is a deletion of what is not there");
-    let path = format!("/{place}_kvdb/strict");
+    let path = format!("/{prefix}_kvdb/strict");
     let (_, before) = barrier.get_data(&path).await.unwrap();
     assert_eq!(commit(&store, vec![Guard::Present(absent)], vec![put(&key, "2")]).await, Outcome::Conflict);
     let (_, after) = barrier.get_data(&path).await.unwrap();
@@ -158,7 +158,7 @@ async fn a_commit_that_writes_nothing_does_not_return_stale_data() {
 async fn at_a_single_server_a_read_is_a_sync_and_a_read_and_nothing_else() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     drop(written(&store, vec![], put(&key, "1")).await);
     // Pings of 12 bytes are counted too. There are more of them on a busy machine, where ten reads take longer.
     let mut least = u64::MAX;
@@ -177,8 +177,8 @@ async fn at_a_single_server_a_read_is_a_sync_and_a_read_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_are_read_together_are_from_one_revision() {
     let (store, writer) = (open().await, open().await);
-    let place = place();
-    let keys = ["a", "deep/er/b", "absent"].map(|name| Key::from(format!("{place}{name}")));
+    let prefix = prefix();
+    let keys = ["a", "deep/er/b", "absent"].map(|name| Key::from(format!("{prefix}{name}")));
     let pair = [keys[0].clone(), keys[1].clone()];
     let write = async move |store: &ZooKeeperBackend, n: usize| {
         commit(store, vec![], pair.iter().map(|key| put(key, &n.to_string())).collect()).await
@@ -205,8 +205,8 @@ async fn keys_that_are_read_together_are_from_one_revision() {
 #[tokio::test]
 async fn what_a_handle_wrote_is_in_what_another_reads_together() {
     let (store, other) = (open().await, open().await);
-    let place = place();
-    let keys = ["a", "b"].map(|name| Key::from(format!("{place}{name}")));
+    let prefix = prefix();
+    let keys = ["a", "b"].map(|name| Key::from(format!("{prefix}{name}")));
     for n in 0..50 {
         let entry = written(&store, vec![], put(&keys[n % 2], &n.to_string())).await;
         let found = other.get_together(&keys).await.unwrap().unwrap();
@@ -216,6 +216,6 @@ async fn what_a_handle_wrote_is_in_what_another_reads_together() {
         assert!(own.iter().all(|one| one.revision >= entry.modified));
     }
     // 1,500 paths of 900 bytes do not fit in one request.
-    let many: Vec<Key> = (0..1500).map(|n| Key::from(format!("{place}{}/{n:04}", "d".repeat(880)))).collect();
+    let many: Vec<Key> = (0..1500).map(|n| Key::from(format!("{prefix}{}/{n:04}", "d".repeat(880)))).collect();
     assert!(store.get_together(&many).await.unwrap().is_none());
 }

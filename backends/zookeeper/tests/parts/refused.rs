@@ -9,7 +9,7 @@ use std::sync::Arc;
 async fn a_large_value_and_a_ttl_are_refused_and_nothing_is_sent() {
     let (proxy, address) = proxy();
     let store = Arc::new(open_at(&[address], &ZooKeeperConfig::default()).await);
-    let kv = Handle::open("zookeeper", store, &place(), &Options::new()).unwrap();
+    let kv = Handle::open("zookeeper", store, &prefix(), &Options::new()).unwrap();
     let before = kv.put("k", "1").await.unwrap();
     let sent = proxy.bytes_up();
     let limit = kv.limits().value_bytes;
@@ -45,7 +45,7 @@ async fn a_server_that_takes_no_more_connections_is_unavailable_and_harms_no_ses
     let error = store.grant(Duration::from_secs(10)).await.unwrap_err();
     assert_eq!((error.kind().clone(), error.retry()), unavailable, "{error:?}");
     let late = open_at(&own.endpoints(), &ZooKeeperConfig::default()).await;
-    let error = tokio::time::timeout(SOON, late.get(&key, &Read::default())).await.expect("an answer").unwrap_err();
+    let error = tokio::time::timeout(SOON, late.get(&key, &Read::default())).await.expect("a reply").unwrap_err();
     assert_eq!((error.kind().clone(), error.retry()), unavailable, "{error:?}");
     drop(written(&store, vec![], put(&key, "1")).await);
     others.clear();
@@ -58,9 +58,9 @@ async fn a_server_that_takes_no_more_connections_is_unavailable_and_harms_no_ses
 async fn a_half_open_connection_is_left_for_a_new_one() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
-    let place = place();
-    let key = |n: usize| Key::from(format!("{place}{n}"));
-    let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
+    let prefix = prefix();
+    let key = |n: usize| Key::from(format!("{prefix}{n}"));
+    let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
     for n in 0..3 {
         drop(written(&store, vec![], put(&key(n), "1")).await);
         assert_eq!(next_batch(&mut feed).await.1, [format!("+{}=1", key(n))]);
@@ -68,10 +68,10 @@ async fn a_half_open_connection_is_left_for_a_new_one() {
         proxy.half_close();
         let batch = Batch { guards: vec![], ops: vec![delete(&key(n))] };
         until("a write goes through", || async {
-            tokio::time::timeout(SOON, store.commit(&batch)).await.expect("an answer in time").is_ok()
+            tokio::time::timeout(SOON, store.commit(&batch)).await.expect("a reply in time").is_ok()
         })
         .await;
-        assert!(proxy.connections() > connections, "the connection whose answers are gone is used on");
+        assert!(proxy.connections() > connections, "the connection whose replies are lost is still used");
         assert_eq!(next_batch(&mut feed).await.1, [format!("-{}", key(n))]);
     }
 }

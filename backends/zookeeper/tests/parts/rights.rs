@@ -15,15 +15,15 @@ fn user(name: &str, password: &str) -> ZooKeeperConfig {
 #[tokio::test]
 async fn every_node_of_a_user_is_the_users_alone() {
     let store = open_at(&server().endpoints(), &user("me", "hunter2")).await;
-    let place = place();
-    let key = Key::from(format!("{place}a/k"));
+    let prefix = prefix();
+    let key = Key::from(format!("{prefix}a/k"));
     drop(written(&store, vec![], put(&key, "secret")).await);
     let (lease, _) = store.grant(Duration::from_secs(30)).await.unwrap();
-    let held = Key::from(format!("{place}a/held"));
+    let held = Key::from(format!("{prefix}a/held"));
     drop(written(&store, vec![], put_held(&held, "secret", &lease)).await);
     let again = open_at(&server().endpoints(), &user("me", "hunter2")).await;
     assert_eq!(get(&again, &key).await.unwrap().value, "secret");
-    let feed = again.watch(&WatchSpec::new(KeyRange::prefix(place.as_bytes()), None, false)).await;
+    let feed = again.watch(&WatchSpec::new(KeyRange::prefix(prefix.as_bytes()), None, false)).await;
     assert!(feed.is_ok());
     for config in [user("me", "wrong"), user("you", "hunter2"), ZooKeeperConfig::default()] {
         let other = open_at(&server().endpoints(), &config).await;
@@ -33,10 +33,10 @@ async fn every_node_of_a_user_is_the_users_alone() {
             let shown = format!("{error:?} {error} {other:?}");
             assert!(!shown.contains("hunter2") && !shown.contains("wrong"), "{shown}");
         }
-        let range = KeyRange::prefix(place.as_bytes());
+        let range = KeyRange::prefix(prefix.as_bytes());
         let listed = other.list(&range, &Scan::default()).next().await.unwrap();
         assert_eq!(*listed.unwrap_err().kind(), ErrorKind::PermissionDenied);
-        for ops in [vec![put(&key, "x")], vec![delete(&key)], vec![put(&Key::from(format!("{place}new")), "x")]] {
+        for ops in [vec![put(&key, "x")], vec![delete(&key)], vec![put(&Key::from(format!("{prefix}new")), "x")]] {
             let refused = other.commit(&Batch { guards: vec![], ops }).await;
             assert_eq!(*refused.unwrap_err().kind(), ErrorKind::PermissionDenied);
         }
@@ -48,7 +48,7 @@ async fn every_node_of_a_user_is_the_users_alone() {
     }
     // A client without a user may not even read the directory and the generation nodes.
     let stranger = stranger().await;
-    let root = format!("/{}", place.trim_end_matches('/'));
+    let root = format!("/{}", prefix.trim_end_matches('/'));
     for path in [&root, &format!("{root}/a"), &format!("{root}/_kvdb"), &format!("{root}/_kvdb/gen")] {
         assert_eq!(stranger.get_children(path).await.unwrap_err(), zookeeper::Error::NoAuth, "{path}");
     }
@@ -58,7 +58,7 @@ async fn every_node_of_a_user_is_the_users_alone() {
 async fn a_key_that_was_refused_does_not_keep_its_lease_alive() {
     let (me, you) = (user("me", "hunter2"), user("you", "hunter3"));
     let (me, you) = (open_at(&server().endpoints(), &me).await, open_at(&server().endpoints(), &you).await);
-    let (theirs, ours) = (Key::from(format!("{}k", place())), Key::from(format!("{}k", place())));
+    let (theirs, ours) = (Key::from(format!("{}k", prefix())), Key::from(format!("{}k", prefix())));
     drop(written(&me, vec![], put(&theirs, "1")).await);
     let (lease, _) = you.grant(Duration::from_secs(30)).await.unwrap();
     drop(written(&you, vec![], put_held(&ours, "1", &lease)).await);

@@ -68,11 +68,11 @@ async fn a_dead_and_a_stopped_server_are_passed_over() {
     let dead = format!("127.0.0.1:{}", kvdb_servers::ports::free(1).unwrap()[0]);
     let endpoints = [silent.clone(), dead.clone(), server().endpoints().remove(0)];
     let store = open_at(&endpoints, &ZooKeeperConfig::default()).await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     drop(written(&store, vec![], put(&key, "1")).await);
     // If no server replies, opening still succeeds, and the calls return the error.
     let none = open_at(&[dead, silent], &ZooKeeperConfig::default()).await;
-    let error = tokio::time::timeout(SOON, none.get(&key, &Read::default())).await.expect("an answer").unwrap_err();
+    let error = tokio::time::timeout(SOON, none.get(&key, &Read::default())).await.expect("a reply").unwrap_err();
     assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, kvdb_core::Retry::Safe));
     // This changes when the handle gets the endpoints of the others.
     let there = AdminRequest::SetEndpoints(server().endpoints());

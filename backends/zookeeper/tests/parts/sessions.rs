@@ -18,7 +18,7 @@ async fn an_expired_session_is_made_anew_once_for_all_callers() {
     proxy.heal().unwrap();
     let read = Read::default();
     let calls = (0..20).map(|_| async {
-        until("the store answers again", || async { store.get(&key, &read).await.is_ok() }).await;
+        until("the store replies again", || async { store.get(&key, &read).await.is_ok() }).await;
     });
     futures_util::future::join_all(calls).await;
     assert_eq!(own.sessions().unwrap().len(), 1);
@@ -30,16 +30,16 @@ async fn a_stopped_server_hangs_no_call() {
     let second = Duration::from_secs(1);
     let config = ZooKeeperConfig { session_timeout: 3 * second, dial_timeout: second, ..ZooKeeperConfig::default() };
     let store = open_at(&[address], &config).await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     drop(written(&store, vec![], put(&key, "1")).await);
     proxy.stall();
     let batch = Batch { guards: vec![], ops: vec![put(&key, "2")] };
     for _ in 0..2 {
-        let read = tokio::time::timeout(SOON, store.get(&key, &Read::default())).await.expect("an answer in time");
+        let read = tokio::time::timeout(SOON, store.get(&key, &Read::default())).await.expect("a reply in time");
         assert_eq!(read.unwrap_err().retry(), kvdb_core::Retry::Safe);
-        let write = tokio::time::timeout(SOON, store.commit(&batch)).await.expect("an answer in time");
+        let write = tokio::time::timeout(SOON, store.commit(&batch)).await.expect("a reply in time");
         assert_eq!(*write.unwrap_err().kind(), ErrorKind::Unavailable);
     }
     proxy.heal().unwrap();
-    until("the store answers again", || async { store.commit(&batch).await.is_ok() }).await;
+    until("the store replies again", || async { store.commit(&batch).await.is_ok() }).await;
 }

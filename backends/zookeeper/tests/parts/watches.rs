@@ -3,28 +3,28 @@ use super::*;
 #[tokio::test]
 async fn a_transaction_is_one_batch_and_deletions_come_last() {
     let store = open().await;
-    let place = place();
-    let key = |name: &str| Key::from(format!("{place}{name}"));
+    let prefix = prefix();
+    let key = |name: &str| Key::from(format!("{prefix}{name}"));
     drop(commit(&store, vec![], vec![put(&key("a"), "1"), put(&key("b"), "1")]).await);
-    let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
+    let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
     let ops = vec![delete(&key("a")), put(&key("z/new/dir"), "2"), put(&key("b"), "2")];
     let Outcome::Committed { revision, .. } = commit(&store, vec![], ops).await else { panic!("a conflict") };
     let (at, delivered) = next_batch(&mut feed).await;
     assert_eq!(at, revision);
-    assert_eq!(delivered, [format!("+{place}b=2"), format!("+{place}z/new/dir=2"), format!("-{place}a")]);
+    assert_eq!(delivered, [format!("+{prefix}b=2"), format!("+{prefix}z/new/dir=2"), format!("-{prefix}a")]);
     // A neighbouring key whose name begins with the same text is not in the directory, and a guard on an absent key
     // leaves no event.
-    drop(written(&store, vec![], put(&Key::from(place.trim_end_matches('/')), "x")).await);
+    drop(written(&store, vec![], put(&Key::from(prefix.trim_end_matches('/')), "x")).await);
     drop(written(&store, vec![Guard::Absent(key("guarded"))], put(&key("b"), "3")).await);
-    assert_eq!(next_batch(&mut feed).await.1, [format!("+{place}b=3")]);
+    assert_eq!(next_batch(&mut feed).await.1, [format!("+{prefix}b=3")]);
     let (revision, _) = deleted(&store, &key("b")).await;
-    assert_eq!(next_batch(&mut feed).await, (revision, vec![format!("-{place}b")]));
+    assert_eq!(next_batch(&mut feed).await, (revision, vec![format!("-{prefix}b")]));
 }
 
 #[tokio::test]
 async fn a_key_that_is_not_there_yet_can_be_watched() {
     let store = open().await;
-    let key = Key::from(format!("{}a/b/k", place()));
+    let key = Key::from(format!("{}a/b/k", prefix()));
     let mut feed = watch(&store, KeyRange::single(key.clone()), None).await;
     let entry = written(&store, vec![], put(&key, "1")).await;
     drop(written(&store, vec![], put(&Key::from(format!("{key}/below")), "1")).await);
@@ -36,24 +36,24 @@ async fn a_key_that_is_not_there_yet_can_be_watched() {
 /// Changes during a broken connection, and the events that must follow them.
 struct Absence {
     beside: ZooKeeperBackend,
-    place: String,
+    prefix: String,
     old: Entry,
 }
 
 impl Absence {
     async fn before() -> Self {
-        let (beside, place) = (open().await, place());
-        let old = written(&beside, vec![], put(&Key::from(format!("{place}again")), "1")).await;
-        drop(written(&beside, vec![], put(&Key::from(format!("{place}gone")), "1")).await);
-        Self { beside, place, old }
+        let (beside, prefix) = (open().await, prefix());
+        let old = written(&beside, vec![], put(&Key::from(format!("{prefix}again")), "1")).await;
+        drop(written(&beside, vec![], put(&Key::from(format!("{prefix}gone")), "1")).await);
+        Self { beside, prefix, old }
     }
 
     fn range(&self) -> KeyRange {
-        KeyRange::prefix(self.place.as_bytes())
+        KeyRange::prefix(self.prefix.as_bytes())
     }
 
     fn key(&self, name: &str) -> Key {
-        Key::from(format!("{}{name}", self.place))
+        Key::from(format!("{}{name}", self.prefix))
     }
 
     async fn meanwhile(&self) -> [Entry; 2] {
@@ -131,9 +131,9 @@ async fn changes_until_the_session_has_expired_are_delivered_in_one_batch_by_the
 #[tokio::test]
 async fn the_past_is_granted_only_if_nothing_has_changed_since() {
     let store = open().await;
-    let place = place();
-    let range = KeyRange::prefix(place.as_bytes());
-    let (a, b) = (Key::from(format!("{place}a")), Key::from(format!("{place}b")));
+    let prefix = prefix();
+    let range = KeyRange::prefix(prefix.as_bytes());
+    let (a, b) = (Key::from(format!("{prefix}a")), Key::from(format!("{prefix}b")));
     let first = written(&store, vec![], put(&a, "1")).await;
     let second = written(&store, vec![], put(&b, "1")).await;
     let spec = |after| WatchSpec::new(range.clone(), Some(after), false);
@@ -145,11 +145,11 @@ async fn the_past_is_granted_only_if_nothing_has_changed_since() {
     assert_eq!(next_batch(&mut feed).await, (revision, vec![format!("-{a}")]));
     assert!(matches!(kind(store.watch(&spec(second.modified))).await, ErrorKind::Compacted { .. }));
     // Writes to other directories are no changes here.
-    let elsewhere = written(&store, vec![], put(&Key::from(format!("{}x", super::place())), "1")).await;
+    let elsewhere = written(&store, vec![], put(&Key::from(format!("{}x", super::prefix())), "1")).await;
     let mut feed = watch(&store, range.clone(), Some(elsewhere.modified)).await;
     assert!(matches!(next(&mut feed).await.unwrap(), Changes::Progress(at) if at >= elsewhere.modified));
     // This handle has not seen the write yet, but the store has it.
-    let beside = written(&open().await, vec![], put(&Key::from(format!("{}x", super::place())), "1")).await;
+    let beside = written(&open().await, vec![], put(&Key::from(format!("{}x", super::prefix())), "1")).await;
     drop(watch(&store, range.clone(), Some(beside.modified)).await);
     let far = Revision::new(beside.modified.get() + 1_000_000_000);
     assert!(matches!(kind(store.watch(&spec(far))).await, ErrorKind::FutureRevision { current } if current < far));
@@ -158,9 +158,9 @@ async fn the_past_is_granted_only_if_nothing_has_changed_since() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_stops_gets_the_last_state_of_every_key() {
     let store = open().await;
-    let place = place();
-    let mut feed = watch(&store, KeyRange::prefix(place.as_bytes()), None).await;
-    let key = |n: usize| Key::from(format!("{place}{}", n % 10));
+    let prefix = prefix();
+    let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
+    let key = |n: usize| Key::from(format!("{prefix}{}", n % 10));
     let mut last = Revision::ZERO;
     for n in 0..1000 {
         last = written(&store, vec![], put(&key(n), &n.to_string())).await.modified;
@@ -184,7 +184,7 @@ async fn a_reader_that_stops_gets_the_last_state_of_every_key() {
 #[tokio::test]
 async fn a_closed_handle_ends_its_feeds_and_refuses_calls() {
     let store = open().await;
-    let mut feed = watch(&store, KeyRange::prefix(place().as_bytes()), None).await;
+    let mut feed = watch(&store, KeyRange::prefix(prefix().as_bytes()), None).await;
     store.close().await.unwrap();
     assert_eq!(*next(&mut feed).await.unwrap_err().kind(), ErrorKind::Closed);
     assert!(feed.changes.next().await.is_none());

@@ -1,9 +1,9 @@
 use super::*;
 
 #[tokio::test]
-async fn a_put_answers_the_entry_as_it_left_it() {
+async fn a_put_returns_the_entry_as_it_left_it() {
     let store = open().await;
-    let key = Key::from(format!("{}a/b", place()));
+    let key = Key::from(format!("{}a/b", prefix()));
     let first = written(&store, vec![], put(&key, "1")).await;
     assert_eq!((first.created, first.version), (first.modified, Some(1)));
     let second = written(&store, vec![], put(&key, "1")).await;
@@ -23,7 +23,7 @@ async fn a_put_answers_the_entry_as_it_left_it() {
 #[tokio::test]
 async fn the_previous_entry_is_that_before_the_very_write() {
     let store = open().await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     let mut last = None;
     for n in 0..3 {
         let op = Op::Put { key: key.clone(), value: n.to_string().into(), lease: None, previous: true };
@@ -37,8 +37,8 @@ async fn the_previous_entry_is_that_before_the_very_write() {
 #[tokio::test]
 async fn guards_hold_or_nothing_is_written() {
     let store = open().await;
-    let place = place();
-    let key = |name: &str| Key::from(format!("{place}{name}"));
+    let prefix = prefix();
+    let key = |name: &str| Key::from(format!("{prefix}{name}"));
     let (there, none, target) = (key("there"), key("deep/down/none"), key("target"));
     let entry = written(&store, vec![Guard::Absent(there.clone())], put(&there, "1")).await;
     let older = Revision::new(entry.modified.get() - 1);
@@ -65,20 +65,20 @@ async fn guards_hold_or_nothing_is_written() {
     assert_eq!([stale, absent, present], [Outcome::Conflict, Outcome::Conflict, Outcome::Conflict]);
     assert_eq!(get(&store, &there).await, Some(entry.clone()));
     drop(written(&store, vec![Guard::Unchanged(there.clone(), entry.modified)], put(&there, "2")).await);
-    assert_eq!(names(&store, &KeyRange::prefix(place.as_bytes())).await, [there.to_string()]);
+    assert_eq!(names(&store, &KeyRange::prefix(prefix.as_bytes())).await, [there.to_string()]);
 }
 
 #[tokio::test]
 async fn a_batch_is_one_revision() {
     let store = open().await;
-    let place = place();
-    let key = |n: usize| Key::from(format!("{place}d{}/{n}", n % 7));
+    let prefix = prefix();
+    let key = |n: usize| Key::from(format!("{prefix}d{}/{n}", n % 7));
     drop(written(&store, vec![], put(&key(0), "old")).await);
     let mut ops: Vec<Op> = (1..200).map(|n| put(&key(n), "1")).collect();
     ops.push(delete(&key(0)));
     let Outcome::Committed { revision, results } = commit(&store, vec![], ops).await else { panic!("a conflict") };
     assert_eq!(results.len(), 200);
-    let (entries, _) = listed(&store, &KeyRange::prefix(place.as_bytes())).await;
+    let (entries, _) = listed(&store, &KeyRange::prefix(prefix.as_bytes())).await;
     assert_eq!(entries.len(), 199);
     assert!(entries.iter().all(|entry| entry.modified == revision && entry.created == revision));
 }
@@ -88,7 +88,7 @@ async fn a_value_at_the_limit_is_taken_and_one_above_is_refused_before_it_is_sen
     let store = open().await;
     let limits = store.limits();
     // Every byte of the key is encoded.
-    let key = Key::from(format!("{}{}", place(), "=".repeat(limits.key_bytes - 18)));
+    let key = Key::from(format!("{}{}", prefix(), "=".repeat(limits.key_bytes - 18)));
     let value = "x".repeat(limits.value_bytes);
     let entry = written(&store, vec![], put(&key, &value)).await;
     assert_eq!(get(&store, &key).await, Some(entry));
@@ -97,21 +97,21 @@ async fn a_value_at_the_limit_is_taken_and_one_above_is_refused_before_it_is_sen
     // Small values with names that do not fit in one request.
     let long = |n: usize| Key::from(format!("{}{n:04}", "%".repeat(1900)));
     let ops = (0..500).map(|n| put(&long(n), "")).collect();
-    let error = answered(&store, &Batch { guards: vec![], ops }).await.unwrap_err();
+    let error = replied(&store, &Batch { guards: vec![], ops }).await.unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::TooLarge { .. }), "{error:?}");
     assert_eq!(get(&store, &long(0)).await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_whose_answer_is_lost_is_ambiguous_and_a_read_is_safe() {
+async fn a_write_whose_reply_is_lost_is_ambiguous_and_a_read_is_safe() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
-    let key = Key::from(format!("{}k", place()));
+    let key = Key::from(format!("{}k", prefix()));
     drop(written(&store, vec![], put(&key, "1")).await);
     let swallowed = proxy.bytes_swallowed();
     proxy.drop_replies(SOON);
     let heal = async {
-        until("an answer is lost", || async { proxy.bytes_swallowed() > swallowed }).await;
+        until("a reply is lost", || async { proxy.bytes_swallowed() > swallowed }).await;
         proxy.heal().unwrap();
     };
     let guards = vec![Guard::Absent(Key::from(format!("{key}2")))];

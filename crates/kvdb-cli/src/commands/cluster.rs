@@ -136,10 +136,10 @@ async fn run(action: Action, timeout: Option<Duration>, kv: &Handle, out: Output
     }
 }
 
-/// Lists the members. Those that do not answer `within` this time are unhealthy.
+/// Lists the members. Those that do not reply `within` this time are unhealthy.
 pub(super) async fn list_members(kv: &Handle, within: Option<Duration>) -> Result<BTreeMap<u64, MemberInfo>, Failure> {
     let mut options = CallOptions::default();
-    // The whole call must take longer than the wait for members that do not answer.
+    // The whole call must take longer than the wait for members that do not reply.
     options.timeout = within.map(|within| within.saturating_add(Duration::from_secs(5)));
     match kv.admin_opts(AdminRequest::ListMembers { within }, options).await? {
         AdminReply::Members(members) => Ok(members),
@@ -159,7 +159,7 @@ async fn peer_urls(kv: &Handle, request: AdminRequest, out: Output) -> Result<()
 }
 
 pub(super) fn unexpected() -> Failure {
-    Failure::Store(Error::new(ErrorKind::Internal, "the store sent an unexpected answer; please report this"))
+    Failure::Store(Error::new(ErrorKind::Internal, "the store sent an unexpected reply; please report this"))
 }
 
 /// Parses the id of a member, which is hexadecimal.

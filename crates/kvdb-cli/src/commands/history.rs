@@ -55,7 +55,7 @@ impl Run for History {
 async fn changes(kv: &Handle, key: &str, after: Revision, until: Revision) -> Result<Vec<Event>> {
     let mut options = WatchOptions::default();
     options.start = WatchStart::After(after);
-    // A progress event says that there is no further change up to its revision.
+    // A progress event means that there is no further change up to its revision.
     options.progress = true;
     let mut events = Vec::new();
     if after >= until {

@@ -22,7 +22,7 @@ Examples:
 Exits with 0 if the cluster is healthy, and with 1 if a member is not, there is no leader, or there is no quorum. It works \
 without a quorum, except on an etcd with users: there only root can run it, and a login needs a quorum.")]
 pub(crate) struct Status {
-    /// How long a member may take to answer
+    /// How long a member may take to reply
     #[arg(long, default_value = "2s", value_parser = arguments::duration)]
     within: Duration,
 }

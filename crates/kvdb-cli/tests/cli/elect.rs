@@ -99,12 +99,12 @@ fn the_loss_of_leadership_ends_the_command() {
         let processes = pids(line);
         sleeps_too_long(&leader);
         if again {
-            let anew = pids(leader.line());
-            assert_ne!(anew, processes);
+            let again = pids(leader.line());
+            assert_ne!(again, processes);
             leader.signal(Signal::TERM);
         }
         let ran = leader.end();
-        // A busy machine can cost it the short lease once more, just when the signal arrives.
+        // A busy machine can cost it the short lease again, just when the signal arrives.
         let ended_by_signal = again && ran.err.ends_with("campaigning again\n");
         assert_eq!(ran.code, if ended_by_signal { 128 + 15 } else { 1 }, "{ran:?}");
         assert!(ran.err.contains("lock lost") && ran.err.contains("job"), "{ran:?}");

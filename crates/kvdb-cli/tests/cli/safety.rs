@@ -49,8 +49,8 @@ fn many_keys_are_deleted_only_after_a_confirmation() {
     assert!(err.contains("delete 2 keys below `a/` on redb kvdb.redb") && err.contains("--yes"), "{err}");
     let err = kvdb.fails(1, &["--domain", "a", "del", "--all"]);
     assert!(err.contains("delete 2 keys in the domain `a` on redb kvdb.redb"), "{err}");
-    for answer in ["n\n", "\n"] {
-        let (ran, shown) = kvdb.run_at_terminal(&tree, answer);
+    for reply in ["n\n", "\n"] {
+        let (ran, shown) = kvdb.run_at_terminal(&tree, reply);
         assert!(shown.contains("This will delete 2 keys below `a/` on redb kvdb.redb. Continue? [y/N]"), "{shown}");
         assert_eq!((ran.code, ran.out.as_str()), (1, ""), "{shown}");
     }

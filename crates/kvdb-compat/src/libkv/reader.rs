@@ -75,7 +75,7 @@ impl Reader {
                 Some(Ok(change)) => self.follow(change),
                 Some(Err(error)) if self.resumed && is_gap(&error) => {
                     match Self::whole(self.kv.clone(), self.watched.clone()).await {
-                        Ok(anew) => *self = anew,
+                        Ok(again) => *self = again,
                         Err(error) => self.fail(&error),
                     }
                 }

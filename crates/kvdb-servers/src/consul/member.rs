@@ -101,8 +101,8 @@ pub(super) fn ask(
 
 /// Whether a server names itself as the leader.
 pub(super) fn leads(member: &Member) -> bool {
-    let Ok(says) = ask(member, "GET", "/v1/status/leader", b"", None) else { return false };
-    let text = says.text();
+    let Ok(status) = ask(member, "GET", "/v1/status/leader", b"", None) else { return false };
+    let text = status.text();
     let port = text.trim().trim_matches('"').rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     port.is_some_and(|port| member.listens.contains(&port))
 }

@@ -60,7 +60,7 @@ impl Cluster {
     /// Returns the status and the body.
     ///
     /// # Errors
-    /// If none answers within two minutes.
+    /// If none replies within two minutes.
     pub fn http(&self, method: &str, path: &str, body: &[u8]) -> io::Result<(u16, Vec<u8>)> {
         let mut last = io::Error::other("there is no server");
         for server in self.members() {
@@ -93,7 +93,7 @@ impl Cluster {
             (200, body) => Ok(body),
             (status, body) => {
                 let text = String::from_utf8_lossy(&body);
-                Err(io::Error::other(format!("{method} {path} answers {status}: {text}")))
+                Err(io::Error::other(format!("{method} {path} returns {status}: {text}")))
             }
         }
     }

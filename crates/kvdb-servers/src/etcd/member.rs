@@ -1,7 +1,7 @@
 //! What a member of etcd reports about itself.
 
 use crate::member::Member;
-use crate::wait::{ANSWER, PROBE};
+use crate::wait::{PROBE, REPLY_TIMEOUT};
 use crate::{http, metrics};
 use std::io;
 use std::time::Duration;
@@ -21,9 +21,9 @@ impl Member {
     /// The text of its `/metrics`.
     ///
     /// # Errors
-    /// If it is dead or paused, or does not answer within 30 s.
+    /// If it is dead or paused, or does not reply within 30 s.
     pub fn metrics(&self) -> io::Result<String> {
-        self.metrics_within(ANSWER)
+        self.metrics_within(REPLY_TIMEOUT)
     }
 
     fn metrics_within(&self, patience: Duration) -> io::Result<String> {
@@ -52,7 +52,7 @@ pub(super) fn serves(member: &Member) -> bool {
     (healthy || learns()) && member.owns_its_ports()
 }
 
-/// Whether it says that it leads.
+/// Whether it reports that it leads.
 pub(super) fn leads(member: &Member) -> bool {
     is_one(member, "etcd_server_is_leader")
 }

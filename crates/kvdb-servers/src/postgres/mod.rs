@@ -130,8 +130,9 @@ impl Cluster {
         fs::write(&config, text)?;
         let (program, arguments) = as_user(binary::find("pgbouncer", "pgbouncer")?, [config.display().to_string()]);
         let process = Process::spawn(&program, arguments, &dir.path().join("log"))?;
-        let ready =
-            wait::until(READY, || Ok((process.listens_on(port) && greets(port, Postgres::OWNER.0)).then_some(())))?;
+        let ready = wait::until(READY, || {
+            Ok((process.listens_on(port) && accepts_logins(port, Postgres::OWNER.0)).then_some(()))
+        })?;
         ready.ok_or_else(|| process.error(io::ErrorKind::TimedOut, "pgbouncer does not serve"))?;
         Ok(PgBouncer { port, _process: process, _dir: dir })
     }
@@ -199,7 +200,7 @@ fn member(setup: &PostgresSetup, name: String, data: &Path, certs: Option<&Certs
         client: port,
         admin: port,
         listens: vec![port],
-        probe: Box::new(|member| greets(member.client, Postgres::OWNER.0) && member.owns_its_ports()),
+        probe: Box::new(|member| accepts_logins(member.client, Postgres::OWNER.0) && member.owns_its_ports()),
         client_proxy,
         peer_proxy: None,
         process: Mutex::default(),
@@ -293,12 +294,12 @@ fn psql(member: &Member, database: &str, sql: &str) -> io::Result<String> {
 
 /// Whether a server takes writes.
 fn leads(member: &Member) -> bool {
-    member.admin().is_ok() && psql(member, "postgres", "SELECT pg_is_in_recovery()").is_ok_and(|answer| answer == "f")
+    member.admin().is_ok() && psql(member, "postgres", "SELECT pg_is_in_recovery()").is_ok_and(|reply| reply == "f")
 }
 
-/// Whether a server answers a login: with a request for a password or an agreement, or, if it wants TLS, with the error that
+/// Whether a server replies to a login: with a request for a password or an agreement, or, if it wants TLS, with the error that
 /// it has no rule for plain text.
-fn greets(port: u16, user: &str) -> bool {
+fn accepts_logins(port: u16, user: &str) -> bool {
     let asked = || -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
         stream.set_read_timeout(Some(PROBE))?;
@@ -306,14 +307,14 @@ fn greets(port: u16, user: &str) -> bool {
         let length = u32::try_from(parameters.len() + 8).map_err(io::Error::other)?;
         // Version 3.0 of the protocol.
         stream.write_all(&[&length.to_be_bytes()[..], &[0, 3, 0, 0], parameters.as_bytes()].concat())?;
-        let mut answer = vec![0; 1024];
-        let read = stream.read(&mut answer)?;
-        answer.truncate(read);
-        Ok(answer)
+        let mut reply = vec![0; 1024];
+        let read = stream.read(&mut reply)?;
+        reply.truncate(read);
+        Ok(reply)
     };
-    asked().is_ok_and(|answer| match answer.first() {
+    asked().is_ok_and(|reply| match reply.first() {
         Some(b'R') => true,
-        Some(b'E') => answer.windows(5).any(|code| code == b"28000"),
+        Some(b'E') => reply.windows(5).any(|code| code == b"28000"),
         _ => false,
     })
 }

@@ -1,6 +1,6 @@
 //! The thread that listens, and stops listening.
 
-use super::{Shared, TURN, copy};
+use super::{REBIND, Shared, copy};
 use crate::ports;
 use crate::wait::{self, lock};
 use std::io;
@@ -43,7 +43,7 @@ fn run(shared: &Arc<Shared>, first: TcpListener) {
             return;
         }
         // If this fails, the caller that waits for the port returns an error at its own deadline.
-        listener = wait::until(TURN, || Ok(bind(shared.port).ok())).ok().flatten();
+        listener = wait::until(REBIND, || Ok(bind(shared.port).ok())).ok().flatten();
         let listening = listener.is_some();
         shared.change(|state| state.listening = listening);
     }

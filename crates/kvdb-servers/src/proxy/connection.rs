@@ -15,8 +15,8 @@ pub(super) struct Connection {
     pub(super) tag: Option<usize>,
     pub(super) client: TcpStream,
     pub(super) server: TcpStream,
-    /// Bytes of answers that were forwarded.
-    pub(super) answered: AtomicU64,
+    /// Bytes of replies that were forwarded.
+    pub(super) replied: AtomicU64,
     dead: AtomicBool,
     half_closed: AtomicBool,
     swallowed: AtomicBool,
@@ -33,7 +33,7 @@ impl Connection {
             tag,
             client,
             server,
-            answered: AtomicU64::new(0),
+            replied: AtomicU64::new(0),
             dead: AtomicBool::new(false),
             half_closed: AtomicBool::new(false),
             swallowed: AtomicBool::new(false),
@@ -63,7 +63,7 @@ impl Connection {
         self.half_closed.load(Ordering::SeqCst)
     }
 
-    /// Notes that an answer is lost; true the first time.
+    /// Notes that a reply is lost; true the first time.
     pub(super) fn swallow(&self) -> bool {
         !self.swallowed.swap(true, Ordering::SeqCst)
     }

@@ -26,7 +26,7 @@ pub(super) fn run(shared: &Arc<Shared>, client: TcpStream) {
     let upward = thread::Builder::new().name("proxy-up".into()).spawn(move || {
         let mut parser = Parser::default();
         copy(&shared_up, &up, &up.client, &up.server, |bytes| {
-            // Counted before it is sent, so the count is right when the answer arrives.
+            // Counted before it is sent, so the count is right when the reply arrives.
             parser.feed(bytes, |method, path| shared_up.requests.add(method, path));
             send_up(&shared_up, &up, bytes)
         });
@@ -124,7 +124,7 @@ fn rules(shared: &Shared) -> Rules {
 
 fn send_up(shared: &Shared, connection: &Connection, bytes: &[u8]) -> Result<(), Over> {
     slowly(shared, connection, bytes, |piece| {
-        // The request is counted before it is sent, so the count is right when the answer arrives.
+        // The request is counted before it is sent, so the count is right when the reply arrives.
         shared.count.up.fetch_add(piece.len() as u64, Ordering::SeqCst);
         write(connection, &connection.server, piece)
     })
@@ -142,13 +142,13 @@ fn send_down(shared: &Arc<Shared>, connection: &Arc<Connection>, bytes: &[u8]) -
         return Ok(());
     }
     slowly(shared, connection, bytes, |piece| {
-        let answered = connection.answered.load(Ordering::SeqCst);
-        let room = rules.reset_after.map(|end| usize::try_from(end.saturating_sub(answered)).unwrap_or(usize::MAX));
+        let replied = connection.replied.load(Ordering::SeqCst);
+        let room = rules.reset_after.map(|end| usize::try_from(end.saturating_sub(replied)).unwrap_or(usize::MAX));
         let room = room.unwrap_or(usize::MAX);
         let piece = piece.get(..room).unwrap_or(piece);
         shared.count.down.fetch_add(piece.len() as u64, Ordering::SeqCst);
         write(connection, &connection.client, piece)?;
-        connection.answered.fetch_add(piece.len() as u64, Ordering::SeqCst);
+        connection.replied.fetch_add(piece.len() as u64, Ordering::SeqCst);
         if piece.len() == room { Err(Over) } else { Ok(()) }
     })
 }

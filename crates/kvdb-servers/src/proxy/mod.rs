@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// How long the listener may take to close or to come back.
-const TURN: Duration = Duration::from_secs(10);
+const REBIND: Duration = Duration::from_secs(10);
 
 /// Returns the member that a connection comes from, by its address.
 type Whose = Box<dyn Fn(SocketAddr) -> Option<usize> + Send + Sync>;
@@ -128,20 +128,20 @@ impl Proxy {
         self.shared.change(|state| state.rules.rate = Some(bytes_per_second.max(1)));
     }
 
-    /// Resets a connection once it has carried `bytes` bytes of answers, counted from its beginning; none beyond them
+    /// Resets a connection once it has carried `bytes` bytes of replies, counted from its beginning; none beyond them
     /// are forwarded.
     pub fn reset_after(&self, bytes: u64) {
         self.shared.change(|state| state.rules.reset_after = Some(bytes));
     }
 
-    /// Forwards requests and swallows answers. A connection is reset `hold` after the first byte it swallowed, which
+    /// Forwards requests and swallows replies. A connection is reset `hold` after the first byte it swallowed, which
     /// is to be longer than the server needs to apply a request.
     pub fn drop_replies(&self, hold: Duration) {
         self.shared.change(|state| state.rules.swallow = Some(hold));
     }
 
     /// Reports the clients of the present connections that the server has closed its side, and goes on forwarding what
-    /// they send; answers are swallowed. It outlasts [`heal`](Self::heal).
+    /// they send; replies are swallowed. It outlasts [`heal`](Self::heal).
     pub fn half_close(&self) {
         for connection in self.shared.connections() {
             connection.half_close();
@@ -155,7 +155,7 @@ impl Proxy {
         }
     }
 
-    /// Ends every fault. Connections that have lost answers are reset, others go on.
+    /// Ends every fault. Connections that have lost replies are reset, others go on.
     ///
     /// # Errors
     /// If the port cannot be listened on again within 10 s.
@@ -203,13 +203,13 @@ impl Proxy {
         self.shared.count.up.load(Ordering::SeqCst)
     }
 
-    /// How many bytes of answers were forwarded.
+    /// How many bytes of replies were forwarded.
     #[must_use]
     pub fn bytes_down(&self) -> u64 {
         self.shared.count.down.load(Ordering::SeqCst)
     }
 
-    /// How many bytes of answers were swallowed.
+    /// How many bytes of replies were swallowed.
     #[must_use]
     pub fn bytes_swallowed(&self) -> u64 {
         self.shared.count.swallowed.load(Ordering::SeqCst)
@@ -257,7 +257,7 @@ impl Shared {
 
     fn until_listening(&self, wanted: bool) -> io::Result<()> {
         let state = lock(&self.state);
-        let waited = self.changed.wait_timeout_while(state, TURN, |state| state.listening != wanted);
+        let waited = self.changed.wait_timeout_while(state, REBIND, |state| state.listening != wanted);
         let (state, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
         drop(state);
         match timeout.timed_out() {

@@ -8,7 +8,7 @@ pub(super) struct Rules {
     pub(super) delay: Duration,
     /// Bytes per second.
     pub(super) rate: Option<u64>,
-    /// Bytes of answers.
+    /// Bytes of replies.
     pub(super) reset_after: Option<u64>,
     pub(super) swallow: Option<Duration>,
 }

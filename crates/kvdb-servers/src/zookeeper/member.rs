@@ -7,7 +7,7 @@ use crate::certs::Certs;
 use crate::member::Member;
 use crate::ports;
 use crate::tls::Tls;
-use crate::wait::{ANSWER, PROBE};
+use crate::wait::{PROBE, REPLY_TIMEOUT};
 use std::io;
 use std::path::Path;
 use std::sync::Mutex;
@@ -71,7 +71,7 @@ impl Plan<'_> {
             listens: vec![ports.client, ports.secure, ports.quorum, ports.election],
             probe: Box::new(|member| {
                 // A server replies `imok` before it serves clients, but reports a mode only when it does.
-                words::ask(member.admin, "srvr", PROBE).is_ok_and(|says| says.contains("Mode: "))
+                words::ask(member.admin, "srvr", PROBE).is_ok_and(|status| status.contains("Mode: "))
                     && member.owns_its_ports()
             }),
             client_proxy,
@@ -88,12 +88,12 @@ impl Member {
     /// # Errors
     /// If it is dead, paused, or silent for 30 s.
     pub fn word(&self, word: &str) -> io::Result<String> {
-        words::ask(self.admin()?, word, ANSWER)
+        words::ask(self.admin()?, word, REPLY_TIMEOUT)
     }
 }
 
-/// Whether it says that it leads or is the only one.
+/// Whether it reports that it leads or is the only one.
 pub(super) fn leads(member: &Member) -> bool {
-    let says = member.admin().and_then(|port| words::ask(port, "srvr", PROBE));
-    says.is_ok_and(|says| says.contains("Mode: leader") || says.contains("Mode: standalone"))
+    let status = member.admin().and_then(|port| words::ask(port, "srvr", PROBE));
+    status.is_ok_and(|status| status.contains("Mode: leader") || status.contains("Mode: standalone"))
 }

@@ -10,9 +10,9 @@ pub(super) fn ask(port: u16, word: &str, patience: Duration) -> io::Result<Strin
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)), patience)?;
     stream.set_read_timeout(Some(patience))?;
     stream.write_all(word.as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply)?;
+    Ok(reply)
 }
 
 /// The sessions in the output of `dump`: the ids before the list of ephemeral nodes.

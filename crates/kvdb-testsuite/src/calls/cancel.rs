@@ -28,7 +28,7 @@ pub(super) async fn writes(ctx: Ctx) -> Proof {
             let key = format!("{verb}/{polls}");
             let before = if verb == "create" { None } else { Some(other.put(&key, "before").await?) };
             let pair = before.clone().unwrap_or(kvdb_core::KvPair::new(&key, ""));
-            let answer = match verb {
+            let result = match verb {
                 "put" => drop_after(kv.put(&key, "after").into_future(), polls).await,
                 "create" => drop_after(kv.create(&key, "after").into_future(), polls).await,
                 "update" => drop_after(kv.update(&key, "after").into_future(), polls).await,
@@ -36,15 +36,15 @@ pub(super) async fn writes(ctx: Ctx) -> Proof {
                 "delete" => drop_after(kv.delete(&key).into_future(), polls).await,
                 _ => drop_after(kv.compare_and_delete(&pair, KvFlags::MODIFIED_INDEX).into_future(), polls).await,
             };
-            let answered = answer.transpose()?.is_some();
-            endings.insert((verb, answered));
+            let replied = result.transpose()?.is_some();
+            endings.insert((verb, replied));
             // The dropped call has no effect any more once a later write of the same key has returned.
             let now = other.get(&key).await?;
             let value = now.as_ref().map(|pair| pair.value.clone());
             let after = if verb.contains("delete") { None } else { Some(Bytes::from("after")) };
             let untouched = before.as_ref().map(|pair| pair.value.clone());
             ensure!(value == after || value == untouched, "{verb} dropped at poll {polls} left {value:?}");
-            ensure!(!answered || value == after, "{verb} was answered and left {value:?}");
+            ensure!(!replied || value == after, "{verb} was acknowledged and left {value:?}");
             let writes = now.and_then(|pair| pair.version);
             ensure!(writes.is_none_or(|writes| writes <= 2), "{verb} dropped at poll {polls} wrote more than once");
         }
@@ -68,7 +68,7 @@ pub(super) async fn delete_tree(ctx: Ctx) -> Proof {
         let dropped = drop_after(kv.delete_tree(&dir).into_future(), polls).await.transpose()?;
         let left = other.count(&dir).await? as usize;
         ensure!(left == 0 || left == KEYS, "dropped at poll {polls} it left {left} of {KEYS} keys");
-        ensure!(dropped.is_none() || left == 0, "it answered {dropped:?} and left {left} keys");
+        ensure!(dropped.is_none() || left == 0, "it returned {dropped:?} and left {left} keys");
     }
     Ok(())
 }
@@ -88,7 +88,7 @@ pub(super) async fn put_with_ttl(ctx: Ctx) -> Proof {
         match drop_after(kv.create("taken", "2").ttl(ttl).into_future(), polls).await {
             None => {}
             Some(Err(error)) if *error.kind() == ErrorKind::AlreadyExists => {}
-            Some(answer) => fail!("a create of a present key answered {answer:?}"),
+            Some(result) => fail!("a create of a present key returned {result:?}"),
         }
     }
     let count = |wanted: fn(&Call) -> bool| {

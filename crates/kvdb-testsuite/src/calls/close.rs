@@ -84,8 +84,8 @@ pub(super) async fn later_calls(ctx: Ctx) -> Proof {
     let clone = kv.clone();
     kv.put("k", "1").await?;
     kv.close().await?;
-    let closed = |verb: &str, answer: kvdb_core::Result<()>| {
-        let wanted = expect_kind(answer, &ErrorKind::Closed);
+    let closed = |verb: &str, result: kvdb_core::Result<()>| {
+        let wanted = expect_kind(result, &ErrorKind::Closed);
         wanted.map(drop).map_err(|failure| Failure::new(format_args!("{verb} after close: {failure}")))
     };
     for kv in [&kv, &clone] {
@@ -139,12 +139,12 @@ pub(super) async fn while_busy(ctx: Ctx) -> Proof {
             .map(|task| {
                 let (kv, begun) = (kv.clone(), Arc::clone(&begun));
                 tokio::spawn(async move {
-                    let mut answered = Vec::new();
+                    let mut replied = Vec::new();
                     for write in 0.. {
                         let key = format!("{round}/{task}/{write}");
                         match kv.create(&key, "1").await {
-                            Ok(_) => answered.push(key),
-                            Err(error) => return (answered, error),
+                            Ok(_) => replied.push(key),
+                            Err(error) => return (replied, error),
                         }
                         begun.store(true, Ordering::SeqCst);
                     }
@@ -155,10 +155,10 @@ pub(super) async fn while_busy(ctx: Ctx) -> Proof {
         eventually("writers are at work", || async { Ok(begun.load(Ordering::SeqCst)) }).await?;
         soon("close while busy", kv.close()).await??;
         for task in tasks {
-            let (answered, error) = soon("the end of a writer", task).await??;
+            let (replied, error) = soon("the end of a writer", task).await??;
             ensure_eq!(*error.kind(), ErrorKind::Closed, "how a writer ends");
-            for key in answered {
-                ensure!(other.get(&key).await?.is_some(), "{key} was answered and is not there");
+            for key in replied {
+                ensure!(other.get(&key).await?.is_some(), "{key} was acknowledged and is not there");
             }
         }
     }

@@ -41,7 +41,7 @@ pub(super) async fn keeps_what_is_live(ctx: Ctx) -> Proof {
         ensure_eq!(
             (after.created_index, after.modified_index, after.version),
             (before.created_index, before.modified_index, before.version),
-            "the indexes of {}",
+            "the revisions of {}",
             after.key
         );
     }

@@ -16,7 +16,7 @@ pub(super) async fn carry(ctx: Ctx) -> Proof {
     let old = kv.put("a/k", "1").await?;
     kv.put("a/k", "2").await?;
     let past = old.modified_index.get() + 1_000_000;
-    let mut answers: Vec<(Operation, &str, ErrorKind, Result<()>)> = vec![
+    let mut results: Vec<(Operation, &str, ErrorKind, Result<()>)> = vec![
         (Operation::Create, "a/k", ErrorKind::AlreadyExists, kv.create("a/k", "1").await.map(drop)),
         (Operation::Update, "none", ErrorKind::NotFound, kv.update("none", "1").await.map(drop)),
         (Operation::Delete, "none", ErrorKind::NotFound, kv.delete("none").await.map(drop)),
@@ -33,11 +33,11 @@ pub(super) async fn carry(ctx: Ctx) -> Proof {
         let current = kv.put("a/k", "4").await?.modified_index;
         if ctx.store().counts_exactly() {
             let kind = ErrorKind::FutureRevision { current };
-            answers.push((Operation::Get, "a/k", kind, kv.get("a/k").at(past).await.map(drop)));
+            results.push((Operation::Get, "a/k", kind, kv.get("a/k").at(past).await.map(drop)));
         }
     }
-    for (operation, key, kind, answer) in answers {
-        let error = expect_kind(answer, &kind)?;
+    for (operation, key, kind, result) in results {
+        let error = expect_kind(result, &kind)?;
         ensure_eq!(error.operation(), Some(operation), "the operation of {error}");
         ensure_eq!(error.key(), Some(key), "the key of {error}");
         ensure_eq!(error.backend(), Some(ctx.store().name()), "the backend of {error}");
@@ -63,10 +63,10 @@ impl StdError for Root {}
 pub(super) async fn source(ctx: Ctx) -> Proof {
     let broken = |call: &Call| match call {
         Call::Close => Fault::None,
-        _ => Fault::Refuse(Error::new(ErrorKind::Corrupt, "broken for the trial").with_source(Root)),
+        _ => Fault::Refuse(Error::new(ErrorKind::Corrupt, "broken for the test").with_source(Root)),
     };
     let kv = ctx.open_over(Options::new(), |inner| Faulty::new(inner, broken)).await?;
-    let answers: Vec<(&str, Result<()>)> = vec![
+    let results: Vec<(&str, Result<()>)> = vec![
         ("get", kv.get("k").await.map(drop)),
         ("list", kv.list("").await.map(drop)),
         ("put", kv.put("k", "1").await.map(drop)),
@@ -74,8 +74,8 @@ pub(super) async fn source(ctx: Ctx) -> Proof {
         ("delete", kv.delete("k").await.map(drop)),
         ("delete_tree", kv.delete_tree("").await.map(drop)),
     ];
-    for (verb, answer) in answers {
-        let error = expect_kind(answer, &ErrorKind::Corrupt)?;
+    for (verb, result) in results {
+        let error = expect_kind(result, &ErrorKind::Corrupt)?;
         let source = error.source().ok_or_else(|| Failure::new(format_args!("the error of {verb} has no source")))?;
         ensure!(source.downcast_ref::<Root>().is_some(), "the source of {verb} is another one: {source}");
         ensure!(!error.to_string().contains(&Root.to_string()), "the source was turned into text: {error}");
@@ -100,7 +100,7 @@ fn texts(error: &Error) -> String {
 pub(super) async fn canary(ctx: Ctx) -> Proof {
     let log = Reading::start();
     let (before, probes) = log.seen();
-    tracing::trace!(text = PROBE, "a line of the trial's own");
+    tracing::trace!(text = PROBE, "a line of the test's own");
     ensure!(log.seen().1 > probes, "the log is not read along: another subscriber was set");
 
     let secret = Secret::new(CANARY);
@@ -152,8 +152,8 @@ pub(super) async fn canary(ctx: Ctx) -> Proof {
     let faulty = ctx.open_over(options, |inner| Faulty::new(inner, broken)).await?;
     errors.push(("a lost reply", faulty.put("new", CANARY).if_absent().await.map(drop)));
     errors.push(("a lost reply", faulty.put("new", CANARY).await.map(drop)));
-    for (verb, answer) in errors {
-        match answer {
+    for (verb, result) in errors {
+        match result {
             Err(error) => shown.push((verb, texts(&error))),
             Ok(()) => ensure_eq!(verb, "add_user", "the call was expected to fail"),
         }

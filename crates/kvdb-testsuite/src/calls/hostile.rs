@@ -121,10 +121,10 @@ where
 
 /// Checks that a call succeeded or returned an error that the caller caused. No input may look like a bug or a broken
 /// store.
-fn tame<T>(what: &str, answer: &kvdb_core::Result<T>) -> Proof {
-    match answer {
+fn tame<T>(what: &str, result: &kvdb_core::Result<T>) -> Proof {
+    match result {
         Err(error) if matches!(error.kind(), ErrorKind::Internal | ErrorKind::Corrupt | ErrorKind::Unavailable) => {
-            fail!("{what} answers {error:?}")
+            fail!("{what} returns {error:?}")
         }
         _ => Ok(()),
     }
@@ -136,8 +136,8 @@ pub(super) async fn texts(ctx: Ctx) -> Proof {
         for _ in 0..400 {
             let (text, value) = (dice.text(), dice.bytes());
             let verb = dice.one(KEY_VERBS);
-            let answer = soon(verb, with_key(&kv, verb, &text, value)).await?;
-            tame(&format!("{verb} {:?}", text.get(..100).unwrap_or(&text)), &answer)?;
+            let result = soon(verb, with_key(&kv, verb, &text, value)).await?;
+            tame(&format!("{verb} {:?}", text.get(..100).unwrap_or(&text)), &result)?;
             let verb = dice.one(PREFIX_VERBS);
             tame(verb, &soon(verb, with_prefix(&kv, verb, &text)).await?)?;
             if kv.capabilities().contains(Capabilities::LEASES) && dice.chance(8) {
@@ -165,7 +165,7 @@ pub(super) async fn texts(ctx: Ctx) -> Proof {
 
 /// A key in an error must not break the error's text.
 fn kv_in(kv: &Handle, text: &str) -> kvdb_core::Result<()> {
-    let error = kvdb_core::Error::invalid("for the trial").with_key(text);
+    let error = kvdb_core::Error::invalid("for the test").with_key(text);
     let shown = format!("{error} {error:?} {kv:?}");
     if shown.contains('\0') {
         Err(kvdb_core::Error::new(ErrorKind::Internal, "a control character is shown"))
@@ -310,8 +310,8 @@ async fn twice(store: &dyn Backend, inside: &str) -> Proof {
         batches.push(vec![put, Op::DeleteRange { range: KeyRange::prefix(inside.as_bytes()) }]);
     }
     for ops in batches {
-        let answer = store.commit(&Batch { guards: Vec::new(), ops }).await;
-        crate::help::expect_kind(answer, &ErrorKind::InvalidArgument)?;
+        let result = store.commit(&Batch { guards: Vec::new(), ops }).await;
+        crate::help::expect_kind(result, &ErrorKind::InvalidArgument)?;
     }
     Ok(())
 }

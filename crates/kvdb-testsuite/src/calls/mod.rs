@@ -6,9 +6,9 @@ mod compact;
 mod errors;
 mod hostile;
 
-use crate::trials;
+use crate::tests;
 
-trials! {
+tests! {
     "10.2 a write dropped at any await is applied completely or not at all" => cancel::writes;
     "10.2 a delete_tree dropped at any await removed all or nothing", needs(DELETE_RANGE) => cancel::delete_tree;
     "10.2 a put with a TTL dropped at any await leaves no lease without its key", needs(TTL) => cancel::put_with_ttl;

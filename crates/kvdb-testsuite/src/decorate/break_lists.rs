@@ -36,7 +36,7 @@ impl Backend for BreakLists {
         if self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_err() {
             return pages;
         }
-        let broken = Error::new(self.kind.clone(), "broken off for the trial");
+        let broken = Error::new(self.kind.clone(), "broken off for the test");
         pages.take(self.pages).chain(stream::iter([Err(broken)])).boxed()
     }
 

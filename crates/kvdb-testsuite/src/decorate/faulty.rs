@@ -60,7 +60,7 @@ pub enum Fault {
     /// sent; `done` is sent after that. Any other call, and one whose `go` is dropped, never reaches the store.
     Late {
         /// The error.
-        answer: Error,
+        result: Error,
         /// Lets the call reach the store.
         go: oneshot::Receiver<()>,
         /// Sent when the store has processed it.
@@ -110,14 +110,14 @@ impl Faulty {
     /// A call that may arrive late.
     async fn through_or_late<T: Send + 'static>(&self, call: Call, made: BoxFuture<'static, Result<T>>) -> Result<T> {
         match self.fault(call) {
-            Fault::Late { answer, go, done } => {
+            Fault::Late { result, go, done } => {
                 tokio::spawn(async move {
                     if go.await.is_ok() {
                         drop(made.await);
                         let _ = done.send(());
                     }
                 });
-                Err(answer)
+                Err(result)
             }
             fault => through(fault, made).await,
         }
@@ -140,7 +140,7 @@ async fn through<T: Send>(fault: Fault, made: impl Future<Output = Result<T>> + 
             std::future::pending().await
         }
         Fault::Stall => std::future::pending().await,
-        Fault::Refuse(error) | Fault::Late { answer: error, .. } => Err(error),
+        Fault::Refuse(error) | Fault::Late { result: error, .. } => Err(error),
         Fault::LoseReply(error) => {
             drop(made.await);
             Err(error)

@@ -116,11 +116,11 @@ macro_rules! forward {
     (@ native_txn) => { forward! { @@ native_txn(kvdb_core::NativeTxn) -> kvdb_core::NativeReply } };
     (@ admin) => { forward! { @@ admin(kvdb_core::AdminRequest) -> kvdb_core::AdminReply } };
     // The async methods of one argument by reference.
-    (@@ $method:ident($argument:ty) -> $answer:ty) => {
+    (@@ $method:ident($argument:ty) -> $result:ty) => {
         fn $method<'s, 'a, 'f>(
             &'s self,
             argument: &'a $argument,
-        ) -> futures_util::future::BoxFuture<'f, kvdb_core::Result<$answer>>
+        ) -> futures_util::future::BoxFuture<'f, kvdb_core::Result<$result>>
         where
             's: 'f,
             'a: 'f,

@@ -16,10 +16,10 @@ pub(crate) struct LastCall(Arc<Mutex<Option<Ended>>>);
 type Ended = (Call, Option<String>);
 
 impl LastCall {
-    fn note<T>(&self, call: Call, answer: Result<T>) -> Result<T> {
-        let error = answer.as_ref().err().map(Error::to_string);
+    fn note<T>(&self, call: Call, result: Result<T>) -> Result<T> {
+        let error = result.as_ref().err().map(Error::to_string);
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((call, error));
-        answer
+        result
     }
 }
 
@@ -57,13 +57,13 @@ impl fmt::Debug for Noted {
 
 impl AtOnce for Noted {
     fn get(&self, key: &Key, read: &Read) -> Option<Result<Fetched>> {
-        let answer = self.inner.at_once()?.get(key, read)?;
-        Some(self.last.note(Call::Get(key.clone()), answer))
+        let result = self.inner.at_once()?.get(key, read)?;
+        Some(self.last.note(Call::Get(key.clone()), result))
     }
 
     fn commit(&self, batch: &Batch) -> Option<Result<Outcome>> {
-        let answer = self.inner.at_once()?.commit(batch)?;
-        Some(self.last.note(Call::Commit(batch.clone()), answer))
+        let result = self.inner.at_once()?.commit(batch)?;
+        Some(self.last.note(Call::Commit(batch.clone()), result))
     }
 }
 

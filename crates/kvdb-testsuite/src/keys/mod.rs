@@ -5,9 +5,9 @@ mod reserved;
 mod spelling;
 mod values;
 
-use crate::trials;
+use crate::tests;
 
-trials! {
+tests! {
     "1.1 keys that differ only in their slashes are different keys" => spelling::slashes_are_kept;
     "1.1 locks are named by the same rules" , needs(LEASES) => spelling::lock_names_too;
     "1.1 keys come back relative to the domain, whatever its depth" => spelling::relative_to_the_domain;

@@ -23,16 +23,16 @@ pub(super) async fn any_bytes(ctx: Ctx) -> Proof {
     let mut watch = kv.watch_key("k").await?;
     for value in &values {
         let written = kv.put("k", value.clone()).await?;
-        ensure_eq!(written.value, *value, "the answer of the write");
+        ensure_eq!(written.value, *value, "the result of the write");
         let found = kv.get("k").await?.ok_or_else(|| Failure::new("the key is absent"))?;
-        ensure_eq!(found.value, *value, "the answer of the read");
+        ensure_eq!(found.value, *value, "the result of the read");
         ensure_eq!(next_pair(&mut watch).await?.value, *value, "the event");
         ensure_eq!(kv.list("").await?[0].value, *value, "the list");
         ensure!(kv.test_and_set("k", value.clone(), value.clone()).await?, "an equal value does not compare equal");
         next_pair(&mut watch).await?;
     }
     let last = values.last().cloned().unwrap_or_default();
-    ensure_eq!(kv.delete("k").await?.value, last, "the answer of the deletion");
+    ensure_eq!(kv.delete("k").await?.value, last, "the result of the deletion");
     Ok(())
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn moved(ctx: Ctx) -> Proof {
             None => put.await?,
         };
         ensure_eq!(pair.lease.as_ref(), lease.map(|lease| &lease.id));
-        let (created, version) = match ctx.store().leases_make_anew() {
+        let (created, version) = match ctx.store().leases_recreate_keys() {
             true => (pair.modified_index, before.version.map(|_| 1)),
             false => (made.created_index, before.version.map(|version| version + 1)),
         };
@@ -46,11 +46,11 @@ pub(super) async fn moved(ctx: Ctx) -> Proof {
     ensure_eq!(kv.list("").names().await?, ["cleared"]);
     // A key that was deleted and created again without the lease is not deleted with it.
     let third = kv.lease(long).await?;
-    kv.put("anew", "1").lease(&third.id).await?;
-    kv.delete("anew").await?;
-    kv.create("anew", "2").await?;
+    kv.put("again", "1").lease(&third.id).await?;
+    kv.delete("again").await?;
+    kv.create("again", "2").await?;
     kv.lease_revoke(&third.id, default()).await?;
-    ensure_eq!(kv.list("").names().await?, ["anew", "cleared"]);
+    ensure_eq!(kv.list("").names().await?, ["again", "cleared"]);
     Ok(())
 }
 

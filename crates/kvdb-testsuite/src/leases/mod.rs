@@ -5,8 +5,8 @@ mod refused;
 mod restart;
 mod ttl;
 
-crate::trials! {
-    "6.1 the write that granted a TTL returns it, and a read returns the lease", needs(TTL|LEASES) => ttl::granted_is_answered;
+crate::tests! {
+    "6.1 the write that granted a TTL returns it, and a read returns the lease", needs(TTL|LEASES) => ttl::granted_is_returned;
     "6.1 unsupported: a put with a TTL", lacks(TTL) => ttl::unsupported;
     "6.2 a TTL out of bounds is refused with the bounds", needs(TTL|LEASES) => refused::out_of_bounds;
     "6.2 a TTL that the server clamps is refused and its lease revoked", needs(TTL|LEASES) => refused::clamped;

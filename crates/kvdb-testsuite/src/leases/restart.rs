@@ -16,11 +16,11 @@ pub(super) async fn deadlines(ctx: Ctx) -> Proof {
     let began = Instant::now();
     let put = kv.put("later", "1").ttl(later).await?;
     let last = kv.put("short", "1").ttl(short).await?;
-    let answered = Instant::now();
+    let replied = Instant::now();
     drop(kv);
     ctx.restart().await?;
     // The store is closed while the short deadline passes.
-    tokio::time::sleep((short + ctx.limits().ttl_slack).saturating_sub(answered.elapsed())).await;
+    tokio::time::sleep((short + ctx.limits().ttl_slack).saturating_sub(replied.elapsed())).await;
     let kv = ctx.open().await?;
     ensure_eq!(kv.get("short").await?, None);
     let still = kv.get("later").await?;
@@ -54,7 +54,7 @@ pub(super) async fn goes_on(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let ttl = at_least(&ctx, Duration::from_secs(60));
     let lease = kv.lease(ttl).await?;
-    let answered = Instant::now();
+    let replied = Instant::now();
     kv.put("a", "1").lease(&lease.id).await?;
     kv.put("b", "1").lease(&lease.id).await?;
     kv.put("b", "2").await?;
@@ -62,7 +62,7 @@ pub(super) async fn goes_on(ctx: Ctx) -> Proof {
     ctx.restart().await?;
     let kv = soon("the store opens again", ctx.open()).await??;
     // The wall clock continues during a restart. The rest allows for its rounding.
-    let most = lease.ttl.saturating_sub(answered.elapsed()) + Duration::from_millis(50);
+    let most = lease.ttl.saturating_sub(replied.elapsed()) + Duration::from_millis(50);
     let info = kv.lease_info(&lease.id, CallOptions::default()).await?;
     ensure_eq!((info.granted, info.keys), (lease.ttl, vec!["a".to_owned()]));
     ensure!(info.remaining <= most, "{:?} left, at most {most:?}", info.remaining);

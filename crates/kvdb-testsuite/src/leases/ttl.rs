@@ -10,7 +10,7 @@ pub(super) fn at_least(ctx: &Ctx, ttl: Duration) -> Duration {
     ctx.ttl(ttl)
 }
 
-pub(super) async fn granted_is_answered(ctx: Ctx) -> Proof {
+pub(super) async fn granted_is_returned(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let limits = ctx.limits();
     // This is not a multiple of any usual granularity.
@@ -22,7 +22,7 @@ pub(super) async fn granted_is_answered(ctx: Ctx) -> Proof {
         granted.is_some_and(|granted| granted - asked < limits.ttl_granularity.max(Duration::from_nanos(1))),
         "rounded up by more than the granularity: asked for {asked:?}, granted {granted:?}"
     );
-    ensure!(put.lease.is_some(), "the write with a TTL answers no lease");
+    ensure!(put.lease.is_some(), "the write with a TTL returns no lease");
     let read = kv.get("a").await?;
     ensure_eq!(read.as_ref().map(|pair| pair.lease.clone()), Some(put.lease.clone()));
     ensure!(
@@ -50,7 +50,7 @@ pub(super) async fn unsupported(ctx: Ctx) -> Proof {
 }
 
 /// Reads the key until it is gone. It must not be gone before its TTL, and not exist after its TTL and the slack.
-async fn watch_it_go(kv: &Handle, ctx: &Ctx, key: &str, began: Instant, answered: Instant, ttl: Duration) -> Proof {
+async fn watch_it_go(kv: &Handle, ctx: &Ctx, key: &str, began: Instant, replied: Instant, ttl: Duration) -> Proof {
     let latest = ttl + ctx.limits().ttl_slack + DELAY;
     loop {
         let asked = Instant::now();
@@ -59,7 +59,7 @@ async fn watch_it_go(kv: &Handle, ctx: &Ctx, key: &str, began: Instant, answered
             ensure!(lived >= ttl, "{key} with TTL {ttl:?} is gone after {lived:?}");
             return Ok(());
         }
-        let age = asked.duration_since(answered);
+        let age = asked.duration_since(replied);
         ensure!(age <= latest, "{key} with TTL {ttl:?} is still there after {age:?}");
         tokio::time::sleep(Duration::from_millis(3)).await;
     }

@@ -118,7 +118,7 @@ pub(super) async fn errors(ctx: Ctx) -> Proof {
         let broken = kind.clone();
         let refuse = move |call: &Call| match call {
             Call::List(_) | Call::Get(_) => {
-                Fault::Refuse(Error::new(broken.clone(), "broken for the trial").with_retry(retry))
+                Fault::Refuse(Error::new(broken.clone(), "broken for the test").with_retry(retry))
             }
             _ => Fault::None,
         };

@@ -5,9 +5,9 @@ mod options;
 mod pages;
 mod select;
 
-use crate::trials;
+use crate::tests;
 
-trials! {
+tests! {
     "5.1 enumerate is sorted by the bytes of the keys, Action Get" => enumerate::sorted;
     "5.2 the select verbs filter and copy in the order of the keys" => select::select;
     "5.2 a select verb returns an error as an error" => select::select_errors;

@@ -101,8 +101,8 @@ pub(super) async fn at_a_past_revision(ctx: Ctx) -> Proof {
         check_at(&kv, *at, expected).await?;
     }
     let incarnation = kv.get("h/a").at(states[3].0).await?.ok_or_else(|| Failure::new("h/a is absent then"))?;
-    ensure_eq!(incarnation.created_index, states[1].0, "the created index then");
-    ensure_eq!(incarnation.modified_index, states[3].0, "the modified index then");
+    ensure_eq!(incarnation.created_index, states[1].0, "the created revision then");
+    ensure_eq!(incarnation.modified_index, states[3].0, "the modified revision then");
     if ctx.has(Capabilities::KEY_VERSION) {
         ensure_eq!(incarnation.version, Some(2), "the version then");
     }

@@ -137,7 +137,7 @@ pub(super) async fn one_revision(ctx: Ctx) -> Proof {
             count += 1;
             writers.more().await;
         }
-        ensure!(count > 3, "{KEYS} keys came in {count} pages; the trial wants many");
+        ensure!(count > 3, "{KEYS} keys came in {count} pages; the test wants many");
         if round % 2 != 0 {
             all.pairs.reverse();
         }

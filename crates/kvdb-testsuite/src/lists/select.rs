@@ -51,7 +51,7 @@ pub(super) async fn select(ctx: Ctx) -> Proof {
 
 pub(super) async fn select_errors(ctx: Ctx) -> Proof {
     let refuse = |call: &Call| match call {
-        Call::List(_) => Fault::Refuse(Error::new(ErrorKind::Unavailable, "broken for the trial")),
+        Call::List(_) => Fault::Refuse(Error::new(ErrorKind::Unavailable, "broken for the test")),
         _ => Fault::None,
     };
     let options = Options::new().timeout(Duration::from_millis(300));

@@ -13,7 +13,7 @@ use step::{Rng, Step};
 
 use crate::{Ctx, Failure, Proof, ensure};
 
-crate::trials! {
+crate::tests! {
     "property random programs have the results, events and history of the model" => random_programs;
 }
 

@@ -40,8 +40,8 @@ pub(super) struct Model {
     /// The last state of each key, also of deleted keys.
     last: BTreeMap<String, Known>,
     pub(super) happened: Vec<Happened>,
-    /// See [`crate::Store::leases_make_anew`].
-    leases_make_anew: bool,
+    /// See [`crate::Store::leases_recreate_keys`].
+    leases_recreate_keys: bool,
     /// The TTLs of all leases, including ended ones.
     pub(super) ttls: Vec<Duration>,
 }
@@ -62,14 +62,14 @@ pub(super) fn bytes_of(value: u16) -> Vec<u8> {
 
 impl Model {
     /// An empty directory in a store at this revision.
-    pub(super) fn new(revision: u64, leases_make_anew: bool) -> Self {
+    pub(super) fn new(revision: u64, leases_recreate_keys: bool) -> Self {
         Self {
             revision,
             keys: BTreeMap::new(),
             states: BTreeMap::from([(revision, BTreeMap::new())]),
             last: BTreeMap::new(),
             happened: Vec::new(),
-            leases_make_anew,
+            leases_recreate_keys,
             ttls: Vec::new(),
         }
     }
@@ -151,7 +151,7 @@ impl Model {
         refusals
     }
 
-    /// Writes a key at a revision, and creates it anew if the change of its lease requires that. Returns its new state,
+    /// Writes a key at a revision, and recreates it if the change of its lease requires that. Returns its new state,
     /// the action, and its old state.
     pub(super) fn put(
         &mut self,
@@ -184,10 +184,10 @@ impl Model {
         (known, action, before)
     }
 
-    /// Whether a key is created anew if it moves from one lease, or none, to another.
+    /// Whether a key is recreated if it moves from one lease, or none, to another.
     fn makes_anew(&self, from: Option<usize>, to: Option<usize>) -> bool {
         let ttl = |lease: Option<usize>| lease.and_then(|lease| self.ttls.get(lease));
-        self.leases_make_anew && ttl(from) != ttl(to)
+        self.leases_recreate_keys && ttl(from) != ttl(to)
     }
 
     /// Removes keys at one revision.

@@ -52,7 +52,7 @@ macro_rules! same {
     ($found:expr, $expected:expr, $($what:tt)+) => {
         match (&$found, &$expected) {
             (found, expected) => if *found != *expected {
-                return Err(Stop::Wrong(format!("{}: {found:?}, the model says {expected:?}", format_args!($($what)+))));
+                return Err(Stop::Wrong(format!("{}: {found:?}, the model expects {expected:?}", format_args!($($what)+))));
             }
         }
     };
@@ -101,7 +101,7 @@ impl<'a> Run<'a> {
             kv,
             can: kv.capabilities(),
             exact: store.counts_exactly(),
-            model: Model::new(base, store.leases_make_anew()),
+            model: Model::new(base, store.leases_recreate_keys()),
             base,
             live,
             leases: Vec::new(),
@@ -124,18 +124,18 @@ impl<'a> Run<'a> {
                     Some(false) => write.if_absent(),
                     None => write,
                 };
-                let answer = write.await;
-                self.written(key, value, None, &asked, answer).await
+                let result = write.await;
+                self.written(key, value, None, &asked, result).await
             }
             Step::Delete { key } => {
                 let asked = Asked { exists: Some(true), ..Asked::default() };
-                let answer = self.kv.delete(key).await;
-                self.deleted(key, &asked, answer).await
+                let result = self.kv.delete(key).await;
+                self.deleted(key, &asked, result).await
             }
             Step::DeleteIf { key, when } => {
                 let asked = Asked { exists: Some(true), ..self.model.resolve(key, when) };
-                let answer = conditions!(self.kv.delete(key), asked).await;
-                self.deleted(key, &asked, answer).await
+                let result = conditions!(self.kv.delete(key), asked).await;
+                self.deleted(key, &asked, result).await
             }
             Step::DeleteTree { prefix } => self.delete_tree(prefix).await,
             Step::Get { .. }
@@ -198,10 +198,10 @@ impl<'a> Run<'a> {
         value: u16,
         lease: Option<usize>,
         asked: &Asked,
-        answer: kvdb_core::Result<KvPair>,
+        result: kvdb_core::Result<KvPair>,
     ) -> Check {
         let refusals = self.model.refusals(key, asked);
-        let pair = match answer {
+        let pair = match result {
             Err(error) => return self.refused(key, &error, &refusals),
             Ok(pair) => pair,
         };
@@ -213,9 +213,9 @@ impl<'a> Run<'a> {
         self.delivered(1).await.map(drop)
     }
 
-    async fn deleted(&mut self, key: &str, asked: &Asked, answer: kvdb_core::Result<KvPair>) -> Check {
+    async fn deleted(&mut self, key: &str, asked: &Asked, result: kvdb_core::Result<KvPair>) -> Check {
         let refusals = self.model.refusals(key, asked);
-        let pair = match answer {
+        let pair = match result {
             Err(error) => return self.refused(key, &error, &refusals),
             Ok(pair) => pair,
         };
@@ -225,7 +225,7 @@ impl<'a> Run<'a> {
         same!(
             Some(pair.created_index.get()),
             known.as_ref().map(|known| known.created),
-            "created index of the deleted {key}"
+            "created revision of the deleted {key}"
         );
         same!(pair.action, KvAction::Delete, "action of the deleted {key}");
         let revision = self.next_revision(pair.modified_index.get())?;
@@ -247,7 +247,7 @@ impl<'a> Run<'a> {
 
     fn refused(&mut self, key: &str, error: &Error, refusals: &[ErrorKind]) -> Check {
         if !refusals.contains(error.kind()) {
-            return Err(Stop::Wrong(format!("{key} refused: {error:?}, the model says one of {refusals:?}")));
+            return Err(Stop::Wrong(format!("{key} refused: {error:?}, the model expects one of {refusals:?}")));
         }
         match error.kind() {
             ErrorKind::NotFound => self.shares.not_found += 1,
@@ -269,8 +269,8 @@ impl<'a> Run<'a> {
     fn compare(&self, pair: &KvPair, key: &str, known: &Known) -> Check {
         same!(pair.key, key, "key");
         same!(pair.value.to_vec(), known.value, "value of {key}");
-        same!(pair.created_index.get(), known.created, "created index of {key}");
-        same!(pair.modified_index.get(), known.modified, "modified index of {key}");
+        same!(pair.created_index.get(), known.created, "created revision of {key}");
+        same!(pair.modified_index.get(), known.modified, "modified revision of {key}");
         if self.can.contains(Capabilities::KEY_VERSION) {
             same!(pair.version, Some(known.version), "version of {key}");
         }
@@ -305,7 +305,7 @@ impl<'a> Run<'a> {
                 same!(pair.action, happened.action, "action of the {what}");
             }
             same!(pair.value.to_vec(), happened.value, "value of the {what}");
-            same!(pair.created_index.get(), happened.created, "created index of the {what}");
+            same!(pair.created_index.get(), happened.created, "created revision of the {what}");
             same!(pair.previous.as_ref().map(|pair| pair.value.to_vec()), happened.before, "previous of the {what}");
         }
         Ok(())

@@ -5,22 +5,22 @@ use kvdb_core::{Capabilities, Event, KvAction, KvFlags, KvPair, KvdbExt, Revisio
 use crate::help::{next_change, next_pair};
 use crate::{Ctx, Failure, Proof, ensure, ensure_eq};
 
-pub(super) async fn indexes(ctx: Ctx) -> Proof {
+pub(super) async fn revisions(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let version = |number: u64| ctx.has(Capabilities::KEY_VERSION).then_some(number);
     let version_of = |pair: &KvPair| pair.version.filter(|_| ctx.has(Capabilities::KEY_VERSION));
     for incarnation in 0..2 {
         let made = kv.put("k", "1").await?;
         ensure_eq!(made.action, KvAction::Create);
-        ensure_eq!(made.created_index, made.modified_index, "the indexes of incarnation {incarnation}");
+        ensure_eq!(made.created_index, made.modified_index, "the revisions of incarnation {incarnation}");
         ensure_eq!(version_of(&made), version(1));
         ensure_eq!((made.lease.clone(), made.ttl, made.previous.clone()), (None, None, None));
         let mut last = made.modified_index;
         for write in 2..5 {
             let set = kv.put("k", write.to_string()).await?;
             ensure_eq!(set.action, KvAction::Set);
-            ensure_eq!(set.created_index, made.created_index, "the created index after write {write}");
-            ensure!(set.modified_index > last, "the modified index does not rise with write {write}");
+            ensure_eq!(set.created_index, made.created_index, "the created revision after write {write}");
+            ensure!(set.modified_index > last, "the modified revision does not rise with write {write}");
             ensure_eq!(version_of(&set), version(write), "the version after write {write}");
             last = set.modified_index;
             let read = kv.get("k").await?.ok_or_else(|| Failure::new("the key is absent"))?;
@@ -43,25 +43,25 @@ pub(super) async fn kvdb_index(ctx: Ctx) -> Proof {
     let other = ctx.open().await?;
     for round in 0..20 {
         let written = kv.put("k", round.to_string()).await?;
-        ensure!(written.kvdb_index >= written.modified_index, "a write's answer does not hold the write itself");
+        ensure!(written.kvdb_index >= written.modified_index, "a write's reply does not hold the write itself");
         let read = other.get("k").await?.ok_or_else(|| Failure::new("the key is absent"))?;
         ensure_eq!(read.value, written.value);
         ensure!(read.kvdb_index >= read.modified_index, "{} is read as of {}", read.modified_index, read.kvdb_index);
         let listing = other.list("").listing().await?;
         ensure!(listing.revision >= written.modified_index, "a list as of {} lacks a write", listing.revision);
         for pair in &listing.pairs {
-            ensure_eq!(pair.kvdb_index, listing.revision, "the index of a listed pair");
+            ensure_eq!(pair.kvdb_index, listing.revision, "the revision of a listed pair");
         }
         if ctx.store().counts_exactly() {
             let elsewhere = kv.put("elsewhere", "1").await?.modified_index;
             let read = other.get("k").await?.ok_or_else(|| Failure::new("the key is absent"))?;
-            ensure!(read.kvdb_index >= elsewhere, "the store's index is {}, not {elsewhere}", read.kvdb_index);
+            ensure!(read.kvdb_index >= elsewhere, "the store's revision is {}, not {elsewhere}", read.kvdb_index);
         }
     }
     Ok(())
 }
 
-pub(super) async fn answer_of_a_write(ctx: Ctx) -> Proof {
+pub(super) async fn reply_of_a_write(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let first = kv.put("k", "1").previous().await?;
     ensure_eq!(first.previous, None, "the pair before the first write");
@@ -104,7 +104,7 @@ pub(super) async fn previous_under_race(ctx: Ctx) -> Proof {
                     let value = format!("{task}-{write}");
                     let mut left = kv.put("k", value.as_str()).previous().await?;
                     if left.value != value {
-                        return Err(kvdb_core::Error::invalid(format!("a put of {value} answers {:?}", left.value)));
+                        return Err(kvdb_core::Error::invalid(format!("a put of {value} returns {:?}", left.value)));
                     }
                     let before = left.previous.take().map(|pair| *pair);
                     steps.push((left.modified_index, before, Some(left)));
@@ -134,7 +134,7 @@ pub(super) async fn previous_of_compare_verbs(ctx: Ctx) -> Proof {
     let mut wanted = first.clone();
     wanted.value = "2".into();
     let set = kv.compare_and_set(&wanted, KvFlags::MODIFIED_INDEX, None).await?;
-    let before = set.previous.as_deref().ok_or_else(|| Failure::new("compare_and_set answers no previous pair"))?;
+    let before = set.previous.as_deref().ok_or_else(|| Failure::new("compare_and_set returns no previous pair"))?;
     ensure_eq!((before.value.clone(), before.modified_index), (first.value.clone(), first.modified_index));
     let set = kv.compare_and_set(&wanted, KvFlags::PREV_EXISTS, Some("2".into())).await?;
     ensure_eq!(set.previous.as_ref().map(|pair| pair.value.clone()), Some("2".into()));
@@ -182,7 +182,7 @@ pub(super) async fn deleted(ctx: Ctx) -> Proof {
             // Without ordered updates, deletions have a value only if the watch requested it (7.1). The second to last
             // watch did not.
             ensure!(pair.value == last.value || at == 1 && !ordered, "the value of {how} is {:?}", pair.value);
-            ensure_eq!(pair.created_index, last.created_index, "the created index of {how}");
+            ensure_eq!(pair.created_index, last.created_index, "the created revision of {how}");
             ensure!(pair.modified_index > last.modified_index, "{how} has the revision of the last write");
             ensure!(pair.modified_index < after, "{how} has a revision from after it");
         }

@@ -66,7 +66,7 @@ fn failing(pair: &KvPair, flags: KvFlags, value: Option<&Bytes>, found: Option<&
     errors
 }
 
-/// Every combination of flags, whether the pair's modified index is 0, and whether a previous value is given.
+/// Every combination of flags, whether the pair's modified revision is 0, and whether a previous value is given.
 fn combinations() -> impl Iterator<Item = (KvFlags, bool, Option<Bytes>)> {
     let flags = [KvFlags::PREV_EXISTS, KvFlags::CREATED_INDEX, KvFlags::MODIFIED_INDEX];
     (0..8_u32).flat_map(move |bits| {
@@ -86,12 +86,12 @@ async fn table(ctx: &Ctx, delete: bool) -> Proof {
                 continue;
             }
             let (mut pair, found) = arrange(&kv, state).await?;
-            let case = format!("{state}, {flags:?}, modified index 0: {zero}, previous value {value:?}");
+            let case = format!("{state}, {flags:?}, modified revision 0: {zero}, previous value {value:?}");
             if zero {
                 pair.modified_index = Revision::ZERO;
             }
             let compared = if delete && flags.is_empty() { Some(pair.value.clone()) } else { value.clone() };
-            let answer = if delete {
+            let result = if delete {
                 kv.compare_and_delete(&pair, flags).await
             } else {
                 pair.value = "set".into();
@@ -102,19 +102,19 @@ async fn table(ctx: &Ctx, delete: bool) -> Proof {
             let senseless = flags.is_empty() && compared.is_none()
                 || zero && (delete || compared.is_some() || flags != KvFlags::MODIFIED_INDEX);
             let now = kv.get("k").await?;
-            match answer {
+            match result {
                 Err(error) if senseless => ensure_eq!(*error.kind(), ErrorKind::InvalidArgument, "{case}"),
-                Ok(answer) if senseless => fail!("{case}: expected InvalidArgument, the answer is {answer:?}"),
-                Ok(answer) => {
+                Ok(result) if senseless => fail!("{case}: expected InvalidArgument, the result is {result:?}"),
+                Ok(result) => {
                     ensure!(errors.is_empty(), "{case}: it was written though {errors:?}");
                     if delete {
                         ensure_eq!(now, None, "{case}: what is left");
                         let old = found.as_ref().map(|pair| (pair.value.clone(), pair.created_index));
-                        ensure_eq!(Some((answer.value, answer.created_index)), old, "{case}: the deleted pair");
+                        ensure_eq!(Some((result.value, result.created_index)), old, "{case}: the deleted pair");
                     } else {
                         let value = now.as_ref().map(|pair| pair.value.clone());
                         ensure_eq!(value, Some("set".into()), "{case}: the value");
-                        ensure_eq!(now.map(|pair| pair.modified_index), Some(answer.modified_index), "{case}");
+                        ensure_eq!(now.map(|pair| pair.modified_index), Some(result.modified_index), "{case}");
                     }
                     continue;
                 }

@@ -6,9 +6,9 @@ mod race;
 mod reads;
 mod tree;
 
-use crate::trials;
+use crate::tests;
 
-trials! {
+tests! {
     "3.1 get returns the pair or nothing" => reads::get;
     "3.1 a read shows every write that was acknowledged before it", needs(LINEARIZABLE_READS) => reads::linearizable;
     "3.2 a stale read returns an earlier state, and reaches the present one" => reads::stale;

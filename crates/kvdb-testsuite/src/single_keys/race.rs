@@ -26,18 +26,18 @@ where
             })
         })
         .collect();
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for task in tasks {
-        answers.push(task.await?);
+        results.push(task.await?);
     }
-    Ok(answers)
+    Ok(results)
 }
 
 /// Expects exactly one success, and this error from all others. Returns the winner's pair.
-fn one_winner(answers: Vec<Result<KvPair>>, losers: impl Fn(&ErrorKind) -> bool) -> Proof<KvPair> {
+fn one_winner(results: Vec<Result<KvPair>>, losers: impl Fn(&ErrorKind) -> bool) -> Proof<KvPair> {
     let mut winners = Vec::new();
-    for answer in answers {
-        match answer {
+    for result in results {
+        match result {
             Ok(pair) => winners.push(pair),
             Err(error) => ensure!(losers(error.kind()), "a loser got {error:?}"),
         }
@@ -50,8 +50,8 @@ pub(super) async fn creates(ctx: Ctx) -> Proof {
     let racers = ctx.racers().await?;
     let kv = &racers[0];
     for _ in 0..10 {
-        let answers = race(&racers, |kv, task| async move { kv.create("k", task.to_string()).await }).await?;
-        let won = one_winner(answers, |kind| *kind == ErrorKind::AlreadyExists)?;
+        let results = race(&racers, |kv, task| async move { kv.create("k", task.to_string()).await }).await?;
+        let won = one_winner(results, |kind| *kind == ErrorKind::AlreadyExists)?;
         let found = kv.get("k").await?.ok_or_else(|| Failure::new("the key is absent"))?;
         ensure_eq!((found.value, found.modified_index), (won.value, won.modified_index), "what the winner wrote");
         kv.delete("k").await?;
@@ -71,14 +71,14 @@ pub(super) async fn compare_and_sets(ctx: Ctx) -> Proof {
     for round in 0..12 {
         let (flags, by_value) = conditions[round % conditions.len()];
         let seen = kv.put("k", format!("round {round}")).await?;
-        let answers = race(&racers, |kv, task| {
+        let results = race(&racers, |kv, task| {
             let mut pair = seen.clone();
             let previous = by_value.then(|| pair.value.clone());
             pair.value = format!("{round} by {task}").into();
             async move { kv.compare_and_set(&pair, flags, previous).await }
         })
         .await?;
-        let won = one_winner(answers, |kind| matches!(kind, ErrorKind::Modified | ErrorKind::ValueMismatch))?;
+        let won = one_winner(results, |kind| matches!(kind, ErrorKind::Modified | ErrorKind::ValueMismatch))?;
         let found = kv.get("k").await?.ok_or_else(|| Failure::new("the key is absent"))?;
         ensure_eq!((found.value, found.modified_index), (won.value, won.modified_index), "what the winner wrote");
     }
@@ -90,7 +90,7 @@ pub(super) async fn deletions(ctx: Ctx) -> Proof {
     let kv = &racers[0];
     for round in 0..10 {
         let seen = kv.put("k", round.to_string()).await?;
-        let answers = race(&racers, |kv, task| {
+        let results = race(&racers, |kv, task| {
             let seen = seen.clone();
             async move {
                 match task % 3 {
@@ -101,7 +101,7 @@ pub(super) async fn deletions(ctx: Ctx) -> Proof {
             }
         })
         .await?;
-        let won = one_winner(answers, |kind| *kind == ErrorKind::NotFound)?;
+        let won = one_winner(results, |kind| *kind == ErrorKind::NotFound)?;
         ensure_eq!(won.value, seen.value);
         ensure_eq!(kv.get("k").await?, None);
     }

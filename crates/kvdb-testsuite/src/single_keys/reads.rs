@@ -33,7 +33,7 @@ async fn seen_at_once(ctx: &Ctx, strict: bool) -> Proof {
         writer.put("k", round.to_string()).await?;
         for reader in &readers {
             let seen = number(reader.clone()).await?;
-            ensure_eq!(seen, round, "what a read after the write's answer shows");
+            ensure_eq!(seen, round, "what a read after the write's reply shows");
         }
     }
     // While the writer continues, a read must not return an older state than an earlier read of another client.

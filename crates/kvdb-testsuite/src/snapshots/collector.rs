@@ -115,8 +115,8 @@ pub(super) async fn filters(ctx: Ctx) -> Proof {
         calls += 1;
         if calls == 2 { Err(Error::new(ErrorKind::StorageFull, "enough")) } else { Ok(()) }
     });
-    let answer = collector.replay(&mut [Replay { prefix: String::new(), after: Revision::ZERO, callback }]);
-    expect_kind(answer, &ErrorKind::StorageFull)?;
+    let result = collector.replay(&mut [Replay { prefix: String::new(), after: Revision::ZERO, callback }]);
+    expect_kind(result, &ErrorKind::StorageFull)?;
     ensure_eq!(calls, 2, "calls until the error");
     ensure_eq!(replay(&collector, "", Revision::ZERO)?.0.len(), all.len(), "a failed replay took something away");
     Ok(())
@@ -166,8 +166,8 @@ pub(super) async fn watch_error(ctx: Ctx) -> Proof {
             calls += 1;
             Ok(())
         });
-        let answer = collector.replay(&mut [Replay { prefix: String::new(), after: Revision::ZERO, callback }]);
-        let error = expect_kind(answer, &ErrorKind::Closed)?;
+        let result = collector.replay(&mut [Replay { prefix: String::new(), after: Revision::ZERO, callback }]);
+        let error = expect_kind(result, &ErrorKind::Closed)?;
         ensure!(error.operation().is_some(), "{error:?} does not say what failed");
         ensure_eq!(calls, 0, "callbacks of a replay that lacks updates");
     }

@@ -15,7 +15,7 @@ use kvdb_core::{Capabilities, Handle, Options};
 use crate::decorate::Without;
 use crate::{Ctx, Proof};
 
-crate::trials! {
+crate::tests! {
     "9.1 a snapshot under eight writers is the history up to its revision", needs(ATOMIC_LIST) => content::under_writers;
     "9.1 without history a snapshot under eight writers is the history up to its revision", needs(ATOMIC_LIST), lacks(REVISION_READS) => content::under_writers;
     "9.1 a snapshot returns the same whatever happens to the store", needs(ATOMIC_LIST) => content::stays;
@@ -35,7 +35,7 @@ crate::trials! {
     "7.3 from a snapshot without history delivers the differences, then every change", needs(ATOMIC_LIST), lacks(WATCH_RESUME) => onward::by_differences;
     "7.3 from a snapshot whose history is gone is Compacted", needs(ATOMIC_LIST|WATCH_RESUME|COMPACT) => onward::compacted;
     "9.6 a collector keeps every update from its own base on" => collector::from_its_base;
-    "9.6 a replay calls each callback with the updates of its prefix after its index, in order" => collector::filters;
+    "9.6 a replay calls each callback with the updates of its prefix after its revision, in order" => collector::filters;
     "9.6 a collector may start in the past", needs(WATCH_RESUME) => collector::from_the_past;
     "9.6 a stopped collector collects no more" => collector::stopped;
     "9.6 a watch error is kept and returned" => collector::watch_error;

@@ -138,8 +138,8 @@ pub(super) async fn never_hangs(ctx: Ctx) -> Proof {
     let stalled = Faulty::new(Arc::new(Without::pins(ctx.backend().await?)), stall);
     let kv = ctx.handle(Arc::new(stalled), ctx.domain(), Options::new())?;
     let began = Instant::now();
-    let answer = soon("a snapshot", kv.snapshot_opts(&["a"], options)).await?;
-    expect_kind(answer, &ErrorKind::Timeout)?;
+    let result = soon("a snapshot", kv.snapshot_opts(&["a"], options)).await?;
+    expect_kind(result, &ErrorKind::Timeout)?;
     ensure!(began.elapsed() < LIMIT + DELAY, "{LIMIT:?} took {:?}", began.elapsed());
     let slow = ctx.handle(
         Arc::new(Faulty::new(Arc::new(Without::pins(ctx.backend().await?)), stall)),

@@ -89,7 +89,7 @@ async fn write(kv: &Handle, writer: usize, round: usize, truth: &Truth) -> Proof
     Ok(())
 }
 
-/// The compared parts of a pair: value, created and modified index.
+/// The compared parts of a pair: value, created and modified revision.
 pub(super) type Known = (Bytes, Revision, Revision);
 
 /// Computes the state at a revision below a prefix from the results of the writers.

@@ -72,7 +72,7 @@ pub(super) async fn in_order(ctx: Ctx) -> Proof {
     ensure_eq!(reply.results[8], TxnResult::Get(None), "a deleted key, read behind its deletion");
     ensure_eq!(reply.results[9], TxnResult::Deleted(None), "an absent key, deleted");
     ensure_eq!(reply.results[10], TxnResult::Get(None));
-    // Each result has the right type and the indexes of the transaction.
+    // Each result has the right type and the revisions of the transaction.
     let TxnResult::Get(Some(before)) = &reply.results[0] else { crate::fail!("{:?}", reply.results[0]) };
     ensure_eq!((before.modified_index, before.action), (old.modified_index, KvAction::Get));
     let TxnResult::Put(set) = &reply.results[1] else { crate::fail!("{:?}", reply.results[1]) };

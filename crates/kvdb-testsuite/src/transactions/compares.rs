@@ -42,14 +42,14 @@ async fn states(kv: &Handle) -> Proof<Vec<(&'static str, Option<KvPair>)>> {
     kv.put("written/twice", "first").await?;
     kv.put("gone", "was").await?;
     kv.delete("gone").await?;
-    kv.put("anew", "old").await?;
-    kv.delete("anew").await?;
+    kv.put("again", "old").await?;
+    kv.delete("again").await?;
     Ok(vec![
         ("never", None),
         ("gone", None),
         ("once", Some(kv.put("once", "m").await?)),
         ("written/twice", Some(kv.put("written/twice", "second").await?)),
-        ("anew", Some(kv.put("anew", "new").await?)),
+        ("again", Some(kv.put("again", "new").await?)),
         ("empty", Some(kv.put("empty", "").await?)),
         ("binary", Some(kv.put("binary", vec![0xff, 0x00, b'm']).await?)),
     ])
@@ -68,7 +68,7 @@ pub(super) async fn table(ctx: Ctx) -> Proof {
                 let expected = pair.as_ref().is_some_and(|pair| is(comparison, &&pair.value[..], &wanted));
                 expect(&kv, compare, expected).await?;
             }
-            // An absent key has the index 0.
+            // An absent key has the revision 0.
             let created = pair.as_ref().map_or(0, |pair| pair.created_index.get());
             let modified = pair.as_ref().map_or(0, |pair| pair.modified_index.get());
             for wanted in [0, 1, created.saturating_sub(1), created, modified, modified + 1, u64::MAX] {
@@ -133,7 +133,7 @@ pub(super) async fn versions(ctx: Ctx) -> Proof {
         }
     }
     expect(&kv, version("written/twice").eq(2u64), true).await?;
-    expect(&kv, version("anew").eq(1u64), true).await?;
+    expect(&kv, version("again").eq(1u64), true).await?;
     expect(&kv, version("never").eq(0u64), true).await?;
     Ok(())
 }

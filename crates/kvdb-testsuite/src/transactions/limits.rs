@@ -206,8 +206,8 @@ pub(super) async fn too_large(ctx: Ctx) -> Proof {
         (branch(vec![put("k", vec![b'x'; 2001])]), 2000),
         (branch(vec![put("k".repeat(200), "1")]), 200),
     ] {
-        let answer = kv.txn_opts(txn, CallOptions::default()).await;
-        expect_kind(answer, &ErrorKind::TooLarge { limit })?;
+        let result = kv.txn_opts(txn, CallOptions::default()).await;
+        expect_kind(result, &ErrorKind::TooLarge { limit })?;
     }
     ensure_eq!(*calls.lock().unwrap(), [], "what was asked of the store");
     kv.txn_opts(branch(puts(OPS).collect()), CallOptions::default()).await?.or_err()?;

@@ -7,7 +7,7 @@ mod limits;
 mod serializable;
 mod visible;
 
-crate::trials! {
+crate::tests! {
     "4.1 each compare holds and fails in each state of the key" => compares::table;
     "4.1 version compares", needs(KEY_VERSION) => compares::versions;
     "4.1 unsupported: version compares", lacks(KEY_VERSION) => compares::unsupported;

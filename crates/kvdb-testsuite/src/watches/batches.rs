@@ -88,7 +88,7 @@ impl Batches {
     }
 }
 
-/// Checks one batch: puts by modified index, then deletions with the batch's revision. All are above the last
+/// Checks one batch: puts by modified revision, then deletions with the batch's revision. All are above the last
 /// `Progress` and at most at this one.
 fn check_batch(batch: &[(bool, KvPair)], given: Revision, revision: Revision) -> Proof {
     ensure!(revision >= given, "Progress({revision}) after Progress({given})");

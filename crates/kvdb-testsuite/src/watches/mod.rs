@@ -10,7 +10,7 @@ mod slow;
 mod start;
 mod writers;
 
-crate::trials! {
+crate::tests! {
     "7.1 key, tree and range watches deliver puts and deletes of their target only" => events::of_the_target;
     "7.1 every event has the previous pair on request" => events::previous;
     "7.2 no write after the call has returned is missed" => registration::by_another_task;

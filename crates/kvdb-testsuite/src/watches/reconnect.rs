@@ -88,7 +88,7 @@ pub(super) async fn away(ctx: Ctx) -> Proof {
     }
     other.put("d/end", "1").await?;
     expect_next_key(&mut tree, "d/end").await?;
-    ensure!(tap.record.watches().len() > before, "the feeds were not opened anew, this proves nothing");
+    ensure!(tap.record.watches().len() > before, "the feeds were not opened again, this proves nothing");
     Ok(())
 }
 

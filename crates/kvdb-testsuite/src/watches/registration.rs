@@ -77,10 +77,10 @@ pub(super) async fn second_reader(ctx: Ctx) -> Proof {
         let (before, after) = (format!("d/before/{round}"), format!("d/after/{round}"));
         kv.put(&before, "1").await?;
         let mut second = kv.watch_tree("d").await?;
-        let answered = kv.put(&after, "1").await?;
+        let replied = kv.put(&after, "1").await?;
         let delivered = expect_next_key(&mut second, &after).await?;
-        ensure_eq!(delivered.modified_index, answered.modified_index);
-        ensure!(second.revision() < answered.modified_index, "began at {}", second.revision());
+        ensure_eq!(delivered.modified_index, replied.modified_index);
+        ensure!(second.revision() < replied.modified_index, "began at {}", second.revision());
     }
     ensure!(!kv.capabilities().is_empty(), "no capabilities");
     Ok(())

@@ -81,13 +81,13 @@ pub(crate) fn check(when: &Precondition, entry: Option<&Entry>) -> Result<()> {
             format!("it is there since revision {}; use put or update", entry.created),
         ));
     }
-    for (index, wanted, found) in
+    for (which, wanted, found) in
         [("modified", when.modified, entry.modified), ("created", when.created, entry.created)]
     {
         if let Some(wanted) = wanted.filter(|wanted| *wanted != found) {
             return Err(Error::new(
                 ErrorKind::Modified,
-                format!("its {index} index is {found}, not {wanted}; read it again"),
+                format!("its {which} revision is {found}, not {wanted}; read it again"),
             ));
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 
-use super::write::{fence_guard, mismatched_answer};
+use super::write::{fence_guard, mismatched_reply};
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::{
@@ -121,7 +121,7 @@ fn sum(revision: Revision, results: &[OpResult]) -> Result<Deleted> {
     for result in results {
         match result {
             OpResult::Deleted { removed, .. } => total.removed += removed,
-            OpResult::Put { .. } => return Err(mismatched_answer()),
+            OpResult::Put { .. } => return Err(mismatched_reply()),
         }
     }
     Ok(total)

@@ -13,4 +13,4 @@ mod write;
 
 pub(crate) use at_once::{GetCall, PutCall};
 pub use list::{ListPage, Listing, Pages};
-pub(crate) use write::mismatched_answer;
+pub(crate) use write::mismatched_reply;

@@ -2,7 +2,7 @@
 //! also if the write is refused.
 
 use super::condition::check;
-use super::write::{Applied, Attempt, KeyWrite, Request, fence_guard, fence_holds, mismatched_answer};
+use super::write::{Applied, Attempt, KeyWrite, Request, fence_guard, fence_holds, mismatched_reply};
 use crate::engine::core::Core;
 use crate::{
     Capabilities, Comparison, Guard, Key, KeyRange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject,
@@ -44,9 +44,9 @@ impl KeyWrite<'_> {
                 if let (Some(fence), Some(NativeResult::Get(entry))) = (self.fence, results.next()) {
                     fence_holds(fence, entry.as_ref())?;
                 }
-                Err(mismatched_answer())
+                Err(mismatched_reply())
             }
-            _ => Err(mismatched_answer()),
+            _ => Err(mismatched_reply()),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::native::{compare_bytes, equal};
 use super::read::action_of;
-use super::write::{fence_holds, mismatched_answer};
+use super::write::{fence_holds, mismatched_reply};
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::types::Note;
@@ -67,7 +67,7 @@ impl Core {
             }
             Compare::Held(fence) => return Ok(is_held(&fence)),
             // It is a condition on two ranges.
-            Compare::UnwrittenSince(..) => return Err(mismatched_answer()),
+            Compare::UnwrittenSince(..) => return Err(mismatched_reply()),
         };
         let absolute = self.domain.key(&key).map_err(|error| error.with_key(key))?;
         self.check_key_size(&absolute)?;
@@ -161,9 +161,9 @@ impl Core {
                     }
                     Some(NativeResult::Get(entry)) if !reply.succeeded => {
                         fence_holds(fence, entry.as_ref())?;
-                        return Err(mismatched_answer());
+                        return Err(mismatched_reply());
                     }
-                    _ => return Err(mismatched_answer()),
+                    _ => return Err(mismatched_reply()),
                 }
             }
         };
@@ -184,14 +184,14 @@ impl Core {
     fn reply(&self, txn: &NativeTxn, reply: NativeReply) -> Result<TxnReply> {
         let branch = if reply.succeeded { &txn.then } else { &txn.otherwise };
         if branch.len() != reply.results.len() {
-            return Err(mismatched_answer());
+            return Err(mismatched_reply());
         }
         let revision = reply.revision;
         let visible = branch.iter().zip(reply.results).filter(|(op, _)| !self.is_note(op));
         let results = visible.map(|(op, result)| match (op, result) {
             (_, NativeResult::Written(OpResult::Put { entry, .. })) => {
                 let action = action_of(&entry);
-                self.pair(entry, action, revision).map(TxnResult::Put).ok_or_else(mismatched_answer)
+                self.pair(entry, action, revision).map(TxnResult::Put).ok_or_else(mismatched_reply)
             }
             (NativeOp::Write(Op::Delete { key, .. }), NativeResult::Written(OpResult::Deleted { previous, .. })) => {
                 let pair = previous.and_then(|old| self.deleted_pair(key, Some(old), revision, KvAction::Delete));
@@ -200,7 +200,7 @@ impl Core {
             (_, NativeResult::Get(entry)) => {
                 Ok(TxnResult::Get(entry.and_then(|entry| self.pair(entry, KvAction::Get, revision))))
             }
-            _ => Err(mismatched_answer()),
+            _ => Err(mismatched_reply()),
         });
         Ok(TxnReply { succeeded: reply.succeeded, revision, results: results.collect::<Result<_>>()? })
     }

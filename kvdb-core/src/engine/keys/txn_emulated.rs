@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::write::{fence_guard, fence_holds, mismatched_answer, unchanged};
+use super::write::{fence_guard, fence_holds, mismatched_reply, unchanged};
 use crate::engine::core::{Core, key_inside};
 use crate::engine::deadline::Deadline;
 use crate::{
@@ -136,7 +136,7 @@ impl Core {
         let keys: Vec<Key> = keys.into_iter().cloned().collect();
         if let Some(all) = deadline.read(|| self.backend.get_together(&keys)).await? {
             if all.len() != keys.len() {
-                return Err(mismatched_answer());
+                return Err(mismatched_reply());
             }
             view.revision = all.iter().map(|one| one.revision).max().unwrap_or_default();
             self.saw(view.revision);
@@ -221,7 +221,7 @@ impl Choice<'_> {
         let result = |op: &NativeOp| match op {
             NativeOp::Get { key } => Ok(NativeResult::Get(found.get(key).cloned().flatten())),
             _ => {
-                let result = results.next().ok_or_else(mismatched_answer)?;
+                let result = results.next().ok_or_else(mismatched_reply)?;
                 match (op, &result) {
                     (_, OpResult::Put { entry, .. }) => drop(found.insert(entry.key.clone(), Some(entry.clone()))),
                     (NativeOp::Write(Op::Delete { key, .. }), _) => drop(found.insert(key.clone(), None)),
@@ -236,7 +236,7 @@ impl Choice<'_> {
 }
 
 fn single(range: &KeyRange) -> Result<&Key> {
-    range.as_single().ok_or_else(mismatched_answer)
+    range.as_single().ok_or_else(mismatched_reply)
 }
 
 fn read_key(op: &NativeOp) -> Option<&Key> {

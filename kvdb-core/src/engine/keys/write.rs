@@ -72,12 +72,12 @@ impl Core {
         match self.write_key(write, &mut self.deadline(options.timeout)).await? {
             (revision, OpResult::Put { entry, previous }) => {
                 let action = action_of(&entry);
-                let mut pair = self.pair(entry, action, revision).ok_or_else(mismatched_answer)?;
+                let mut pair = self.pair(entry, action, revision).ok_or_else(mismatched_reply)?;
                 let previous = previous.filter(|_| options.previous);
                 pair.previous = previous.and_then(|old| self.pair(old, KvAction::Get, revision)).map(Box::new);
                 Ok(pair)
             }
-            _ => Err(mismatched_answer()),
+            _ => Err(mismatched_reply()),
         }
     }
 
@@ -96,7 +96,7 @@ impl Core {
                 let pair = self.deleted_pair(&key, previous, revision, KvAction::Delete);
                 Ok(Deleted { removed, revision, pair })
             }
-            _ => Err(mismatched_answer()),
+            _ => Err(mismatched_reply()),
         }
     }
 
@@ -177,7 +177,7 @@ impl Core {
             Request::Batch(batch) => match deadline.write(|| self.backend.commit(batch)).await {
                 Ok(Outcome::Conflict) => return Attempted::Conflict,
                 Ok(Outcome::Committed { revision, results }) => {
-                    let result = results.into_iter().next().ok_or_else(mismatched_answer);
+                    let result = results.into_iter().next().ok_or_else(mismatched_reply);
                     result.map(|result| (revision, result))
                 }
                 Err(error) => Err(error),
@@ -228,6 +228,6 @@ pub(super) fn fence_holds(fence: &Fence, entry: Option<&Entry>) -> Result<()> {
     ))
 }
 
-pub(crate) fn mismatched_answer() -> Error {
-    Error::new(ErrorKind::Internal, "the backend's answer does not fit the request; report this as a bug")
+pub(crate) fn mismatched_reply() -> Error {
+    Error::new(ErrorKind::Internal, "the backend's reply does not fit the request; report this as a bug")
 }

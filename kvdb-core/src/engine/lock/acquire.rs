@@ -14,7 +14,7 @@ use super::queue::{Directory, Position, Queue, WaiterKeys, lease_lost};
 use super::wait::Cleared;
 use crate::engine::core::{closed_error, unique_id};
 use crate::engine::deadline::{Deadline, later, rounded};
-use crate::engine::keys::mismatched_answer;
+use crate::engine::keys::mismatched_reply;
 use crate::engine::lease::SessionUse;
 use crate::types::Cancellation;
 use crate::{
@@ -121,10 +121,10 @@ impl Locks {
             return match deadline.write(|| self.core.backend.commit(&batch)).await? {
                 Outcome::Committed { results, .. } => match results.into_iter().next() {
                     Some(OpResult::Put { entry, .. }) => Ok((entry, None)),
-                    _ => Err(mismatched_answer()),
+                    _ => Err(mismatched_reply()),
                 },
                 // No other client knows these keys, and the cancel key is only written after this attempt.
-                Outcome::Conflict => Err(mismatched_answer()),
+                Outcome::Conflict => Err(mismatched_reply()),
             };
         }
         let compares = batch.guards.iter().map(Into::into).collect();
@@ -138,7 +138,7 @@ impl Locks {
             (Some(NativeResult::Written(OpResult::Put { entry, .. })), Some(NativeResult::List(page))) => {
                 Ok((entry, Some(Queue::new(directory, page.entries, reply.revision))))
             }
-            _ => Err(mismatched_answer()),
+            _ => Err(mismatched_reply()),
         }
     }
 }
@@ -256,7 +256,7 @@ impl Request {
         }
     }
 
-    /// Reads the queue once more when the time to wait is over. The error names the holder, or the reason why the store
+    /// Reads the queue again when the time to wait is over. The error names the holder, or the reason why the store
     /// cannot be reached.
     async fn last_look(&self, waiter: &Waiter) -> Result<Acquired> {
         let limit = self.timeout.min(Duration::from_secs(2));

@@ -28,7 +28,7 @@ pub(super) struct Tail {
     ordered: bool,
     room: Room,
     /// The first change after the revision that is being read.
-    ahead: Option<Event>,
+    peeked: Option<Event>,
     /// The revision or group that is being read.
     part: Portion,
     /// The complete ones before it.
@@ -40,7 +40,7 @@ pub(super) struct Tail {
 impl Tail {
     pub(super) fn new(watch: Watch, ordered: bool, room: &Room) -> Self {
         let (part, whole, newest) = (Portion::default(), Portion::default(), watch.revision());
-        Self { watch, ordered, room: room.clone(), ahead: None, part, whole, newest }
+        Self { watch, ordered, room: room.clone(), peeked: None, part, whole, newest }
     }
 
     /// Waits for the first change. Returns it together with those that follow without a wait, as long as one commit has
@@ -76,7 +76,7 @@ impl Tail {
                 }
             };
             if self.ordered && self.part.is_begun() && pair.modified_index > self.part.reached {
-                self.ahead = Some(event);
+                self.peeked = Some(event);
                 match self.close() {
                     Some(full) => return Ok(full),
                     None => continue,
@@ -92,7 +92,7 @@ impl Tail {
 
     /// Returns the next event. Returns `None` if none is ready and a complete portion exists.
     async fn event(&mut self) -> Result<Option<Event>> {
-        if let Some(event) = self.ahead.take() {
+        if let Some(event) = self.peeked.take() {
             return Ok(Some(event));
         }
         let whole = self.whole.is_begun() || (self.ordered && self.part.is_begun());

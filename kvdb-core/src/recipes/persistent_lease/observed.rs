@@ -63,7 +63,7 @@ impl Observed {
     }
 
     /// Applies the result of our own call.
-    pub(super) fn answer(&mut self, found: Option<KvPair>) {
+    pub(super) fn reply(&mut self, found: Option<KvPair>) {
         self.unseen = found.as_ref().map(|_| Instant::now() + SHOWN_WITHIN);
         if let Some(pair) = &found {
             self.at = pair.modified_index;
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn older_events_do_not_undo_our_own_put() {
         let mut observed = Observed::default();
-        observed.answer(Some(pair(7)));
+        observed.reply(Some(pair(7)));
         observed.take(Step::Event(Event::Put(pair(6))));
         observed.take(Step::Event(Event::Delete(pair(6))));
         assert_eq!(observed.pair, Some(pair(7)));
@@ -105,13 +105,13 @@ mod tests {
     #[test]
     fn a_pair_that_only_our_own_calls_returned_is_read_again() {
         let mut observed = Observed::default();
-        observed.answer(Some(pair(7)));
+        observed.reply(Some(pair(7)));
         observed.take(Step::Event(Event::Put(pair(6))));
         assert!(observed.look_at().is_some());
         observed.take(Step::Event(Event::Put(pair(7))));
         assert!(observed.look_at().is_none() && observed.pair == Some(pair(7)));
-        observed.answer(Some(pair(8)));
-        observed.answer(None);
+        observed.reply(Some(pair(8)));
+        observed.reply(None);
         assert!(observed.look_at().is_none() && observed.pair.is_none());
     }
 }

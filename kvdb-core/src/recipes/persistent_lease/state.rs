@@ -57,7 +57,7 @@ impl PersistentState {
 pub(super) struct Status {
     pub(super) state: PersistentState,
     /// Rises with every state and every put.
-    pub(super) turn: u64,
+    pub(super) transitions: u64,
     /// The pair of the last put.
     pub(super) pair: Option<KvPair>,
     /// The number of the value that it has.
@@ -70,14 +70,14 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) const fn new() -> Self {
-        Self { state: PersistentState::Pending, turn: 0, pair: None, number: 0, refused: None, left: None }
+        Self { state: PersistentState::Pending, transitions: 0, pair: None, number: 0, refused: None, left: None }
     }
 
     /// Changes the state. A final state stays.
     pub(super) fn enter(&mut self, state: PersistentState) -> bool {
         let moved = !self.state.is_final() && self.state != state;
         if moved {
-            (self.state, self.turn) = (state, self.turn + 1);
+            (self.state, self.transitions) = (state, self.transitions + 1);
         }
         moved
     }
@@ -85,7 +85,7 @@ impl Status {
     /// Reports a put of the value with this number.
     pub(super) fn put(&mut self, pair: KvPair, number: u64) {
         if !self.state.is_final() {
-            (self.state, self.turn) = (PersistentState::Present, self.turn + 1);
+            (self.state, self.transitions) = (PersistentState::Present, self.transitions + 1);
             (self.pair, self.number, self.refused) = (Some(pair), number, None);
         }
     }
@@ -131,11 +131,11 @@ impl PersistentStates {
     pub(super) fn new(status: watch::Receiver<Status>) -> Self {
         let states = stream::unfold(Some((status, None)), |reader| async {
             let (mut status, seen) = reader?;
-            let (state, turn) = {
-                let changed = status.wait_for(|status| Some(status.turn) != seen).await.ok()?;
-                (changed.state, changed.turn)
+            let (state, transitions) = {
+                let changed = status.wait_for(|status| Some(status.transitions) != seen).await.ok()?;
+                (changed.state, changed.transitions)
             };
-            Some((state, (!state.is_final()).then_some((status, Some(turn)))))
+            Some((state, (!state.is_final()).then_some((status, Some(transitions)))))
         });
         Self(states.fuse().boxed())
     }

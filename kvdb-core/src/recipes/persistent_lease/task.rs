@@ -42,7 +42,7 @@ enum Then {
     /// Checks the key again at this time.
     Look(Instant),
     /// The lease is gone: gets a new one.
-    Anew,
+    Restart,
 }
 
 impl Owner {
@@ -128,7 +128,7 @@ impl Owner {
                 self.read(&mut observed).await?;
             }
             let look = match self.settle(&mut observed, lease).await? {
-                Then::Anew => return Ok(()),
+                Then::Restart => return Ok(()),
                 Then::Look(at) => Some(at),
                 Then::Wait => None,
             };
@@ -204,12 +204,12 @@ impl Owner {
         let options = PutOptions { when, lease: Some(lease.clone()), ..PutOptions::default() };
         match common.kv.put_opts(&common.key, wanted.value, options).await {
             Ok(pair) => {
-                observed.answer(Some(pair.clone()));
+                observed.reply(Some(pair.clone()));
                 common.status.send_modify(|status| status.put(pair, wanted.number));
             }
             Err(error) if *error.kind() == ErrorKind::LeaseNotFound => {
                 self.backoff.next();
-                return Ok(Then::Anew);
+                return Ok(Then::Restart);
             }
             Err(error) => {
                 self.backoff.next();
@@ -225,7 +225,7 @@ impl Owner {
 
     async fn read(&self, observed: &mut Observed) -> Result<()> {
         match self.common.kv.get_opts(&self.common.key, GetOptions::default()).await {
-            Ok(found) => observed.answer(found),
+            Ok(found) => observed.reply(found),
             Err(error) => {
                 observed.look_later();
                 self.failed(error)?;

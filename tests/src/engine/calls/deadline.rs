@@ -21,12 +21,12 @@ pub(super) async fn every_call(ctx: Ctx) -> Proof {
     let mut lock = LockOptions::default();
     lock.timeout = Some(SHORT);
     lock.wait = Some(SHORT);
-    let mut answers = vec![];
+    let mut results = vec![];
     macro_rules! timed {
         ($name:literal, $retry:ident, $call:expr) => {
             let begun = Instant::now();
-            let answer = soon($name, async { $call.await.map(drop) }).await?;
-            answers.push(($name, Retry::$retry, begun.elapsed(), answer));
+            let result = soon($name, async { $call.await.map(drop) }).await?;
+            results.push(($name, Retry::$retry, begun.elapsed(), result));
             // This uses a new handle, because the wrapper `no-quorum` refuses calls if the store has not replied for
             // long.
             kv = ctx.open_over(Options::new(), |inner| Faulty::new(inner, stall)).await?;
@@ -82,8 +82,8 @@ pub(super) async fn every_call(ctx: Ctx) -> Proof {
         use kvdb_core::Kvdb;
         timed!("compact", Safe, kv.compact_opts(7.into(), options.clone()));
     }
-    for (name, retry, took, answer) in answers {
-        let error = expect_kind(answer, &ErrorKind::Timeout)
+    for (name, retry, took, result) in results {
+        let error = expect_kind(result, &ErrorKind::Timeout)
             .map_err(|failure| kvdb_testsuite::Failure::new(format_args!("{name}: {failure}")))?;
         ensure_eq!(error.retry(), retry, "the retry class of {name}");
         ensure!(took >= SHORT, "{name} gave up after {took:?}, before its deadline");

@@ -6,7 +6,7 @@ mod retry;
 mod runtimes;
 mod settle;
 
-kvdb_testsuite::trials! {
+kvdb_testsuite::tests! {
     "10.1 every call ends at its deadline when the store stalls" => deadline::every_call;
     "10.1 the handle's deadline holds where a call has none" => deadline::of_the_handle;
     "10.1 the deadline is 10 s unless set" => deadline::default;
@@ -24,7 +24,7 @@ kvdb_testsuite::trials! {
     "10.4 equal bytes of another writer never prove a write" => settle::equal_bytes;
     "10.4 a write under a lease of its own is proved by it", needs(TTL) => settle::own_lease;
     "10.4 an unguarded write whose reply is lost is Ambiguous and applied once" => settle::unguarded;
-    "10.4 a guarded write that gets no answer in time is Ambiguous" => settle::no_answer;
+    "10.4 a guarded write that gets no reply in time is Ambiguous" => settle::no_reply;
     "10.9 an outage is reported once when it is noticed and once when it is over" => outage::reported;
     "10.10 a handle works on a thread without a runtime" => runtimes::without;
     "10.11 after its runtime has ended, every call returns that as an error, and locks are lost" => runtimes::ended;

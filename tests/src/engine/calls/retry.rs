@@ -17,7 +17,7 @@ async fn refusing(ctx: &Ctx, times: usize, kind: ErrorKind, retry: Retry) -> Pro
             Call::Get(_) | Call::List(_) | Call::Commit(_) | Call::NativeTxn(_) | Call::Watch(_) | Call::Grant(_)
         );
         if data && counter.fetch_add(1, Ordering::SeqCst) < times {
-            Fault::Refuse(Error::new(kind.clone(), "refused for the trial").with_retry(retry))
+            Fault::Refuse(Error::new(kind.clone(), "refused for the test").with_retry(retry))
         } else {
             Fault::None
         }
@@ -75,7 +75,7 @@ pub(super) async fn back_off(ctx: Ctx) -> Proof {
         // This uses a new handle, because the wrapper `no-quorum` refuses calls if the store was out of reach for long.
         let (kv, count) = refusing(&ctx, usize::MAX, ErrorKind::Unavailable, Retry::Safe).await?;
         let begun = tokio::time::Instant::now();
-        let answer = soon(verb, async {
+        let result = soon(verb, async {
             match verb {
                 "get" => kv.get("k").timeout(timeout).await.map(drop),
                 "list" => kv.list("").timeout(timeout).await.map(drop),
@@ -84,7 +84,7 @@ pub(super) async fn back_off(ctx: Ctx) -> Proof {
             }
         })
         .await?;
-        let error = expect_error(answer, "Unavailable or Timeout", |kind| {
+        let error = expect_error(result, "Unavailable or Timeout", |kind| {
             matches!(kind, ErrorKind::Unavailable | ErrorKind::Timeout)
         })?;
         ensure_eq!(error.retry(), Retry::Safe, "{verb} of which nothing was sent");
@@ -108,14 +108,14 @@ pub(super) async fn hopeless(ctx: Ctx) -> Proof {
     ] {
         for verb in ["get", "list", "put", "create", "delete"] {
             let (kv, count) = refusing(&ctx, usize::MAX, kind.clone(), Retry::Never).await?;
-            let answer = match verb {
+            let result = match verb {
                 "get" => kv.get("k").await.map(drop),
                 "list" => kv.list("").await.map(drop),
                 "put" => kv.put("k", "1").await.map(drop),
                 "create" => kv.create("k", "1").await.map(drop),
                 _ => kv.delete("k").await.map(drop),
             };
-            expect_kind(answer, &kind)?;
+            expect_kind(result, &kind)?;
             ensure_eq!(count.load(Ordering::SeqCst), 1, "calls made for a {verb} that is refused with {kind:?}");
         }
     }
@@ -136,13 +136,13 @@ pub(super) async fn ambiguous(ctx: Ctx) -> Proof {
             Fault::None
         };
         let kv = ctx.open_over(Options::new(), |inner| Faulty::new(inner, plan)).await?;
-        let answer = match verb {
+        let result = match verb {
             "put" => kv.put("d/k", "2").await.map(drop),
             "put previous" => kv.put("d/k", "2").previous().await.map(drop),
             "update" => kv.update("d/k", "2").await.map(drop),
             _ => kv.delete_tree("d").await.map(drop),
         };
-        let error = expect_kind(answer, &ErrorKind::Unavailable)?;
+        let error = expect_kind(result, &ErrorKind::Unavailable)?;
         ensure_eq!(error.retry(), Retry::Ambiguous, "the retry class of {verb}");
         ensure_eq!(commits.load(Ordering::SeqCst), 1, "commits of one {verb} with an unknown outcome");
     }

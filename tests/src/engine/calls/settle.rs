@@ -12,7 +12,7 @@ use kvdb_testsuite::{Ctx, Failure, Proof, ensure, ensure_eq, fail};
 use tokio::sync::oneshot;
 
 fn cut_off() -> Error {
-    Error::new(ErrorKind::Unavailable, "cut off for the trial").with_retry(Retry::Ambiguous)
+    Error::new(ErrorKind::Unavailable, "cut off for the test").with_retry(Retry::Ambiguous)
 }
 
 /// Whether a call writes a user's key, and not one of the library's own.
@@ -81,8 +81,8 @@ async fn arrange(other: &Handle, verb: &str) -> Proof<KvPair> {
 }
 
 /// Expects a correct result: Ok, or an error that says that the outcome is unknown.
-fn ambiguous(verb: &str, answer: &Result<KvPair>) -> Proof {
-    match answer {
+fn ambiguous(verb: &str, result: &Result<KvPair>) -> Proof {
+    match result {
         Err(error) if error.retry() == Retry::Ambiguous => {
             ensure!(
                 !matches!(
@@ -103,19 +103,19 @@ pub(super) async fn reply_lost(ctx: Ctx) -> Proof {
         let seen = arrange(&other, verb).await?;
         let before = other.get("k").await?.map(|pair| pair.modified_index);
         let (kv, commits) = over(&ctx, |at| if at == 0 { Fault::LoseReply(cut_off()) } else { Fault::None }).await?;
-        let answer = write(&kv, verb, &seen, "after").await;
+        let result = write(&kv, verb, &seen, "after").await;
         let now = other.get("k").await?;
         if verb.contains("delete") {
             ensure_eq!(now, None, "{verb} was carried out");
-            ambiguous(verb, &answer)?;
+            ambiguous(verb, &result)?;
         } else {
             let now = now.ok_or_else(|| Failure::new(format_args!("{verb} did not write")))?;
             ensure_eq!(now.value, "after", "the value after {verb}");
             ensure!(Some(now.modified_index) > before, "{verb} did not write");
             // A store that marks its writes can prove this one. Other stores must return that the outcome is unknown.
-            match &answer {
+            match &result {
                 Ok(pair) => ensure_eq!(pair.modified_index, now.modified_index, "the write that {verb} claims"),
-                Err(_) => ambiguous(verb, &answer)?,
+                Err(_) => ambiguous(verb, &result)?,
             }
         }
         if !verb.contains("delete")
@@ -143,14 +143,14 @@ pub(super) async fn not_arrived(ctx: Ctx) -> Proof {
         let (kv, commits) = over(&ctx, |at| if at < 2 { Fault::Refuse(cut_off()) } else { Fault::None }).await?;
         // A value that is older than the last reply does not count as the write.
         kv.get("k").await?;
-        let answer = soon(verb, write(&kv, verb, &seen, "after")).await?;
+        let result = soon(verb, write(&kv, verb, &seen, "after")).await?;
         if *verb == "create" && !ctx.has(Capabilities::WATCH_RESUME) {
             // Without history, a key that was created and deleted since looks as if it had never existed.
-            ambiguous(verb, &answer)?;
+            ambiguous(verb, &result)?;
             ensure_eq!(commits.load(Ordering::SeqCst), 1, "commits of a create with an unknown outcome");
             continue;
         }
-        let pair = answer.map_err(|error| Failure::new(format_args!("{verb} that did not arrive: {error:?}")))?;
+        let pair = result.map_err(|error| Failure::new(format_args!("{verb} that did not arrive: {error:?}")))?;
         ensure_eq!(commits.load(Ordering::SeqCst), 3, "commits until {verb} arrived");
         let now = other.get("k").await?;
         if verb.contains("delete") {
@@ -192,8 +192,8 @@ pub(super) async fn undone(ctx: Ctx) -> Proof {
         };
         let kv = ctx.open_over(Options::new(), |inner| Faulty::new(inner, faults)).await?;
         kv.get("k").await?;
-        let answer = soon(verb, write(&kv, verb, &seen, "after")).await?;
-        ambiguous(verb, &answer)?;
+        let result = soon(verb, write(&kv, verb, &seen, "after")).await?;
+        ambiguous(verb, &result)?;
         other.put("marker", "1").await?;
         let (mut done, mut undone) = (0, 0);
         loop {
@@ -222,7 +222,7 @@ pub(super) async fn late(ctx: Ctx) -> Proof {
             }
             let ((go, wait), (done, arrived)) = (oneshot::channel(), oneshot::channel());
             let _ = send.send((go, arrived));
-            Fault::Late { answer: cut_off(), go: wait, done }
+            Fault::Late { result: cut_off(), go: wait, done }
         };
         let (kv, sent) = over(&ctx, plan).await?;
         kv.get("k").await?;
@@ -268,9 +268,9 @@ pub(super) async fn equal_bytes(ctx: Ctx) -> Proof {
             Fault::Refuse(cut_off())
         };
         let kv = ctx.open_over(Options::new(), |inner| Faulty::new(inner, faults)).await?;
-        let answer = soon(verb, write(&kv, verb, &seen, "after")).await?;
+        let result = soon(verb, write(&kv, verb, &seen, "after")).await?;
         let rivals = written.recv().await.ok_or_else(|| Failure::new("the rival did not write"))??;
-        ambiguous(verb, &answer)?;
+        ambiguous(verb, &result)?;
         let now = other.get("k").await?.ok_or_else(|| Failure::new("the key is absent"))?;
         ensure_eq!(now.modified_index, rivals.modified_index, "only the rival wrote, not {verb}");
     }
@@ -284,12 +284,12 @@ pub(super) async fn own_lease(ctx: Ctx) -> Proof {
         let seen = arrange(&other, verb).await?;
         let (kv, _) = over(&ctx, |at| if at == 0 { Fault::LoseReply(cut_off()) } else { Fault::None }).await?;
         let put = kv.put("k", "after").ttl(ttl);
-        let answer = if verb == "create" { put.if_absent().await } else { put.if_unchanged(&seen).await };
-        let pair = answer.map_err(|error| Failure::new(format_args!("{verb} with a lease of its own: {error:?}")))?;
+        let result = if verb == "create" { put.if_absent().await } else { put.if_unchanged(&seen).await };
+        let pair = result.map_err(|error| Failure::new(format_args!("{verb} with a lease of its own: {error:?}")))?;
         let now = other.get("k").await?.ok_or_else(|| Failure::new("the key is absent"))?;
         ensure_eq!(now.modified_index, pair.modified_index, "{verb}");
         ensure_eq!(now.lease, pair.lease);
-        ensure!(pair.ttl.is_some_and(|granted| granted >= ttl), "the granted TTL is not answered");
+        ensure!(pair.ttl.is_some_and(|granted| granted >= ttl), "the granted TTL is not returned");
     }
     Ok(())
 }
@@ -313,7 +313,7 @@ pub(super) async fn unguarded(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-pub(super) async fn no_answer(ctx: Ctx) -> Proof {
+pub(super) async fn no_reply(ctx: Ctx) -> Proof {
     let other = ctx.open().await?;
     for verb in GUARDED.iter().chain(GUARDED_DELETIONS).chain(&["put", "delete"]) {
         let expected = if verb.contains("delete") { None } else { Some("after".into()) };
@@ -326,7 +326,7 @@ pub(super) async fn no_answer(ctx: Ctx) -> Proof {
             };
             let options = Options::new().timeout(timeout);
             let kv = ctx.open_over(options, |inner| Faulty::new(inner, faults)).await?;
-            let answer = soon(verb, write(&kv, verb, &seen, "after")).await?;
+            let result = soon(verb, write(&kv, verb, &seen, "after")).await?;
             let now = other.get("k").await?.map(|pair| pair.value);
             // If the call timed out before the store had applied the write, this proves nothing. It is repeated with
             // more time.
@@ -334,8 +334,8 @@ pub(super) async fn no_answer(ctx: Ctx) -> Proof {
                 timeout *= 2;
                 continue;
             }
-            ambiguous(verb, &answer)?;
-            expect_kind(answer, &ErrorKind::Timeout)?;
+            ambiguous(verb, &result)?;
+            expect_kind(result, &ErrorKind::Timeout)?;
             ensure_eq!(now, expected, "what {verb} left, which was carried out");
             break;
         }

@@ -4,7 +4,7 @@ mod dump;
 mod go_dump;
 mod import;
 
-kvdb_testsuite::trials! {
+kvdb_testsuite::tests! {
     "9.7 a dump is JSON with a format version and base64 values" => dump::format;
     "9.7 a failed read is an error, never an empty or a short dump" => dump::failed_read;
     "9.8 what serialize writes reads back the same" => dump::round_trip;
@@ -14,5 +14,5 @@ kvdb_testsuite::trials! {
     "9.9 import keeps values, but not revisions or versions" => import::values;
     "9.9 imported keys are permanent", needs(TTL|LEASES|SHARED_LEASES) => import::permanent;
     "9.9 import keeps to the limits, each part whole" => import::parts;
-    "9.10 the same history in two places serializes to the same pairs", needs(ATOMIC_LIST) => dump::same_history;
+    "9.10 the same history in two stores serializes to the same pairs", needs(ATOMIC_LIST) => dump::same_history;
 }

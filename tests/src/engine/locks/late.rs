@@ -7,7 +7,7 @@ use kvdb_testsuite::help::{eventually, soon};
 use kvdb_testsuite::{Ctx, Failure, Proof, ensure, ensure_eq};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{is_void, kept, queued};
+use super::{is_cancel_key, kept, queued};
 
 /// Whether a call adds a waiter to a queue.
 fn enqueues(call: &Call) -> bool {
@@ -25,15 +25,15 @@ pub(super) async fn enqueue(ctx: Ctx) -> Proof {
         let other = ctx.open().await?;
         let (send, mut arrivals) = mpsc::unbounded_channel();
         let mut held_back = false;
-        let answer = kind.clone();
+        let result = kind.clone();
         let faults = move |call: &Call| {
             if !enqueues(call) || std::mem::replace(&mut held_back, true) {
                 return Fault::None;
             }
             let ((go, wait), (done, arrived)) = (oneshot::channel(), oneshot::channel());
             let _ = send.send((go, arrived));
-            let answer = Error::new(answer.clone(), "no answer").with_retry(Retry::Ambiguous);
-            Fault::Late { answer, go: wait, done }
+            let result = Error::new(result.clone(), "no reply").with_retry(Retry::Ambiguous);
+            Fault::Late { result, go: wait, done }
         };
         let lacks = if native { Capabilities::empty() } else { Capabilities::NATIVE_TXN };
         let decorate = |inner| Faulty::new(std::sync::Arc::new(Without::new(inner, lacks)), faults);
@@ -49,7 +49,7 @@ pub(super) async fn enqueue(ctx: Ctx) -> Proof {
             (_, Err(error)) => return Err(Failure::new(format_args!("not tried again: {error:?}"))),
         }
         let beside = beside.await?;
-        eventually("the enqueue is voided", async || Ok(kept(&ctx, "job").await?.iter().any(is_void))).await?;
+        eventually("the enqueue is cancelled", async || Ok(kept(&ctx, "job").await?.iter().any(is_cancel_key))).await?;
         if let Ok(lock) = taken {
             ensure_eq!(queued(&ctx, "job").await?, 1, "waiters beside the holder");
             lock.release().await?;

@@ -15,7 +15,7 @@ mod wait;
 use kvdb_core::{Key, Scan};
 use kvdb_testsuite::{Ctx, Proof};
 
-kvdb_testsuite::trials! {
+kvdb_testsuite::tests! {
     "8.1 contenders hold one at a time and tokens rise strictly", needs(LEASES) => queue::one_at_a_time;
     "8.1 first come, first served", needs(LEASES) => queue::first_come_first_served;
     "8.1 a waiter only watches its predecessor and does not poll", needs(LEASES) => queue::no_polling;
@@ -37,7 +37,7 @@ kvdb_testsuite::trials! {
     "8.5 lost() resolves by the local deadline before anybody else can hold the lock", needs(LEASES) => keep::lost_by_deadline;
     "8.5 valid_until() rises with the keep-alives, and nobody else holds the lock before it", needs(LEASES) => keep::valid_until;
     "8.6 tokens rise with every holder, and a stale fence refuses every write", needs(LEASES) => fences::stale;
-    "8.6 the fence of a lost lock refuses, whoever holds it next", needs(LEASES) => fences::lost;
+    "8.6 the fence of a lost lock refuses, also when another process holds it", needs(LEASES) => fences::lost;
     "8.6 a fence does not hide the other conditions", needs(LEASES) => fences::with_conditions;
     "8.7 a second release, or one after loss, is Ok and never touches the next holder", needs(LEASES) => release::only_ours;
     "8.7 drop releases in the background", needs(LEASES) => release::by_drop;
@@ -54,7 +54,7 @@ kvdb_testsuite::trials! {
 
 /// Returns how many waiters are in a lock's queue in the store, the holder included.
 pub(crate) async fn queued(ctx: &Ctx, name: &str) -> Proof<usize> {
-    Ok(kept(ctx, name).await?.iter().filter(|key| !is_void(key)).count())
+    Ok(kept(ctx, name).await?.iter().filter(|key| !is_cancel_key(key)).count())
 }
 
 /// Returns the keys of a lock in the store.
@@ -70,6 +70,6 @@ async fn kept(ctx: &Ctx, name: &str) -> Proof<Vec<Key>> {
 }
 
 /// Whether a key of a lock is a cancel key and not a waiter.
-fn is_void(key: &Key) -> bool {
+fn is_cancel_key(key: &Key) -> bool {
     key.to_string().contains("/_kvdb/void/")
 }

@@ -47,7 +47,7 @@ pub(super) async fn hands_over(ctx: Ctx) -> Proof {
     let fence = first.fence().ok_or_else(|| Failure::new("a leader without a fence"))?;
     ensure!(first.is_leader() && fence.token() == token, "leads with {token}, fenced by {fence:?}");
     kv.put("data", "first").fenced_by(fence.clone()).await?;
-    ensure_eq!(soon("no new turn is needed", first.elected()).await??, fence);
+    ensure_eq!(soon("it need not queue again", first.elected()).await??, fence);
     let mut second = campaign(&ctx, &other, "second").await?;
     ensure_eq!(next(&mut second).await?, ElectionEvent::Candidate);
     eventually("the second is queued", async || Ok(queued(&ctx, "job").await? == 2)).await?;
@@ -60,7 +60,7 @@ pub(super) async fn hands_over(ctx: Ctx) -> Proof {
     let after = leads(&mut second).await?;
     ensure!(after > token, "token {after} after {token}");
     soon("resigning again", first.resign()).await??;
-    ensure!(second.is_leader(), "resigning twice cost another one its place");
+    ensure!(second.is_leader(), "resigning twice cost another one its leadership");
     expect_kind(kv.put("data", "stale").fenced_by(fence).await, &ErrorKind::LockLost)?;
     let fence = second.fence().ok_or_else(|| Failure::new("a leader without a fence"))?;
     other.put("data", "second").fenced_by(fence).await?;
@@ -75,25 +75,25 @@ pub(super) async fn work_of_the_leader(ctx: Ctx) -> Proof {
     let (kv, fences) = (&kv, &fences);
     // The first term ends with a loss, the second because the job returns that it lost, the third with a result.
     let leading = election.lead("", options.clone(), |fence| async move {
-        let turn = {
+        let term = {
             let mut fences = fences.lock().expect("a lock");
             fences.push(fence.clone());
             fences.len()
         };
-        kv.put("data", turn.to_string()).fenced_by(fence).await?;
-        match turn {
+        kv.put("data", term.to_string()).fenced_by(fence).await?;
+        match term {
             1 => std::future::pending().await,
             2 => Err(Error::new(ErrorKind::LockLost, "lost")),
-            _ => Ok(turn),
+            _ => Ok(term),
         }
     });
     let loss = async {
         eventually("it leads", async || Ok(kv.get_value::<u64>("data").await? == Some(1))).await?;
         Ok::<_, Failure>(kv.lease_revoke(&tap.record.grants()[0].0, CallOptions::default()).await?)
     };
-    let (turns, lost) = tokio::join!(soon("three turns", leading), loss);
+    let (terms, lost) = tokio::join!(soon("three terms", leading), loss);
     lost?;
-    ensure_eq!(turns??, 3, "turns");
+    ensure_eq!(terms??, 3, "terms");
     let fences = fences.lock().expect("a lock").clone();
     ensure!(fences.is_sorted_by(|one, next| one.token() < next.token()), "terms are not in order: {fences:?}");
     for fence in fences {
@@ -218,7 +218,7 @@ pub(super) async fn dead_leader(ctx: Ctx) -> Proof {
     // It campaigns while the store is out of reach, and enters the queue when the store is back.
     ensure_eq!(next(&mut dying).await?, ElectionEvent::Candidate);
     tap.faults.revive();
-    eventually("it stands behind the other", async || Ok(queued(&ctx, "job").await? == 2)).await?;
+    eventually("it waits behind the other", async || Ok(queued(&ctx, "job").await? == 2)).await?;
     next_one.resign().await?;
     ensure!(leads(&mut dying).await? > after, "the token of the second term");
     Ok(())
@@ -229,24 +229,24 @@ pub(super) async fn leaves(ctx: Ctx) -> Proof {
     let mut leader = campaign(&ctx, &other, "leader").await?;
     elected(&mut leader).await?;
     // Whenever a candidate resigns, its key is deleted when the call returns.
-    for turns in 0..6 {
+    for polls in 0..6 {
         let waits = campaign(&ctx, &kv, "waits").await?;
-        for _ in 0..turns {
+        for _ in 0..polls {
             tokio::task::yield_now().await;
         }
-        if turns == 5 {
+        if polls == 5 {
             eventually("it is queued", async || Ok(queued(&ctx, "job").await? == 2)).await?;
         }
         soon("resigning", waits.resign()).await??;
         ensure_eq!(queued(&ctx, "job").await?, 1, "candidates after one resigned");
     }
     // After a drop, the key is deleted soon.
-    for turns in 0..6 {
+    for polls in 0..6 {
         let waits = campaign(&ctx, &kv, "waits").await?;
-        for _ in 0..turns {
+        for _ in 0..polls {
             tokio::task::yield_now().await;
         }
-        if turns == 5 {
+        if polls == 5 {
             eventually("it is queued", async || Ok(queued(&ctx, "job").await? == 2)).await?;
         }
         drop(waits);

@@ -14,7 +14,7 @@ use crate::engine::locks::queued;
 #[track_caller]
 fn delivered(watch: &mut LeaderWatch) -> impl Future<Output = Proof<Option<Leader>>> + Send + '_ {
     let none = Failure::new("the watch has ended");
-    let late = soon("news of the leader", watch.next());
+    let late = soon("an event about the leader", watch.next());
     async move { Ok(late.await?.ok_or(none)??) }
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn leader_and_none(ctx: Ctx) -> Proof {
     other.close().await?;
     let end = soon("the end", watch.next()).await?.ok_or_else(|| Failure::new("no reason for the end"))?;
     expect_kind(end, &ErrorKind::Closed)?;
-    ensure!(soon("the end", watch.next()).await?.is_none(), "news after the end");
+    ensure!(soon("the end", watch.next()).await?.is_none(), "an event after the end");
     Ok(())
 }
 
@@ -78,16 +78,22 @@ pub(super) async fn no_polling(ctx: Ctx) -> Proof {
     ensure_eq!(leader(&mut watch).await?.token, token);
     let reads = tap.record.reads();
     {
-        let mut news = std::pin::pin!(watch.next());
+        let mut event = std::pin::pin!(watch.next());
         // Nothing changes, and then candidates enter and leave. The watch may not call the store. This test is about
         // time, so it sleeps.
-        ensure!(tokio::time::timeout(Duration::from_millis(300), &mut news).await.is_err(), "news of nothing");
+        ensure!(
+            tokio::time::timeout(Duration::from_millis(300), &mut event).await.is_err(),
+            "an event without a change"
+        );
         for n in 0..4 {
             let waits = campaign(&ctx, &other, &format!("{n}")).await?;
             eventually("it is queued", async || Ok(queued(&ctx, "job").await? == 2)).await?;
             waits.resign().await?;
         }
-        ensure!(tokio::time::timeout(Duration::from_millis(300), &mut news).await.is_err(), "news of candidates");
+        ensure!(
+            tokio::time::timeout(Duration::from_millis(300), &mut event).await.is_err(),
+            "an event about candidates"
+        );
     }
     ensure_eq!(tap.record.reads(), reads, "calls while the leader stays");
     first.resign().await?;
@@ -111,7 +117,7 @@ pub(super) async fn breaks(ctx: Ctx) -> Proof {
         tap.faults.die();
         ensure!(
             tokio::time::timeout(Duration::from_millis(100), watch.next()).await.is_err(),
-            "news from a store out of reach"
+            "an event from a store out of reach"
         );
         first.resign().await?;
         let mut second = campaign(&ctx, &other, "second").await?;

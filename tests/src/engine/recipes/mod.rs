@@ -20,7 +20,7 @@ mod waiting;
 use kvdb_core::Capabilities;
 use kvdb_testsuite::Ctx;
 
-kvdb_testsuite::trials! {
+kvdb_testsuite::tests! {
     "13.3 temp_key exists on return, is kept alive and is restored", needs(LEASES) => temp_key::stays;
     "13.3 temp_key is deleted with its handle", needs(LEASES) => temp_key::goes_with_its_handle;
     "13.7 ready() returns the put pair, and the key outlives its TTL", needs(LEASES) => persistent::ready;

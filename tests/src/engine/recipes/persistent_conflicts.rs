@@ -87,7 +87,7 @@ pub(super) async fn fails(ctx: Ctx) -> Proof {
     let options = long(&ctx).on_conflict(OnConflict::Fail);
     other.put("a", "theirs").await?;
     let refused = PersistentLease::new(&kv, "a", "ours", options.clone()).await?;
-    expect_kind(soon("it answers", refused.ready()).await?, &ErrorKind::AlreadyExists)?;
+    expect_kind(soon("it replies", refused.ready()).await?, &ErrorKind::AlreadyExists)?;
     is_in(&refused, PersistentState::Failed).await?;
     expect_kind(refused.set_value("2"), &ErrorKind::AlreadyExists)?;
     refused.close().await?;

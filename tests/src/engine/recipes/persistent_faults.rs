@@ -98,7 +98,7 @@ pub(super) async fn restart(ctx: Ctx) -> Proof {
     ctx.restart().await?;
     let kv = ctx.open().await?;
     let held = PersistentLease::new(&kv, "a", "after", options.clone()).await?;
-    let after = soon("the key is put anew", held.ready()).await??;
+    let after = soon("the key is put again", held.ready()).await??;
     ensure!(after.lease != before.lease && after.text() == Some("after"), "{after:?} after {before:?}");
     // The rest of the first lease's time passes without its key.
     let began = Instant::now();

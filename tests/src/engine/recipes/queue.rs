@@ -113,10 +113,10 @@ pub(super) async fn not_polled(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     let (queue, other) = (queue(&ctx, &kv), queue(&ctx, &other));
     let mut waiting = Box::pin(queue.next());
-    let first_in_line = eventually("it waits", async || Ok(kv.lock_holder("jobs/turn").await?.is_some()));
+    let is_first = eventually("it waits", async || Ok(kv.lock_holder("jobs/turn").await?.is_some()));
     tokio::select! {
         job = &mut waiting => kvdb_testsuite::fail!("{job:?} of an empty queue"),
-        waits = first_in_line => waits?,
+        waits = is_first => waits?,
     }
     other.put("1").await?;
     let job = next(&other).await?;

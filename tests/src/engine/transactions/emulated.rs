@@ -11,7 +11,7 @@ use kvdb_testsuite::help::{DELAY, soon};
 use kvdb_testsuite::{Ctx, Failure, Proof, ensure, ensure_eq, fail};
 
 fn cut_off() -> Error {
-    Error::new(ErrorKind::Unavailable, "cut off for the trial").with_retry(Retry::Ambiguous)
+    Error::new(ErrorKind::Unavailable, "cut off for the test").with_retry(Retry::Ambiguous)
 }
 
 pub(super) async fn native_is_one_step(ctx: Ctx) -> Proof {
@@ -188,19 +188,19 @@ pub(super) async fn reply_lost(ctx: Ctx) -> Proof {
     for shape in SHAPES {
         arrange(&other).await?;
         let (kv, commits) = faulty(&ctx, |at| if at == 0 { Fault::LoseReply(cut_off()) } else { Fault::None }).await?;
-        let answer = soon(shape, make(&kv, shape)).await?;
-        let stands = written(&other, shape).await?;
-        ensure!(stands.is_some(), "{shape}: the transaction was carried out and is not there");
+        let result = soon(shape, make(&kv, shape)).await?;
+        let applied = written(&other, shape).await?;
+        ensure!(applied.is_some(), "{shape}: the transaction was carried out and is not there");
         ensure_eq!(other.get("wrong").await?, None, "{shape}: its own success was taken for another's");
-        match &answer {
+        match &result {
             Ok(reply) => {
                 let claimed =
-                    stands.filter(|_| *shape != "deletion").map_or(reply.revision, |pair| pair.modified_index);
+                    applied.filter(|_| *shape != "deletion").map_or(reply.revision, |pair| pair.modified_index);
                 ensure_eq!(reply.revision, claimed, "{shape}: the write that is claimed");
             }
             Err(error) => ensure_eq!(error.retry(), Retry::Ambiguous, "{shape}: {error:?}"),
         }
-        ensure_eq!(commits.load(Ordering::SeqCst), 1, "{shape}: commits of a transaction that stands");
+        ensure_eq!(commits.load(Ordering::SeqCst), 1, "{shape}: commits of a transaction that was applied");
     }
     Ok(())
 }
@@ -210,21 +210,21 @@ pub(super) async fn not_arrived(ctx: Ctx) -> Proof {
     for shape in SHAPES {
         arrange(&other).await?;
         let (kv, commits) = faulty(&ctx, |at| if at < 2 { Fault::Refuse(cut_off()) } else { Fault::None }).await?;
-        let answer = soon(shape, make(&kv, shape)).await?;
-        let stands = written(&other, shape).await?;
+        let result = soon(shape, make(&kv, shape)).await?;
+        let applied = written(&other, shape).await?;
         ensure_eq!(other.get("wrong").await?, None, "{shape}: the wrong branch ran");
         if reports(shape) {
-            let reply = answer.map_err(|error| Failure::new(format_args!("{shape}, not arrived: {error:?}")))?;
-            ensure!(stands.is_some() && reply.revision > Revision::ZERO, "{shape}: answered and not there");
+            let reply = result.map_err(|error| Failure::new(format_args!("{shape}, not arrived: {error:?}")))?;
+            ensure!(applied.is_some() && reply.revision > Revision::ZERO, "{shape}: acknowledged and not there");
             ensure_eq!(commits.load(Ordering::SeqCst), 3, "{shape}: commits until it arrived");
         } else {
-            match answer {
+            match result {
                 Err(error) => ensure_eq!(error.retry(), Retry::Ambiguous, "{shape}: {error:?}"),
                 Ok(reply) => {
                     fail!("{shape}: nothing proved that it did not arrive, and yet it was made again: {reply:?}")
                 }
             }
-            ensure_eq!((stands, commits.load(Ordering::SeqCst)), (None, 1), "{shape}: made again unguarded");
+            ensure_eq!((applied, commits.load(Ordering::SeqCst)), (None, 1), "{shape}: made again unguarded");
         }
     }
     // A lost read is repeated.
@@ -273,7 +273,7 @@ pub(super) async fn native_reply_lost(ctx: Ctx) -> Proof {
             ensure_eq!(written(&other, shape).await?.is_some(), lost, "{shape}: carried out");
             ensure_eq!(other.get("wrong").await?, None, "{shape}: the wrong branch ran");
             if lost {
-                ensure_eq!(calls.load(Ordering::SeqCst), 1, "{shape}: tries of a transaction that stands");
+                ensure_eq!(calls.load(Ordering::SeqCst), 1, "{shape}: tries of a transaction that was applied");
             }
         }
     }

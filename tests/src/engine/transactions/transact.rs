@@ -20,9 +20,9 @@ pub(super) async fn counter(ctx: Ctx) -> Proof {
     for _ in 0..TASKS {
         let (kv, runs) = (kv.clone(), Arc::clone(&runs));
         tasks.spawn(async move {
-            let mut answers = Vec::new();
+            let mut results = Vec::new();
             for _ in 0..EACH {
-                answers.push(
+                results.push(
                     kv.transact(|tx| {
                         runs.fetch_add(1, Ordering::SeqCst);
                         async move {
@@ -37,16 +37,16 @@ pub(super) async fn counter(ctx: Ctx) -> Proof {
                     .await?,
                 );
             }
-            Ok::<_, Error>(answers)
+            Ok::<_, Error>(results)
         });
     }
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     while let Some(ended) = tasks.join_next().await {
-        answers.extend(ended??);
+        results.extend(ended??);
     }
     // Each call has returned a different count: none is lost, and none came twice.
-    answers.sort_unstable();
-    ensure_eq!(answers, (1..=TASKS * EACH).collect::<Vec<_>>());
+    results.sort_unstable();
+    ensure_eq!(results, (1..=TASKS * EACH).collect::<Vec<_>>());
     ensure_eq!(kv.get_value::<u64>("count").await?, Some(TASKS * EACH));
     ensure!(runs.load(Ordering::SeqCst) > (TASKS * EACH) as usize, "nothing was ever in conflict: this proves nothing");
     Ok(())

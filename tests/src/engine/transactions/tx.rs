@@ -98,9 +98,9 @@ pub(super) async fn own_writes(ctx: Ctx) -> Proof {
     tx.put("fleeting", "1")?;
     tx.delete("fleeting")?;
     ensure_eq!(tx.get("fleeting").await?, None);
-    tx.delete("anew")?;
-    tx.put("anew", "")?;
-    ensure_eq!(text(&tx, "anew").await?, Some(String::new()), "the empty value is a value");
+    tx.delete("again")?;
+    tx.put("again", "")?;
+    ensure_eq!(text(&tx, "again").await?, Some(String::new()), "the empty value is a value");
     ensure_eq!(tx.get("not there").await?, None);
     let account = Account { owner: "me".into(), cents: -5 };
     tx.put_value("account", &account)?;
@@ -119,7 +119,7 @@ pub(super) async fn own_writes(ctx: Ctx) -> Proof {
     let revision = tx.clone().commit().await?;
     let now: Vec<_> = kv.list("").await?.into_iter().map(|pair| (pair.key, pair.modified_index)).collect();
     let json = before.iter().find(|pair| pair.key == "json").map(|pair| pair.modified_index).unwrap_or_default();
-    let expected = [("account", revision), ("anew", revision), ("json", json), ("old", revision)];
+    let expected = [("account", revision), ("again", revision), ("json", json), ("old", revision)];
     ensure_eq!(now, expected.map(|(key, at)| (key.to_owned(), at)));
     ensure_eq!(kv.get("old").await?.and_then(|pair| pair.text().map(str::to_owned)), Some("3".into()));
     // There is one event for each key, with its last state.
@@ -130,7 +130,7 @@ pub(super) async fn own_writes(ctx: Ctx) -> Proof {
         delivered.push(pair.key);
     }
     delivered.sort();
-    ensure_eq!(delivered, ["account", "anew", "gone", "old"]);
+    ensure_eq!(delivered, ["account", "again", "gone", "old"]);
     // A dropped or aborted transaction leaves nothing.
     let dropped = kv.tx();
     dropped.put("left", "1")?;
@@ -176,7 +176,7 @@ const CHANGES: &[(&str, bool)] = &[
     ("put", true),
     ("put of equal bytes", true),
     ("deleted", true),
-    ("deleted and made anew, equal", true),
+    ("deleted and recreated, equal", true),
 ];
 
 async fn change(other: &Handle, what: &str) -> Proof {
@@ -185,7 +185,7 @@ async fn change(other: &Handle, what: &str) -> Proof {
         "put" => drop(other.put("k", "other").await?),
         "put of equal bytes" => drop(other.put("k", "1").await?),
         "deleted" => drop(other.delete("k").await?),
-        "deleted and made anew, equal" => {
+        "deleted and recreated, equal" => {
             other.delete("k").await?;
             other.put("k", "1").await?;
         }

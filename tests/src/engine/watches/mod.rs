@@ -3,7 +3,7 @@
 mod callback;
 mod readers;
 
-kvdb_testsuite::trials! {
+kvdb_testsuite::tests! {
     "7.7 a current state whose list breaks off continues after its last page", needs(REVISION_READS) => readers::broken_list;
     "7.10 a watch outlives the call's deadline and quiet times" => readers::outlives_deadline;
     "7.10 drop ends the server's watch" => readers::drop_ends;

@@ -44,7 +44,7 @@ pub(crate) fn health_table(members: &BTreeMap<u64, MemberInfo>) -> String {
 
 /// A member as JSON; fields that are not known are null.
 pub(crate) fn member_json(member: &MemberInfo) -> Value {
-    let answered = member.latency.is_some();
+    let replied = member.latency.is_some();
     json!({
         "id": member.id,
         "name": member.name,
@@ -54,9 +54,9 @@ pub(crate) fn member_json(member: &MemberInfo) -> Value {
         "learner": member.learner,
         "leader": member.leader,
         "healthy": member.healthy,
-        "db_size": answered.then_some(member.db_size),
-        "revision": answered.then_some(member.revision),
-        "version": answered.then_some(&member.version),
+        "db_size": replied.then_some(member.db_size),
+        "revision": replied.then_some(member.revision),
+        "version": replied.then_some(&member.version),
         "latency_ms": member.latency.map(|latency| latency.as_secs_f64() * 1000.0),
     })
 }
@@ -142,7 +142,7 @@ mod tests {
         let table = health_table(&members());
         assert_eq!(row(&table, "a"), ["a", "m1", "leader", "healthy", "1.1 MiB", "7", "3.5.30", "1.5 ms"]);
         assert_eq!(row(&table, "b"), ["b", "-", "learner, never started", "UNHEALTHY", "-", "-", "-", "-"]);
-        // It did not answer, so it is unknown whether it leads.
+        // It did not reply, so it is unknown whether it leads.
         assert_eq!(row(&table, "c"), ["c", "m3", "voter", "UNHEALTHY", "-", "-", "-", "-"]);
         let table = member_table(&members());
         assert_eq!(row(&table, "a"), ["a", "m1", "leader", "http://10.0.0.1:2380", "-"]);

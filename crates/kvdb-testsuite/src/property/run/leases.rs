@@ -80,8 +80,8 @@ impl Run<'_> {
 
     async fn put_leased(&mut self, key: &str, value: u16, slot: usize) -> Check {
         if let Some(lease) = self.in_slot(slot) {
-            let answer = self.kv.put(key, bytes_of(value)).lease(&lease.id).await;
-            return self.written(key, value, self.slots[slot], &Asked::default(), answer).await;
+            let result = self.kv.put(key, bytes_of(value)).lease(&lease.id).await;
+            return self.written(key, value, self.slots[slot], &Asked::default(), result).await;
         }
         // The lease has ended, so nothing may be written.
         let ended = (0..self.leases.len()).find(|index| !self.slots.contains(&Some(*index)));
@@ -90,7 +90,7 @@ impl Run<'_> {
         };
         match self.kv.put(key, bytes_of(value)).lease(&ended.id).await {
             Err(error) if *error.kind() == ErrorKind::LeaseNotFound => Ok(()),
-            answer => Err(Stop::Wrong(format!("a put under an ended lease answers {answer:?}"))),
+            result => Err(Stop::Wrong(format!("a put under an ended lease returns {result:?}"))),
         }
     }
 
@@ -123,7 +123,7 @@ impl Run<'_> {
     async fn put_ttl(&mut self, key: &str, value: u16, ttl: Duration) -> Check<usize> {
         let pair = self.kv.put(key, bytes_of(value)).ttl(ttl).await?;
         let (Some(id), Some(granted)) = (pair.lease.clone(), pair.ttl) else {
-            return Err(Stop::Wrong(format!("a put with a TTL answers no lease or no TTL: {pair:?}")));
+            return Err(Stop::Wrong(format!("a put with a TTL returns no lease or no TTL: {pair:?}")));
         };
         let index = self.note(Lease::new(id, granted));
         self.written(key, value, Some(index), &Asked::default(), Ok(pair)).await?;
@@ -144,11 +144,11 @@ impl Run<'_> {
         let index = self.granted(ttl).await?;
         let id = self.leases[index].id.clone();
         for key in keys {
-            let answer = self.kv.put(key, bytes_of(value)).lease(&id).await;
+            let result = self.kv.put(key, bytes_of(value)).lease(&id).await;
             if began.elapsed() >= ttl {
                 return Err(Stop::TooSlow);
             }
-            self.written(key, value, Some(index), &Asked::default(), answer).await?;
+            self.written(key, value, Some(index), &Asked::default(), result).await?;
         }
         self.lease_ends(index, KvAction::Expire).await?;
         same!(began.elapsed() >= ttl, true, "{keys:?} gone after {:?} of {ttl:?}", began.elapsed());
@@ -165,22 +165,22 @@ impl Run<'_> {
             _ => None,
         };
         if over == Over::Recreated {
-            let answer = self.kv.delete(key).await;
+            let result = self.kv.delete(key).await;
             if began.elapsed() >= ttl {
                 return Err(Stop::TooSlow);
             }
-            self.deleted(key, &Asked { exists: Some(true), ..Asked::default() }, answer).await?;
+            self.deleted(key, &Asked { exists: Some(true), ..Asked::default() }, result).await?;
         }
         let id = self.leases_id(lease).map(|lease| lease.id.clone());
         let write = self.kv.put(key, bytes_of(value + 1));
-        let answer = match &id {
+        let result = match &id {
             Some(id) => write.lease(id).await,
             None => write.await,
         };
         if began.elapsed() >= ttl {
             return Err(Stop::TooSlow);
         }
-        self.written(key, value + 1, lease, &Asked::default(), answer).await
+        self.written(key, value + 1, lease, &Asked::default(), result).await
     }
 
     /// Waits until all replaced deadlines of the program are over. The next event must be the expiry of a last key,

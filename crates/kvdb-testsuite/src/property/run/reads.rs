@@ -26,7 +26,7 @@ impl Run<'_> {
                 let ahead = self.model.revision + 1_000_000_000;
                 match self.kv.get(key).at(ahead).await {
                     Err(error) if matches!(error.kind(), ErrorKind::FutureRevision { .. }) => Ok(()),
-                    answer => Err(Stop::Wrong(format!("a read of the future answers {answer:?}"))),
+                    result => Err(Stop::Wrong(format!("a read of the future returns {result:?}"))),
                 }
             }
             Step::List { prefix, limit, reverse } => {
@@ -83,7 +83,7 @@ impl Run<'_> {
                 same!(pair.action, KvAction::Get, "action of a read of {key}");
                 self.compare(&pair, key, &known)
             }
-            (pair, known) => Err(Stop::Wrong(format!("get {key}: {pair:?}, the model says {known:?}"))),
+            (pair, known) => Err(Stop::Wrong(format!("get {key}: {pair:?}, the model expects {known:?}"))),
         }
     }
 
@@ -101,7 +101,7 @@ impl Run<'_> {
         if self.exact {
             same!(found.get(), expected, "revision of a listing");
         } else if found < expected {
-            return Err(Stop::Wrong(format!("a listing at {found}, behind the answered write {expected}")));
+            return Err(Stop::Wrong(format!("a listing at {found}, behind the acknowledged write {expected}")));
         }
         Ok(())
     }

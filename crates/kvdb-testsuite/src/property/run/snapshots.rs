@@ -15,7 +15,8 @@ impl Run<'_> {
                 if self.exact {
                     same!(revision, self.model.revision, "revision of a snapshot");
                 } else if revision < self.model.revision {
-                    let behind = format!("a snapshot at {revision}, behind the answered write {}", self.model.revision);
+                    let behind =
+                        format!("a snapshot at {revision}, behind the acknowledged write {}", self.model.revision);
                     return Err(Stop::Wrong(behind));
                 }
                 self.snapshots[slot] = Some((snapshot, prefix));

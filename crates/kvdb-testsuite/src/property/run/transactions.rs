@@ -95,14 +95,14 @@ impl Run<'_> {
         for operation in otherwise {
             txn = txn.otherwise(op_of(*operation));
         }
-        let answer = txn.await;
+        let result = txn.await;
         if twice(then) || twice(otherwise) {
-            return match answer {
+            return match result {
                 Err(error) if *error.kind() == ErrorKind::InvalidArgument => Ok(()),
-                answer => Err(Stop::Wrong(format!("a branch that writes a key twice answers {answer:?}"))),
+                result => Err(Stop::Wrong(format!("a branch that writes a key twice returns {result:?}"))),
             };
         }
-        let reply = answer?;
+        let reply = result?;
         same!(reply.succeeded, succeeds, "branch of the transaction");
         self.carried_out(if succeeds { then } else { otherwise }, &reply).await
     }
@@ -192,17 +192,17 @@ impl Run<'_> {
         if let Some((key, value)) = meddle {
             self.put(key, value, false).await?;
         }
-        let answer = tx.commit().await;
+        let result = tx.commit().await;
         if meddle.is_some_and(|(key, _)| read.contains(key)) {
             self.shares.conflict += 1;
-            return match answer {
+            return match result {
                 Err(error) if *error.kind() == ErrorKind::Modified => Ok(()),
-                answer => {
-                    Err(Stop::Wrong(format!("{meddle:?} after reading {read:?}, and the commit answers {answer:?}")))
+                result => {
+                    Err(Stop::Wrong(format!("{meddle:?} after reading {read:?}, and the commit returns {result:?}")))
                 }
             };
         }
-        let committed = answer?;
+        let committed = result?;
         let branch: Vec<Do> = written
             .into_iter()
             .map(|(key, value)| value.map_or(Do::Delete(key), |value| Do::Put(key, value)))

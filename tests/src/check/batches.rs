@@ -5,14 +5,14 @@ use kvdb::{Event, Revision};
 /// Follows one watch of a store without ordered updates, and returns an error for the first event that breaks a rule of
 /// contract 7.6: revisions rise from batch to batch, and all batches together are the state.
 #[derive(Debug, Default)]
-pub struct Cuts {
+pub struct Batches {
     prefix: String,
     bookmark: Revision,
     state: BTreeMap<String, Revision>,
     delivered: usize,
 }
 
-impl Cuts {
+impl Batches {
     /// Checks a watch of the keys with this prefix, when none of them existed.
     #[must_use]
     pub fn of(prefix: &str) -> Self {
@@ -75,8 +75,8 @@ mod tests {
     }
 
     fn refused(events: &[Event]) -> String {
-        let mut cuts = Cuts::of("a/");
-        events.iter().find_map(|event| cuts.take(event).err()).unwrap_or_default()
+        let mut batches = Batches::of("a/");
+        events.iter().find_map(|event| batches.take(event).err()).unwrap_or_default()
     }
 
     #[test]
@@ -92,11 +92,11 @@ mod tests {
 
     #[test]
     fn the_state_is_what_the_events_add_up_to() {
-        let mut cuts = Cuts::of("");
+        let mut batches = Batches::of("");
         for event in [Event::Put(pair("x", 2)), Event::Put(pair("y", 3)), Event::Delete(pair("x", 4))] {
-            cuts.take(&event).unwrap();
+            batches.take(&event).unwrap();
         }
-        assert_eq!(*cuts.state(), BTreeMap::from([("y".to_owned(), Revision::new(3))]));
-        assert_eq!(cuts.delivered(), 3);
+        assert_eq!(*batches.state(), BTreeMap::from([("y".to_owned(), Revision::new(3))]));
+        assert_eq!(batches.delivered(), 3);
     }
 }

@@ -13,7 +13,7 @@ use crate::{holder, quorum, runtime};
 /// Clients of a run.
 const CLIENTS: usize = 16;
 
-/// A kind of cluster, started for each trial.
+/// A kind of cluster, started for each test.
 pub(crate) type Start = fn() -> io::Result<Servers>;
 
 /// How long the runs are.
@@ -28,17 +28,17 @@ fn length() -> Length {
     if is_long() { Length { operations: 50_000, times: 10 } } else { Length { operations: 6_000, times: 2 } }
 }
 
-/// Every trial of one kind of cluster.
-pub(crate) fn trials(name: &'static str, start: Start, seed: u64) -> Vec<Trial> {
-    let trial = |what: &str, run: fn(&str, Start, u64) -> Result<(), Failed>| {
+/// Every test of one kind of cluster.
+pub(crate) fn tests(name: &'static str, start: Start, seed: u64) -> Vec<Trial> {
+    let test = |what: &str, run: fn(&str, Start, u64) -> Result<(), Failed>| {
         Trial::test(format!("{what} [{name}]"), move || run(name, start, seed))
     };
     vec![
-        trial("F4 F5 no write is lost, repeated or reordered when members are killed or paused", servers),
-        trial("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", lines),
-        trial("F8 a leader that is isolated from the other members returns no stale data", partitions),
-        trial("F8 calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
-        trial("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
+        test("F4 F5 no write is lost, repeated or reordered when members are killed or paused", servers),
+        test("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("F8 a leader that is isolated from the other members returns no stale data", partitions),
+        test("F8 calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
+        test("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
     ]
 }
 
@@ -50,10 +50,10 @@ fn servers(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     under_load(&format!("{name} F4 F5"), start, seed, operations, &faults, Way::Direct)
 }
 
-fn lines(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
+fn connections(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let Length { operations, times } = length();
     let kinds = [Fault::Cut, Fault::Stall, Fault::HalfOpen, Fault::Trickle, Fault::DropReplies, Fault::DropReplies];
-    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times.div_ceil(3)), Way::Lines)
+    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times.div_ceil(3)), Way::Proxies)
 }
 
 fn partitions(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
@@ -72,8 +72,8 @@ fn partitions(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     Direct,
-    /// Through a line to each, which can be made to fail.
-    Lines,
+    /// Through a proxy to each, which can be made to fail.
+    Proxies,
     /// Directly, and one client of each member reaches that one alone.
     Pinned,
 }
@@ -88,7 +88,8 @@ pub(crate) fn under_load(
 ) -> Result<(), Failed> {
     let cluster = Arc::new(start()?);
     let direct = cluster.endpoints();
-    let (lines, endpoints) = if way == Way::Lines { cluster::lines(&cluster)? } else { (Vec::new(), direct.clone()) };
+    let (proxies, endpoints) =
+        if way == Way::Proxies { cluster::proxies(&cluster)? } else { (Vec::new(), direct.clone()) };
     let pinned = if way == Way::Pinned { direct.clone() } else { Vec::new() };
     runtime().block_on(async {
         let plan = Plan {
@@ -101,6 +102,6 @@ pub(crate) fn under_load(
             pinned: pinned.into_iter().map(|endpoint| opener(&cluster, vec![endpoint])).collect(),
         };
         let between = operations / (faults.len() + 1);
-        run(plan, async |load| inject_faults(&cluster, &lines, faults, &load, (seed, between)).await).await?.report()
+        run(plan, async |load| inject_faults(&cluster, &proxies, faults, &load, (seed, between)).await).await?.report()
     })
 }

@@ -7,7 +7,7 @@ use crate::{Ctx, Proof};
 
 /// One test of a store.
 #[derive(Clone)]
-pub struct Trial {
+pub struct Test {
     /// The number of the contract's statement that it proves, a space, and what it shows. Some tests prove no single
     /// statement and have no number.
     pub name: &'static str,
@@ -25,7 +25,7 @@ pub struct Trial {
     pub run: fn(Ctx) -> BoxFuture<'static, Proof>,
 }
 
-impl Trial {
+impl Test {
     /// The number of the statement, such as `3.10`. `None` for a test that proves no single statement.
     #[must_use]
     pub fn number(&self) -> Option<&'static str> {
@@ -41,28 +41,28 @@ impl Trial {
     }
 }
 
-impl fmt::Debug for Trial {
+impl fmt::Debug for Test {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Trial").field("name", &self.name).field("needs", &self.needs).finish_non_exhaustive()
+        f.debug_struct("Test").field("name", &self.name).field("needs", &self.needs).finish_non_exhaustive()
     }
 }
 
-/// Lists tests as `pub(crate) const TRIALS: &[Trial]`. Each line has a name and an `async fn(Ctx) -> Proof`. `needs`
+/// Lists tests as `pub(crate) const TESTS: &[Test]`. Each line has a name and an `async fn(Ctx) -> Proof`. `needs`
 /// has the capabilities that the test needs, `lacks` a capability that is taken away:
 ///
 /// `@alone` before the function gives it a store that no other test uses at the same time.
 ///
 /// ```ignore
-/// trials! {
+/// tests! {
 ///     "5.6 a listing at a past revision shows it", needs(REVISION_READS) => at_a_past_revision;
 ///     "5.6 unsupported: a listing at a revision", lacks(REVISION_READS) => at_unsupported;
 /// }
 /// ```
 #[macro_export]
-macro_rules! trials {
+macro_rules! tests {
     ($($name:literal $(, needs($($need:ident)|+))? $(, lacks($lack:ident))? => $(@$alone:ident)? $run:path;)*) => {
         /// The tests of this subject.
-        pub(crate) const TRIALS: &[$crate::Trial] = &[$($crate::Trial {
+        pub(crate) const TESTS: &[$crate::Test] = &[$($crate::Test {
             name: $name,
             needs: kvdb_core::Capabilities::empty()$($(.union(kvdb_core::Capabilities::$need))+)?,
             lacks: kvdb_core::Capabilities::empty()$(.union(kvdb_core::Capabilities::$lack))?,
