@@ -159,6 +159,9 @@ impl<S: Storage> Journaled<S> {
         }
         let begin = journal.begin;
         self.storage.set_len(begin + LENGTH)?;
+        // The length first. Otherwise a power cut can leave a file that ends after any sector of the zeros, and the storage
+        // library refuses a file that ends inside a page.
+        self.storage.sync_data()?;
         self.storage.write(begin, &vec![0; LENGTH as usize])?;
         self.storage.sync_data()?;
         let epoch = 1 + u64::from(rand::random::<u32>());

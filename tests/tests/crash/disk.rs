@@ -26,6 +26,8 @@ struct State {
     fault: Option<Fault>,
     /// The fault that happened.
     failed: Option<Fault>,
+    /// Copies of the disk from right before each sync, if they were requested.
+    before_syncs: Option<Vec<Disk>>,
 }
 
 #[derive(Clone, Debug)]
@@ -79,6 +81,16 @@ impl Disk {
     pub(crate) fn fail_after(&self, operations: u64, on: On, kind: Kind) {
         let mut state = self.state();
         state.fault = Some(Fault { at: state.operations + operations, on, kind });
+    }
+
+    /// Returns a copy of the disk from right before each sync since the last call.
+    pub(crate) fn before_syncs(&self) -> Vec<Self> {
+        self.state().before_syncs.replace(Vec::new()).unwrap_or_default()
+    }
+
+    /// Whether a change of the length is not synced yet.
+    pub(crate) fn is_resizing(&self) -> bool {
+        self.state().pending.iter().any(|change| matches!(change, Change::Resize(_)))
     }
 
     /// The fault that happened.
@@ -137,6 +149,10 @@ impl State {
     /// Counts an operation; returns how it fails, if it does.
     fn step(&mut self, on: On) -> Result<Option<Kind>, Error> {
         self.operations += 1;
+        if let (On::Sync, Some(copies)) = (on, &mut self.before_syncs) {
+            let copy = Self { durable: self.durable.clone(), pending: self.pending.clone(), ..Self::default() };
+            copies.push(Disk(Arc::new(Mutex::new(copy))));
+        }
         if self.cut_at.is_some_and(|at| self.operations >= at) {
             self.dark = true;
         }

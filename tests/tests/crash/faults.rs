@@ -1,6 +1,7 @@
 //! F3: one write or fsync fails. The store is then poisoned until it is reopened, and acknowledges nothing more.
 
 use kvdb::prelude::*;
+use kvdb_tests::runtime;
 use libtest_mimic::Failed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -9,7 +10,7 @@ use crate::disk::{Disk, Kind, On};
 use crate::history;
 use crate::kill::report;
 use crate::model::Model;
-use crate::power::{open, runtime, work_until_failure};
+use crate::power::{open, work_until_failure};
 use crate::work::{Store, wall};
 
 /// Rounds of each kind of fault.

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use kvdb::prelude::*;
 use kvdb_redb::{RedbBackend, RedbConfig};
+use kvdb_tests::runtime;
 use libtest_mimic::Failed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::runtime::Runtime;
 
 use crate::history;
 use crate::model::Model;
@@ -39,10 +39,6 @@ fn config() -> RedbConfig {
 
 async fn open(path: &Path) -> Result<Store> {
     Store::over(Arc::new(RedbBackend::open(path, config()).await?))
-}
-
-fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
 /// What the child does: writes until it is killed. `None` in the parent.

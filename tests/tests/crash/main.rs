@@ -37,6 +37,7 @@ fn main() -> ExitCode {
         test("F1 kill -9 leaves no partial transaction, and transactions stay serializable [redb]", transfers::rounds),
         test("F2 power loss at 512 B sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 512)),
         test("F2 power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 4096)),
+        test("F2 power loss at any sync of the journal leaves a file that opens [redb]", power::at_every_sync),
         test("F3 a failed write or fsync poisons the store and never acknowledges [redb]", faults::rounds),
         test("F3 a full disk refuses writes, and takes deletions and compaction [redb]", full::run)
             .with_ignored_flag(without_redb || !full::is_possible()),

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 
 use kvdb::prelude::*;
 use kvdb_redb::{RedbBackend, RedbConfig, SystemClock};
+use kvdb_tests::runtime;
 use libtest_mimic::Failed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::disk::Disk;
@@ -22,10 +22,6 @@ const FILES: u64 = 12;
 /// Cuts of one file: each recovers from the one before.
 const CUTS_A_FILE: u64 = 8;
 const WRITERS: u32 = 8;
-
-pub(crate) fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
-}
 
 /// Opens the store on a disk.
 pub(crate) async fn open(disk: &Disk) -> Result<Store> {
@@ -89,7 +85,8 @@ pub(crate) fn rounds(seed: u64, sector: u64) -> Result<(), Failed> {
                 model.verify_history(&history::all(&store).await?);
                 store.kv.close().await?;
                 Ok(Some(left))
-            })?;
+            });
+            let left = left.map_err(|error| format!("after cut {cuts}: {error:?}"))?;
             let Some(left) = left else {
                 unborn += 1;
                 image = Vec::new();
@@ -115,6 +112,39 @@ pub(crate) fn rounds(seed: u64, sector: u64) -> Result<(), Failed> {
         return Err(format!("{acks} acknowledgements and {in_recovery} cuts while opening prove too little").into());
     }
     Ok(())
+}
+
+/// Cuts the power at every sync while the journal is created, used, started over and removed. Random cuts seldom hit the few
+/// operations in which that happens.
+pub(crate) fn at_every_sync(seed: u64) -> Result<(), Failed> {
+    let mut rng = StdRng::seed_from_u64(seed);
+    // The sizes of values: 300 KiB do not fit into a record, and 2 MiB make the file grow. `None` closes the store.
+    let steps = [vec![10; 24], vec![300 << 10], vec![10; 18], vec![300 << 10, 10, 2 << 20]].concat();
+    runtime().block_on(async {
+        let disk = Disk::with(Vec::new());
+        let store = open(&disk).await?;
+        let mut acknowledged = store.kv.put("key", "first").await?.modified_index;
+        disk.before_syncs();
+        for (step, size) in steps.into_iter().map(Some).chain([None]).enumerate() {
+            let before = acknowledged;
+            match size {
+                Some(size) => acknowledged = store.kv.put("key", vec![1; size]).await?.modified_index,
+                None => store.kv.close().await?,
+            }
+            for copy in disk.before_syncs() {
+                for _ in 0..if copy.is_resizing() { 24 } else { 2 } {
+                    let torn = Disk::with(copy.after_power_loss(&mut rng, 512));
+                    let recovered = open(&torn).await.map_err(|error| format!("step {step}: {error:?}"))?;
+                    let found = recovered.kv.get("key").await?.map(|pair| pair.modified_index);
+                    if found != Some(before) && found != Some(acknowledged) {
+                        return Err(format!("step {step}: found {found:?}, but {before} was acknowledged").into());
+                    }
+                    recovered.kv.close().await?;
+                }
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Opens and writes until the power goes; `None` if it went before the store was open.

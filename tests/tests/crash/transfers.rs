@@ -12,10 +12,10 @@ use std::time::Duration;
 use kvdb::prelude::*;
 use kvdb::txn::{absent, put};
 use kvdb_redb::{RedbBackend, RedbConfig};
+use kvdb_tests::runtime;
 use libtest_mimic::Failed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::runtime::Runtime;
 
 /// Half of them move money, half of them go on and off their shifts.
 const TASKS: usize = 64;
@@ -32,10 +32,6 @@ const NEXT_ACK: Duration = Duration::from_secs(60);
 const LONG: Duration = Duration::from_secs(60);
 
 const FILE: &str = "KVDB_CRASH_TRANSFERS";
-
-fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
-}
 
 async fn open(path: &Path) -> Result<Handle> {
     let config: RedbConfig = Options::new().set("history_revisions", 0).backend_config()?;
