@@ -17,10 +17,10 @@ use std::sync::Arc;
 use kvdb::prelude::*;
 use kvdb_compat::hmetcd::Kvi;
 use kvdb_compat::libkv::KvStore;
-use kvdb_testsuite::help::SOON;
 use kvdb_testsuite::{Fixture, Proof, Store};
 use libtest_mimic::{Failed, Trial};
 
+use crate::run::block_on;
 use crate::stores::of_table;
 
 type Run = fn(On) -> Pin<Box<dyn Future<Output = Proof> + Send>>;
@@ -67,7 +67,7 @@ table! {
         "13.11 a watch goes on when its directory becomes empty" => events::emptied;
         "13.11 a watch that breaks ends with ERROR" => events::breaks;
         "13.11 after an index the events go on without INIT" => resume::goes_on;
-        "13.11 after a gap the events begin again with INIT" => resume::begins_anew;
+        "13.11 after a gap the events begin again with INIT" => resume::begins_again;
     }
     IN_MEMORY {
         "13.1 mem: is one store for the process, alive after close" => kvi::shared;
@@ -100,14 +100,11 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 }
 
 fn start(store: Arc<dyn Store>, run: Run) -> Result<(), Failed> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let test = async {
+    block_on(async {
         let fixture = store.fixture().await?;
         let domain = format!("test-{:016x}", rand::random::<u64>());
         run(On { store, fixture: fixture.into(), domain }).await
-    };
-    let proof = runtime.block_on(async { tokio::time::timeout(SOON * 2, test).await });
-    proof.map_err(|_| Failed::from("the test took too long"))?.map_err(|failure| Failed::from(failure.to_string()))
+    })
 }
 
 /// A fixture, and a domain that no other test uses.

@@ -7,7 +7,9 @@ use kvdb_cli::demo::{self, Verdict};
 use kvdb_core::Capabilities;
 use kvdb_servers::{Cluster, Consul, ConsulSetup, Etcd, EtcdSetup, ZooKeeper, ZooKeeperSetup};
 use kvdb_testsuite::{Failure, Fixture, Proof, Store, ensure, ensure_eq};
-use libtest_mimic::{Failed, Trial};
+use libtest_mimic::Trial;
+
+use crate::run::block_on;
 
 /// The promises that the demo shows.
 const PROMISES: usize = 7;
@@ -18,14 +20,12 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
     let test = |store: &Arc<dyn Store>| {
         let store = Arc::clone(store);
         Trial::test(format!("demo: every promise that it shows holds [{}]", store.label()), move || {
-            let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-            let shown = runtime.block_on(async {
+            block_on(async {
                 match server(store.name())? {
                     Some(server) => show(&*store, async || kvdb::connect(&server.uri()).await).await,
                     None => embedded(&*store).await,
                 }
-            });
-            shown.map_err(|failure| Failed::from(failure.to_string()))
+            })
         })
     };
     stores.iter().map(test).collect()

@@ -3,15 +3,14 @@
 use kvdb::prelude::*;
 use kvdb::txn::{delete, present, put};
 use kvdb_testsuite::{Failure, Proof, ensure, ensure_eq};
-use libtest_mimic::{Failed, Trial};
+use libtest_mimic::Trial;
+
+use crate::run::test;
 
 /// Returns the tests.
 #[must_use]
 pub fn tests() -> Vec<Trial> {
-    vec![Trial::test("9.10 the same history on memory and on redb serializes to the same pairs", || {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        runtime.block_on(same_history()).map_err(|failure| Failed::from(failure.to_string()))
-    })]
+    vec![test("9.10 the same history on memory and on redb serializes to the same pairs", same_history)]
 }
 
 /// Writes a history with every kind of change that a dump shows.

@@ -1,12 +1,12 @@
 //! The tests of the contract that need the facade.
 
-use std::future::Future;
-
 use kvdb::prelude::*;
 use kvdb::{Bytes, Error, ErrorKind, Options, Secret};
 use kvdb_testsuite::help::expect_error;
 use kvdb_testsuite::{Failure, Proof, ensure, ensure_eq};
-use libtest_mimic::{Failed, Trial};
+use libtest_mimic::Trial;
+
+use crate::run::test;
 
 /// Returns the tests.
 #[must_use]
@@ -20,13 +20,6 @@ pub fn tests() -> Vec<Trial> {
         test("registry: with every cargo feature every backend is linked, under all its names", linked),
         test("10.8 version returns the API and the server's version", version),
     ]
-}
-
-fn test<F: Future<Output = Proof>>(name: &str, run: impl FnOnce() -> F + Send + 'static) -> Trial {
-    Trial::test(name, move || {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        runtime.block_on(run()).map_err(|failure| Failed::from(failure.to_string()))
-    })
 }
 
 async fn linked() -> Proof {

@@ -173,8 +173,7 @@ fn run(other: impl Other) -> Proof {
         other.put(key, THEIRS)?;
     }
     by_command(&other, &uri)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(by_api(&other, &uri))
+    crate::runtime().block_on(by_api(&other, &uri))
 }
 
 /// Runs the command, and returns its stdout.

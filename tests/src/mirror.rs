@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 use kvdb::prelude::*;
 use kvdb_testsuite::{Coverage, Fixture, Proof, Store};
-use libtest_mimic::{Failed, Trial};
+use libtest_mimic::Trial;
 
+use crate::run::test;
 use crate::stores::coverage;
 
 /// Returns the tests of pairs of these stores, and of single ones. A mirror watches one side and writes to the other.
@@ -69,13 +70,6 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
 }
 
 type Run = fn(Side, Side) -> Pin<Box<dyn Future<Output = Proof>>>;
-
-fn test<F: Future<Output = Proof>>(name: String, run: impl FnOnce() -> F + Send + 'static) -> Trial {
-    Trial::test(name, move || {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        runtime.block_on(run()).map_err(|failure| Failed::from(failure.to_string()))
-    })
-}
 
 /// One side of a mirror.
 struct Side {

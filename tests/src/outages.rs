@@ -11,6 +11,7 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::command::Running;
 use crate::network::{self, NETWORKS};
+use crate::run::test;
 
 /// The URI of a store at this port of the loopback device.
 pub(crate) fn uri(store: &str, port: u16) -> String {
@@ -32,19 +33,12 @@ fn named(uri: &str) -> String {
 pub fn tests(stores: &[&str]) -> Vec<Trial> {
     let mut tests = Vec::new();
     for store in NETWORKS.into_iter().filter(|store| stores.contains(store)) {
-        tests.push(Trial::test(
-            format!("outages: an outage has the same error kind on every store [{store}]"),
-            move || {
-                let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-                runtime.block_on(same_kinds(store)).map_err(|failure| Failed::from(failure.to_string()))
-            },
-        ));
-        tests.push(Trial::test(
+        tests.push(test(format!("outages: an outage has the same error kind on every store [{store}]"), move || {
+            same_kinds(store)
+        }));
+        tests.push(test(
             format!("outages: a handle opened during an outage grants the store's shortest TTL after it [{store}]"),
-            move || {
-                let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-                runtime.block_on(short_ttl_after(store)).map_err(|failure| Failed::from(failure.to_string()))
-            },
+            move || short_ttl_after(store),
         ));
         let name = |of: &str| format!("command: an outage of a {of} is one line, and its end another one [{store}]");
         tests.push(Trial::test(name("write"), move || of_a_write(store)));

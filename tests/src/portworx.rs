@@ -8,10 +8,11 @@ use std::pin::Pin;
 
 use kvdb::portworx::{Handle, Options, new};
 use kvdb_testsuite::Proof;
-use libtest_mimic::{Failed, Trial};
+use libtest_mimic::Trial;
 use tempfile::TempDir;
 
 use crate::network;
+use crate::run::test;
 use crate::stores::of_table;
 
 /// A store of its own for one test.
@@ -96,7 +97,9 @@ pub fn tests(stores: &[&'static str]) -> Vec<Trial> {
     let on_one = |store: &'static str| {
         let runs = move |name: &str| ["mem", "redb"].contains(&store) || !EMBEDDED.contains(&name);
         let tests = of_table(store, TESTS).into_iter().filter(move |(name, _)| runs(name));
-        tests.map(move |(name, run)| Trial::test(format!("{name} [{store}]"), move || start(store, *run)))
+        tests.map(move |(name, run)| {
+            test(format!("{name} [{store}]"), move || async move { run(Fixture::new(store)?).await })
+        })
     };
     // The Go library has no name for PostgreSQL.
     stores.iter().copied().filter(|store| *store != "postgres").flat_map(on_one).collect()
@@ -105,11 +108,4 @@ pub fn tests(stores: &[&'static str]) -> Vec<Trial> {
 /// The names of the tests, without their stores.
 pub fn names() -> impl Iterator<Item = &'static str> {
     TESTS.iter().map(|(name, _)| *name)
-}
-
-fn start(store: &'static str, run: Run) -> Result<(), Failed> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let test = async { run(Fixture::new(store)?).await };
-    let proof = runtime.block_on(async { tokio::time::timeout(kvdb_testsuite::help::SOON * 2, test).await });
-    proof.map_err(|_| Failed::from("the test took too long"))?.map_err(|failure| Failed::from(failure.to_string()))
 }

@@ -7,13 +7,11 @@ mod portworx;
 
 use std::future::Future;
 use std::pin::Pin;
-use std::time::Duration;
 
 use kvdb_testsuite::Proof;
-use libtest_mimic::{Failed, Trial};
+use libtest_mimic::Trial;
 
-/// The time limit of a test, far more than it needs on a busy machine.
-const LIMIT: Duration = Duration::from_secs(180);
+use crate::run::block_on;
 
 type Run = fn() -> Pin<Box<dyn Future<Output = Proof> + Send>>;
 
@@ -40,14 +38,8 @@ pub fn tests(stores: &[&'static str]) -> Vec<Trial> {
     let on = |tests: &'static [(&str, Run)], name: &'static str| {
         let skipped = !stores.contains(&name);
         tests.iter().map(move |(test, run)| {
-            Trial::test(format!("{test} [{name}]"), move || start(*run)).with_ignored_flag(skipped)
+            Trial::test(format!("{test} [{name}]"), move || block_on(run())).with_ignored_flag(skipped)
         })
     };
     on(ON_ETCD, kvdb_etcd::FACTORY.name).chain(on(ON_CONSUL, kvdb_consul::FACTORY.name)).collect()
-}
-
-fn start(run: Run) -> Result<(), Failed> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let proof = runtime.block_on(async { tokio::time::timeout(LIMIT, run()).await });
-    proof.map_err(|_| Failed::from("the test took too long"))?.map_err(|failure| Failed::from(failure.to_string()))
 }

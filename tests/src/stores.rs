@@ -74,9 +74,9 @@ impl Stores {
 /// Spreads both lists evenly: many tests of the engine wait for a TTL, while those of the backend need the processors.
 fn mixed<T>(one: Vec<T>, other: Vec<T>) -> impl Iterator<Item = T> {
     let (ones, others) = (one.len(), other.len());
-    let fixtures = (0..ones).map(|at| at * others).chain((0..others).map(|at| at * ones));
-    let mut all: Vec<(usize, T)> = fixtures.zip(one.into_iter().chain(other)).collect();
-    all.sort_by_key(|(fixture, _)| *fixture);
+    let positions = (0..ones).map(|at| at * others).chain((0..others).map(|at| at * ones));
+    let mut all: Vec<(usize, T)> = positions.zip(one.into_iter().chain(other)).collect();
+    all.sort_by_key(|(position, _)| *position);
     all.into_iter().map(|(_, test)| test)
 }
 

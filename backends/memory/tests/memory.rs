@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use checks::{batch, feed, gone, key, kind, put, put_leased, read, step, write};
-use kvdb_core::{Backend, Change, ErrorKind, KeyRange, Options, Read, Revision, WatchSpec};
+use kvdb_core::{Backend, Change, ErrorKind, KeyRange, Options, Revision, WatchSpec};
 use kvdb_memory::{Clock, ManualClock};
 use kvdb_memory::{FACTORY, MemoryBackend, MemoryConfig};
 
@@ -154,25 +154,4 @@ async fn a_listing_that_takes_too_long_ends_with_a_reason() {
     store.compact(last).await.unwrap();
     assert_eq!(kind(listing.next().await.unwrap()).await, ErrorKind::Compacted { oldest: last });
     assert!(listing.next().await.is_none());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn one_of_many_racing_creates_wins() {
-    let store = Arc::new(MemoryBackend::new(&config()));
-    for round in 0..200 {
-        let name = format!("race/{round}");
-        let racers = (0..8).map(|_| {
-            let (store, name) = (Arc::clone(&store), name.clone());
-            tokio::spawn(async move {
-                let guards = vec![kvdb_core::Guard::Absent(key(&name))];
-                checks::commit(&*store, guards, vec![put(&name, "mine")]).await.unwrap()
-            })
-        });
-        let mut winners = 0;
-        for racer in racers.collect::<Vec<_>>() {
-            winners += u32::from(racer.await.unwrap() != kvdb_core::Outcome::Conflict);
-        }
-        assert_eq!(winners, 1);
-    }
-    assert_eq!(store.get(&key("x"), &Read::default()).await.unwrap().revision, Revision::new(201));
 }

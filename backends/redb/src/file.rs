@@ -119,7 +119,7 @@ fn refuse_foreign(file: &File, create: bool) -> Result<(), Failure> {
         // The system cannot lock files, so this cannot be checked.
         Err(TryLockError::Error(_)) => {}
         Ok(()) => {
-            let usable = is_ours(file, create).and_then(|ours| Ok(ours || start_anew(file, create)?));
+            let usable = is_ours(file, create).and_then(|ours| Ok(ours || empty_if_unfinished(file, create)?));
             file.unlock().map_err(redb::Error::Io).map_err(Failure::of)?;
             if usable? {
                 return Ok(());
@@ -146,7 +146,7 @@ fn is_ours(mut file: &File, create: bool) -> Result<bool, Failure> {
 ///
 /// # Errors
 /// `StoreNotFound` for such a file without `create`.
-fn start_anew(file: &File, create: bool) -> Result<bool, Failure> {
+fn empty_if_unfinished(file: &File, create: bool) -> Result<bool, Failure> {
     let failed = |error| Failure::of(redb::Error::Io(error));
     let unfinished = is_unfinished(file).map_err(failed)?;
     if unfinished && !create {

@@ -128,7 +128,7 @@ async fn a_file_that_another_process_is_just_making_is_open_and_not_corrupt() {
 }
 
 #[tokio::test]
-async fn a_file_whose_making_broke_off_is_made_anew_and_no_other() {
+async fn a_file_whose_making_broke_off_is_recreated_and_no_other() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("whole.redb");
     open(&path).await.close().await.unwrap();

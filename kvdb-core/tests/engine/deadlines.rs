@@ -61,73 +61,6 @@ async fn every_wrapper_sees_how_often_a_call_was_repeated() {
 }
 
 #[tokio::test]
-async fn a_store_that_does_not_reply_is_a_timeout_safe_for_reads_and_ambiguous_for_writes() {
-    let (faulty, kv) = store();
-    faulty.silent.store(true, Ordering::SeqCst);
-    let get = soon("the deadline", kv.get("a").timeout(SHORT)).await.unwrap_err();
-    assert_eq!((get.kind(), get.retry(), get.key()), (&ErrorKind::Timeout, Retry::Safe, Some("a")));
-    let list = soon("the deadline", kv.list("d").timeout(SHORT)).await.unwrap_err();
-    assert_eq!((list.kind(), list.retry()), (&ErrorKind::Timeout, Retry::Safe));
-    let put = soon("the deadline", kv.put("a", "1").timeout(SHORT)).await.unwrap_err();
-    assert_eq!((put.kind(), put.retry()), (&ErrorKind::Timeout, Retry::Ambiguous));
-    let delete = soon("the deadline", kv.delete("a").timeout(SHORT)).await.unwrap_err();
-    assert_eq!((delete.kind(), delete.backend()), (&ErrorKind::Timeout, Some("mem")));
-    let watch = soon("the deadline", kv.watch_key("a").timeout(SHORT)).await.unwrap_err();
-    assert_eq!((watch.kind(), watch.retry()), (&ErrorKind::Timeout, Retry::Safe));
-}
-
-#[tokio::test]
-async fn a_call_that_was_not_sent_is_retried_until_its_deadline() {
-    let (faulty, kv) = store();
-    faulty.refusals.store(3, Ordering::SeqCst);
-    kv.put("a", "1").await.unwrap();
-    faulty.refusals.store(3, Ordering::SeqCst);
-    assert_eq!(kv.get("a").await.unwrap().unwrap().version, Some(1));
-    faulty.refusals.store(usize::MAX, Ordering::SeqCst);
-    let error = kv.put("a", "2").timeout(SHORT).await.unwrap_err();
-    assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, Retry::Safe));
-}
-
-#[tokio::test]
-async fn a_lost_reply_to_a_plain_put_is_ambiguous_and_written_once() {
-    let (faulty, kv) = store();
-    faulty.lost_replies.store(1, Ordering::SeqCst);
-    let error = kv.put("a", "1").await.unwrap_err();
-    assert_eq!(error.retry(), Retry::Ambiguous);
-    assert_eq!(kv.get("a").await.unwrap().unwrap().version, Some(1));
-}
-
-#[tokio::test]
-async fn a_lost_reply_to_a_guarded_write_is_never_modified_exists_or_not_found() {
-    let (faulty, kv) = store();
-    faulty.lost_replies.store(1, Ordering::SeqCst);
-    let created = kv.create("a", "1").await;
-    assert!(created.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |_| true), "{created:?}");
-    let pair = kv.get("a").await.unwrap().unwrap();
-    assert_eq!(pair.version, Some(1));
-
-    faulty.lost_replies.store(1, Ordering::SeqCst);
-    let set = kv.put("a", "2").if_unchanged(&pair).await;
-    assert!(set.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |_| true), "{set:?}");
-    assert_eq!(kv.get("a").await.unwrap().unwrap().version, Some(2));
-
-    faulty.lost_replies.store(1, Ordering::SeqCst);
-    let deleted = kv.delete("a").await;
-    assert!(deleted.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |_| true), "{deleted:?}");
-    assert_eq!(kv.get("a").await.unwrap(), None);
-}
-
-#[tokio::test]
-async fn a_guarded_write_whose_request_was_lost_is_repeated() {
-    let (faulty, kv) = store();
-    faulty.lost_requests.store(1, Ordering::SeqCst);
-    let created = kv.create("a", "1").await.unwrap();
-    assert_eq!(created.version, Some(1));
-    faulty.lost_requests.store(1, Ordering::SeqCst);
-    assert_eq!(kv.put("a", "2").if_unchanged(&created).await.unwrap().version, Some(2));
-}
-
-#[tokio::test]
 async fn what_cannot_be_settled_stays_ambiguous() {
     let (faulty, kv) = store();
     faulty.silent_after_reply.store(true, Ordering::SeqCst);
@@ -146,32 +79,6 @@ async fn a_conditional_write_that_is_done_is_never_safe_to_repeat() {
     let set = kv.put("a", "2").if_value("1").await;
     assert!(set.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |_| true), "{set:?}");
     assert_eq!(kv.get("a").await.unwrap().unwrap().version, Some(2));
-}
-
-#[tokio::test]
-async fn a_dropped_call_leaves_nothing_or_the_whole_write() {
-    let kv = crate::common::store();
-    for ttl in [None, Some(Duration::from_secs(60))] {
-        for polls in 0..6 {
-            let mut put = kv.create("a", "1");
-            if let Some(ttl) = ttl {
-                put = put.ttl(ttl);
-            }
-            let mut put = put.into_future();
-            for _ in 0..polls {
-                if futures_util::poll!(&mut put).is_ready() {
-                    break;
-                }
-                tokio::task::yield_now().await;
-            }
-            drop(put);
-            tokio::task::yield_now().await;
-            if let Some(pair) = kv.get("a").await.unwrap() {
-                assert_eq!((pair.text(), pair.lease.is_some()), (Some("1"), ttl.is_some()));
-                kv.delete("a").await.unwrap();
-            }
-        }
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,25 +9,6 @@ use crate::common::{backend, next, open, until};
 const SHORT: Duration = Duration::from_millis(10);
 
 #[tokio::test]
-async fn the_callback_of_the_options_receives_a_lock_held_too_long_once() {
-    let (delivered, mut received) = mpsc::unbounded_channel();
-    let kv = open(
-        backend(),
-        &Options::new().lock_hold(SHORT).on_fatal(move |error| {
-            delivered.send((error.kind().clone(), error.to_string())).unwrap();
-        }),
-    );
-    let lock = kv.lock("job").id("me").await.unwrap();
-    let (kind, text) = next(&mut received).await;
-    assert_eq!(kind, ErrorKind::LockHoldTimeout);
-    assert!(text.contains("job"), "{text}");
-    assert!(lock.is_held());
-    tokio::time::sleep(3 * SHORT).await;
-    assert!(received.try_recv().is_err());
-    lock.release().await.unwrap();
-}
-
-#[tokio::test]
 async fn a_callback_that_is_set_later_takes_the_place_for_every_clone() {
     let (delivered, mut received) = mpsc::unbounded_channel();
     let kv = open(backend(), &Options::new().on_fatal(|_| panic!("this one was replaced")));

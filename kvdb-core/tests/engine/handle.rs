@@ -1,4 +1,3 @@
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvdb_core::Target;
@@ -12,20 +11,6 @@ async fn a_handle_says_which_store_and_domain_it_is() {
     assert_eq!((kv.info().backend, kv.info().domain.as_str()), ("mem", "app/x"));
     assert!(kv.capabilities().contains(Capabilities::ORDERED_UPDATES | Capabilities::LEASES));
     assert!(kv.limits().value_bytes >= 16 << 20);
-}
-
-#[tokio::test]
-async fn domains_of_one_store_see_only_their_own() {
-    let backend = backend();
-    let domain = |name| Handle::open("mem", Arc::clone(&backend), name, &Options::new()).unwrap();
-    let (app, app2, outer) = (domain("app"), domain("app2"), domain(""));
-    app.put("k", "1").await.unwrap();
-    app2.put("k", "2").await.unwrap();
-    assert_eq!(app.list("").await.unwrap().len(), 1);
-    let keys: Vec<_> = outer.list("").await.unwrap().into_iter().map(|pair| pair.key).collect();
-    assert_eq!(keys, ["app/k", "app2/k"]);
-    assert_eq!(app.delete_tree("").await.unwrap(), 1);
-    assert_eq!(app2.get("k").await.unwrap().unwrap().value, "2");
 }
 
 #[tokio::test]

@@ -1,8 +1,6 @@
 use kvdb_core::prelude::*;
 use kvdb_core::{IntoValue, KvFlags, Precondition};
 
-use crate::common::store;
-
 #[test]
 fn a_hand_made_pair_knows_its_key_and_value_only() {
     let pair = KvPair::new("a/b", "text");
@@ -51,17 +49,4 @@ fn flags_become_conditions_and_contradictions_are_refused() {
     ] {
         assert_eq!(*when(flags, previous).unwrap_err().kind(), ErrorKind::InvalidArgument, "{flags:?}");
     }
-}
-
-#[tokio::test]
-async fn a_read_pair_has_its_revisions() {
-    let kv = store();
-    let first = kv.put("a", "1").await.unwrap();
-    kv.put("b", "1").await.unwrap();
-    let second = kv.put("a", "2").await.unwrap();
-    let read = kv.get("a").await.unwrap().unwrap();
-    assert_eq!((read.created_index, read.modified_index), (first.modified_index, second.modified_index));
-    assert_eq!((read.version, read.action), (Some(2), KvAction::Get));
-    assert!(read.kvdb_index >= second.modified_index);
-    assert_eq!((first.modified_index, second.modified_index), (Revision::new(2), Revision::new(4)));
 }

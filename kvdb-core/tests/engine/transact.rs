@@ -27,7 +27,7 @@ async fn the_deadline_of_transact_counts_from_its_call() {
 }
 
 #[tokio::test]
-async fn a_ttl_that_ran_out_on_the_way_is_granted_anew() {
+async fn a_ttl_that_ran_out_on_the_way_is_granted_again() {
     let faulty = Arc::new(Faulty::default());
     let kv = open(faulty.clone(), &Options::new());
     let minute = Duration::from_secs(60);

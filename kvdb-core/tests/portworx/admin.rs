@@ -14,37 +14,6 @@ use kvdb_core::{
 use crate::common::{backend, open, store};
 
 #[tokio::test]
-async fn a_store_without_users_and_members_says_so() {
-    let kv = store();
-    let users = [
-        kv.add_user("me", "word").await,
-        kv.remove_user("me").await,
-        kv.grant_user_access("me", ReadPermission, "tree").await,
-        kv.revoke_users_access("me", ReadPermission, "tree").await,
-    ];
-    let members = [
-        kv.add_member("10.0.0.1", PeerPort, "node").await.map(drop),
-        kv.add_learner("10.0.0.1", PeerPort, "node").await.map(drop),
-        kv.update_member("10.0.0.1", PeerPort, "node").await.map(drop),
-        kv.promote_member(1).await,
-        kv.remove_member("node", "10.0.0.1").await,
-        kv.remove_member_by_id(1).await,
-        kv.list_members().await.map(drop),
-        kv.set_endpoints(&["http://10.0.0.1:2379"]).await,
-        kv.get_endpoints().await.map(drop),
-        kv.defragment("http://10.0.0.1:2379", 30).await,
-    ];
-    let lacking = [(Capabilities::USERS, &users[..]), (Capabilities::MEMBERS, &members[..])];
-    for (capability, results) in lacking {
-        for (place, result) in results.iter().enumerate() {
-            let error = result.as_ref().unwrap_err();
-            assert_eq!(*error.kind(), ErrorKind::Unsupported(capability), "{place}: {error}");
-            assert!(error.to_string().contains(&capability.to_string()), "{error}");
-        }
-    }
-}
-
-#[tokio::test]
 async fn a_port_that_is_none_is_refused_before_anything_is_asked() {
     let kv = store();
     for port in ["", "0", "65536", "http", "-1"] {

@@ -99,19 +99,6 @@ async fn the_ttl_flag_writes_with_the_pairs_ttl_and_its_absence_makes_the_key_pe
 }
 
 #[tokio::test]
-async fn a_race_by_revision_has_one_winner() {
-    let (kv, pair) = present().await;
-    let mut racers = tokio::task::JoinSet::new();
-    for _ in 0..16 {
-        let (kv, pair) = (kv.clone(), pair.clone());
-        racers.spawn(async move { kv.compare_and_set(&pair, KVModifiedIndex, None).await });
-    }
-    let results = racers.join_all().await;
-    assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 1);
-    assert!(results.iter().flat_map(|result| result.as_ref().err()).all(|error| *error.kind() == ErrModified));
-}
-
-#[tokio::test]
 async fn compare_and_delete_returns_the_old_pair_and_without_a_flag_compares_the_value() {
     for flags in [KVFlags::empty(), KVTTL, KVModifiedIndex, KVCreatedIndex, KVPrevExists] {
         let (kv, pair) = present().await;

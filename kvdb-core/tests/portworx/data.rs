@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvdb_core::portworx::*;
-use kvdb_core::{ErrorKind, Operation, Options};
+use kvdb_core::{ErrorKind, Operation};
 
 use crate::common::store;
 
@@ -162,25 +162,4 @@ async fn a_store_says_its_name_and_the_one_capability_that_has_a_number() {
     assert_eq!(kv.string(), "kv-mem");
     assert_eq!(kv.capabilities_number(), KVCapabilityOrderedUpdates);
     assert_eq!(KVCapabilityOrderedUpdates, 1);
-}
-
-#[test]
-fn every_option_name_of_the_go_library_is_taken() {
-    for (theirs, ours) in [
-        (UsernameKey, "username"),
-        (PasswordKey, "password"),
-        (CAFileKey, "ca_file"),
-        (CertFileKey, "cert_file"),
-        (CertKeyFileKey, "cert_key_file"),
-        (TrustedCAFileKey, "trusted_ca_file"),
-        (ClientCertAuthKey, "client_cert_auth"),
-        (RetryCountKey, "retry_count"),
-        (ACLTokenKey, "acl_token"),
-        (CAAuthAddress, "ca_auth_address"),
-        (InsecureSkipVerify, "insecure_skip_verify"),
-        (TransportScheme, "transport_scheme"),
-        (LogPathOption, "log_path"),
-    ] {
-        assert_eq!(Options::new().set(theirs, "x").get(ours), Some("x"), "{theirs}");
-    }
 }

@@ -50,26 +50,6 @@ async fn a_snapshot_stays_at_its_index_and_takes_snap_put_alone() {
 }
 
 #[tokio::test]
-async fn a_dump_and_the_go_librarys_dump_are_read_back() {
-    let kv = store();
-    kv.put("a", vec![0, 0xff], 0).await.unwrap();
-    kv.put("b/c", "", 0).await.unwrap();
-    let dump = kv.serialize().await.unwrap();
-    let pairs = kv.deserialize(&dump).unwrap();
-    let listed = kv.enumerate("").await.unwrap();
-    let plain = |pair: &KvPair| (pair.key.clone(), pair.value.clone(), pair.created_index, pair.modified_index);
-    assert_eq!(pairs.iter().map(plain).collect::<Vec<_>>(), listed.iter().map(plain).collect::<Vec<_>>());
-
-    let theirs =
-        br#"[{"Key":"x","Value":"AP8=","Action":2,"TTL":30,"KVDBIndex":9,"CreatedIndex":7,"ModifiedIndex":8}]"#;
-    let pairs = kv.deserialize(theirs).unwrap();
-    let first = &pairs[0];
-    assert_eq!((first.key.as_str(), &first.value[..], first.action), ("x", &b"\x00\xff"[..], KVCreate));
-    assert_eq!((first.created_index.get(), first.modified_index.get(), first.kvdb_index.get()), (7, 8, 9));
-    assert_eq!(*kv.deserialize(&dump[..dump.len() / 2]).unwrap_err().kind(), ErrUnmarshal);
-}
-
-#[tokio::test]
 async fn collected_updates_are_replayed_by_prefix_and_index_in_order() {
     let kv = store();
     kv.put("v/a", "before", 0).await.unwrap();

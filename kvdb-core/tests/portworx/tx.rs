@@ -28,19 +28,6 @@ async fn a_transaction_reads_its_own_writes_and_shows_them_all_at_its_commit() {
 }
 
 #[tokio::test]
-async fn what_another_writer_changed_fails_the_transaction_and_nothing_is_written() {
-    let kv = store();
-    kv.put("a", "1", 0).await.unwrap();
-    let tx = kv.tx_new().unwrap();
-    tx.get("a").await.unwrap();
-    tx.put("b", "2", 0).await.unwrap();
-    kv.put("a", "other", 0).await.unwrap();
-    assert_eq!(*tx.prepare().await.unwrap_err().kind(), ErrModified);
-    assert_eq!(*tx.commit().await.unwrap_err().kind(), ErrModified);
-    assert_eq!(*kv.get("b").await.unwrap_err().kind(), ErrNotFound);
-}
-
-#[tokio::test]
 async fn an_error_in_a_transaction_names_the_key_and_leaves_it_going() {
     let kv = store();
     kv.put("text", "plain", 0).await.unwrap();

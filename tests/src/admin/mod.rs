@@ -9,7 +9,6 @@ mod users;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvdb::prelude::*;
 use kvdb::{Options, Secret};
@@ -17,8 +16,7 @@ use kvdb_servers::{Etcd, EtcdSetup, ROOT};
 use kvdb_testsuite::{Proof, fail};
 use libtest_mimic::{Failed, Trial};
 
-/// The time limit of a test, far more than it needs on a busy machine.
-const LIMIT: Duration = Duration::from_secs(120);
+use crate::run::block_on;
 
 type Run = fn(Fixture) -> std::pin::Pin<Box<dyn Future<Output = Proof> + Send>>;
 
@@ -76,9 +74,7 @@ fn start(needs: Needs, run: Run) -> Result<(), Failed> {
         Needs::Three => EtcdSetup::default().nodes(3),
     };
     let fixture = Fixture { cluster: Arc::new(Etcd::start(setup)?) };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let proof = runtime.block_on(async { tokio::time::timeout(LIMIT, run(fixture)).await.map_err(|_| "over time") })?;
-    proof.map_err(|failure| Failed::from(failure.to_string()))
+    block_on(run(fixture))
 }
 
 /// A cluster, and how to open it.

@@ -49,7 +49,7 @@ pub(super) async fn goes_on(on: On) -> Proof {
     Ok(())
 }
 
-pub(super) async fn begins_anew(on: On) -> Proof {
+pub(super) async fn begins_again(on: On) -> Proof {
     // A test that compacts needs a store of its own.
     let compacts = on.has(Capabilities::COMPACT);
     let fixture: Box<dyn Fixture> = match compacts {

@@ -48,7 +48,7 @@ pub(super) async fn rounds() -> Proof {
 }
 
 fn kills() -> Proof {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = crate::runtime();
     let etcd = Etcd::start(EtcdSetup::default())?;
     let from = format!("{}/app", etcd.uri().trim_end_matches('/'));
     let directory = tempfile::tempdir()?;

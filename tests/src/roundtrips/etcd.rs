@@ -59,7 +59,7 @@ pub(super) fn test(name: &str, run: impl AsyncFnOnce(Counted) -> Proof + Send + 
     Trial::test(format!("{name} [etcd]"), move || {
         let server = Etcd::start(EtcdSetup::default())?;
         let member = server.member(0)?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+        let runtime = crate::runtime();
         let proof = runtime.block_on(async {
             let backend = (kvdb_etcd::FACTORY.connect)(server.endpoints(), Options::new()).await?;
             let kv = Handle::open("etcd", backend, "counted", &Options::new())?;

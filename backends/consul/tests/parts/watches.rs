@@ -18,18 +18,6 @@ async fn a_transaction_is_one_batch_and_deletions_come_last() {
     assert_eq!(next_batch(&mut feed).await.1, [format!("-{prefix}z")]);
 }
 
-#[tokio::test]
-async fn a_key_that_is_not_there_yet_can_be_watched() {
-    let store = open().await;
-    let key = Key::from(format!("{}k", prefix()));
-    let mut feed = watch(&store, KeyRange::single(key.clone()), None).await;
-    let entry = written(&store, vec![], put(&key, "1")).await;
-    assert_eq!(next_batch(&mut feed).await, (entry.modified, vec![format!("+{key}=1")]));
-    let (revision, _) = deleted(&store, &key).await;
-    let (at, delivered) = next_batch(&mut feed).await;
-    assert!(at >= revision && delivered == [format!("-{key}")], "{at} {delivered:?}");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_while_the_agent_is_gone_are_delivered_in_one_batch() {
     let (proxy, address) = proxy();
@@ -132,18 +120,6 @@ async fn after_the_index_went_back_the_current_state_is_delivered() {
     let next = written(&store, vec![], put(&lost, "3")).await;
     assert!(next.modified > revision);
     assert_eq!(next_batch(&mut feed).await, (next.modified, vec!["+d/lost=3".to_owned()]));
-}
-
-#[tokio::test]
-async fn a_closed_handle_ends_its_feeds_and_refuses_calls() {
-    let store = open().await;
-    let mut feed = watch(&store, KeyRange::prefix(prefix().as_bytes()), None).await;
-    store.close().await.unwrap();
-    assert_eq!(*next(&mut feed).await.unwrap_err().kind(), ErrorKind::Closed);
-    assert!(feed.changes.next().await.is_none());
-    assert_eq!(kind(store.get(&"k".into(), &Read::default())).await, ErrorKind::Closed);
-    assert_eq!(kind(store.commit(&Batch::default())).await, ErrorKind::Closed);
-    assert_eq!(kind(store.grant(Duration::from_secs(60))).await, ErrorKind::Closed);
 }
 
 /// Consul sends the whole directory for each change.

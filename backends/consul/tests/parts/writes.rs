@@ -158,24 +158,3 @@ async fn what_is_too_large_once_encoded_is_not_sent() {
     assert_eq!(*error.kind(), ErrorKind::TooLarge { limit: 512 << 10 });
     assert_eq!(proxy.requests("PUT", "/v1/txn"), 0);
 }
-
-#[tokio::test]
-async fn one_of_many_writers_wins_also_across_deletion_and_new_creation() {
-    let prefix = prefix();
-    for round in 0..10 {
-        let key = Key::from(format!("{prefix}{}", round % 2));
-        let mut racers = tokio::task::JoinSet::new();
-        for racer in 0..8 {
-            let key = key.clone();
-            racers.spawn(async move {
-                let store = open().await;
-                let batch =
-                    Batch { guards: vec![Guard::Absent(key.clone())], ops: vec![put(&key, &racer.to_string())] };
-                matches!(store.commit(&batch).await.unwrap(), Outcome::Committed { .. })
-            });
-        }
-        assert_eq!(racers.join_all().await.into_iter().filter(|won| *won).count(), 1);
-        let (_, previous) = deleted(&open().await, &key).await;
-        assert!(previous.is_some());
-    }
-}

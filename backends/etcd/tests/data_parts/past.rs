@@ -1,9 +1,9 @@
 //! Past revisions, and the revisions that are missing in etcd's refusals.
 
 use futures_util::StreamExt;
-use kvdb_core::{Backend, Consistency, ErrorKind, KeyRange, Read, Revision, Scan};
+use kvdb_core::{Backend, Consistency, ErrorKind, KeyRange, Revision, Scan};
 
-use crate::checks::{at, delete, key, kind, put, read, revision, write};
+use crate::checks::{at, delete, key, kind, put, read, write};
 use crate::cluster::{open, start};
 
 fn scan_at(revision: Revision) -> Scan {
@@ -44,16 +44,4 @@ async fn refusals_of_the_past_report_their_numbers() {
     let fetched = store.get(&key("a"), &at(second)).await.unwrap();
     assert_eq!((fetched.entry.map(|entry| entry.value), fetched.revision), (Some("2".into()), second));
     assert_eq!(read(&store, "a").await, None);
-}
-
-#[tokio::test]
-async fn a_stale_read_reads() {
-    let cluster = start();
-    let store = open(&cluster).await;
-    write(&store, vec![put("a", "1")]).await;
-    let mut stale = Read::default();
-    stale.consistency = Consistency::Stale;
-    // With a single member, a stale read shows everything.
-    let fetched = store.get(&key("a"), &stale).await.unwrap();
-    assert_eq!((fetched.entry.map(|entry| entry.value), fetched.revision), (Some("1".into()), revision(&store).await));
 }

@@ -1,5 +1,7 @@
 //! Helpers: one shared server, a new directory for each test, and short functions for calls.
 
+#[path = "../../../consul/tests/parts/calls.rs"]
+mod calls;
 mod foreign;
 mod leases;
 mod old_servers;
@@ -16,6 +18,7 @@ mod writes;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use calls::*;
 use futures_util::{StreamExt, TryStreamExt};
 use kvdb_core::{
     Backend, Batch, Change, Changes, Entry, ErrorKind, Feed, Guard, Key, KeyRange, LeaseId, Op, OpResult, Outcome,
@@ -55,25 +58,8 @@ fn proxy() -> (Proxy, String) {
     (proxy, address)
 }
 
-/// Returns a directory that no other test uses.
-fn prefix() -> String {
-    format!("t{:016x}/", rand::random::<u64>())
-}
-
-fn put(key: &Key, value: &str) -> Op {
-    Op::Put { key: key.clone(), value: value.to_owned().into(), lease: None, previous: false }
-}
-
-fn put_held(key: &Key, value: &str, lease: &LeaseId) -> Op {
-    Op::Put { key: key.clone(), value: value.to_owned().into(), lease: Some(lease.clone()), previous: false }
-}
-
-fn delete(key: &Key) -> Op {
-    Op::Delete { key: key.clone(), previous: true }
-}
-
-async fn commit(store: &ZooKeeperBackend, guards: Vec<Guard>, ops: Vec<Op>) -> Outcome {
-    replied(store, &Batch { guards, ops }).await.unwrap()
+async fn commit(store: &dyn Backend, guards: Vec<Guard>, ops: Vec<Op>) -> Outcome {
+    try_commit(store, &Batch { guards, ops }).await.unwrap()
 }
 
 /// Repeats a call that can be repeated, as the engine does. On a busy machine a connection can break because pings are late.
@@ -89,44 +75,16 @@ where
     }
 }
 
-async fn replied(store: &ZooKeeperBackend, batch: &Batch) -> kvdb_core::Result<Outcome> {
+async fn try_commit(store: &dyn Backend, batch: &Batch) -> kvdb_core::Result<Outcome> {
     repeated(|| store.commit(batch)).await
 }
 
-/// Commits one put. Returns its entry.
-async fn written(store: &ZooKeeperBackend, guards: Vec<Guard>, op: Op) -> Entry {
-    match commit(store, guards, vec![op]).await {
-        Outcome::Committed { revision, results } => match results.into_iter().next() {
-            Some(OpResult::Put { entry, .. }) => {
-                assert_eq!(entry.modified, revision);
-                entry
-            }
-            other => panic!("{other:?}"),
-        },
-        Outcome::Conflict => panic!("a conflict"),
-    }
-}
-
-/// Commits one deletion. Returns its revision and the previous entry.
-async fn deleted(store: &ZooKeeperBackend, key: &Key) -> (Revision, Option<Entry>) {
-    match commit(store, vec![], vec![delete(key)]).await {
-        Outcome::Committed { revision, results } => match results.into_iter().next() {
-            Some(OpResult::Deleted { removed, previous }) => {
-                assert_eq!(removed, u64::from(previous.is_some()));
-                (revision, previous)
-            }
-            other => panic!("{other:?}"),
-        },
-        Outcome::Conflict => panic!("a conflict"),
-    }
-}
-
-async fn get(store: &ZooKeeperBackend, key: &Key) -> Option<Entry> {
+async fn get(store: &dyn Backend, key: &Key) -> Option<Entry> {
     let read = Read::default();
     repeated(|| store.get(key, &read)).await.unwrap().entry
 }
 
-async fn names(store: &ZooKeeperBackend, range: &KeyRange) -> Vec<String> {
+async fn names(store: &dyn Backend, range: &KeyRange) -> Vec<String> {
     let mut scan = Scan::default();
     scan.keys_only = true;
     let pages = repeated(|| store.list(range, &scan).try_collect::<Vec<_>>()).await.unwrap();
@@ -134,40 +92,11 @@ async fn names(store: &ZooKeeperBackend, range: &KeyRange) -> Vec<String> {
 }
 
 /// Returns all entries of a range, and the revision of the list.
-async fn listed(store: &ZooKeeperBackend, range: &KeyRange) -> (Vec<Entry>, Revision) {
+async fn listed(store: &dyn Backend, range: &KeyRange) -> (Vec<Entry>, Revision) {
     let scan = Scan::default();
     let pages = repeated(|| store.list(range, &scan).try_collect::<Vec<_>>()).await.unwrap();
     let revision = pages[0].revision;
     (pages.into_iter().flat_map(|page| page.entries).collect(), revision)
-}
-
-async fn kind<T: std::fmt::Debug>(reply: impl Future<Output = kvdb_core::Result<T>>) -> ErrorKind {
-    reply.await.unwrap_err().kind().clone()
-}
-
-async fn watch(store: &ZooKeeperBackend, range: KeyRange, after: Option<Revision>) -> Feed {
-    store.watch(&WatchSpec::new(range, after, true)).await.unwrap()
-}
-
-async fn next(feed: &mut Feed) -> kvdb_core::Result<Changes> {
-    tokio::time::timeout(SOON, feed.changes.next()).await.expect("a step in time").expect("the feed goes on")
-}
-
-/// Returns the next batch as `+key=value` and `-key`.
-async fn next_batch(feed: &mut Feed) -> (Revision, Vec<String>) {
-    match next(feed).await.unwrap() {
-        Changes::Batch { revision, changes } => {
-            let delivered = |change: &Change| match change {
-                Change::Put { entry, .. } => format!("+{}={}", entry.key, String::from_utf8_lossy(&entry.value)),
-                Change::Delete { key, revision: at, .. } => {
-                    assert_eq!(*at, revision);
-                    format!("-{key}")
-                }
-            };
-            (revision, changes.iter().map(delivered).collect())
-        }
-        other => panic!("{other:?}"),
-    }
 }
 
 /// Checks a condition again and again until it holds.

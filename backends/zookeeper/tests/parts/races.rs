@@ -88,7 +88,7 @@ async fn a_guarded_write_never_meets_another_incarnation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guarded_write_of_the_plain_layout_never_meets_what_other_programs_made_anew() {
+async fn a_guarded_write_of_the_plain_layout_never_meets_what_other_programs_recreated() {
     let key = Key::from(format!("{}k", prefix()));
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig { layout: Layout::Plain, ..ZooKeeperConfig::default() }).await;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_session_is_made_anew_once_for_all_callers() {
+async fn an_expired_session_is_recreated_once_for_all_callers() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().client_proxy()).unwrap();
     let config = ZooKeeperConfig { session_timeout: Duration::from_secs(5), ..ZooKeeperConfig::default() };
     let store = open_at(&own.endpoints(), &config).await;

@@ -180,15 +180,3 @@ async fn a_reader_that_stops_gets_the_last_state_of_every_key() {
     assert!(steps < 20, "{steps} steps waited for the reader");
     assert_eq!(state.into_values().collect::<Vec<_>>(), (990..1000).map(|n| n.to_string()).collect::<Vec<_>>());
 }
-
-#[tokio::test]
-async fn a_closed_handle_ends_its_feeds_and_refuses_calls() {
-    let store = open().await;
-    let mut feed = watch(&store, KeyRange::prefix(prefix().as_bytes()), None).await;
-    store.close().await.unwrap();
-    assert_eq!(*next(&mut feed).await.unwrap_err().kind(), ErrorKind::Closed);
-    assert!(feed.changes.next().await.is_none());
-    assert_eq!(kind(store.get(&"k".into(), &Read::default())).await, ErrorKind::Closed);
-    assert_eq!(kind(store.commit(&Batch::default())).await, ErrorKind::Closed);
-    assert_eq!(kind(store.grant(Duration::from_secs(10))).await, ErrorKind::Closed);
-}

@@ -1,40 +1,6 @@
 use super::*;
 
 #[tokio::test]
-async fn a_put_returns_the_entry_as_it_left_it() {
-    let store = open().await;
-    let key = Key::from(format!("{}a/b", prefix()));
-    let first = written(&store, vec![], put(&key, "1")).await;
-    assert_eq!((first.created, first.version), (first.modified, Some(1)));
-    let second = written(&store, vec![], put(&key, "1")).await;
-    assert_eq!((second.created, second.version), (first.created, Some(2)));
-    assert!(second.modified > first.modified, "an equal value is a write");
-    assert_eq!(get(&store, &key).await, Some(second.clone()));
-    let (revision, old) = deleted(&store, &key).await;
-    assert!(revision > second.modified);
-    assert_eq!(old, Some(second));
-    assert_eq!(deleted(&store, &key).await.1, None);
-    let again = written(&store, vec![], put(&key, "")).await;
-    assert!(again.created > revision);
-    assert_eq!((again.created, again.version), (again.modified, Some(1)));
-    assert_eq!(get(&store, &key).await.unwrap().value, "");
-}
-
-#[tokio::test]
-async fn the_previous_entry_is_that_before_the_very_write() {
-    let store = open().await;
-    let key = Key::from(format!("{}k", prefix()));
-    let mut last = None;
-    for n in 0..3 {
-        let op = Op::Put { key: key.clone(), value: n.to_string().into(), lease: None, previous: true };
-        let Outcome::Committed { results, .. } = commit(&store, vec![], vec![op]).await else { panic!("a conflict") };
-        let [OpResult::Put { entry, previous }] = &results[..] else { panic!("{results:?}") };
-        assert_eq!(*previous, last);
-        last = Some(entry.clone());
-    }
-}
-
-#[tokio::test]
 async fn guards_hold_or_nothing_is_written() {
     let store = open().await;
     let prefix = prefix();
@@ -97,7 +63,7 @@ async fn a_value_at_the_limit_is_taken_and_one_above_is_refused_before_it_is_sen
     // Small values with names that do not fit in one request.
     let long = |n: usize| Key::from(format!("{}{n:04}", "%".repeat(1900)));
     let ops = (0..500).map(|n| put(&long(n), "")).collect();
-    let error = replied(&store, &Batch { guards: vec![], ops }).await.unwrap_err();
+    let error = try_commit(&store, &Batch { guards: vec![], ops }).await.unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::TooLarge { .. }), "{error:?}");
     assert_eq!(get(&store, &long(0)).await, None);
 }

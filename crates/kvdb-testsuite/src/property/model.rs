@@ -161,7 +161,7 @@ impl Model {
         lease: Option<usize>,
     ) -> (Known, KvAction, Option<Known>) {
         let before = self.keys.get(key).cloned();
-        let same = before.as_ref().filter(|before| !self.makes_anew(before.lease, lease));
+        let same = before.as_ref().filter(|before| !self.recreates(before.lease, lease));
         let known = Known {
             value,
             created: same.map_or(revision, |before| before.created),
@@ -185,7 +185,7 @@ impl Model {
     }
 
     /// Whether a key is recreated if it moves from one lease, or none, to another.
-    fn makes_anew(&self, from: Option<usize>, to: Option<usize>) -> bool {
+    fn recreates(&self, from: Option<usize>, to: Option<usize>) -> bool {
         let ttl = |lease: Option<usize>| lease.and_then(|lease| self.ttls.get(lease));
         self.leases_recreate_keys && ttl(from) != ttl(to)
     }

@@ -73,7 +73,7 @@ async fn meddled(
     Ok((ctx.open_over(options, |inner| Faulty::new(inner, faults)).await?, commits))
 }
 
-pub(super) async fn chosen_anew(ctx: Ctx) -> Proof {
+pub(super) async fn chosen_again(ctx: Ctx) -> Proof {
     let other = ctx.open().await?;
     let first = other.put("k", "first").await?;
     // Three times another client is faster, and each time its value requires another branch.

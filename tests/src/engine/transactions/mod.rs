@@ -7,7 +7,7 @@ mod tx;
 
 kvdb_testsuite::tests! {
     "4.3 a native transaction is one step and never Contention", needs(NATIVE_TXN) => emulated::native_is_one_step;
-    "4.3 without NATIVE_TXN the branch is chosen again after a conflict", lacks(NATIVE_TXN) => emulated::chosen_anew;
+    "4.3 without NATIVE_TXN the branch is chosen again after a conflict", lacks(NATIVE_TXN) => emulated::chosen_again;
     "4.3 without NATIVE_TXN a conflict that does not end is Contention", lacks(NATIVE_TXN) => emulated::contention;
     "4.3 without NATIVE_TXN a lost reply is never its own conflict", lacks(NATIVE_TXN) => emulated::reply_lost;
     "4.3 without NATIVE_TXN a guarded transaction that did not reach the store is sent again", lacks(NATIVE_TXN) => emulated::not_arrived;
