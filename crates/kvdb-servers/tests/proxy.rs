@@ -202,7 +202,7 @@ fn a_client_that_resets_takes_the_servers_side_along() {
     let proxy = Proxy::start(server.port).unwrap();
     let mut stream = connect(&proxy);
     stream.write_all(b"unread reply").unwrap();
-    eventually("the reply is there", || proxy.bytes_down() == 13);
+    eventually("the reply is there", || proxy.bytes_down() == 12);
     drop(stream);
     eventually("the connection is over", || proxy.open() == 0);
 }
