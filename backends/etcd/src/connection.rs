@@ -14,7 +14,7 @@ use kvdb_net::{ConnectError, Connector, Endpoint, root_cause, within};
 use tonic::body::Body;
 
 use crate::coalesce::Coalesce;
-use crate::executor::ConnectionExecutor;
+use crate::executor::{Calls, ConnectionExecutor};
 use crate::preface::{Preface, PrefaceReader};
 
 /// How connections are opened and checked.
@@ -36,10 +36,11 @@ pub(crate) struct ConnectionOptions {
 pub(crate) async fn connect(
     endpoint: &Endpoint,
     options: &ConnectionOptions,
+    calls: Calls,
 ) -> Result<(SendRequest<Body>, BoxFuture<'static, ()>), ConnectError> {
     let connecting = async {
         let io = options.connector.connect(endpoint).await?;
-        match start_http2(io, options).await {
+        match start_http2(io, options, calls).await {
             // A server that wants TLS does not understand plain HTTP/2.
             Err(error) if !endpoint.tls && error.is_closed() => Err(ConnectError::Closed(
                 "the server closed the connection at once: if it wants TLS, write https:// in front of the endpoint",
@@ -56,8 +57,9 @@ const MOST_WINDOW: u32 = (1 << 31) - 1;
 async fn start_http2(
     io: kvdb_net::Connection,
     options: &ConnectionOptions,
+    calls: Calls,
 ) -> Result<(SendRequest<Body>, BoxFuture<'static, ()>), ConnectError> {
-    let (io, preface) = PrefaceReader::new(io);
+    let (io, mut preface) = PrefaceReader::new(io);
     let executor = ConnectionExecutor::default();
     let (sender, connection) = Builder::new(executor.clone())
         .timer(TokioTimer::new())
@@ -76,24 +78,25 @@ async fn start_http2(
             tracing::debug!(%error, "a connection to etcd ended");
         }
     };
-    let mut driver = executor.drive(connection).boxed();
-    let preface = tokio::select! {
+    let mut driver = executor.drive(connection, calls).boxed();
+    let (preface, is_open) = tokio::select! {
         biased;
-        preface = preface => preface,
-        // A failed read would have ended the preface first, so it was a write that failed.
-        () = &mut driver => return Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
+        preface = &mut preface => (preface.ok(), true),
+        // The connection may have read the preface in the same poll in which it ended.
+        () = &mut driver => (preface.try_recv().ok(), false),
     };
     match preface {
-        Ok(Ok(Preface::Http2)) => Ok((sender, driver)),
-        Ok(Ok(Preface::Http1)) => {
+        Some(Ok(Preface::Http2)) if is_open => Ok((sender, driver)),
+        Some(Ok(Preface::Http2)) => Err(ConnectError::Closed("the server closed the connection at once")),
+        Some(Ok(Preface::Http1)) => {
             Err(ConnectError::Protocol("the server speaks HTTP/1 only: is it etcd's client port?"))
         }
-        Ok(Ok(Preface::Tls)) => {
+        Some(Ok(Preface::Tls)) => {
             Err(ConnectError::Protocol("the server wants TLS: write https:// in front of the endpoint"))
         }
-        Ok(Ok(Preface::Closed)) | Err(_) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-        Ok(Ok(Preface::Other)) => Err(ConnectError::Protocol("the server that replies is not etcd")),
-        Ok(Err(error)) => Err(error.into()),
+        Some(Ok(Preface::Closed)) | None => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+        Some(Ok(Preface::Other)) => Err(ConnectError::Protocol("the server that replies is not etcd")),
+        Some(Err(error)) => Err(error.into()),
     }
 }
 
@@ -204,16 +207,29 @@ mod tests {
         }
     }
 
+    fn options() -> ConnectionOptions {
+        let timeout = Duration::from_secs(60);
+        let connector = Connector { tls: None, server_name: None, timeout };
+        ConnectionOptions { connector, keep_alive_time: timeout, keep_alive_timeout: timeout }
+    }
+
+    #[tokio::test]
+    async fn the_last_bytes_of_a_server_explain_the_error_also_if_a_write_fails_first() {
+        let ((reader, mut server), writer) = (tokio::io::duplex(64), mpsc::unbounded_channel().0);
+        tokio::spawn(async move { server.write_all(b"HTTP/1.1 400 Bad Request").await });
+        let started =
+            start_http2(Box::new(tokio::io::join(reader, Writes(writer))), &options(), Calls::default()).await;
+        let error = started.err().unwrap().to_string();
+        assert!(error.contains("HTTP/1 only"), "{error}");
+    }
+
     #[tokio::test]
     async fn the_headers_and_the_body_of_a_call_are_one_write() {
         let ((reader, mut server), (writer, mut writes)) = (tokio::io::duplex(64), mpsc::unbounded_channel());
         let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         server.write_all(&empty_settings).await.unwrap();
-        let timeout = Duration::from_secs(60);
-        let connector = Connector { tls: None, server_name: None, timeout };
-        let options = ConnectionOptions { connector, keep_alive_time: timeout, keep_alive_timeout: timeout };
         let (mut sender, driver) =
-            start_http2(Box::new(tokio::io::join(reader, Writes(writer))), &options).await.unwrap();
+            start_http2(Box::new(tokio::io::join(reader, Writes(writer))), &options(), Calls::default()).await.unwrap();
         tokio::spawn(driver);
         while writes.try_recv().is_ok() {}
         let mut open = Vec::new();

@@ -1,13 +1,13 @@
 //! Runs a connection in one task, together with all tasks that hyper would spawn for it.
 //!
 //! With separate tasks, a call wakes a second thread, and both threads then compete for the connection's lock. Measured
-//! with one task that puts: three futex calls per put instead of one and a half. With tokio's executor, puts reach 0.957 of
-//! the raw client instead of 0.974, and events take 1.056 times as long instead of 1.036 (`kvdb-bench P1 P8`, 200 pairs).
+//! with one task that puts: three futex calls per put instead of one and a half. That costs 2 % of its puts, and yielding
+//! between the steps of a call costs another 5 % (`kvdb-bench P1`).
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::StreamExt;
@@ -18,6 +18,9 @@ use hyper::rt::Executor;
 
 /// How often the parts are polled in a row before other tasks get the thread.
 const ROUNDS: usize = 16;
+
+/// Counts the calls that wait for a reply: each one has a strong reference, and so has the owner of the connection.
+pub(crate) type Calls = Weak<()>;
 
 /// Collects the tasks that hyper wants to spawn. Hyper only does that before [`ConnectionExecutor::drive`], or while
 /// `drive` polls it.
@@ -40,10 +43,10 @@ impl ConnectionExecutor {
     }
 
     /// Runs a connection and its parts until all of them have ended.
-    pub(crate) async fn drive(self, connection: impl Future<Output = ()>) {
+    pub(crate) async fn drive(self, connection: impl Future<Output = ()>, calls: Calls) {
         let mut connection = pin!(connection);
         let (mut ended, mut running) = (false, FuturesUnordered::new());
-        poll_in_place(|context| {
+        poll_in_place(&calls, |context| {
             if !ended {
                 ended = connection.as_mut().poll(context).is_ready();
             }
@@ -63,7 +66,10 @@ impl ConnectionExecutor {
 
 /// Like [`poll_fn`], but polls again at once after a wake-up that arrives meanwhile. The parts wake each other in every call,
 /// and tokio would wake another thread each time to offer it the task.
-async fn poll_in_place(mut poll: impl FnMut(&mut Context<'_>) -> Poll<()>) {
+///
+/// With several calls it does yield, so that other callers add their requests to the same write. Without that, 128 tasks
+/// reached 0.89 of the raw client (`kvdb-bench P2`).
+async fn poll_in_place(calls: &Calls, mut poll: impl FnMut(&mut Context<'_>) -> Poll<()>) {
     let signal = Arc::new(Signal::default());
     let waker = Waker::from(Arc::clone(&signal));
     poll_fn(|context| {
@@ -73,7 +79,7 @@ async fn poll_in_place(mut poll: impl FnMut(&mut Context<'_>) -> Poll<()>) {
             if poll(&mut Context::from_waker(&waker)).is_ready() {
                 return Poll::Ready(());
             }
-            if !signal.is_woken.load(SeqCst) {
+            if !signal.is_woken.load(SeqCst) || calls.strong_count() > 2 {
                 break;
             }
         }
@@ -109,7 +115,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_always_has_work_lets_other_tasks_run() {
         let (other, mut polls) = (tokio::spawn(async {}), 0);
-        poll_in_place(|context| {
+        poll_in_place(&Calls::default(), |context| {
             polls += 1;
             assert!(polls <= 10 * ROUNDS, "the other task does not get the thread");
             context.waker().wake_by_ref();
@@ -130,7 +136,7 @@ mod tests {
             report.send(()).unwrap();
             inner.execute(async move { ending.await.unwrap() });
         });
-        let driver = tokio::spawn(parts.drive(async move { begin.send(()).unwrap() }));
+        let driver = tokio::spawn(parts.drive(async move { begin.send(()).unwrap() }, Calls::default()));
         delivered.await.unwrap();
         assert!(!driver.is_finished(), "a part still runs");
         end.send(()).unwrap();

@@ -56,6 +56,12 @@ impl<T> PrefaceReader<T> {
         }
     }
 
+    /// Holds back the error of a write until the preface is read. A server that refuses a connection sends the reason and
+    /// closes it, and the reason helps more than "broken pipe". The pending read wakes the task.
+    fn after_preface<R>(&self, written: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
+        if matches!(written, Poll::Ready(Err(_))) && self.listener.is_some() { Poll::Pending } else { written }
+    }
+
     fn received(&mut self, bytes: &[u8]) {
         let missing = HEAD.saturating_sub(self.head.len()).min(bytes.len());
         self.head.extend(bytes.iter().take(missing));
@@ -90,11 +96,13 @@ impl<T: AsyncRead + Unpin> AsyncRead for PrefaceReader<T> {
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for PrefaceReader<T> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(context, bytes)
+        let written = Pin::new(&mut self.io).poll_write(context, bytes);
+        self.after_preface(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(context)
+        let written = Pin::new(&mut self.io).poll_flush(context);
+        self.after_preface(written)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -106,7 +114,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for PrefaceReader<T> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(context, slices)
+        let written = Pin::new(&mut self.io).poll_write_vectored(context, slices);
+        self.after_preface(written)
     }
 
     fn is_write_vectored(&self) -> bool {

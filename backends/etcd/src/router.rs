@@ -44,6 +44,8 @@ struct Connection {
     sender: SendRequest<Body>,
     /// Each open watch has a clone.
     watches: Arc<()>,
+    /// Each call has a clone until its reply begins.
+    calls: Arc<()>,
 }
 
 impl Connection {
@@ -146,10 +148,11 @@ impl Member {
     fn attempt(self: &Arc<Self>, options: &Arc<ConnectionOptions>) -> Attempt {
         let (member, options) = (Arc::clone(self), Arc::clone(options));
         let attempt = tokio::spawn(async move {
-            match connect(&member.endpoint, &options).await {
+            let calls = Arc::default();
+            match connect(&member.endpoint, &options, Arc::downgrade(&calls)).await {
                 Ok((sender, driver)) => {
                     tokio::spawn(drive(driver, Arc::downgrade(&member)));
-                    let connection = Arc::new(Connection { sender, watches: Arc::default() });
+                    let connection = Arc::new(Connection { sender, watches: Arc::default(), calls });
                     member.connection.store(Some(Arc::clone(&connection)));
                     Ok(connection)
                 }
@@ -179,6 +182,7 @@ impl Member {
         // A request of gRPC has a path, so all three parts are there.
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
         self.health.asked();
+        let _call = Arc::clone(&connection.calls);
         let response = connection.sender.clone().try_send_request(request).await;
         if response.is_ok() {
             self.health.replied();
