@@ -45,13 +45,15 @@ pub(crate) struct DiskSpace {
     reserve: Option<File>,
     /// The size of `reserve`.
     reserved: u64,
+    /// The bytes of the reserve that were released for the current commit.
+    released: u64,
     /// Free bytes inside the file; `None` while unknown.
     inside: Option<u64>,
 }
 
 impl DiskSpace {
     pub(crate) fn new(place: Arc<Place>) -> Self {
-        Self { place, plenty: None, reserve: None, reserved: 0, inside: None }
+        Self { place, plenty: None, reserve: None, reserved: 0, released: 0, inside: None }
     }
 
     /// Whether the disk has room to remove this many rows in one transaction, and for writes after that.
@@ -103,8 +105,8 @@ impl DiskSpace {
     pub(crate) fn make_room(&mut self, deletion: u64, database: &Database) -> Result<bool, Failure> {
         let needed = deletion + PER_COMMIT;
         let Some(free) = self.free(needed).filter(|free| *free < needed) else { return Ok(true) };
-        if deletion > PER_COMMIT && free + self.reserved < needed {
-            return self.take_inside(needed, database);
+        if deletion > PER_COMMIT && free + self.reserved < needed && !self.take_inside(needed, database)? {
+            return Ok(false);
         }
         self.release(needed);
         Ok(true)
@@ -124,8 +126,24 @@ impl DiskSpace {
     /// Shrinks the reserve until this many bytes of the disk are free.
     fn release(&mut self, needed: u64) {
         if let Some(free) = self.free(needed) {
-            self.resize_reserve(self.reserved.saturating_sub(needed.saturating_sub(free)));
+            let before = self.reserved;
+            self.resize_reserve(before.saturating_sub(needed.saturating_sub(free)));
+            self.released += before - self.reserved;
         }
+    }
+
+    /// Reserves again what a commit did not use. Otherwise a program that keeps writing would get the whole reserve, a part with
+    /// each keep-alive.
+    pub(crate) fn reclaim(&mut self) {
+        let released = std::mem::take(&mut self.released);
+        if released > 0 {
+            self.resize_reserve(self.reserved + released.min(self.place.free_bytes().unwrap_or_default()));
+        }
+    }
+
+    /// Whether the disk would be nearly full after this many more bytes.
+    pub(crate) fn is_short_of(&mut self, bytes: u64) -> bool {
+        self.free(bytes).is_some_and(|free| free < bytes.saturating_add(2 * RESERVE))
     }
 
     /// If this fails, the store works with the reserve that it has.

@@ -49,11 +49,12 @@ pub(crate) enum Request {
     Close,
 }
 
+/// The header of a row, and its share of the pages above it.
+const ROW: usize = 128;
+
 impl Request {
     /// The bytes that it may add to the file; 0 for a request that only deletes, or only concerns leases.
     pub(crate) fn adds(&self) -> u64 {
-        /// The header of a row, and its share of the pages above it.
-        const ROW: usize = 128;
         let put = |op: &Op| if matches!(op, Op::Put { .. }) { size(op) + ROW } else { 0 };
         let bytes = match self {
             Self::Commit { batch, .. } => batch.ops.iter().map(put).sum(),
@@ -173,8 +174,8 @@ fn size(op: &Op) -> usize {
 
 fn txn_size(txn: &NativeTxn) -> usize {
     let ops = txn.then.iter().chain(&txn.otherwise).map(|op| match op {
-        NativeOp::Write(put @ Op::Put { .. }) => size(put),
-        NativeOp::PutKeeping { key, value, .. } => key.len() + value.as_ref().map_or(0, Bytes::len),
+        NativeOp::Write(put @ Op::Put { .. }) => size(put) + ROW,
+        NativeOp::PutKeeping { key, value, .. } => key.len() + value.as_ref().map_or(0, Bytes::len) + ROW,
         NativeOp::Txn(nested) => txn_size(nested),
         _ => 0,
     });

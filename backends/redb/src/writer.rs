@@ -104,6 +104,8 @@ struct Writer {
     durability: Durability,
     /// Transactions since the last sync, with [`Durability::None`].
     unsynced: u32,
+    /// The size of the storage library's cache, which holds those transactions.
+    cache_bytes: u64,
     /// `None` for a storage that is not a file.
     space: Option<DiskSpace>,
     /// Rows that are still to be removed. On a full disk that is done in steps between the groups, and each step reuses the
@@ -140,8 +142,18 @@ impl Writer {
         }));
         let (retention, durability) = (config.retention(), config.durability);
         let space = opened.place.clone().map(DiskSpace::new);
-        let mut writer =
-            Self { opened, store, queue, retention, durability, unsynced: 0, space, garbage, compactions: Vec::new() };
+        let mut writer = Self {
+            opened,
+            store,
+            queue,
+            retention,
+            durability,
+            unsynced: 0,
+            cache_bytes: config.cache_bytes as u64,
+            space,
+            garbage,
+            compactions: Vec::new(),
+        };
         writer.remove_garbage().map_err(place)?;
         Ok(writer)
     }
@@ -192,10 +204,18 @@ impl Writer {
             }
             let last = requests.iter().position(|request| matches!(request, Request::Close));
             let later = last.map(|close| requests.split_off(close));
-            self.write(requests)?;
+            // A deletion that does not fit fails its whole group, so a nearly full disk gets no groups.
+            let deletion = self.bytes_to_delete_all();
+            if self.space.as_mut().is_some_and(|space| space.is_short_of(deletion)) {
+                requests.into_iter().try_for_each(|request| self.write(vec![request]))?;
+            } else {
+                self.write(requests)?;
+            }
             if let Some(later) = later {
                 self.store.end(Phase::Closed);
                 later.into_iter().for_each(|request| refuse(request, Gate::closed_error));
+                // Closing writes a few pages, so the reserve is freed first.
+                self.space = None;
                 return if self.durability == Durability::None { group::sync(&self.opened.database) } else { Ok(()) };
             }
             if self.durability == Durability::None {
@@ -211,12 +231,13 @@ impl Writer {
 
     /// Carries out a group of requests. On a full disk it refuses those that add data.
     fn write(&mut self, mut requests: Vec<Request>) -> Result<(), Failure> {
+        let (deletion, mut durability) = (self.bytes_to_delete_all(), self.durability);
         if let Some(space) = &mut self.space {
             let adds = requests.iter().map(Request::adds).sum();
-            let deletion = {
-                let mvcc = &self.store.shared().index.mvcc;
-                deletion_bytes(mvcc.known_keys(), mvcc.known_key_bytes())
-            };
+            // Transactions in the cache do not show in the disk's free space, so they are synced while they still fit.
+            if durability == Durability::None && space.is_short_of(self.cache_bytes.saturating_add(adds)) {
+                (durability, self.unsynced) = (Durability::Full, 0);
+            }
             if !space.fits(adds, deletion, &self.opened.database)? {
                 requests.extract_if(.., |request| request.adds() > 0).for_each(|request| refuse(request, disk_is_full));
             }
@@ -234,8 +255,15 @@ impl Writer {
                 space.make_room(plan.deletion_bytes().unwrap_or_default(), &self.opened.database)?;
             }
         }
-        group::carry_out(&self.store, &self.opened, self.durability, plan)?;
-        self.remove_garbage()
+        group::carry_out(&self.store, &self.opened, durability, plan)?;
+        self.remove_garbage()?;
+        self.space.iter_mut().for_each(DiskSpace::reclaim);
+        Ok(())
+    }
+
+    fn bytes_to_delete_all(&self) -> u64 {
+        let mvcc = &self.store.shared().index.mvcc;
+        deletion_bytes(mvcc.known_keys(), mvcc.known_key_bytes())
     }
 
     /// Removes as many rows as the disk has room for.

@@ -4,13 +4,18 @@ use std::fs::File;
 use std::io::{ErrorKind as IoError, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
 
+use kvdb::CallOptions;
 use kvdb::prelude::*;
 use libtest_mimic::Failed;
 
 const DIRECTORY: &str = "KVDB_CRASH_FULL";
 /// Mounts a small disk that only the child sees, which needs no rights on most systems, and runs the child.
 const ON_A_SMALL_DISK: &str = r#"mount -t tmpfs -o size=64m none "$1" && shift && exec "$@""#;
+const HOUR: Duration = Duration::from_secs(3600);
 const VALUE: usize = 256 << 10;
 
 fn small_disk(directory: &Path) -> Command {
@@ -26,10 +31,12 @@ pub(crate) fn is_possible() -> bool {
     tried.is_ok_and(|status| status.success())
 }
 
-pub(crate) fn run(_: u64) -> Result<(), Failed> {
+/// Runs the function with this name in a child with a small disk.
+pub(crate) fn run(case: &str) -> Result<(), Failed> {
     let directory = tempfile::tempdir()?;
     let child = small_disk(directory.path())
         .arg(std::env::current_exe()?)
+        .arg(case)
         .env(DIRECTORY, directory.path())
         .stdout(Stdio::null())
         .output()?;
@@ -41,7 +48,14 @@ pub(crate) fn child() -> Option<ExitCode> {
     let directory = std::env::var_os(DIRECTORY)?;
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let directory = Path::new(&directory);
-    match runtime.block_on(many_keys(directory)).and_then(|()| runtime.block_on(large_values(directory))) {
+    let done = match std::env::args().nth(1).as_deref() {
+        Some("many_keys") => runtime.block_on(many_keys(directory)),
+        Some("large_values") => runtime.block_on(large_values(directory, "full")),
+        Some("unsynced") => runtime.block_on(large_values(directory, "none")),
+        Some("greedy_neighbour") => runtime.block_on(greedy_neighbour(directory)),
+        other => panic!("no such case: {other:?}"),
+    };
+    match done {
         Ok(()) => Some(ExitCode::SUCCESS),
         Err(failure) => {
             eprintln!("{failure}");
@@ -66,7 +80,6 @@ async fn many_keys(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let kv = kvdb::connect(&uri).await?;
     let mut written = 0;
     let full = loop {
-        let name = |n: u64| format!("{}/{n:0400}", if n.is_multiple_of(5) { "kept" } else { "old" });
         match (written..written + 100).fold(kv.txn(), |txn, n| txn.then(kvdb::txn::put(name(n), "1"))).await {
             Ok(_) => written += 100,
             Err(error) => break error,
@@ -78,25 +91,62 @@ async fn many_keys(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
     kv.close().await?;
     let kv = kvdb::connect(&uri).await?;
     let other = take_the_rest(directory)?;
-    assert_eq!(*kv.delete_tree("old").await.unwrap_err().kind(), ErrorKind::StorageFull);
+    File::options().write(true).open(&other)?.set_len(other.metadata()?.len() - (1 << 20))?;
+    let lease = kv.lease(HOUR).await?.id;
+    // Keep-alives that wait for the writer together with the deletion are not refused with it.
+    let (stop, mut keep_alives) = (Arc::new(AtomicBool::new(false)), tokio::task::JoinSet::new());
+    for _ in 0..16 {
+        let (kv, lease, stop) = (kv.clone(), lease.clone(), Arc::clone(&stop));
+        keep_alives.spawn(async move {
+            while !stop.load(SeqCst) {
+                kv.lease_keep_alive(&lease, CallOptions::default()).await.expect("a keep-alive");
+            }
+        });
+    }
+    for _ in 0..3 {
+        assert_eq!(*kv.delete_tree("old").await.unwrap_err().kind(), ErrorKind::StorageFull);
+    }
+    stop.store(true, SeqCst);
+    keep_alives.join_all().await;
     assert_eq!(kv.count("").await?, written);
     // The first write with enough room makes the reserve.
     std::fs::remove_file(other)?;
     kv.put("new", "1").await?;
     take_the_rest(directory)?;
     assert_eq!(kv.delete_tree("old").await?, written / 5 * 4);
-    let other = take_the_rest(directory)?;
+    take_the_rest(directory)?;
     kv.compact(kv.list("old").listing().await?.revision).await?;
     kv.put("new", "1").await?;
     kv.close().await?;
     let kv = kvdb::connect(&uri).await?;
     assert_eq!((kv.count("kept").await?, kv.count("old").await?), (written / 5, 0));
-    kv.close().await?;
-    Ok([path, other].into_iter().try_for_each(std::fs::remove_file)?)
+    Ok(())
 }
 
-async fn large_values(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let uri = format!("redb:{}", directory.join("app.redb").display());
+/// A long key: every fifth one is below `kept`, the others are below `old`.
+fn name(n: u64) -> String {
+    format!("{}/{n:0400}", if n.is_multiple_of(5) { "kept" } else { "old" })
+}
+
+/// Another program takes all space that is free between two commits, as a logger does.
+async fn greedy_neighbour(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    let kv = kvdb::connect(&format!("redb:{}?timeout=120s", directory.join("app.redb").display())).await?;
+    for first in (0..5_000).step_by(100) {
+        (first..first + 100).fold(kv.txn(), |txn, n| txn.then(kvdb::txn::put(name(n), "1"))).await?.or_err()?;
+    }
+    let lease = kv.lease(HOUR).await?.id;
+    for _ in 0..100 {
+        take_the_rest(directory)?;
+        kv.lease_keep_alive(&lease, CallOptions::default()).await?;
+        // This writes nothing. When it returns, the writer has finished with the keep-alive.
+        kv.delete("absent").await.unwrap_err();
+    }
+    assert_eq!(kv.delete_tree("old").await?, 4_000);
+    Ok(())
+}
+
+async fn large_values(directory: &Path, durability: &str) -> Result<(), Box<dyn std::error::Error>> {
+    let uri = format!("redb:{}?durability={durability}", directory.join("app.redb").display());
     let kv = kvdb::connect(&uri).await?;
     let value = vec![7_u8; VALUE];
     let mut keys = Vec::new();

@@ -32,6 +32,10 @@ fn main() -> ExitCode {
     let test = |name: &str, run: fn(u64) -> Result<(), Failed>| {
         Trial::test(name, move || run(seed)).with_ignored_flag(without_redb)
     };
+    let on_full_disk = |what: &str, case: &'static str| {
+        Trial::test(format!("F3 a store on a full disk {what} [redb]"), move || full::run(case))
+            .with_ignored_flag(without_redb || !full::is_possible())
+    };
     let tests = vec![
         test("F1 kill -9 loses no acknowledged write and leaves no partial one [redb]", kill::rounds),
         test("F1 kill -9 leaves no partial transaction, and transactions stay serializable [redb]", transfers::rounds),
@@ -39,8 +43,10 @@ fn main() -> ExitCode {
         test("F2 power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 4096)),
         test("F2 power loss at any sync of the journal leaves a file that opens [redb]", power::at_every_sync),
         test("F3 a failed write or fsync poisons the store and never acknowledges [redb]", faults::rounds),
-        test("F3 a full disk refuses writes, and takes deletions and compaction [redb]", full::run)
-            .with_ignored_flag(without_redb || !full::is_possible()),
+        on_full_disk("refuses writes, and takes deletions and compaction", "large_values"),
+        on_full_disk("refuses writes in time with durability=none", "unsynced"),
+        on_full_disk("takes a large deletion, or refuses it alone", "many_keys"),
+        on_full_disk("does not lose its reserve to a program that keeps writing", "greedy_neighbour"),
     ];
     libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
 }
