@@ -152,8 +152,7 @@ impl<'a> Target<'a> {
                 return Err(Failure::of(redb::Error::Io(error.error)).at(&path.display().to_string()).error());
             }
         }
-        // The name must survive a power cut, too. Some systems cannot open directories.
-        let _ = File::open(directory(path)).and_then(|directory| directory.sync_all());
+        file::sync_name(path);
         Ok(())
     }
 }

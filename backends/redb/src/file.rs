@@ -65,6 +65,9 @@ fn open_once(path: &Path, cache_bytes: usize, create: bool) -> Result<Opened, Fa
         _ => name(Failure::of(redb::Error::Io(source))),
     })?;
     refuse_foreign(&file, create).map_err(name)?;
+    if file.metadata().is_ok_and(|found| found.len() == 0) {
+        sync_name(path);
+    }
     let place = Place::new(path, &file).map_err(|source| name(Failure::of(redb::Error::Io(source))))?;
     let database = database(file, Some(Arc::clone(&place)), cache_bytes).map_err(|error| name(Failure::of(error)))?;
     Ok(Opened { database, place: Some(place) })
@@ -80,6 +83,13 @@ pub(crate) fn open_with(storage: impl Storage, cache_bytes: usize) -> Result<Ope
 /// Opens or creates a database in a file.
 pub(crate) fn database(file: File, place: Option<Arc<Place>>, cache_bytes: usize) -> Result<Database, DatabaseError> {
     builder(cache_bytes).create_with_backend(Journaled::new(FileBackend::new(file)?, place))
+}
+
+/// Makes the name of a new file survive a power cut. Errors are ignored, because some systems cannot open directories.
+pub(crate) fn sync_name(path: &Path) {
+    if let Some(directory) = real(path).parent() {
+        let _ = File::open(directory).and_then(|directory| directory.sync_all());
+    }
 }
 
 fn builder(cache_bytes: usize) -> Builder {

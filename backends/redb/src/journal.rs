@@ -111,7 +111,11 @@ impl<S: Storage> Journaled<S> {
         if length >= page.len() as u64 {
             self.storage.read(0, &mut page)?;
         }
-        let Some((begin, epoch)) = find(&page) else { return Ok(Journal::without_records(length)) };
+        let Some((begin, epoch)) = find(&page) else {
+            // A killed process may have changed the length without a sync. The library is about to record it in its header.
+            self.storage.sync_data()?;
+            return Ok(Journal::without_records(length));
+        };
         if begin.checked_add(LENGTH) != Some(length) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the end of the file is missing"));
         }
