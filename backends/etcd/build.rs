@@ -1,11 +1,12 @@
-//! The crate `etcd-client` makes its code from etcd's protocol files with `protoc`: says what to do when it cannot.
+//! Checks that `protoc` works, and prints what to do if not. The crate `etcd-client` needs it to generate code from
+//! etcd's protocol files.
 
 use std::error::Error;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::{env, fs};
 
-/// What those files import, and what a protoc without its include files cannot find.
+/// A test input with an import that etcd's files need. A protoc without its include files cannot compile it.
 const PROBE: &str = "syntax = \"proto3\";\nimport \"google/protobuf/descriptor.proto\";\n";
 
 const WAYS_OUT: &str = "\

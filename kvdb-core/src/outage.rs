@@ -208,7 +208,7 @@ impl Outages {
     }
 }
 
-/// Asks a store until it replies. The calls themselves report the end of the outage.
+/// Probes the store until it replies. The probe reports the end of the outage, as any other call does.
 async fn until_reachable(store: Weak<Engine>) {
     loop {
         tokio::time::sleep(ASK_INTERVAL).await;
@@ -219,10 +219,10 @@ async fn until_reachable(store: Weak<Engine>) {
     }
 }
 
-/// A call without a reply so far. If it is dropped as such, its timeout was over: the store is silent.
+/// A call that waits for its reply. If it is dropped while it waits, it counts as timed out.
 struct Pending<'a> {
     outages: &'a Outages,
-    /// Since when the caller has been waiting without a break.
+    /// The start of the caller's uninterrupted wait.
     since: Instant,
     checked: Instant,
     replied: bool,

@@ -510,7 +510,7 @@ pub trait Portworx: Kvdb {
     /// Returns the whole domain as JSON. It shows one index if the store has ATOMIC_LIST.
     ///
     /// # Errors
-    /// Those of a list. A failed read never returns an empty dump.
+    /// The errors of a list. A failed read never returns an empty dump.
     fn serialize(&self) -> impl Future<Output = Result<Vec<u8>>> + Send {
         KvdbExt::serialize(self)
     }

@@ -57,7 +57,7 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
             Box::pin(faults::lost_replies(a, b))
         });
         add("a position that others changed is not used", |a, b| Box::pin(faults::position_changed(a, b)));
-        add("a lock that was taken away is noticed with the next write", |a, b| Box::pin(faults::lock_taken(a, b)));
+        add("a lost lock is noticed with the next write", |a, b| Box::pin(faults::lock_taken(a, b)));
         add("a write that arrives late writes nothing", |a, b| Box::pin(faults::late(a, b)));
         add("a mirror that lost its lock writes nothing more", |a, b| Box::pin(faults::stale(a, b)));
     }

@@ -40,7 +40,7 @@ impl Shared {
         let made: Created = match self.create(asked).await {
             Ok(reply) => reply.json()?,
             Err(error) => {
-                self.learn_bounds(&error);
+                self.note_bounds(&error);
                 return Err(error);
             }
         };
@@ -72,7 +72,7 @@ impl Shared {
     /// Asks for the bounds of a TTL. It requests a session with an invalid TTL, and the refusal names the bounds.
     pub(crate) async fn ask_bounds(&self) {
         match self.create("1ns".to_owned()).await {
-            Err(error) => self.learn_bounds(&error),
+            Err(error) => self.note_bounds(&error),
             // This server accepts any TTL, so the new session is destroyed.
             Ok(reply) => {
                 if let Ok(Created { id }) = reply.json() {
@@ -82,7 +82,7 @@ impl Shared {
         }
     }
 
-    fn learn_bounds(&self, error: &Error) {
+    fn note_bounds(&self, error: &Error) {
         if let ErrorKind::TtlNotSupported { min, max: Some(max) } = *error.kind() {
             *self.bounds() = Some((min, max));
         }

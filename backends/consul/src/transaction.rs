@@ -27,7 +27,7 @@ pub(crate) enum State {
     Theirs(Arc<str>),
 }
 
-/// What is expected of the key of one op.
+/// The expected state of one operation's key.
 #[derive(Clone, Debug)]
 pub(crate) struct Expected {
     pub(crate) state: State,

@@ -57,7 +57,7 @@ impl Connection {
 /// The body of a reply.
 struct Reply {
     body: Incoming,
-    /// That of the connection, if this is a watch.
+    /// Counts this call among the watches of its connection, if it is one.
     _watch: Option<Arc<()>>,
 }
 
@@ -342,8 +342,8 @@ fn read_status(member: &Member, response: &mut Response<Incoming>) {
     let Some(status) = response.headers().get(Status::GRPC_STATUS) else { return };
     match Code::from_bytes(status.as_bytes()) {
         Code::Unavailable => member.health.failed(),
-        // The token is older than a change of users or roles. The client only renews it if the status code says that it
-        // has expired.
+        // The token is older than a change of users or roles. The client renews a token only after the status code
+        // `Unauthenticated`.
         Code::InvalidArgument if has_message(response, "etcdserver: revision of auth store is old") => {
             let code = HeaderValue::from(Code::Unauthenticated as i32);
             response.headers_mut().insert(Status::GRPC_STATUS, code);

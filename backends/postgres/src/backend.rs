@@ -11,7 +11,7 @@ use kvdb_core::{
 };
 use kvdb_net::future_revision;
 
-use crate::answer::{Call, number, revision};
+use crate::call::{Call, number, revision};
 use crate::client::Client;
 use crate::commit::Writer;
 use crate::config::{PostgresConfig, limits};
@@ -168,8 +168,8 @@ impl Backend for PostgresBackend {
     }
 
     async fn compact(&self, before: Revision) -> Result<()> {
-        let answers = self.0.client()?.ask(Call::new("compact").number(number(before))).await?;
-        let newest = revision(answers.first().ok_or_else(unexpected)?.number);
+        let rows = self.0.client()?.ask(Call::new("compact").number(number(before))).await?;
+        let newest = revision(rows.first().ok_or_else(unexpected)?.number);
         if before > newest { Err(future_revision(newest)) } else { Ok(()) }
     }
 

@@ -10,7 +10,7 @@ use kvdb_core::{Error, Result, Retry};
 use kvdb_net::{Attempts, Call as Kind, Connector, Endpoint, Health, Pool, Server, State, within};
 use rustls::ClientConfig;
 
-use crate::answer::{Answer, Call};
+use crate::call::{Call, ReplyRow};
 use crate::config::{PostgresConfig, SslMode};
 use crate::error::{error, unexpected};
 use crate::link::Link;
@@ -96,11 +96,11 @@ impl Client {
     ///
     /// # Cancel safety
     /// A call that was sent goes on.
-    pub(crate) async fn ask(self: &Arc<Self>, call: Call) -> Result<Vec<Answer>> {
+    pub(crate) async fn ask(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
         let link = self.link().await?;
         // Replies are read in a task, because a caller that stops polling would delay all later replies.
-        let answer = tokio::spawn(async move { link.call(call).await });
-        answer.await.map_err(|_| Gate::closed_error())?.map_err(|source| error(Kind::Read, source))
+        let reply = tokio::spawn(async move { link.call(call).await });
+        reply.await.map_err(|_| Gate::closed_error())?.map_err(|source| error(Kind::Read, source))
     }
 
     /// Returns the connection with the fewest calls on it.

@@ -11,7 +11,7 @@ use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::{Call as Kind, Grouped, Grouping, SharedError};
 use tokio::sync::oneshot;
 
-use crate::answer::{Answer, Call};
+use crate::call::{Call, ReplyRow};
 use crate::client::Client;
 use crate::error::error;
 use crate::link::Link;
@@ -24,7 +24,7 @@ const GROUPING: Grouping = Grouping { calls: 64, bytes: 4 << 20, groups: 2 };
 struct Job {
     call: Call,
     notification: Notification,
-    done: oneshot::Sender<Result<Vec<Answer>>>,
+    done: oneshot::Sender<Result<Vec<ReplyRow>>>,
 }
 
 /// The writes of a handle.
@@ -41,10 +41,10 @@ impl Writer {
     ///
     /// # Cancel safety
     /// A write that was sent goes on.
-    pub(crate) async fn write(&self, call: Call, bytes: usize, notification: Notification) -> Result<Vec<Answer>> {
-        let (done, answer) = oneshot::channel();
+    pub(crate) async fn write(&self, call: Call, bytes: usize, notification: Notification) -> Result<Vec<ReplyRow>> {
+        let (done, reply) = oneshot::channel();
         self.0.add(Job { call, notification, done }, bytes)?;
-        answer.await.map_err(|_| Gate::closed_error())?
+        reply.await.map_err(|_| Gate::closed_error())?
     }
 }
 
@@ -75,7 +75,7 @@ async fn send(client: Arc<Client>, mut jobs: Vec<Job>) {
 /// Sends calls in one go: each is a transaction of its own, which does not wait for the disk. Then `publish` waits for all of
 /// them, and the watches are notified. A single call waits for the disk itself, unless another client is writing.
 async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
-    // Not behind a pooler: a later `publish` could reach another server than the write.
+    // This needs a direct connection: behind a pooler, a later `publish` could reach another server than the write.
     let alone = jobs.len() == 1 && link.is_direct;
     let mut notification = Notification::default();
     let mut calls: Vec<Call> = Vec::with_capacity(jobs.len());
@@ -111,8 +111,8 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
             notify().await;
         }
         call.as_mut().await;
-        let answer = call.as_mut().output_mut().and_then(|answer| answer.as_ref().ok()?.last());
-        is_on_disk = answer.is_some_and(Answer::is_on_disk);
+        let reply = call.as_mut().output_mut().and_then(|reply| reply.as_ref().ok()?.last());
+        is_on_disk = reply.is_some_and(ReplyRow::is_on_disk);
     }
     let mut published = pin!(maybe_done(link.run(publish)));
     if !is_on_disk {
@@ -121,12 +121,12 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
             notify().await;
         }
     }
-    let mut answers = Vec::with_capacity(calls.len());
+    let mut replies = Vec::with_capacity(calls.len());
     for mut call in calls {
         call.as_mut().await;
-        answers.extend(call.as_mut().take_output());
+        replies.extend(call.as_mut().take_output());
     }
-    let is_watched = answers.iter().flatten().any(|answer| !answer.last().is_some_and(Answer::is_unwatched));
+    let is_watched = replies.iter().flatten().any(|reply| !reply.last().is_some_and(ReplyRow::is_unwatched));
     client.watched.store(is_watched, Relaxed);
     if is_watched && !watched {
         notify().await;
@@ -141,23 +141,23 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
         }
     }
     // Behind a pooler, the server can crash between a write and `publish`, which then finds nothing to wait for.
-    let is_undone = |rows: &[Answer]| {
-        let written = rows.last().and_then(Answer::life);
+    let is_undone = |rows: &[ReplyRow]| {
+        let written = rows.last().and_then(ReplyRow::life);
         !link.is_direct && written.is_some() && written != life
     };
     // The reply does not count this client's own watches, so they are woken here.
     if client.signal.has_watches() {
         client.signal.notified(&payload);
     }
-    for (done, answer) in waiting.into_iter().zip(answers) {
-        let answer = match (answer, &lost) {
+    for (done, reply) in waiting.into_iter().zip(replies) {
+        let reply = match (reply, &lost) {
             (Ok(_), Some(lost)) => Err(unsure(lost)),
             (Ok(rows), None) if is_undone(&rows) => {
                 Err(unsure(&Error::new(ErrorKind::Unavailable, "the server stopped before the write was on disk")))
             }
-            (answer, _) => answer.map_err(|source| error(Kind::Write, source)),
+            (reply, _) => reply.map_err(|source| error(Kind::Write, source)),
         };
-        let _ = done.send(answer);
+        let _ = done.send(reply);
     }
 }
 

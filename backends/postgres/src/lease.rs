@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Key, LeaseId, LeaseInfo, Result};
 
-use crate::answer::{Call, duration};
 use crate::backend::Shared;
+use crate::call::{Call, duration};
 use crate::client::Client;
 use crate::config::TTLS;
 use crate::error::{no_lease, unexpected};
@@ -30,14 +30,14 @@ pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseI
 
 pub(crate) async fn keep_alive(client: &Arc<Client>, lease: &LeaseId) -> Result<Duration> {
     let id = lease.number().ok_or_else(|| no_lease(lease))?;
-    let answers = client.ask(Call::new("keep_lease").number(id)).await?;
-    duration(answers.first().and_then(|answer| answer.number)).ok_or_else(|| no_lease(lease))
+    let rows = client.ask(Call::new("keep_lease").number(id)).await?;
+    duration(rows.first().and_then(|row| row.number)).ok_or_else(|| no_lease(lease))
 }
 
 pub(crate) async fn revoke(shared: &Shared, lease: &LeaseId) -> Result<()> {
     let id = lease.number().ok_or_else(|| no_lease(lease))?;
-    let answers = shared.writer()?.write(Call::new("revoke_lease").number(id), 0, Notification::all()).await?;
-    match answers.first().and_then(|answer| answer.number) {
+    let rows = shared.writer()?.write(Call::new("revoke_lease").number(id), 0, Notification::all()).await?;
+    match rows.first().and_then(|row| row.number) {
         Some(0) => Err(no_lease(lease)),
         _ => Ok(()),
     }
@@ -45,10 +45,10 @@ pub(crate) async fn revoke(shared: &Shared, lease: &LeaseId) -> Result<()> {
 
 pub(crate) async fn info(client: &Arc<Client>, lease: &LeaseId) -> Result<LeaseInfo> {
     let id = lease.number().ok_or_else(|| no_lease(lease))?;
-    let mut answers = client.ask(Call::new("lease_info").number(id)).await?.into_iter();
-    let first = answers.next().ok_or_else(|| no_lease(lease))?;
+    let mut rows = client.ask(Call::new("lease_info").number(id)).await?.into_iter();
+    let first = rows.next().ok_or_else(|| no_lease(lease))?;
     let (granted, remaining) = first.ttl().zip(duration(first.number)).ok_or_else(unexpected)?;
-    let mut keys: Vec<Key> = answers.filter_map(|answer| answer.key).collect();
+    let mut keys: Vec<Key> = rows.filter_map(|row| row.key).collect();
     keys.sort_unstable();
     let keys = keys.iter().map(Key::to_string).collect();
     Ok(LeaseInfo::new(granted, remaining, keys))

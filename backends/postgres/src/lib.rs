@@ -3,8 +3,8 @@
 //! The store is a schema with a few tables, and functions that clients call: `sql/001.sql`. Each write is a row of a log in the
 //! order of revisions; a watch is a position in it.
 
-mod answer;
 mod backend;
+mod call;
 mod client;
 mod commit;
 mod config;

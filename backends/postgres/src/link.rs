@@ -18,7 +18,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Config, NoTls, Statement, config};
 
-use crate::answer::{Answer, Call};
+use crate::call::{Call, ReplyRow};
 use crate::client::SILENT;
 use crate::config::SslMode;
 use crate::error::error;
@@ -103,22 +103,22 @@ impl Link {
     }
 
     /// Calls a function of the store.
-    pub(crate) async fn call(&self, call: Call) -> Result<Vec<Answer>, tokio_postgres::Error> {
+    pub(crate) async fn call(&self, call: Call) -> Result<Vec<ReplyRow>, tokio_postgres::Error> {
         self.parse(&call).await;
         self.run(call).await
     }
 
     /// Calls a function of the store. The call is sent when the future is first polled.
-    pub(crate) async fn run(&self, call: Call) -> Result<Vec<Answer>, tokio_postgres::Error> {
+    pub(crate) async fn run(&self, call: Call) -> Result<Vec<ReplyRow>, tokio_postgres::Error> {
         const REPLICA: [SqlState; 2] = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::FEATURE_NOT_SUPPORTED];
-        let answers = self.send(call).await;
-        if answers.as_ref().is_err_and(|error| error.code().is_some_and(|code| REPLICA.contains(code))) {
+        let rows = self.send(call).await;
+        if rows.as_ref().is_err_and(|error| error.code().is_some_and(|code| REPLICA.contains(code))) {
             self.leave();
         }
-        answers
+        rows
     }
 
-    async fn send(&self, call: Call) -> Result<Vec<Answer>, tokio_postgres::Error> {
+    async fn send(&self, call: Call) -> Result<Vec<ReplyRow>, tokio_postgres::Error> {
         let _waiting = Waiting::new(self);
         let kept = match self.parsed().get(call.function) {
             Some(Parsed::Kept(statement)) => Some(statement.clone()),
@@ -131,7 +131,7 @@ impl Link {
             }
             None => self.client.query_typed_raw(&call.sql(&self.schema), call.arguments).await?,
         };
-        rows.map(|row| Answer::read(&row?)).try_collect().await
+        rows.map(|row| ReplyRow::read(&row?)).try_collect().await
     }
 
     /// Makes the server keep the parsed statement of a function that is called a second time. Parsing it for each call

@@ -8,7 +8,7 @@ use kvdb_core::{KeyRange, Page, Result, Revision, Scan};
 use kvdb_net::{compacted, successor};
 use tokio_postgres::types::Type;
 
-use crate::answer::{Answer, Call, number};
+use crate::call::{Call, ReplyRow, number};
 use crate::client::Client;
 use crate::error::unexpected;
 use crate::program::{COUNT, bounds, flags, limit, page};
@@ -59,30 +59,30 @@ impl Listing {
             .number(i64::try_from(self.scan.page_bytes.max(1)).unwrap_or(i64::MAX))
             .flag(self.scan.reverse)
             .with(flags, Type::INT4);
-        let mut answers = self.client.ask(call).await?.into_iter();
-        let now = answers.next().ok_or_else(unexpected)?.horizon();
+        let mut rows = self.client.ask(call).await?.into_iter();
+        let now = rows.next().ok_or_else(unexpected)?.horizon();
         let revision = match self.begun {
             None => readable(at, &now)?,
             // A list that has begun goes on while its rows exist.
             Some((revision, _)) if revision < now.pruned || revision > now.newest => return Err(compacted(now.oldest)),
             Some((revision, _)) => revision,
         };
-        let last = answers.next_back().ok_or_else(unexpected)?;
-        let answers: Vec<Answer> = answers.collect();
+        let last = rows.next_back().ok_or_else(unexpected)?;
+        let rows: Vec<ReplyRow> = rows.collect();
         let count = match self.begun {
             Some((_, count)) => count.and_then(|count| i64::try_from(count).ok()),
             None => last.number,
         };
-        let found = i64::try_from(answers.len()).unwrap_or(i64::MAX);
+        let found = i64::try_from(rows.len()).unwrap_or(i64::MAX);
         self.left = self.left.map(|left| left - found);
-        if let Some(key) = answers.last().and_then(|row| row.key.as_ref()) {
+        if let Some(key) = rows.last().and_then(|row| row.key.as_ref()) {
             if self.scan.reverse {
                 self.rest.1 = key.as_bytes().to_vec();
             } else {
                 self.rest.0 = successor(key.as_bytes());
             }
         }
-        let page = page(answers, &self.scan, count, revision);
+        let page = page(rows, &self.scan, count, revision);
         self.begun = Some((revision, page.count));
         Ok((page, last.part != 0 && self.left != Some(0)))
     }

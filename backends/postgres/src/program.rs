@@ -10,7 +10,7 @@ use kvdb_core::{
 use kvdb_net::half_open;
 use tokio_postgres::types::Type;
 
-use crate::answer::{Answer, Blob, Call, number, revision};
+use crate::call::{Blob, Call, ReplyRow, number, revision};
 use crate::config::KEY_BYTES;
 use crate::error::unexpected;
 use crate::signal::Notification;
@@ -292,28 +292,28 @@ fn index(length: usize) -> i32 {
 }
 
 /// The rows that `write` returned, by operation.
-struct Answers {
+struct ReplyRows {
     /// Whether the conditions of the outermost transaction held, and the revision after it.
     succeeded: bool,
     revision: Revision,
-    rows: HashMap<i32, Vec<Answer>>,
+    rows: HashMap<i32, Vec<ReplyRow>>,
     /// The last transaction and operation that were visited.
     txn: i32,
     op: i32,
 }
 
-impl Answers {
-    fn read(answers: Vec<Answer>) -> Result<Self> {
-        let mut rows: HashMap<i32, Vec<Answer>> = HashMap::new();
-        for answer in answers {
-            rows.entry(answer.op).or_default().push(answer);
+impl ReplyRows {
+    fn read(reply: Vec<ReplyRow>) -> Result<Self> {
+        let mut rows: HashMap<i32, Vec<ReplyRow>> = HashMap::new();
+        for row in reply {
+            rows.entry(row.op).or_default().push(row);
         }
         let whole = rows.remove(&0).and_then(|mut rows| rows.pop()).ok_or_else(mismatched)?;
         Ok(Self { succeeded: whole.part != 0, revision: revision(whole.number), rows, txn: 0, op: 0 })
     }
 
     /// The rows of the next operation: its result, then what belongs to it.
-    fn next(&mut self) -> Option<(Answer, Vec<Answer>)> {
+    fn next(&mut self) -> Option<(ReplyRow, Vec<ReplyRow>)> {
         self.op += 1;
         let mut rows = self.rows.remove(&self.op)?;
         let first = rows.remove(0);
@@ -386,12 +386,12 @@ impl Answers {
     }
 }
 
-fn removed(result: &Answer) -> u64 {
+fn removed(result: &ReplyRow) -> u64 {
     result.number.unwrap_or_default().unsigned_abs()
 }
 
 /// The page with the entries or names of these rows.
-pub(crate) fn page(rows: Vec<Answer>, scan: &Scan, count: Option<i64>, revision: Revision) -> Page {
+pub(crate) fn page(rows: Vec<ReplyRow>, scan: &Scan, count: Option<i64>, revision: Revision) -> Page {
     let mut page = Page { count: count.map(i64::unsigned_abs), revision, ..Page::default() };
     if scan.keys_only {
         page.names = rows.into_iter().filter_map(|row| row.key).collect();
@@ -403,18 +403,18 @@ pub(crate) fn page(rows: Vec<Answer>, scan: &Scan, count: Option<i64>, revision:
 }
 
 /// Returns the outcome of a batch.
-pub(crate) fn outcome(batch: &Batch, answers: Vec<Answer>) -> Result<Outcome> {
-    let mut answers = Answers::read(answers)?;
-    if !answers.succeeded {
+pub(crate) fn outcome(batch: &Batch, reply: Vec<ReplyRow>) -> Result<Outcome> {
+    let mut reply = ReplyRows::read(reply)?;
+    if !reply.succeeded {
         return Ok(Outcome::Conflict);
     }
-    let results = batch.ops.iter().map(|op| answers.write(op)).collect::<Result<_>>()?;
-    Ok(Outcome::Committed { revision: answers.revision, results })
+    let results = batch.ops.iter().map(|op| reply.write(op)).collect::<Result<_>>()?;
+    Ok(Outcome::Committed { revision: reply.revision, results })
 }
 
 /// Returns the reply to a transaction.
-pub(crate) fn reply(txn: &NativeTxn, answers: Vec<Answer>) -> Result<NativeReply> {
-    Answers::read(answers)?.reply(txn, true)
+pub(crate) fn reply(txn: &NativeTxn, reply: Vec<ReplyRow>) -> Result<NativeReply> {
+    ReplyRows::read(reply)?.reply(txn, true)
 }
 
 /// Returns the error for rows that do not fit the request. The writes may still have been applied.

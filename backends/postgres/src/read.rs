@@ -6,7 +6,7 @@ use kvdb_core::{Fetched, Key, Read, Result, Revision};
 use kvdb_net::{compacted, future_revision};
 use tokio_postgres::types::Type;
 
-use crate::answer::{Blob, Call, Horizon, number};
+use crate::call::{Blob, Call, Horizon, number};
 use crate::client::Client;
 use crate::error::unexpected;
 
@@ -14,14 +14,14 @@ use crate::error::unexpected;
 pub(crate) async fn get(client: &Arc<Client>, keys: &[Key], read: &Read) -> Result<Vec<Fetched>> {
     let wanted: Vec<Blob> = keys.iter().map(|key| Blob(key.clone().into_bytes())).collect();
     let call = Call::new("get").with(wanted, Type::BYTEA_ARRAY).number(read.at.map(number));
-    let mut answers = client.ask(call).await?.into_iter();
-    let now = answers.next().ok_or_else(unexpected)?.horizon();
+    let mut rows = client.ask(call).await?.into_iter();
+    let now = rows.next().ok_or_else(unexpected)?.horizon();
     let revision = readable(read.at, &now)?;
     let mut fetched: Vec<Fetched> = keys.iter().map(|_| Fetched { entry: None, revision }).collect();
-    for answer in answers {
-        let index = usize::try_from(answer.op).unwrap_or_default().wrapping_sub(1);
+    for row in rows {
+        let index = usize::try_from(row.op).unwrap_or_default().wrapping_sub(1);
         if let (Some(fetched), Some(key)) = (fetched.get_mut(index), keys.get(index)) {
-            fetched.entry = Some(answer.entry(key.clone(), None));
+            fetched.entry = Some(row.entry(key.clone(), None));
         }
     }
     Ok(fetched)

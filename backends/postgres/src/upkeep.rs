@@ -12,7 +12,7 @@ use kvdb_core::{ErrorKind, Result, Revision};
 use kvdb_net::{Call as Kind, backoff};
 use tokio::time::{Instant, sleep};
 
-use crate::answer::{Answer, Call, Horizon, number};
+use crate::call::{Call, Horizon, ReplyRow, number};
 use crate::client::{Client, SILENT};
 use crate::error::{error, unexpected};
 use crate::link::Link;
@@ -127,8 +127,8 @@ impl Upkeep {
             }
             let pause = if self.on_duty { TICK } else { ASK.mul_f64(rand::random_range(0.8..1.2)) };
             if is_due(&mut self.asked, pause) {
-                let answers = link.call(Call::new("on_duty").number(self.client)).await.map_err(failed)?;
-                self.on_duty = answers.first().and_then(|answer| answer.number) == Some(1);
+                let rows = link.call(Call::new("on_duty").number(self.client)).await.map_err(failed)?;
+                self.on_duty = rows.first().and_then(|row| row.number) == Some(1);
                 if self.on_duty {
                     expire(link).await?;
                 }
@@ -158,7 +158,7 @@ impl Upkeep {
         let start = Instant::now();
         while now.pruned < goal && start.elapsed() < SLICES {
             let slice = Call::new("prune").number(number(goal)).number(REVISIONS);
-            let reached = client.ask(slice).await?.first().and_then(|answer| answer.number).ok_or_else(unexpected)?;
+            let reached = client.ask(slice).await?.first().and_then(|row| row.number).ok_or_else(unexpected)?;
             if reached <= number(now.pruned) {
                 break;
             }
@@ -216,16 +216,16 @@ fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
 
 /// Asks which revisions can be read.
 pub(crate) async fn horizon(client: &Arc<Client>) -> Result<Horizon> {
-    let answers = client.ask(Call::new("read_horizon")).await?;
-    answers.first().map(Answer::horizon).ok_or_else(unexpected)
+    let rows = client.ask(Call::new("read_horizon")).await?;
+    rows.first().map(ReplyRow::horizon).ok_or_else(unexpected)
 }
 
 /// Deletes the keys of all leases that have expired.
 pub(crate) async fn expire(link: &Link) -> Result<()> {
     let failed = |source| error(Kind::Read, source);
     loop {
-        let answers = link.call(Call::new("expire_leases").number(LEASES)).await.map_err(failed)?;
-        let ended = answers.first().and_then(|answer| answer.number).ok_or_else(unexpected)?;
+        let rows = link.call(Call::new("expire_leases").number(LEASES)).await.map_err(failed)?;
+        let ended = rows.first().and_then(|row| row.number).ok_or_else(unexpected)?;
         // This also publishes the writes of clients that died before they could do it.
         link.call(Call::new("publish")).await.map_err(failed)?;
         if ended > 0 {

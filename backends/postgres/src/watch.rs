@@ -9,7 +9,7 @@ use kvdb_net::{Batches, Source, compacted, feed};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::answer::{Answer, Call, number};
+use crate::call::{Call, ReplyRow, number};
 use crate::client::Client;
 use crate::error::unexpected;
 use crate::program::bounds;
@@ -101,22 +101,22 @@ impl Follower {
             .number(ROWS)
             .number(BYTES)
             .flag(self.previous);
-        let mut answers = self.client.ask(call).await?.into_iter().peekable();
-        let now = answers.next().ok_or_else(unexpected)?.horizon();
+        let mut rows = self.client.ask(call).await?.into_iter().peekable();
+        let now = rows.next().ok_or_else(unexpected)?.horizon();
         if self.position.0 < number(now.pruned) {
             return Err(compacted(now.oldest));
         }
         let mut more = false;
-        while let Some(answer) = answers.next() {
-            if answer.op < 0 {
-                more = answer.part != 0;
+        while let Some(row) = rows.next() {
+            if row.op < 0 {
+                more = row.part != 0;
                 break;
             }
-            let revision = answer.modified();
-            self.position = (number(revision), answer.op - 1);
+            let revision = row.modified();
+            self.position = (number(revision), row.op - 1);
             self.late = Instant::now() + LOOK;
-            let before = answers.next_if(|next| next.part == 1 && next.op == answer.op);
-            self.batches.push(revision, change(answer, before, self.previous)?)?;
+            let before = rows.next_if(|next| next.part == 1 && next.op == row.op);
+            self.batches.push(revision, change(row, before, self.previous)?)?;
         }
         self.look = more;
         if !more {
@@ -132,12 +132,12 @@ impl Follower {
 }
 
 /// The change that a row of the log describes. A deletion always has the previous entry.
-fn change(answer: Answer, before: Option<Answer>, wanted: bool) -> Result<Change> {
-    let key: Key = answer.key.clone().ok_or_else(unexpected)?;
+fn change(row: ReplyRow, before: Option<ReplyRow>, wanted: bool) -> Result<Change> {
+    let key: Key = row.key.clone().ok_or_else(unexpected)?;
     let previous = before.map(|before| before.entry(key.clone(), None));
-    let revision: Revision = answer.modified();
-    Ok(match answer.number {
-        Some(0) => Change::Put { entry: answer.entry(key, None), previous: previous.filter(|_| wanted) },
+    let revision: Revision = row.modified();
+    Ok(match row.number {
+        Some(0) => Change::Put { entry: row.entry(key, None), previous: previous.filter(|_| wanted) },
         state => Change::Delete { key, revision, expired: state == Some(2), previous },
     })
 }

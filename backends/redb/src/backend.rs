@@ -87,7 +87,7 @@ impl RedbBackend {
     /// Opens the store as [`RedbBackend::open`] does, with another clock.
     ///
     /// # Errors
-    /// Those of [`RedbBackend::open`].
+    /// The errors of [`RedbBackend::open`].
     pub async fn open_with_clock(path: impl AsRef<Path>, config: RedbConfig, clock: Arc<dyn Clock>) -> Result<Self> {
         let path: PathBuf = path.as_ref().to_owned();
         let (cache, create, at) = (config.cache_bytes, config.create, path.clone());
@@ -109,7 +109,7 @@ impl RedbBackend {
     /// Opens the store in a storage that is not a file, such as one that fails on purpose in a test.
     ///
     /// # Errors
-    /// Those of [`RedbBackend::open`].
+    /// The errors of [`RedbBackend::open`].
     pub async fn open_with(storage: impl Storage, config: RedbConfig, clock: Arc<dyn Clock>) -> Result<Self> {
         let cache = config.cache_bytes;
         Self::start(move || file::open_with(storage, cache), None, config, clock).await
@@ -138,7 +138,7 @@ impl RedbBackend {
 impl Drop for RedbBackend {
     fn drop(&mut self) {
         self.gate.close();
-        // Not joined: a drop must not wait for the disk.
+        // The thread is not joined, because a drop must not wait for the disk.
         drop(self.thread.end(&self.store));
     }
 }

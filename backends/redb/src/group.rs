@@ -137,7 +137,7 @@ pub(crate) fn carry_out(
             Ok(())
         }
         Err(failure) => {
-            // Before the replies, so that every call after one of them fails, too.
+            // The store is marked as failed before the replies are sent, so every later call fails, too.
             store.end(Phase::Failed(failure.clone()));
             responses.into_iter().for_each(|response| response.send(Some(&failure)));
             Err(failure)

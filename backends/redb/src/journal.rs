@@ -3,7 +3,7 @@
 //! A commit changes some six pages in different places of the file. A disk needs much longer to sync them than to sync
 //! the same bytes in sequence. So what a commit writes is also appended to the journal at the end of the file, and only
 //! that part is synced. The pages themselves are synced when the journal is full, and when the store is closed, which
-//! removes the journal. The first page of the file says where the journal is.
+//! removes the journal. The first page of the file contains the position of the journal.
 //!
 //! After a power cut, opening the file writes the content of the journal to the pages. Then the file has all that was
 //! written before the last sync, and any part of what was written later. The storage library expects no more of a disk.
@@ -34,10 +34,10 @@ const BLOCK: usize = 4096;
 
 /// What a file store needs of its storage.
 pub trait Storage: StorageBackend {
-    /// Writes and syncs this range. What else was written does not have to be synced.
+    /// Writes and syncs this range. Other writes do not have to be synced.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The errors of the system.
     fn write_synced(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.write(offset, data)?;
         self.sync_data()
@@ -65,7 +65,7 @@ struct Journal {
     records: Option<Records>,
     /// Syncs without a journal.
     syncs: u32,
-    /// What was written since the last sync.
+    /// The writes since the last sync.
     record: Record,
     /// A call has failed. The system reports the loss of a page once, and the next sync succeeds without it. So the journal
     /// must stay, for the next open.
@@ -104,7 +104,7 @@ impl<S: Storage> Journaled<S> {
         done
     }
 
-    /// Writes what is in the journal to its place, and removes the journal.
+    /// Applies the journal's records to the pages of the file, and removes the journal.
     fn recover(&self) -> io::Result<Journal> {
         let length = self.storage.len()?;
         let mut page = vec![0; BLOCK];
@@ -179,7 +179,7 @@ impl<S: Storage> Journaled<S> {
         Ok(())
     }
 
-    /// Removes the journal, if there is one, after everything in it is in its place.
+    /// Syncs the pages and then removes the journal, if there is one.
     fn remove(&self, journal: &mut Journal) -> io::Result<()> {
         if journal.records.take().is_some() {
             self.storage.sync_data()?;

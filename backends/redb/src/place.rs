@@ -107,7 +107,7 @@ impl Place {
     /// Writes and syncs this range of the file. The disk is not asked for what else was written.
     ///
     /// # Errors
-    /// Those of the system. `Unsupported` if it can only sync a whole file.
+    /// The errors of the system. `Unsupported` if it can only sync a whole file.
     #[cfg(target_os = "linux")]
     pub(crate) fn write_synced(&self, mut offset: u64, mut data: &[u8]) -> io::Result<()> {
         use rustix::io::{Errno, ReadWriteFlags, pwritev2};

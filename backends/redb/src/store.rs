@@ -20,7 +20,7 @@ pub(crate) type LogView = Arc<ReadOnlyTable<(u64, u32), &'static [u8]>>;
 
 /// What readers share with the writer thread.
 ///
-/// `published` is the only lock. Only the writer thread changes what is in it, for moments, after the data is on disk.
+/// `published` is the only lock. Only the writer thread locks it for writing, briefly, after the data is on disk.
 /// No reader reads the file while it holds the lock.
 pub(crate) struct FileStore {
     published: RwLock<Published>,

@@ -180,7 +180,7 @@ async fn one_handle_has_the_file_and_drop_gives_it_back() {
 }
 
 #[tokio::test]
-async fn a_wrong_path_says_what_to_do_and_touches_nothing() {
+async fn a_wrong_path_explains_what_to_do_and_touches_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name);
     std::fs::write(at("notes.txt"), "do not touch").unwrap();

@@ -88,7 +88,7 @@ impl Shared {
         let known = *self.known_bounds();
         match known {
             Some(bounds) => Ok(bounds),
-            None => self.learn_bounds().await,
+            None => self.probe_bounds().await,
         }
     }
 
@@ -101,7 +101,7 @@ impl Shared {
     }
 
     /// Asks the servers for the bounds.
-    pub(crate) async fn learn_bounds(&self) -> Result<(Duration, Duration)> {
+    pub(crate) async fn probe_bounds(&self) -> Result<(Duration, Duration)> {
         let bounds = self.sessions.settings.ask_bounds().await?;
         *self.known_bounds() = Some(bounds);
         Ok(bounds)
@@ -123,7 +123,7 @@ impl ZooKeeperBackend {
             bounds: Mutex::default(),
         });
         let (bounds, status, session) =
-            join3(shared.learn_bounds(), admin::status(&shared.sessions.settings), shared.sessions.client()).await;
+            join3(shared.probe_bounds(), admin::status(&shared.sessions.settings), shared.sessions.client()).await;
         for refusal in [bounds.err(), session.err()].into_iter().flatten() {
             // If no server replied, the usual bounds apply until a grant asks again.
             if refusal.retry() == Retry::Never {

@@ -55,8 +55,7 @@ pub(crate) fn explain(call: Call, cause: Cause) -> Error {
     Failure::new(kind, effect, message).error(call).with_source(cause)
 }
 
-/// Whether a call failed because its connection broke. What was read before from that connection cannot be used any
-/// more.
+/// Returns whether a call failed because its connection broke. Earlier reads from that connection are then invalid.
 pub(crate) fn is_lost(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout)
 }

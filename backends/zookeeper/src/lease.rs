@@ -193,7 +193,7 @@ impl Shared {
             if client.session_timeout() != ttl {
                 drop(client);
                 // The servers' bounds have changed.
-                return Err(clamped(self.learn_bounds().await?));
+                return Err(clamped(self.probe_bounds().await?));
             }
             let id = client.session_id().0;
             let session = Arc::new(Session { client, id });

@@ -22,7 +22,7 @@ use crate::path;
 /// The prefix of the names of znodes that a multi creates and deletes again.
 const PROBE: &str = "_kvdb-";
 
-/// What was read of the keys of a batch. Their generations and the directories above them were read first.
+/// The keys of a batch as they were read. Their generations and the directories above them were read first.
 #[derive(Debug, Default)]
 pub(crate) struct View {
     /// The versions; `None` if the node does not exist.

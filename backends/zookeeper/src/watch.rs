@@ -318,7 +318,7 @@ impl Follower {
         self.registration = None;
         self.pending = Pending::default();
         let client = self.shared.sessions.client().await?;
-        // Both requests are sent before either is awaited. What is read after them is not older than this call.
+        // Both requests are sent before either is awaited. Later reads return no state older than this call.
         let watching = client.watch(&self.root, AddWatchMode::PersistentRecursive);
         let caught_up = self.shared.sessions.catch_up(&client);
         let watcher = reply(Call::Read, watching).await?;
@@ -415,7 +415,7 @@ impl Follower {
             }
             let moved = self.pending.moved(snapshot.last, &replies);
             snapshot.last = moved.as_ref().map_or(snapshot.last, |moved| moved.to);
-            // Of several requests, the first can be older than the newest write that the last one shows.
+            // If the read took several requests, the first reply can miss a write that the last reply shows.
             let shown = at_once && moved.as_ref().is_none_or(|moved| moved.shown);
             missing = self.pending.take_up_to(snapshot.last, shown, &replies);
             missing.iter().for_each(|value_node| drop(snapshot.nodes.remove(value_node)));

@@ -21,7 +21,7 @@ pub enum Failure {
     Refused {
         /// The kind in JSON.
         kind: &'static str,
-        /// What was refused, and what to do instead.
+        /// The refused action, and what to do instead.
         message: String,
     },
     /// The arguments make no sense.

@@ -22,7 +22,7 @@ pub(crate) mod supervisor;
 use processes::{Processes, marked};
 use supervisor::Supervisor;
 
-/// What is held while a command runs.
+/// A resource, such as a lock, that is held while a command runs.
 pub(crate) trait Held {
     /// The name for error messages.
     fn name(&self) -> &str;

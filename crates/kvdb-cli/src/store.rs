@@ -75,7 +75,7 @@ pub(crate) fn not_opened(uri: &str, error: Error) -> Failure {
     Error::new(ErrorKind::UnknownBackend, message).with_operation(Operation::Connect).into()
 }
 
-/// Who has the file of a store open, or how to find out.
+/// Returns a text that names the process that has the store's file open, or explains how to find it.
 fn file_owner(uri: &str) -> String {
     let path = uri.split('?').next().and_then(|place| place.split_once(':')).map_or("", |(_, path)| path);
     let path = Path::new(path.strip_prefix("//").unwrap_or(path));
@@ -196,7 +196,7 @@ impl Context {
         let started = Instant::now();
         let kv = loop {
             match self.connect(uri, options.clone()).await {
-                // No event is sent when the file is free.
+                // This polls, because there is no notification when the other process closes the file.
                 Err(error) if *error.kind() == ErrorKind::AlreadyOpen && started.elapsed() < wait => {
                     tokio::time::sleep(FILE_RETRY.min(wait.saturating_sub(started.elapsed()))).await;
                 }

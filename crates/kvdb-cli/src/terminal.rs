@@ -1,4 +1,4 @@
-//! What is shown only at a terminal: a question and a progress bar.
+//! Output that appears only at a terminal: a question and a progress bar.
 
 use std::io::{IsTerminal as _, Write as _, stderr, stdin};
 

@@ -54,7 +54,7 @@ pub type KVTransform<K, V, E> = Box<dyn Fn(&[u8], &[u8]) -> Result<(K, V), E> + 
 /// [`PersistentLease::ready`] and [`wait_for`] do.
 ///
 /// # Errors
-/// Those of [`PersistentLease::new`].
+/// The errors of [`PersistentLease::new`].
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing is left.
@@ -75,7 +75,7 @@ pub async fn new_persistent_lease(client: &Handle, key: &str, val: &str, ttl: Du
 /// ```
 ///
 /// # Errors
-/// Those of [`recipes::watch_prefix`].
+/// The errors of [`recipes::watch_prefix`].
 pub fn watch_prefix<K, V, E>(
     client: &Handle,
     prefix: &str,
@@ -92,7 +92,7 @@ where
 /// Waits until `key` exists, or until it does not exist if `exists` is false.
 ///
 /// # Errors
-/// Those of [`recipes::wait_for`].
+/// The errors of [`recipes::wait_for`].
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing is left.

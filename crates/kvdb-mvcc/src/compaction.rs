@@ -64,7 +64,7 @@ impl Retention {
 
 /// The revisions that unfinished lists and snapshots still read. Nothing that they need is dropped.
 ///
-/// Its lock is taken for moments, after the lock of the index and never before it.
+/// Its lock is held only briefly. Take it after the lock of the index, never before it.
 #[derive(Debug, Default)]
 pub struct Pins(Mutex<PinTable>);
 
@@ -182,8 +182,8 @@ impl<V: Payload> Mvcc<V> {
     }
 }
 
-/// What pruning drops of a chain: a number of older versions, and also the last version if it is a deletion and no
-/// other is left.
+/// The versions that pruning removes from a chain: a number of older ones, and also the last one if it is a deletion
+/// and no other is left.
 struct Pruned {
     older: usize,
     last: bool,

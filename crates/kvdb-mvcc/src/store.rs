@@ -63,7 +63,7 @@ pub trait Store: Send + Sync + 'static {
     /// Loads the value of a version that was in the index together with `view`. Called without the lock.
     ///
     /// # Errors
-    /// Those of the storage.
+    /// The errors of the storage.
     fn load(&self, view: &Self::View, meta: &Meta, value: Self::Value) -> Result<Bytes>;
 
     /// The store's clock.

@@ -36,7 +36,7 @@ impl Attempts {
     /// waits for the lock, returns that error.
     ///
     /// # Errors
-    /// Those of `attempt`.
+    /// The errors of `attempt`.
     pub async fn make<T: Send + 'static>(
         &self,
         present: impl FnOnce() -> Option<T>,

@@ -97,7 +97,7 @@ impl Connector {
     /// Connects, TLS included. Call it inside [`within`], together with the first exchange of the store's protocol.
     ///
     /// # Errors
-    /// That of the last address, if the host has several.
+    /// The error of the last address, if the host has several.
     ///
     /// # Cancel safety
     /// A dropped future leaves nothing.
@@ -155,7 +155,7 @@ impl ConnectError {
 /// Gives an attempt to connect a time limit.
 ///
 /// # Errors
-/// That of the attempt, or [`ConnectError::Timeout`].
+/// The error of the attempt, or [`ConnectError::Timeout`].
 pub async fn within<T, E: From<ConnectError>>(
     limit: Duration,
     attempt: impl Future<Output = Result<T, E>>,

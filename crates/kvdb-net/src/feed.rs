@@ -1,4 +1,4 @@
-//! Feeds: changes joined to one batch for each revision, and pauses before a feed connects again.
+//! Feeds: one batch of changes for each revision, and the backoff before a feed reconnects.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub fn feed(source: impl Source) -> BoxStream<'static, Result<Changes>> {
     }))
 }
 
-/// Returns the pauses between a feed's attempts to reconnect.
+/// Returns the backoff between a feed's attempts to reconnect.
 #[must_use]
 pub const fn backoff() -> Backoff {
     Backoff::between(Duration::from_millis(20), Duration::from_secs(2))

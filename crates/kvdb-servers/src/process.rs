@@ -104,12 +104,12 @@ impl Process {
     /// Waits until it has ended; `None` if it has not within `deadline`.
     ///
     /// # Errors
-    /// Of the system, if it cannot be asked.
+    /// The error of the operating system, if the state of the process cannot be read.
     pub fn exited(&self, deadline: Duration) -> io::Result<Option<ExitStatus>> {
         wait::until(deadline, || lock(&self.child).try_wait())
     }
 
-    /// The end of its log, 4 KiB at most; of one that cannot be read, why.
+    /// Returns the last 4 KiB of its log at most, or the reason why the log cannot be read.
     #[must_use]
     pub fn log_tail(&self) -> String {
         tail(&self.log).unwrap_or_else(|e| format!("(no log: {e})"))

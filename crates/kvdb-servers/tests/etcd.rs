@@ -139,7 +139,7 @@ fn clients_get_the_address_of_the_proxy_and_etcdctl_does_not_use_it() {
 }
 
 #[test]
-fn a_member_that_cannot_start_says_why() {
+fn a_member_that_cannot_start_reports_why() {
     let error = Etcd::start(EtcdSetup::default().extra_args(["--no-such-flag"])).unwrap_err().to_string();
     assert!(error.contains("no-such-flag"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Servers die with who started them, and a port that replies is not taken for a server of ours.
+//! Servers end with the process that started them. Another program on a server's port is not mistaken for that server.
 
 #![allow(clippy::unwrap_used)]
 

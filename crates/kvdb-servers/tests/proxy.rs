@@ -103,7 +103,7 @@ fn a_cut_resets_and_refuses_until_healed() {
 }
 
 #[test]
-fn a_stalled_connection_says_nothing_and_then_goes_on() {
+fn a_stalled_connection_sends_nothing_and_then_goes_on() {
     let server = echo();
     let proxy = Proxy::start(server.port).unwrap();
     let old = connect(&proxy);

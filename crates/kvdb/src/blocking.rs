@@ -132,7 +132,7 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// Those of the call.
+    /// The errors of the call.
     pub fn wait<T, F, R>(&self, call: F) -> Result<T>
     where
         T: Send + 'static,
@@ -158,7 +158,7 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// Those of a read.
+    /// The errors of a read.
     pub fn get(&self, key: &str) -> Result<Option<KvPair>> {
         let key = key.to_owned();
         self.wait(|kv| async move { kv.get(&key).await })
@@ -167,7 +167,7 @@ impl Store {
     /// Writes a key.
     ///
     /// # Errors
-    /// Those of a write.
+    /// The errors of a write.
     pub fn put(&self, key: &str, value: impl IntoValue) -> Result<KvPair> {
         let (key, value) = (key.to_owned(), value.into_value());
         self.wait(|kv| async move { kv.put(&key, value).await })
@@ -185,7 +185,7 @@ impl Store {
     /// Deletes all keys below a prefix and returns their number.
     ///
     /// # Errors
-    /// Those of a write.
+    /// The errors of a write.
     pub fn delete_tree(&self, prefix: &str) -> Result<u64> {
         let prefix = prefix.to_owned();
         self.wait(|kv| async move { kv.delete_tree(&prefix).await })
@@ -202,7 +202,7 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     pub fn list(&self, prefix: &str) -> Result<Vec<KvPair>> {
         let prefix = prefix.to_owned();
         self.wait(|kv| async move { kv.list(&prefix).await })
@@ -211,7 +211,7 @@ impl Store {
     /// Lists the names of the first level below a prefix, sorted.
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     pub fn keys(&self, prefix: &str) -> Result<Vec<String>> {
         let prefix = prefix.to_owned();
         self.wait(|kv| async move { kv.keys(&prefix).await })
@@ -228,7 +228,7 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     pub fn snapshot(&self, prefixes: &[&str]) -> Result<Snapshot> {
         let prefixes: Vec<String> = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
         self.wait(|kv| async move {
@@ -266,7 +266,7 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// Those of a watch.
+    /// The errors of a watch.
     pub fn watch_tree(&self, prefix: &str) -> Result<Watch> {
         let prefix = prefix.to_owned();
         let watch =
@@ -277,7 +277,7 @@ impl Store {
     /// Closes the handle: releases its leases and locks and ends its watches. Later calls return `Closed`.
     ///
     /// # Errors
-    /// Those of ending the leases.
+    /// The errors of ending the leases.
     pub fn close(&self) -> Result<()> {
         self.wait(|kv| async move { kv.close().await })
     }

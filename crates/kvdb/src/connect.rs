@@ -60,7 +60,7 @@ pub async fn new(name: &str, domain: &str, endpoints: &[&str], options: Options)
 /// ```
 ///
 /// # Errors
-/// Those of [`new`]; `InvalidConfig` for an invalid URI.
+/// The errors of [`new`]; `InvalidConfig` for an invalid URI.
 ///
 /// # Cancel safety
 /// As [`new`].
@@ -80,7 +80,7 @@ pub async fn connect(uri: &str) -> Result<Handle> {
 /// ```
 ///
 /// # Errors
-/// Those of [`connect`].
+/// The errors of [`connect`].
 ///
 /// # Cancel safety
 /// As [`new`].
@@ -129,7 +129,7 @@ pub struct Version {
 /// ```
 ///
 /// # Errors
-/// Those of [`connect`].
+/// The errors of [`connect`].
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing is left.
@@ -149,7 +149,7 @@ pub async fn version_at(uri: &str, options: Options) -> Result<Version> {
 /// ```
 ///
 /// # Errors
-/// Those of [`new`].
+/// The errors of [`new`].
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing is left.

@@ -6,7 +6,7 @@ use tokio::runtime;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-/// The pauses of the engine.
+/// The default backoff of the engine.
 const FIRST: Duration = Duration::from_millis(5);
 const LONGEST: Duration = Duration::from_millis(500);
 
@@ -24,12 +24,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses of 5 to 500 ms.
+    /// Creates a backoff that grows from 5 to 500 ms.
     pub(crate) const fn new() -> Self {
         Self::between(FIRST, LONGEST)
     }
 
-    /// Pauses of these lengths.
+    /// Creates a backoff that grows between these two durations.
     #[must_use]
     pub const fn between(first: Duration, longest: Duration) -> Self {
         Self { first, longest, pause: first, until: None }

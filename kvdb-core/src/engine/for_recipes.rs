@@ -27,7 +27,7 @@ impl Engine {
     /// Runs a future as if it were awaited in that runtime, so that it can use timers on any thread.
     ///
     /// # Errors
-    /// Those of the future; `Closed` if the runtime has ended.
+    /// The errors of the future; `Closed` if the runtime has ended.
     pub async fn within<T>(&self, future: impl Future<Output = Result<T>>) -> Result<T> {
         self.core.within(future).await
     }
@@ -54,7 +54,7 @@ impl Engine {
     /// Checks a put under a lease of this TTL without asking the store.
     ///
     /// # Errors
-    /// Those of the put that do not need the store.
+    /// The errors of the put that do not need the store.
     pub fn check_leased(&self, key: &str, value: &Bytes, ttl: Duration) -> Result<()> {
         let check = || {
             self.core.ensure_open()?;
@@ -68,7 +68,7 @@ impl Engine {
     /// Checks a lock call without asking the store.
     ///
     /// # Errors
-    /// Those of the call that do not need the store.
+    /// The errors of the call that do not need the store.
     pub fn check_lock(&self, name: &str, options: LockOptions) -> Result<()> {
         let checked = self.locks.request(name, options);
         checked.map(drop).map_err(|error| self.core.explain(Operation::Lock, name, error))
@@ -77,7 +77,7 @@ impl Engine {
     /// Checks the target of a watch without asking the store.
     ///
     /// # Errors
-    /// Those of the watch that do not need the store.
+    /// The errors of the watch that do not need the store.
     pub fn check_target(&self, target: Target<'_>) -> Result<()> {
         let checked = self.core.ensure_open().and_then(|()| self.core.target_range(target));
         checked.map(drop).map_err(|error| self.core.explain(Operation::Watch, target.name(), error))
@@ -105,7 +105,7 @@ impl Engine {
     /// Returns how many clients hold a lock or wait for it.
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     pub async fn lock_queue(&self, name: &str, layout: LockLayout) -> Result<usize> {
         let queued = self.locks.queued(name, layout).await;
         queued.map_err(|error| self.core.explain(Operation::LockHolder, name, error))
@@ -134,7 +134,7 @@ impl Engine {
     /// Reads the value and the revision of a note, or of the key of a fence.
     ///
     /// # Errors
-    /// Those of a read.
+    /// The errors of a read.
     pub async fn peek(&self, key: &Key) -> Result<Option<(Bytes, Revision)>> {
         let result = async {
             self.core.ensure_open()?;

@@ -52,8 +52,8 @@ use lock::{LockSettings, Locks};
 /// One opened store under one domain. It offers recipes what they need besides the verbs of [`Kvdb`].
 /// [`Handle::engine`](crate::Handle::engine) returns it.
 ///
-/// What a recipe does here passes no wrappers: keep-alives, clean-up and checks of arguments. It reads and writes the keys of
-/// users by the verbs of the handle.
+/// Calls on the engine do not pass through wrappers, so use them only for keep-alives, clean-up and checks of
+/// arguments. A recipe reads and writes the keys of users through the handle.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -1,7 +1,7 @@
 //! A lease that is renewed in the background.
 //!
-//! Keys: none of its own. Timing: a keep-alive after a third of the TTL. Loss: reported once the store reports it, or a TTL
-//! after the last successful keep-alive was sent.
+//! Keys: none of its own. Timing: a keep-alive after a third of the TTL. Loss: reported when the store no longer has
+//! the lease, or one TTL after the last successful keep-alive was sent.
 
 use std::fmt;
 use std::ops::Deref;

@@ -117,7 +117,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// Reads a key. Returns the transaction's own write, or the state at the first read of this key.
     ///
     /// # Errors
-    /// Those of a read; `InvalidArgument` after the transaction has ended.
+    /// The errors of a read; `InvalidArgument` after the transaction has ended.
     pub async fn get(&self, key: &str) -> Result<Option<KvPair>> {
         if let Some(known) = self.known(key)? {
             return Ok(known);
@@ -133,7 +133,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// Reads a key and decodes its value as JSON.
     ///
     /// # Errors
-    /// Those of [`Tx::get`]; `Serialization` naming the key.
+    /// The errors of [`Tx::get`]; `Serialization` naming the key.
     pub async fn get_value<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
         self.get(key).await?.map(|pair| pair.json()).transpose()
     }
@@ -159,7 +159,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// ```
     ///
     /// # Errors
-    /// Those of a list; `Unsupported` without NATIVE_TXN, that is on Consul and ZooKeeper; `InvalidArgument` after the
+    /// The errors of a list; `Unsupported` without NATIVE_TXN, that is on Consul and ZooKeeper; `InvalidArgument` after the
     /// transaction has ended.
     pub async fn list(&self, directory: &str) -> Result<Vec<KvPair>> {
         let inside = crate::engine::for_recipes::directory(directory);

@@ -55,7 +55,7 @@ pub struct UpdatesCollector {
 /// returned is collected.
 ///
 /// # Errors
-/// Those of a watch, such as `Compacted`.
+/// The errors of a watch, such as `Compacted`.
 pub async fn new_updates_collector<K: Kvdb + ?Sized>(
     kv: &K,
     prefix: &str,
@@ -72,8 +72,9 @@ impl UpdatesCollector {
         self.collector.stop();
     }
 
-    /// Calls every callback with the collected updates of its prefix after its revision, in order. Returns the index of the last
-    /// collected update, or that of the start. It may be called again, also while updates are collected.
+    /// Calls each callback, in order, with the collected updates that match its prefix and are newer than its index.
+    /// Returns the index of the last collected update, or the start index if there is none. It may be called again,
+    /// also while updates are collected.
     ///
     /// # Errors
     /// The error of a callback. If updates are missing, no callback is called: the error that ended the watch, or

@@ -72,7 +72,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// Reads a key and decodes its value as JSON into `value`. After an error, `value` is unchanged.
     ///
     /// # Errors
-    /// Those of [`Tx::get`]; `Serialization` with the key.
+    /// The errors of [`Tx::get`]; `Serialization` with the key.
     pub async fn get_val<T: DeserializeOwned>(&self, key: &str, value: &mut T) -> Result<KvPair> {
         let pair = self.get(key).await?;
         *value = pair.json()?;

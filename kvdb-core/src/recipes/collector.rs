@@ -81,7 +81,7 @@ impl UpdatesCollector {
     /// call has returned is collected, by a task of the current tokio runtime.
     ///
     /// # Errors
-    /// Those of a watch, such as `Compacted` and `FutureRevision`; `InvalidArgument` outside of a runtime.
+    /// The errors of a watch, such as `Compacted` and `FutureRevision`; `InvalidArgument` outside of a runtime.
     pub async fn new<K: Kvdb + ?Sized>(kv: &K, prefix: &str, after: Option<Revision>) -> Result<Self> {
         let runtime = runtime::Handle::try_current();
         let runtime = runtime.map_err(|_| Error::invalid("a collector needs a tokio runtime: create it in one"))?;

@@ -71,7 +71,7 @@ impl<'a> Diff<'a> {
     /// Returns the next difference, or `None` if all keys were compared.
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     ///
     /// # Cancel safety
     /// If the future is dropped, no difference is lost.

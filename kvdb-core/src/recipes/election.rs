@@ -30,8 +30,8 @@ mod campaign;
 
 pub use campaign::{Campaign, ElectionEvent};
 
-/// Elects one leader among any number of candidates. The first candidate leads; the others follow in their order. One that
-/// dies keeps its place until its TTL is over, also while it waits.
+/// Elects one leader among any number of candidates. The first candidate leads; the others follow in their order. A
+/// candidate that dies keeps its position until its TTL is over, even if it was only waiting.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -168,7 +168,7 @@ impl Election {
     /// ```
     ///
     /// # Errors
-    /// Those of `work`, except `LockLost`; those of [`Election::campaign`]. `Closed` after the handle was closed.
+    /// The errors of `work`, except `LockLost`; those of [`Election::campaign`]. `Closed` after the handle was closed.
     ///
     /// # Cancel safety
     /// If the future is dropped, `work` is dropped, and the next candidate leads.
@@ -191,7 +191,7 @@ impl Election {
                 }
                 done = work(fence).into_future() => done,
             };
-            // Without a reply, its key ends in the background.
+            // If the store does not reply, the candidate's key is removed in the background.
             let _ = campaign.resign().await;
             if !done.as_ref().is_err_and(|error| *error == ErrorKind::LockLost) {
                 return done;
@@ -212,7 +212,7 @@ impl Election {
     /// ```
     ///
     /// # Errors
-    /// Those of a read; `InvalidLock` if something else uses the lock with this name.
+    /// The errors of a read; `InvalidLock` if something else uses the lock with this name.
     pub async fn leader(&self) -> Result<Option<Leader>> {
         Ok(self.kv.lock_holder_opts(&self.name, CallOptions::default()).await?.map(Leader::from))
     }

@@ -4,7 +4,7 @@ use crate::backend::Backoff;
 use crate::{Error, ErrorKind, Event, Handle, Kvdb, OnGap, Result, Target, Watch, WatchOptions, WatchStart};
 
 /// The watched keys.
-pub(super) enum Place {
+pub(super) enum Keys {
     /// One key.
     Key(String),
     /// The keys below a directory.
@@ -14,9 +14,9 @@ pub(super) enum Place {
 /// Watches a key or a directory, and starts again after failures.
 pub(super) struct Follow {
     kv: Handle,
-    place: Place,
+    keys: Keys,
     watch: Option<Watch>,
-    /// The pauses between attempts.
+    /// The backoff between attempts.
     backoff: Backoff,
     /// The watch has ended, and the pause before the next one is not over.
     is_broken: bool,
@@ -31,8 +31,8 @@ pub(super) enum Step {
 }
 
 impl Follow {
-    pub(super) fn new(kv: &Handle, place: Place) -> Self {
-        Self { kv: kv.clone(), place, watch: None, backoff: Backoff::new(), is_broken: false }
+    pub(super) fn new(kv: &Handle, keys: Keys) -> Self {
+        Self { kv: kv.clone(), keys, watch: None, backoff: Backoff::new(), is_broken: false }
     }
 
     /// Returns the next item. Only errors that waiting does not solve are returned. After one, the next call starts a new
@@ -46,7 +46,7 @@ impl Follow {
                     self.backoff.pause().await;
                     self.is_broken = false;
                 }
-                match open(&self.kv, &self.place).await {
+                match open(&self.kv, &self.keys).await {
                     Ok(watch) => {
                         self.watch = Some(watch);
                         return Ok(Step::Begin);
@@ -70,14 +70,14 @@ impl Follow {
     fn breaks(&mut self, error: Error) -> Result<()> {
         self.watch = None;
         self.is_broken = true;
-        if may_pass(&error) { Ok(()) } else { Err(error) }
+        if is_temporary(&error) { Ok(()) } else { Err(error) }
     }
 }
 
-async fn open(kv: &Handle, place: &Place) -> Result<Watch> {
-    let target = match place {
-        Place::Key(key) => Target::Key(key),
-        Place::Tree(prefix) => Target::Tree(prefix),
+async fn open(kv: &Handle, keys: &Keys) -> Result<Watch> {
+    let target = match keys {
+        Keys::Key(key) => Target::Key(key),
+        Keys::Tree(prefix) => Target::Tree(prefix),
     };
     // After a gap the watch restarts, too: the current state replaces the missing changes.
     let options = WatchOptions { start: WatchStart::Current, on_gap: Some(OnGap::Fail), ..WatchOptions::default() };
@@ -85,7 +85,7 @@ async fn open(kv: &Handle, place: &Place) -> Result<Watch> {
 }
 
 /// Returns whether the same call may succeed later without any change by the user.
-pub(super) fn may_pass(error: &Error) -> bool {
+pub(super) fn is_temporary(error: &Error) -> bool {
     let restarts = matches!(
         error.kind(),
         ErrorKind::Compacted { .. } | ErrorKind::FutureRevision { .. } | ErrorKind::WatchStopped

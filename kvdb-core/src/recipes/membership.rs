@@ -92,7 +92,7 @@ impl Membership {
     /// Returns the current members, sorted by id.
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     pub async fn members(&self) -> Result<Vec<MemberRecord>> {
         let len = directory(&self.group).len();
         let pairs = self.kv.list(&self.group).await?;

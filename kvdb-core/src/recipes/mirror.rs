@@ -237,7 +237,7 @@ impl Mirror {
             self.following = None;
             match self.hold().await {
                 Ok(()) => return Ok(self.progress),
-                Err(error) if may_pass(&error) => {
+                Err(error) if can_continue(&error) => {
                     if self.progress != before || self.following.is_some_and(|since| since.elapsed() > STEADY) {
                         patience = patience.renewed();
                     }
@@ -391,7 +391,7 @@ fn gone(error: Error) -> Stop {
 }
 
 /// Returns whether the mirror can continue from its position. The position shows whether a failed write was applied.
-fn may_pass(error: &Error) -> bool {
+fn can_continue(error: &Error) -> bool {
     let changed = matches!(error.kind(), ErrorKind::LockLost | ErrorKind::Modified | ErrorKind::AlreadyExists);
     changed || *error.kind() == ErrorKind::Timeout || error.retry() != Retry::Never
 }

@@ -137,7 +137,7 @@ impl Queue {
     /// their clocks. Workers that ask at the same moment get the next few in any order.
     ///
     /// # Errors
-    /// Those of a put. If the outcome of the put is unknown, the job may be there, and calling this again may add it twice.
+    /// The errors of a put. If the outcome of the put is unknown, the job may be there, and calling this again may add it twice.
     /// If that matters, put an id of your own into the value. Write the result with `kv.create(..).fenced_by(&job)`, take
     /// `AlreadyExists` as done, and then call [`Job::finish`].
     pub async fn put(&self, value: impl IntoValue + Send) -> Result<String> {
@@ -163,7 +163,7 @@ impl Queue {
         loop {
             match self.try_next().await {
                 Err(error)
-                    if super::follow::may_pass(&error)
+                    if super::follow::is_temporary(&error)
                         || matches!(error.kind(), ErrorKind::LockLost | ErrorKind::LeaseNotFound) =>
                 {
                     tracing::debug!(%error, queue = self.name, "looking for a job again");
@@ -177,7 +177,7 @@ impl Queue {
     /// Returns how many jobs are not finished, including those that workers have. Dead ones do not count.
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     pub async fn len(&self) -> Result<u64> {
         self.kv.count(&self.key("jobs", "")).await
     }
@@ -185,7 +185,7 @@ impl Queue {
     /// Returns whether all jobs are finished or dead.
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     pub async fn is_empty(&self) -> Result<bool> {
         Ok(self.len().await? == 0)
     }
@@ -193,7 +193,7 @@ impl Queue {
     /// Returns the jobs that were claimed too often without being finished. The keys are their ids.
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     pub async fn dead(&self) -> Result<Vec<KvPair>> {
         let directory = self.key("dead", "");
         let mut dead = self.kv.list(&directory).await?;
@@ -263,7 +263,7 @@ impl Queue {
         let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, polls.changed()).await {} };
         tokio::pin!(unpolled);
         let idle = || Error::new(ErrorKind::LockLost, "the worker does not poll its call");
-        // Also while it waits for the lock: otherwise each such worker would delay the others.
+        // A worker that is not polled also stops waiting for the lock. Otherwise it would delay the others.
         let lock = tokio::select! {
             lock = lock.into_future() => match lock {
                 Ok(lock) => lock,

@@ -7,7 +7,8 @@
 //!
 //! Timing: taking a free one costs the same as a free lock. A waiter watches one key and sends nothing meanwhile: a reader
 //! watches the last writer before it, a writer the last waiter before it. When that one leaves, it reads the queue again,
-//! unless nobody else was before it. After a crash of a holder, its place is free within the TTL plus the slack of the store.
+//! unless nobody else was before it. If a holder crashes, its lock is released within the TTL plus the slack of the
+//! store.
 //!
 //! Loss: as for any lock. [`crate::LockGuard::lost`] reports it, and writes with the fence of a lost lock are refused.
 
@@ -51,7 +52,7 @@ impl RwLock {
     /// Takes the lock as a reader. Set the wait, TTL and id as for any lock.
     ///
     /// # Errors
-    /// Those of a lock; `InvalidLock` if others use the name for a semaphore.
+    /// The errors of a lock; `InvalidLock` if others use the name for a semaphore.
     ///
     /// # Cancel safety
     /// If the future is dropped, nothing is left that blocks others.
@@ -62,7 +63,7 @@ impl RwLock {
     /// Takes the lock as a writer. Set the wait, TTL and id as for any lock.
     ///
     /// # Errors
-    /// Those of a lock; `InvalidLock` if others use the name for a semaphore.
+    /// The errors of a lock; `InvalidLock` if others use the name for a semaphore.
     ///
     /// # Cancel safety
     /// If the future is dropped, nothing is left that blocks others.

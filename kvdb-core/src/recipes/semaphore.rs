@@ -62,7 +62,7 @@ impl Semaphore {
     /// Takes a permit. Set the wait, TTL and id as for any lock.
     ///
     /// # Errors
-    /// Those of a lock; `InvalidLock` if others use the name with another number of permits, or for a lock.
+    /// The errors of a lock; `InvalidLock` if others use the name with another number of permits, or for a lock.
     ///
     /// # Cancel safety
     /// If the future is dropped, nothing is left that blocks others.

@@ -8,7 +8,7 @@ use std::marker::PhantomData;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use super::follow::{Follow, Place, Step};
+use super::follow::{Follow, Keys, Step};
 use crate::{ErrorKind, Event, Handle, KvPair, KvdbExt, Operation, Result, Revision};
 
 /// The decoded value of a key, now and after each change. Returned by [`Handle::watch_value`].
@@ -47,7 +47,7 @@ impl Handle {
     /// ```
     pub fn watch_value<T: DeserializeOwned>(&self, key: &str) -> ValueWatch<T> {
         ValueWatch {
-            follow: Follow::new(self, Place::Key(key.to_owned())),
+            follow: Follow::new(self, Keys::Key(key.to_owned())),
             current: None,
             last: None,
             decodes: PhantomData,
@@ -77,7 +77,7 @@ impl Handle {
     /// ```
     ///
     /// # Errors
-    /// Those of a read. `Serialization` if the present value cannot be decoded; the message names the field. To start anyway, use
+    /// The errors of a read. `Serialization` if the present value cannot be decoded; the message names the field. To start anyway, use
     /// [`Handle::live_value_or`].
     pub async fn live_value<T>(&self, key: &str) -> Result<watch::Receiver<T>>
     where
@@ -101,7 +101,7 @@ impl Handle {
     /// ```
     ///
     /// # Errors
-    /// Those of a read.
+    /// The errors of a read.
     pub async fn live_value_or<T>(&self, key: &str, fallback: T) -> Result<watch::Receiver<T>>
     where
         T: DeserializeOwned + Default + Send + Sync + 'static,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::follow::{Follow, Place, Step};
+use super::follow::{Follow, Keys, Step};
 use crate::{Error, ErrorKind, Event, Handle, KvPair, Kvdb, Operation, Result, Revision};
 
 /// The condition that [`wait_for`] waits for.
@@ -61,7 +61,7 @@ impl Condition {
 /// # Cancel safety
 /// If the future is dropped, its watch ends and nothing is left.
 pub async fn wait_for(kv: &Handle, key: &str, condition: Condition) -> Result<Option<KvPair>> {
-    let mut follow = Follow::new(kv, Place::Key(key.to_owned()));
+    let mut follow = Follow::new(kv, Keys::Key(key.to_owned()));
     // Whether the key exists, and whether the whole current state was delivered.
     let (mut exists, mut complete) = (false, false);
     loop {

@@ -105,7 +105,7 @@ pub struct LeaseInfo {
 }
 
 impl LeaseInfo {
-    /// Creates the result of a backend.
+    /// Creates the information that a backend returns about a lease.
     #[must_use]
     pub const fn new(granted: Duration, remaining: Duration, keys: Vec<String>) -> Self {
         Self { granted, remaining, keys }

@@ -138,7 +138,7 @@ pub struct Txn {
     pub note: Option<Note>,
 }
 
-/// What a recipe remembers in the store. Users do not see it.
+/// A record that a recipe keeps in the store. Users do not see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     /// The key, from [`Engine::note_key`](crate::recipes::Engine::note_key).

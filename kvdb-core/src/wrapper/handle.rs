@@ -79,7 +79,7 @@ impl Handle {
     /// Opens a store with the given backend. Apps use `kvdb::connect` or `kvdb::new`.
     ///
     /// # Errors
-    /// Those of the backend for its options and endpoints, and those of [`Handle::open`].
+    /// The errors of the backend for its options and endpoints, and those of [`Handle::open`].
     ///
     /// # Cancel safety
     /// If the future is dropped, nothing stays open.

@@ -108,7 +108,7 @@ impl Faulty {
         *self.store.lock().unwrap() = Arc::new(MemoryBackend::new(&MemoryConfig::default()));
     }
 
-    /// What was called since this was asked last.
+    /// Returns the calls that were made since the last time.
     pub(crate) fn take_calls(&self) -> Vec<&'static str> {
         std::mem::take(&mut self.calls.lock().unwrap())
     }

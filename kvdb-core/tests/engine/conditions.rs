@@ -43,7 +43,7 @@ async fn a_condition_of_any_kind_takes_one_call_and_so_does_its_refusal() {
         (kv.put("a", "x").if_created(set.modified_index).await, ErrorKind::Modified),
         (kv.put("a", "x").if_unchanged(&first).if_value("4").await, ErrorKind::Modified),
         (kv.put("a", "x").if_value("4").fence(&gone).await, ErrorKind::LockLost),
-        // The error of a condition comes before the fence.
+        // If both a condition and the fence fail, the call returns the error of the condition.
         (kv.put("a", "x").if_value("other").fence(&gone).await, ErrorKind::ValueMismatch),
         // No write is at revision 0: it is no way to ask for an absent key.
         (kv.put("a", "x").if_created(Revision::ZERO).await, ErrorKind::Modified),

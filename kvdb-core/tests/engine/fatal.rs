@@ -47,7 +47,7 @@ async fn a_released_lock_is_not_held_too_long() {
 }
 
 #[tokio::test]
-async fn a_lock_whose_lease_is_revoked_is_lost_once_and_says_so() {
+async fn a_lock_whose_lease_is_revoked_is_lost_once_and_reports_it() {
     let (delivered, mut received) = mpsc::unbounded_channel();
     let kv = open(backend(), &Options::new().on_fatal(move |error| delivered.send(error.kind().clone()).unwrap()));
     let lock = kv.lock("job").await.unwrap();

@@ -6,7 +6,7 @@ use kvdb_core::prelude::*;
 use crate::common::{backend, open, store};
 
 #[tokio::test]
-async fn a_handle_says_which_store_and_domain_it_is() {
+async fn a_handle_reports_which_store_and_domain_it_is() {
     let kv = Handle::open("mem", backend(), "app/x/", &Options::new()).unwrap();
     assert_eq!((kv.info().backend, kv.info().domain.as_str()), ("mem", "app/x"));
     assert!(kv.capabilities().contains(Capabilities::ORDERED_UPDATES | Capabilities::LEASES));
@@ -41,7 +41,7 @@ async fn options_and_domains_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn opening_outside_a_runtime_is_an_error_that_says_so() {
+fn opening_outside_a_runtime_is_an_error_that_reports_it() {
     let error = Handle::open("mem", backend(), "app", &Options::new()).unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::InvalidConfig);
     assert!(error.to_string().contains("runtime"), "{error}");

@@ -20,7 +20,7 @@ async fn store() -> Handle {
 }
 
 #[test]
-fn once_its_runtime_has_ended_every_call_says_so() {
+fn once_its_runtime_has_ended_every_call_reports_it() {
     let first = runtime();
     let (kv, lock, mut watch, mut pages): (_, LockGuard, _, _) = first.block_on(async {
         let kv = store().await;

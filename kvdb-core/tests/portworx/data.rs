@@ -157,7 +157,7 @@ async fn compacting_drops_history_once_and_again() {
 }
 
 #[tokio::test]
-async fn a_store_says_its_name_and_the_one_capability_that_has_a_number() {
+async fn a_store_returns_its_name_and_the_one_capability_that_has_a_number() {
     let kv = store();
     assert_eq!(kv.string(), "kv-mem");
     assert_eq!(kv.capabilities_number(), KVCapabilityOrderedUpdates);

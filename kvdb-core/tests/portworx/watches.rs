@@ -72,7 +72,7 @@ async fn a_wait_index_is_exclusive_and_zero_begins_now() {
 }
 
 #[tokio::test]
-async fn an_error_of_the_callback_stops_the_watch_and_one_call_says_so() {
+async fn an_error_of_the_callback_stops_the_watch_and_one_call_reports_it() {
     let kv = store();
     let (callback, mut received) = recorder();
     let watch = kv.watch_key("a", 0, 0, callback).await.unwrap();

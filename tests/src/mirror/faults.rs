@@ -104,7 +104,7 @@ pub(super) async fn stale(from: Side, to: Side) -> Proof {
     let (source, other) = (from.handle().await?, from.handle().await?);
     let silent = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let held = Arc::clone(&silent);
-    // Of the first mirror's calls only writes arrive.
+    // While `silent` is set, the first mirror's keep-alives fail, but its writes still arrive.
     let target = to
         .faulty(move |call| match call {
             Call::KeepAlive(_) if held.load(Ordering::SeqCst) => Fault::Refuse(ambiguous()),

@@ -12,7 +12,7 @@ use crate::work::{Kind, Store, unit_of, value, wall};
 /// How far the clocks of writer, store and checker may be apart: the system may correct the wall clock while the test runs.
 const TOLERANCE: u64 = 100;
 
-/// What is known of a unit.
+/// The known progress of a unit.
 #[derive(Clone, Copy, Debug, Default)]
 struct Unit {
     /// The last step that was begun.
@@ -40,7 +40,7 @@ struct Window {
 pub(crate) struct InFlight {
     /// Steps begun and not acknowledged.
     pub(crate) steps: usize,
-    /// Those of them that were written completely.
+    /// The steps among them that were written completely.
     pub(crate) whole: usize,
 }
 
@@ -203,7 +203,7 @@ impl Model {
             return self.loss(unit, state, "has a key with other data than was written");
         }
         if written && (over || state.too_late || state.started < 2) {
-            return self.loss(unit, state, "has a key that its lease should have taken away");
+            return self.loss(unit, state, "has a key that its lease should have deleted");
         }
         if live && !written && state.done >= 2 && !state.too_late {
             return self.loss(unit, state, "lost its key before the lease ran out");

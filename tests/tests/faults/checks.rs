@@ -71,7 +71,7 @@ async fn by_history(
     let found = replay::check(calls, &written);
     broken.extend(found.explain());
     Ok(format!(
-        "{} lost, {} doubled, {} of the unknown applied, {delivered}, {resumed} reported again after a resume",
+        "{} lost, {} doubled, {} unknown writes were applied, {delivered}, {resumed} reported again after a resume",
         found.lost.len(),
         found.doubled.len(),
         found.unknown_applied,

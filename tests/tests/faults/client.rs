@@ -89,7 +89,7 @@ impl Client {
         (self.number as u64 + 1) << 32 | self.written
     }
 
-    /// The pair of a reply: known from now on.
+    /// Records a returned pair as the last known state of its key.
     fn shown(&mut self, pair: &KvPair) -> Option<Seen> {
         self.known.insert(pair.key.clone(), pair.clone());
         let seen = seen(pair);

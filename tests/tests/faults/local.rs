@@ -21,7 +21,7 @@ const RUNS: u64 = 5;
 /// The error that the client gets for a write whose reply was lost.
 #[derive(Clone, Copy, Debug)]
 enum Report {
-    /// That nobody knows.
+    /// The outcome of the write is unknown.
     Unknown,
     /// The write was certainly not sent. This is wrong on purpose.
     Unsent,
@@ -44,7 +44,7 @@ fn fault(call: &Call, report: Report, rng: &mut StdRng) -> Fault {
     }
 }
 
-/// Opens clients; `report` makes their connections faulty.
+/// Opens clients. If `report` is set, their connections are faulty, and it selects the error for a lost reply.
 fn opener(
     name: &'static str,
     (fixture, domains): (&Arc<dyn Fixture>, &str),

@@ -14,7 +14,7 @@ use crate::load::{Load, Open};
 use crate::locks::{self, Lockers};
 use crate::watchers;
 
-/// What is run.
+/// The settings of one run.
 #[derive(Clone)]
 pub(crate) struct Plan {
     /// How the closing line begins.

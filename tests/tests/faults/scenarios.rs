@@ -20,7 +20,7 @@ pub(crate) type Start = fn() -> io::Result<Servers>;
 #[derive(Clone, Copy, Debug)]
 struct Length {
     operations: usize,
-    /// Of each kind of fault, for half of a short run.
+    /// The base number of faults. Each scenario scales it for each kind of fault.
     times: usize,
 }
 

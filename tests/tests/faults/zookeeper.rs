@@ -12,7 +12,7 @@ use crate::cluster::{Fault, Servers};
 use crate::scenarios::{Start, Way, under_load};
 use crate::{holder, quorum, watch};
 
-/// Of the sessions that carry calls and watches.
+/// The timeout of the sessions that carry calls and watches.
 const SESSION: Duration = Duration::from_secs(2);
 /// How long a session may take to end whose client is out of reach.
 const ENDS: Duration = Duration::from_secs(60);
@@ -74,7 +74,7 @@ pub(crate) fn expire(servers: &Servers, proxies: &[Proxy]) -> io::Result<usize> 
     proxies.iter().try_for_each(Proxy::cut)?;
     let cut = Instant::now();
     while cut.elapsed() < ENDS {
-        // Those of clients that reach the servers past the proxies live on.
+        // The sessions of clients that bypass the proxies stay alive.
         let ended = before.difference(&servers.sessions()?).count();
         if ended > 0 {
             proxies.iter().try_for_each(Proxy::heal)?;
@@ -82,5 +82,5 @@ pub(crate) fn expire(servers: &Servers, proxies: &[Proxy]) -> io::Result<usize> 
         }
         std::thread::sleep(SESSION / 100);
     }
-    Err(io::Error::new(io::ErrorKind::TimedOut, "a session outlives its proxies"))
+    Err(io::Error::new(io::ErrorKind::TimedOut, "a session outlives its connections"))
 }

@@ -104,8 +104,8 @@ async fn one(kv: &Handle, uri: &str, name: &str, within: Duration) -> Result<Dur
 
 /// A proxy to the server of this URI, and the URI at its near end.
 fn proxy(uri: &str) -> Result<(Proxy, String), Failed> {
-    let (fixture, options) = uri.split_once('?').unwrap_or((uri, ""));
-    let (before, port) = fixture.rsplit_once(':').ok_or("the URI has a port")?;
+    let (address, options) = uri.split_once('?').unwrap_or((uri, ""));
+    let (before, port) = address.rsplit_once(':').ok_or("the URI has a port")?;
     let proxy = Proxy::start(port.parse()?)?;
     let near = format!("{before}:{}?{options}", proxy.port());
     Ok((proxy, near))

@@ -14,7 +14,7 @@ use crate::runtime;
 
 /// Locks whose holders are killed at the same time, for most of it is waiting.
 const LOCKS: usize = 10;
-/// Of each of them, one after the other.
+/// How many holders of each lock are killed, one after the other.
 const KILLS: usize = 5;
 const TTL: Duration = Duration::from_secs(1);
 /// Extra time for a busy machine, added to the limit of contract 8.2.

@@ -27,7 +27,7 @@ async fn an_agent_that_is_gone_or_silent_is_left_for_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_cannot_be_reached_opens_and_says_so_at_the_first_call() {
+async fn a_store_that_cannot_be_reached_opens_and_reports_it_at_the_first_call() {
     let (proxy, address) = proxy();
     proxy.cut().unwrap();
     let store = open_at(&[address], &ConsulConfig::default()).await;

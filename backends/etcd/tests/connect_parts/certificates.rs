@@ -80,7 +80,7 @@ async fn a_server_whose_certificate_has_expired_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_wants_a_certificate_gets_a_good_one_or_says_what_is_wrong() {
+async fn a_server_that_wants_a_certificate_gets_a_good_one_or_explains_what_is_wrong() {
     let etcd = start(EtcdSetup::default().tls(Tls::Mutual));
     let certs = etcd.certs().unwrap();
     try_it(&etcd, showing(trusting(&etcd), &certs.client_files())).await.unwrap();

@@ -1,4 +1,4 @@
-//! What is refused before anything is connected: there is no server in these tests.
+//! Invalid options are refused before connecting, so these tests need no server.
 
 use kvdb_core::{ErrorKind, Options};
 use kvdb_servers::Certs;

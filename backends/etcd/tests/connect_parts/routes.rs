@@ -146,7 +146,7 @@ async fn watches_leave_room_for_calls_however_many_there_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_wrong_scheme_says_the_right_one() {
+async fn the_wrong_scheme_names_the_right_one() {
     let plain = start(EtcdSetup::default());
     let as_tls = plain.endpoints()[0].replace("http://", "https://");
     let store = backend(&[as_tls], Options::new().set("insecure_skip_verify", "true")).await.unwrap();
@@ -177,7 +177,7 @@ async fn however_a_server_hangs_up_on_plain_text_https_is_advised() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_etcd_says_so() {
+async fn what_is_not_etcd_reports_it() {
     let (listener, reply) = (TcpListener::bind("127.0.0.1:0").unwrap(), "SSH-2.0-OpenSSH_9.2\r\n");
     let endpoint = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
@@ -192,7 +192,7 @@ async fn what_is_not_etcd_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_all_dead_a_call_says_which_were_tried_and_why() {
+async fn with_all_dead_a_call_reports_which_were_tried_and_why() {
     let ports = kvdb_servers::ports::free(3).unwrap();
     let endpoints: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let store = backend(&endpoints, Options::new()).await.unwrap();

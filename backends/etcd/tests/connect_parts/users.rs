@@ -33,7 +33,7 @@ async fn connecting_checks_the_user_and_the_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_without_users_says_so_to_one() {
+async fn a_store_without_users_refuses_a_user() {
     let etcd = start(EtcdSetup::default());
     refused(open(&etcd.endpoints(), root()).await, &ErrorKind::InvalidConfig, "etcdctl auth enable");
 }

@@ -24,7 +24,7 @@ async fn a_grant_is_rounded_up_to_whole_seconds() {
 }
 
 #[tokio::test]
-async fn the_servers_minimum_is_learnt_from_its_first_clamp() {
+async fn the_servers_minimum_is_taken_from_its_first_clamp() {
     let timing = EtcdSetup::default().timing(Duration::from_millis(50), Duration::from_millis(1500));
     let cluster = Etcd::start(timing).expect("a node");
     let store = open(&cluster).await;

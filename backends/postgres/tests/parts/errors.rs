@@ -153,7 +153,7 @@ async fn a_watch_that_has_read_lost_writes_starts_again() {
 }
 
 #[tokio::test]
-async fn a_server_without_free_connections_says_which_number_to_raise() {
+async fn a_server_without_free_connections_reports_which_number_to_raise() {
     let server = Postgres::start(PostgresSetup::default().config("max_connections = 5")).unwrap();
     let config = PostgresConfig { connections: 1, ..owner() };
     let mut stores = Vec::new();

@@ -120,7 +120,7 @@ async fn a_backup_of_a_store_in_use_is_whole_and_so_is_what_another_process_read
 
 /// Such a file stays damaged, however often it is copied.
 #[tokio::test]
-async fn a_copy_of_a_damaged_or_foreign_file_says_so() {
+async fn a_copy_of_a_damaged_or_foreign_file_reports_it() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
     let store = open_full(&path).await.unwrap();

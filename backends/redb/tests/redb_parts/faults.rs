@@ -191,7 +191,7 @@ async fn a_keep_alive_is_on_disk_before_it_returns() {
 }
 
 #[tokio::test]
-async fn opening_on_a_full_disk_says_so() {
+async fn opening_on_a_full_disk_reports_it() {
     let disk = Disk::default();
     disk.0.full.store(true, Ordering::SeqCst);
     assert_eq!(kind(disk.open().await).await, ErrorKind::StorageFull);

@@ -94,7 +94,7 @@ impl Mirror {
         if self.dry_run {
             return self.dry_run(from, to, out).await;
         }
-        // Not before: until then a signal ends the process by itself.
+        // Signals are caught only from here on. An earlier signal ends the process directly.
         let mut signals = Signals::listen()?;
         let (send, mut steps) = mpsc::unbounded_channel();
         let running = self.recipe(from, to).on_progress(move |step| drop(send.send(step.clone()))).run();

@@ -56,7 +56,7 @@ impl Run for Temp {
         let value = Bytes::from(self.value.into_vec());
         context
             .with_store(async |kv, _| {
-                // Not before: until the store is open, a signal ends the process by itself.
+                // Signals are caught only once the store is open. An earlier signal ends the process directly.
                 let mut signals = Signals::listen()?;
                 let create = async {
                     self.owned.report_wait(kv, &self.key).await;

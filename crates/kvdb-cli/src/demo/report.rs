@@ -79,7 +79,7 @@ pub struct Line {
     pub promise: &'static str,
     /// Whether it held.
     pub verdict: Verdict,
-    /// What was seen.
+    /// The observed result.
     pub proof: String,
 }
 

@@ -280,7 +280,7 @@ fn bash_completes_keys_and_does_not_execute_them() {
     completes(script, "config/\\$\\(touch\\ executed\\)\nconfig/a\nconfig/b\n");
     assert!(!kvdb.path("executed").exists());
 
-    // Of the store that was typed, whose URI bash splits into several words.
+    // Completion uses the store on the command line, although bash splits its URI into several words.
     kvdb.ok(&["--store", "redb:b.redb", "put", "typed", "1"]);
     let script = "source <(kvdb completions bash); COMP_LINE='kvdb --store \"redb:b.redb\" get '; \
                   COMP_WORDS=(kvdb --store '\"redb:b.redb\"' get ''); COMP_CWORD=4; \

@@ -115,7 +115,7 @@ impl Kvi {
     /// ```
     ///
     /// # Errors
-    /// Those of [`Kvi::get`].
+    /// The errors of [`Kvi::get`].
     ///
     /// # Cancel safety
     /// A read changes nothing.
@@ -128,7 +128,7 @@ impl Kvi {
     /// Deletes a key. It is Ok if it does not exist. A key of [`Kvi::temp_key`] of this handle is not restored.
     ///
     /// # Errors
-    /// Those of [`Kvi::store`]. Even then, a temporary key is not kept any more, and is gone when its time to live is over.
+    /// The errors of [`Kvi::store`]. Even then, a temporary key is not kept any more, and is gone when its time to live is over.
     ///
     /// # Cancel safety
     /// If the future is dropped, either nothing was deleted or the whole key.
@@ -199,7 +199,7 @@ impl Kvi {
     /// ```
     ///
     /// # Errors
-    /// Those of [`Kvi::store`].
+    /// The errors of [`Kvi::store`].
     ///
     /// # Cancel safety
     /// If the future is dropped, either nothing was written or the whole write.

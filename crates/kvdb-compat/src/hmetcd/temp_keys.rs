@@ -25,7 +25,7 @@ impl Kvi {
     /// ```
     ///
     /// # Errors
-    /// Those of [`Kvi::store`]. It waits as long as the store is out of reach; add a timeout if you need one.
+    /// The errors of [`Kvi::store`]. It waits as long as the store is out of reach; add a timeout if you need one.
     ///
     /// # Cancel safety
     /// If the future is dropped, nothing is left.

@@ -49,7 +49,7 @@ impl Kvi {
     /// [`KVC_KEYCHANGE_DELETE`]. The key does not need to exist yet. In contrast to the Go package, this can return an error.
     ///
     /// # Errors
-    /// Those of a watch; `Serialization` if the value is not text.
+    /// The errors of a watch; `Serialization` if the value is not text.
     ///
     /// # Cancel safety
     /// If the future is dropped, the watch ends.

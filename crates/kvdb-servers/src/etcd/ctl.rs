@@ -11,7 +11,7 @@ impl Etcd {
     /// Runs `etcdctl` against all members, past their proxies, as root where there are users.
     ///
     /// # Errors
-    /// If it cannot be run; that it fails is in the exit status.
+    /// If `etcdctl` cannot be started. If it runs and fails, the result is `Ok` with its exit status.
     pub fn etcdctl<A: AsRef<str>>(&self, args: impl IntoIterator<Item = A>) -> io::Result<Output> {
         self.ctl(&self.direct_endpoints().join(","), self.setup.auth, args)
     }
@@ -27,7 +27,7 @@ impl Etcd {
     /// As [`etcdctl`](Self::etcdctl), against one endpoint or several, comma separated.
     ///
     /// # Errors
-    /// If it cannot be run; that it fails is in the exit status.
+    /// If `etcdctl` cannot be started. If it runs and fails, the result is `Ok` with its exit status.
     pub fn etcdctl_at<A: AsRef<str>>(&self, endpoints: &str, args: impl IntoIterator<Item = A>) -> io::Result<Output> {
         self.ctl(endpoints, self.setup.auth, args)
     }

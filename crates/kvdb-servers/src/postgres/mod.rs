@@ -297,8 +297,8 @@ fn leads(member: &Member) -> bool {
     member.admin().is_ok() && psql(member, "postgres", "SELECT pg_is_in_recovery()").is_ok_and(|reply| reply == "f")
 }
 
-/// Whether a server replies to a login: with a request for a password or an agreement, or, if it wants TLS, with the error that
-/// it has no rule for plain text.
+/// Returns whether a server replies to a login. It may ask for a password or accept the login. A server that requires
+/// TLS returns the error that it has no rule for plain text.
 fn accepts_logins(port: u16, user: &str) -> bool {
     let asked = || -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;

@@ -170,7 +170,7 @@ async fn raise(kv: &Handle, away: &AtomicUsize, steps: usize, task: usize) -> Re
                 Err(error) => return Err(error),
             }
             if away.fetch_add(1, Ordering::SeqCst) != 0 {
-                return Err(Error::invalid("two tasks took the counter away"));
+                return Err(Error::invalid("two tasks deleted the counter"));
             }
             tokio::task::yield_now().await;
             away.fetch_sub(1, Ordering::SeqCst);

@@ -118,7 +118,7 @@ pub(super) async fn filters(ctx: Ctx) -> Proof {
     let result = collector.replay(&mut [Replay { prefix: String::new(), after: Revision::ZERO, callback }]);
     expect_kind(result, &ErrorKind::StorageFull)?;
     ensure_eq!(calls, 2, "calls until the error");
-    ensure_eq!(replay(&collector, "", Revision::ZERO)?.0.len(), all.len(), "a failed replay took something away");
+    ensure_eq!(replay(&collector, "", Revision::ZERO)?.0.len(), all.len(), "a failed replay removed updates");
     Ok(())
 }
 

@@ -103,7 +103,7 @@ pub(super) async fn every_read(ctx: Ctx) -> Proof {
         let found = (pair.text(), pair.action, pair.modified_index, pair.created_index);
         ensure_eq!(found, (Some("itself"), KvAction::Get, first.modified_index, first.created_index), "{kind}");
         ensure_eq!(pair.version, first.version, "{kind}");
-        ensure_eq!(pair.kvdb_index, revision, "{kind}: up to where the reply holds");
+        ensure_eq!(pair.kvdb_index, revision, "{kind}: the revision of the result");
         ensure_eq!(snapshot.get("d/9").await?, None, "{kind}");
         ensure_eq!(snapshot.get_value::<Vec<u8>>("json").await?, None.or(Some(vec![1])), "{kind}");
         let listing = snapshot.list("d").listing().await?;

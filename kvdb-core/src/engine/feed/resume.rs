@@ -46,7 +46,7 @@ impl ResumingFeed {
         Ok(opened)
     }
 
-    /// Every change at or below this revision was returned, or is older than the feed.
+    /// Returns the revision reached so far. Every change at or below it was returned, or is older than the feed.
     pub(crate) fn position(&self) -> Revision {
         self.spec.after.unwrap_or_default()
     }

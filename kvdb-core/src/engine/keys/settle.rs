@@ -41,7 +41,7 @@ pub(super) struct Unknown {
     pub(super) guard: Guard,
 }
 
-/// What became of an attempt whose reply was lost.
+/// The outcome of an attempt whose reply was lost.
 #[expect(clippy::large_enum_variant, reason = "lives for one call, and most are of the largest variant")]
 pub(super) enum Settled {
     Applied(Applied),

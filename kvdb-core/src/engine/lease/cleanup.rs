@@ -58,7 +58,7 @@ async fn work(backend: Arc<dyn Backend>, mut queue: mpsc::UnboundedReceiver<Job>
             Some(()) = jobs.next() => {}
         }
     }
-    // The handle is dropped and keeps no lease alive any more. What these jobs would delete then ends with its lease.
+    // The handle is dropped and keeps no lease alive any more. If a job fails, its keys expire with their lease.
     let _ = tokio::time::timeout(ATTEMPT, jobs.collect::<()>()).await;
 }
 

@@ -114,7 +114,7 @@ fn locker_id(value: &Bytes) -> String {
 fn taken(entry: &Entry) -> Error {
     let id = locker_id(&entry.value);
     let key = entry.key.to_string();
-    let message = format!("`{}` holds it, as the key `{}` says", id.escape_debug(), short(&key));
+    let message = format!("`{}` holds it, according to the key `{}`", id.escape_debug(), short(&key));
     Error::new(ErrorKind::LockTimeout { holder: Some(id) }, message)
 }
 

@@ -45,8 +45,8 @@ impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
         self
     }
 
-    /// Sets how long the closure is repeated after conflicts. 10 s by default, whatever the option `timeout` says. The calls
-    /// inside have their own time limit.
+    /// Sets how long the closure is retried after conflicts. The default is 10 s, independent of the option `timeout`.
+    /// The calls inside have their own time limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self

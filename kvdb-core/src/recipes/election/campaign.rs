@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use crate::backend::Backoff;
-use crate::recipes::follow::may_pass;
+use crate::recipes::follow::is_temporary;
 use crate::types::Cancellation;
 use crate::{Error, ErrorKind, Fence, Handle, Kvdb, LockGuard, LockOptions, Operation, Result, Revision};
 
@@ -265,7 +265,7 @@ impl Candidate {
         let mut backoff = Backoff::new();
         loop {
             match self.kv.lock_opts(&self.name, self.options.clone()).await {
-                Err(error) if may_pass(&error) || *error.kind() == ErrorKind::LockLost => {
+                Err(error) if is_temporary(&error) || *error.kind() == ErrorKind::LockLost => {
                     tokio::select! {
                         biased;
                         () = self.options.cancellation.cancelled() => return Err(error),

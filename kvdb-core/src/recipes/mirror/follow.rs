@@ -9,10 +9,7 @@ use super::position::Position;
 use super::tail::Tail;
 use super::target::Target;
 use super::{Mirror, MirrorReason, MirrorStage, Stop, gone};
-use crate::{
-    Capabilities, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, Target as Of, WatchOptions,
-    WatchStart,
-};
+use crate::{Capabilities, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions, WatchStart};
 
 /// How often the position is written if the changes are outside of the mirrored directory. It must be more often than stores
 /// delete history, which takes minutes, and rare enough that the writes do not matter.
@@ -43,7 +40,7 @@ impl Mirror {
         self.enter(MirrorStage::Following);
         let mut options = WatchOptions { progress: true, ..WatchOptions::default() };
         options.start = snapshot.map_or(WatchStart::After(position.revision), WatchStart::Snapshot);
-        let watch = self.from.watch_opts(Of::Tree(&self.prefix), options).await.map_err(gone)?;
+        let watch = self.from.watch_opts(crate::Target::Tree(&self.prefix), options).await.map_err(gone)?;
         self.following = Some(Instant::now());
         let ordered = self.from.capabilities().contains(Capabilities::ORDERED_UPDATES);
         let mut tail = Tail::new(watch, ordered, target.room());
@@ -92,6 +89,6 @@ impl Mirror {
 /// Returns the current revision of the source.
 pub(super) async fn present(from: &Handle, prefix: &str) -> Result<Revision> {
     let options = ListOptions { keys_only: true, limit: Some(1), ..ListOptions::default() };
-    let page = from.list_opts(Of::Tree(prefix), options).await?.next().await.transpose()?;
+    let page = from.list_opts(crate::Target::Tree(prefix), options).await?.next().await.transpose()?;
     Ok(page.map(|page| page.revision).unwrap_or_default())
 }

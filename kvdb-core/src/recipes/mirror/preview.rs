@@ -108,7 +108,7 @@ impl<'a> MirrorPreview<'a> {
     /// Returns the next key that would change, or `None` if all keys were compared.
     ///
     /// # Errors
-    /// Those of a list.
+    /// The errors of a list.
     ///
     /// # Cancel safety
     /// If the future is dropped, no change is lost.

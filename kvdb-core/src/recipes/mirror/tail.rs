@@ -47,7 +47,7 @@ impl Tail {
     /// room.
     ///
     /// # Errors
-    /// That of the watch.
+    /// The error of the watch.
     ///
     /// # Cancel safety
     /// If the future is dropped, nothing is lost.

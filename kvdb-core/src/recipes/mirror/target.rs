@@ -6,7 +6,7 @@ use crate::engine::for_recipes::directory;
 use crate::types::Note;
 use crate::{
     Bytes, CallOptions, Compare, Error, ErrorKind, Fence, GetOptions, Handle, Kvdb, Precondition, PutOptions, Result,
-    Revision, Target as Of, Txn,
+    Revision, Txn,
 };
 
 /// The name of this recipe in the lock and in the key of the position.
@@ -80,7 +80,7 @@ impl Target {
         let fence = Some(self.lock.clone());
         let Some(value) = value else {
             let options = crate::DeleteOptions { fence, ..crate::DeleteOptions::default() };
-            return match self.to.delete_opts(Of::Key(key), options).await {
+            return match self.to.delete_opts(crate::Target::Key(key), options).await {
                 Err(error) if *error.kind() != ErrorKind::NotFound => Err(error),
                 _ => Ok(()),
             };

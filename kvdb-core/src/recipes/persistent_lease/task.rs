@@ -10,7 +10,7 @@ use super::other_owner::OtherOwner;
 use super::state::PersistentState;
 use super::{Common, OnConflict};
 use crate::backend::Backoff;
-use crate::recipes::follow::{Follow, Place, may_pass};
+use crate::recipes::follow::{Follow, Keys, is_temporary};
 use crate::{
     CallOptions, DeleteOptions, Error, ErrorKind, GetOptions, Handle, KvPair, Kvdb, Lease, LeaseId, Precondition,
     PutOptions, Result, Target,
@@ -120,7 +120,7 @@ impl Owner {
     /// Keeps the key with its value until the lease is gone.
     async fn tend(&mut self, lease: &LeaseId) -> Result<()> {
         let common = Arc::clone(&self.common);
-        let mut follow = Follow::new(&common.kv, Place::Key(common.key.clone()));
+        let mut follow = Follow::new(&common.kv, Keys::Key(common.key.clone()));
         let mut wanted = common.wanted.subscribe();
         let mut observed = Observed::default();
         loop {
@@ -269,7 +269,7 @@ impl Owner {
             return Err(error);
         }
         tracing::debug!(%error, key = self.common.key, "a persistent lease cannot hold its key; trying again");
-        if !may_pass(&error) {
+        if !is_temporary(&error) {
             self.common.status.send_modify(|status| status.refused = Some(error));
         }
         Ok(())

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 
 use super::Common;
 use super::records::{Change, Records};
-use crate::recipes::follow::{Follow, Place, Step};
+use crate::recipes::follow::{Follow, Keys, Step};
 use crate::{Capabilities, Event, Handle, KvPair, Kvdb, Result, Revision};
 
 /// The number of changes after which they are applied although more are ready. All changes of one transaction are ready at
@@ -30,7 +30,7 @@ where
     F: Fn(&KvPair) -> Result<(K, V), E> + Send + 'static,
 {
     let grouped = !kv.capabilities().contains(Capabilities::ORDERED_UPDATES);
-    let mut follow = Follow::new(&kv, Place::Tree(prefix));
+    let mut follow = Follow::new(&kv, Keys::Tree(prefix));
     let mut pending = Pending { fresh: Some(Records::default()), changes: Vec::new(), reached: Revision::ZERO };
     let error = loop {
         let step = match follow.next().now_or_never() {

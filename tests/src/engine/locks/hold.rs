@@ -120,7 +120,7 @@ pub(super) async fn may_call_anything(ctx: Ctx) -> Proof {
         kvdb_testsuite::fail!("the callback is gone")
     };
     ensure_eq!(kind, ErrorKind::LockHoldTimeout);
-    ensure!(held, "the lock was taken away");
+    ensure!(held, "the lock was lost");
     ensure_eq!(holder?.map(|holder| holder.id).as_deref(), Some("me"));
     released?;
     ensure_eq!(kv.lock_try_duration(), Duration::from_secs(1));

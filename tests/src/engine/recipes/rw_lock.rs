@@ -226,7 +226,7 @@ pub(super) async fn dropped_at_any_await(ctx: Ctx) -> Proof {
             give_up(Read, polls).await;
             give_up(Write, polls).await;
             if let Some(holder) = holder {
-                ensure!(holder.is_held(), "a call that was given up took the lock away");
+                ensure!(holder.is_held(), "a cancelled call released the lock");
                 holder.release().await?;
             }
             for way in [Write, Read] {

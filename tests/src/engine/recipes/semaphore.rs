@@ -217,7 +217,7 @@ pub(super) async fn dropped_at_any_await(ctx: Ctx) -> Proof {
                 let dropped = drop_after(call.into_future(), polls);
                 drop(tokio::time::timeout(Duration::from_millis(30), dropped).await);
             }
-            ensure!(holders.iter().all(LockGuard::is_held), "a call that was given up took a permit away");
+            ensure!(holders.iter().all(LockGuard::is_held), "a cancelled call released a permit");
             drop(holders);
             let what = format!("both permits after calls dropped at poll {polls} with {held} held");
             let both = (soon(&what, theirs.acquire()).await??, soon(&what, theirs.acquire()).await??);

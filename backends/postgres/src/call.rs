@@ -75,7 +75,7 @@ impl ToSql for Blob {
 
 /// A row of the type `answer`; `sql/001.sql` describes its columns.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct ReplyRow {
     pub(crate) op: i32,
     pub(crate) part: i32,
     pub(crate) number: Option<i64>,
@@ -88,7 +88,7 @@ pub(crate) struct Answer {
     ttl: Option<i64>,
 }
 
-impl Answer {
+impl ReplyRow {
     pub(crate) fn read(row: &Row) -> Result<Self, tokio_postgres::Error> {
         let bytes = |column| Ok(row.try_get::<_, Option<&[u8]>>(column)?.map(Bytes::copy_from_slice));
         // A function that returns nothing has one empty row.
