@@ -5,23 +5,18 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use tokio::runtime;
 use tokio::time::{Instant, timeout};
 
-use crate::engine::Engine;
-use crate::{Error, ErrorKind, KvdbExt, Result};
+use crate::{Error, ErrorKind, Result};
 
 /// How long a store must be out of reach before it is reported. The election of a new leader takes less.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// How often a pending call is checked. A call that is cancelled earlier proves nothing about the store.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// How often the store is asked during an outage.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The argument of the callback of [`Options::on_outage`](crate::Options::on_outage): once `Began` and once `Over` for each outage.
 #[derive(Clone, Copy, Debug)]
@@ -66,8 +61,8 @@ pub(crate) struct Outages {
     timeout: Duration,
     /// Locked briefly, and never while the callback runs.
     state: Mutex<State>,
-    /// The store that is asked during an outage, and its runtime.
-    store: OnceLock<(Weak<Engine>, runtime::Handle)>,
+    /// Starts to probe the store, until it replies.
+    probe: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// For the next connect with the same options, if this one fails in an outage.
     goes_on: Arc<AtomicBool>,
 }
@@ -89,14 +84,14 @@ impl Outages {
     pub(crate) fn new(callback: OutageCallback, timeout: Duration, goes_on: Arc<AtomicBool>) -> Self {
         let (now, reported) = (Instant::now(), goes_on.swap(false, Ordering::AcqRel));
         let state = State { replied: now, since: reported.then_some(now), reported, reporting: false, ended: None };
-        Self { callback, timeout, state: Mutex::new(state), store: OnceLock::new(), goes_on }
+        Self { callback, timeout, state: Mutex::new(state), probe: OnceLock::new(), goes_on }
     }
 
-    /// Sets the store that is asked during an outage. Otherwise nobody would notice the end if the app makes no calls, for
+    /// Sets how the store is probed during an outage. Otherwise nobody would notice the end if the app makes no calls, for
     /// example because it gets no requests while it is not ready.
-    pub(crate) fn ask(&self, store: &Arc<Engine>, runtime: runtime::Handle) {
+    pub(crate) fn set_probe(&self, probe: impl Fn() + Send + Sync + 'static) {
         // Fails the second time: a handle is opened once.
-        let _ = self.store.set((Arc::downgrade(store), runtime));
+        let _ = self.probe.set(Box::new(probe));
         let began = self.state.lock().unwrap_or_else(PoisonError::into_inner).reported;
         if began {
             self.probe_until_reachable();
@@ -104,8 +99,8 @@ impl Outages {
     }
 
     fn probe_until_reachable(&self) {
-        if let Some((store, runtime)) = self.store.get() {
-            runtime.spawn(until_reachable(Weak::clone(store)));
+        if let Some(probe) = self.probe.get() {
+            probe();
         }
     }
 
@@ -204,17 +199,6 @@ impl Outages {
         // A panic in the callback must not fail the call on the store.
         if catch_unwind(AssertUnwindSafe(|| (self.callback)(outage))).is_err() {
             tracing::error!("the callback for outages panicked");
-        }
-    }
-}
-
-/// Probes the store until it replies. The probe reports the end of the outage, as any other call does.
-async fn until_reachable(store: Weak<Engine>) {
-    loop {
-        tokio::time::sleep(ASK_INTERVAL).await;
-        let Some(store) = store.upgrade() else { return };
-        if !store.check().await.is_err_and(|error| error.is_transient()) {
-            return;
         }
     }
 }

@@ -1,5 +1,5 @@
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -139,7 +139,8 @@ impl Handle {
         };
         let base = Arc::new(Engine::open(name, backend, domain, options)?);
         if let Some(outages) = outages {
-            outages.ask(&base, Engine::present_runtime()?);
+            let (store, runtime) = (Arc::downgrade(&base), Engine::present_runtime()?);
+            outages.set_probe(move || drop(runtime.spawn(until_reachable(Weak::clone(&store)))));
         }
         let stack = ArcSwap::from_pointee(Stack::fold(&base, Vec::new()));
         Ok(Self { inner: Arc::new(Inner { base, stack, changing: Mutex::new(()) }) })
@@ -290,5 +291,18 @@ impl Handle {
 
     pub(super) fn top(&self) -> Arc<Stack> {
         self.inner.stack.load_full()
+    }
+}
+
+/// Probes the store until it replies. The probe reports the end of the outage, as any other call does.
+async fn until_reachable(store: Weak<Engine>) {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(store) = store.upgrade() else { return };
+        let options = GetOptions { timeout: Some(INTERVAL), ..GetOptions::default() };
+        if !store.get_opts("ready", options).await.is_err_and(|error| error.is_transient()) {
+            return;
+        }
     }
 }
