@@ -47,7 +47,7 @@ impl Listing {
     async fn next(&mut self) -> Result<(Page, bool)> {
         let (first, until) = self.rest.clone();
         let at = self.begun.map(|(revision, _)| revision).or(self.scan.read.at);
-        let rows = self.left.map_or(ROWS, |left| left.min(ROWS));
+        let limit = self.left.map_or(ROWS, |left| left.min(ROWS));
         // The first page counts for all.
         let flags = if self.begun.is_some() { flags(&self.scan) & !COUNT } else { flags(&self.scan) };
         let call = Call::new("list")
@@ -55,7 +55,7 @@ impl Listing {
             .bytes(until)
             .number(at.map(number))
             .flag(self.begun.is_some())
-            .number(rows)
+            .number(limit)
             .number(i64::try_from(self.scan.page_bytes.max(1)).unwrap_or(i64::MAX))
             .flag(self.scan.reverse)
             .with(flags, Type::INT4);
