@@ -171,7 +171,12 @@ impl Ctx {
     /// # Errors
     /// The errors of opening the store.
     pub async fn racers(&self) -> Result<[Handle; 3]> {
-        Ok([self.open().await?, self.open().await?, self.open().await?])
+        self.racers_with(&self.open().await?).await
+    }
+
+    /// Like [`Ctx::racers`], with `kv` as the first one.
+    pub(crate) async fn racers_with(&self, kv: &Handle) -> Result<[Handle; 3]> {
+        Ok([kv.clone(), self.open().await?, self.open().await?])
     }
 
     /// Breaks every connection of the store's clients. They may connect again at once. See [`Fixture::cut`].

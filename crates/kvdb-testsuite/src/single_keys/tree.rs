@@ -31,12 +31,12 @@ pub(super) async fn many_keys(ctx: Ctx) -> Proof {
 
 pub(super) async fn one_step(ctx: Ctx) -> Proof {
     const KEYS: usize = 300;
-    let kv = ctx.open().await?;
+    let [kv, watcher, deleter] = ctx.racers().await?;
     for _ in 0..5 {
         fill(&ctx, "d", KEYS, b"1").await?;
-        let mut watch = kv.watch_tree("d").await?;
+        let mut watch = watcher.watch_tree("d").await?;
         let deleting = tokio::spawn({
-            let kv = kv.clone();
+            let kv = deleter.clone();
             async move { kv.delete_tree("d").await }
         });
         while !deleting.is_finished() {

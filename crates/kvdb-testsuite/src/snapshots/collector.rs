@@ -244,7 +244,7 @@ pub(super) async fn overflow(ctx: Ctx) -> Proof {
 
 pub(super) async fn with_a_snapshot(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
-    let writers = super::writers::Writers::start(&other, 40);
+    let writers = super::writers::Writers::start(&ctx.racers_with(&other).await?, 40);
     writers.have_done(20).await?;
     let collector = UpdatesCollector::new(&kv, "w", None).await?;
     writers.have_done(60).await?;

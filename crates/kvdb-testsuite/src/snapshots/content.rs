@@ -14,7 +14,7 @@ pub(super) async fn under_writers(ctx: Ctx) -> Proof {
     const ROUNDS: usize = 40;
     let kv = ctx.open().await?;
     let readers = kinds(&ctx).await?;
-    let writers = Writers::start(&kv, ROUNDS);
+    let writers = Writers::start(&ctx.racers_with(&kv).await?, ROUNDS);
     let mut taken = Vec::new();
     for at in [1, 40, 120, 250] {
         writers.have_done(at).await?;

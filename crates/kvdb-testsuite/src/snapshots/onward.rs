@@ -16,7 +16,7 @@ const END: &str = "w/~end";
 pub(super) async fn by_history(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let copied = ctx.open_over(Options::new(), Without::pins).await?;
-    let writers = Writers::start(&kv, ROUNDS);
+    let writers = Writers::start(&ctx.racers_with(&kv).await?, ROUNDS);
     let mut watches = Vec::new();
     for at in [1, 60, 160] {
         writers.have_done(at).await?;
@@ -68,7 +68,7 @@ pub(super) async fn by_history(ctx: Ctx) -> Proof {
 pub(super) async fn by_differences(ctx: Ctx) -> Proof {
     let (kv, tap) = Tap::without(ctx.backend().await?, Capabilities::WATCH_RESUME).serve(&ctx, Options::new())?;
     let other = ctx.open().await?;
-    let writers = Writers::start(&other, ROUNDS);
+    let writers = Writers::start(&ctx.racers_with(&other).await?, ROUNDS);
     let mut watches = Vec::new();
     for at in [1, 60, 160] {
         writers.have_done(at).await?;

@@ -27,12 +27,13 @@ pub(super) struct Writers {
 
 impl Writers {
     /// Starts the writers: puts, deletions and transactions on keys that they share.
-    pub(super) fn start(kv: &Handle, rounds: usize) -> Self {
+    pub(super) fn start(racers: &[Handle; 3], rounds: usize) -> Self {
         let (truth, done) = (Arc::<Truth>::default(), Arc::new(watch::Sender::new(0)));
         let permits = Arc::new(Semaphore::new(AHEAD));
         let mut tasks = JoinSet::new();
         for writer in 0..WRITERS {
-            let (kv, truth, done, permits) = (kv.clone(), Arc::clone(&truth), Arc::clone(&done), Arc::clone(&permits));
+            let (kv, truth, done, permits) =
+                (racers[writer % 3].clone(), Arc::clone(&truth), Arc::clone(&done), Arc::clone(&permits));
             tasks.spawn(async move {
                 for round in 0..rounds {
                     permits.acquire().await.map_err(Failure::new)?.forget();

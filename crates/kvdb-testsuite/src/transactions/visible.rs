@@ -35,10 +35,10 @@ async fn write(kv: Handle, writer: usize, rounds: usize, stop: Arc<AtomicBool>) 
     Ok(rounds)
 }
 
-fn writers(kv: &Handle, rounds: usize, stop: &Arc<AtomicBool>) -> JoinSet<kvdb_core::Result<usize>> {
+fn writers(racers: &[Handle; 3], rounds: usize, stop: &Arc<AtomicBool>) -> JoinSet<kvdb_core::Result<usize>> {
     let mut tasks = JoinSet::new();
     for writer in 0..WRITERS {
-        tasks.spawn(write(kv.clone(), writer, rounds, Arc::clone(stop)));
+        tasks.spawn(write(racers[writer % 3].clone(), writer, rounds, Arc::clone(stop)));
     }
     tasks
 }
@@ -56,7 +56,7 @@ pub(super) async fn to_readers(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     let stop = Arc::new(AtomicBool::new(false));
     write(kv.clone(), 9, 1, Arc::clone(&stop)).await?;
-    let mut tasks = writers(&kv, usize::MAX, &stop);
+    let mut tasks = writers(&ctx.racers_with(&kv).await?, usize::MAX, &stop);
     let of = |pair: &KvPair| (String::from_utf8_lossy(&pair.value).into_owned(), pair.modified_index);
     let mut seen = std::collections::BTreeSet::new();
     let mut looks = 0;
@@ -95,7 +95,7 @@ pub(super) async fn to_watches(ctx: Ctx) -> Proof {
     let mut watch = kv.watch_tree("").progress().await?;
     let mut part = kv.watch_tree("d").await?;
     let stop = Arc::new(AtomicBool::new(false));
-    let mut tasks = writers(&kv, ROUNDS, &stop);
+    let mut tasks = writers(&ctx.racers_with(&kv).await?, ROUNDS, &stop);
     while let Some(ended) = tasks.join_next().await {
         ensure_eq!(ended??, ROUNDS);
     }
@@ -159,7 +159,7 @@ pub(super) async fn to_unordered_watches(ctx: Ctx) -> Proof {
     let other = ctx.open().await?;
     let mut watch = kv.watch_tree("").await?;
     let stop = Arc::new(AtomicBool::new(false));
-    let mut tasks = writers(&other, usize::MAX, &stop);
+    let mut tasks = writers(&ctx.racers_with(&other).await?, usize::MAX, &stop);
     let mut state: BTreeMap<String, (String, Revision)> = BTreeMap::new();
     let mut batches = 0;
     loop {
@@ -202,7 +202,7 @@ pub(super) async fn to_unordered_watches(ctx: Ctx) -> Proof {
 pub(super) async fn after_restart(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let stop = Arc::new(AtomicBool::new(false));
-    let mut tasks = writers(&kv, usize::MAX, &stop);
+    let mut tasks = writers(&ctx.racers_with(&kv).await?, usize::MAX, &stop);
     let seen = kv.watch_key(KEYS[0]).await?;
     let mut seen = seen;
     for _ in 0..30 {

@@ -22,14 +22,15 @@ pub(super) async fn series(ctx: Ctx) -> Proof {
     let mut watch = kv.watch_tree("w").await?;
     let mut batches = Batches::from(watch.revision());
     let truth = Arc::<Truth>::default();
+    let racers = ctx.racers_with(&kv).await?;
     // The watch is read during the writes. A slow reader gets many of them in one batch, so the writers go on until there
     // were enough batches.
     while batches.count <= 10 {
-        let (writer, truth, marker) = (kv.clone(), Arc::clone(&truth), format!("after {}", batches.count));
+        let (racers, truth, marker) = (racers.clone(), Arc::clone(&truth), format!("after {}", batches.count));
         let end = marker.clone();
         let writing = tokio::spawn(async move {
-            let truth = Writers::go_on(&writer, 6, 60, truth).finish().await?;
-            truth.put(&writer.put(MARKER, end).await?);
+            let truth = Writers::go_on(&racers, 6, 60, truth).finish().await?;
+            truth.put(&racers[0].put(MARKER, end).await?);
             Ok::<_, Failure>(())
         });
         while batches.state.get(MARKER).is_none_or(|value| *value != marker) {

@@ -11,7 +11,7 @@ pub(super) async fn concurrent(ctx: Ctx) -> Proof {
     let mut plain = kv.watch_tree("w").await?;
     let mut rich = other.watch_tree("w").previous().progress().await?;
     let start = plain.revision().max(rich.revision());
-    let writers = Writers::start(&kv, 8, 80);
+    let writers = Writers::start(&ctx.racers_with(&kv).await?, 8, 80);
     let truth = writers.finish().await?;
     mark(&kv).await?;
     for (watch, mut checker) in
@@ -41,7 +41,7 @@ pub(super) async fn together(ctx: Ctx) -> Proof {
         true => Some(kv.lease(ctx.ttl(std::time::Duration::from_secs(60))).await?),
         false => None,
     };
-    let noise = Writers::start(&kv, 3, 30);
+    let noise = Writers::start(&ctx.racers_with(&kv).await?, 3, 30);
     for n in 0..50 {
         kv.put(&format!("tree/{n:02}"), "1").await?;
         if let Some(lease) = &lease {

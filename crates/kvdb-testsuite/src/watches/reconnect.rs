@@ -16,10 +16,11 @@ pub(super) async fn under_writers(ctx: Ctx) -> Proof {
     let mut plain = kv.watch_tree("w").await?;
     let mut rich = kv.watch_tree("w").previous().await?;
     let (other, mut truth) = (ctx.open().await?, Arc::default());
+    let racers = ctx.racers_with(&other).await?;
     let mut late = Vec::new();
     for round in 1..=8 {
         let opened = tap.record.watches().len();
-        let writers = Writers::go_on(&other, 6, 12, truth);
+        let writers = Writers::go_on(&racers, 6, 12, truth);
         writers.have_done(20).await?;
         // After every other break, the store cannot be reached for a while.
         if round % 2 == 0 {

@@ -116,7 +116,7 @@ pub(super) async fn after_of_the_store(ctx: Ctx) -> Proof {
 pub(super) async fn after_under_writers(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let start = kv.put("start", "1").await?.modified_index;
-    let writers = Writers::start(&kv, 6, 60);
+    let writers = Writers::start(&ctx.racers_with(&kv).await?, 6, 60);
     writers.have_done(60).await?;
     // These watches begin while the writers run: one from the beginning, the others from the present revision.
     let mut early = kv.watch_tree("w").after(start).await?;
@@ -193,7 +193,7 @@ pub(super) async fn current_as_of_the_call(ctx: Ctx) -> Proof {
 
 pub(super) async fn current_under_writers(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    let writers = Writers::start(&kv, 6, 60);
+    let writers = Writers::start(&ctx.racers_with(&kv).await?, 6, 60);
     let mut watches = Vec::new();
     for done in [0, 60, 120, 240] {
         writers.have_done(done).await?;

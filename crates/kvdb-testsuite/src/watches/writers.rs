@@ -20,17 +20,17 @@ pub(super) struct Writers {
 }
 
 impl Writers {
-    /// Starts `tasks` writers of `rounds` rounds each, on clones of a handle.
-    pub(super) fn start(kv: &Handle, tasks: usize, rounds: usize) -> Self {
-        Self::go_on(kv, tasks, rounds, Arc::default())
+    /// Starts `tasks` writers of `rounds` rounds each, spread over three clients.
+    pub(super) fn start(racers: &[Handle; 3], tasks: usize, rounds: usize) -> Self {
+        Self::go_on(racers, tasks, rounds, Arc::default())
     }
 
     /// Starts writers whose writes are recorded together with those of earlier writers.
-    pub(super) fn go_on(kv: &Handle, tasks: usize, rounds: usize, truth: Arc<Truth>) -> Self {
+    pub(super) fn go_on(racers: &[Handle; 3], tasks: usize, rounds: usize, truth: Arc<Truth>) -> Self {
         let done = Arc::new(AtomicUsize::new(0));
         let mut set = JoinSet::new();
         for writer in 0..tasks {
-            set.spawn(write(kv.clone(), writer, rounds, Arc::clone(&truth), Arc::clone(&done)));
+            set.spawn(write(racers[writer % 3].clone(), writer, rounds, Arc::clone(&truth), Arc::clone(&done)));
         }
         Self { tasks: set, truth, done }
     }
