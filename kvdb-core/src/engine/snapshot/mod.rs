@@ -143,10 +143,13 @@ impl Core {
             let mut pages = self.raw_pages(range, &scan, self.deadline(options.timeout));
             while let Some(page) = pages.next().await.transpose()? {
                 revision = page.revision;
-                if listed.len() == ranges.len() {
-                    entries.extend(page.entries);
-                } else {
+                if listed.len() != ranges.len() {
                     entries.extend(page.entries.into_iter().filter(|entry| within(ranges, &entry.key)));
+                } else if entries.is_empty() {
+                    // Most snapshots are one page, which need not be copied.
+                    entries = page.entries;
+                } else {
+                    entries.extend(page.entries);
                 }
             }
         }
