@@ -172,6 +172,8 @@ where
         updates.changed().await.ok()?;
         let read = {
             let mut stage = common.stage();
+            // Updates are counted under this lock. Those since the wake-up are in this state, which must not come twice.
+            updates.mark_unchanged();
             match stage.ended.take() {
                 Some(error) => Err(error),
                 None => {

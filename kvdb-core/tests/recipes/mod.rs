@@ -1,3 +1,4 @@
 mod mirror;
 mod persistent_lease;
+mod prefix_state;
 mod wait_for;

@@ -79,7 +79,6 @@ impl<K: Ord + Clone, V: Clone> Pending<K, V> {
                     let mut stage = common.stage();
                     stage.resynced |= *common.updates.borrow() > 0;
                     stage.records = fresh;
-                    drop(stage);
                     common.updates.send_modify(|count| *count += 1);
                 }
             }
@@ -112,7 +111,6 @@ impl<K: Ord + Clone, V: Clone> Pending<K, V> {
             return;
         }
         self.changes.drain(..).for_each(|change| stage.records.apply(change));
-        drop(stage);
         common.updates.send_modify(|count| *count += 1);
     }
 }
