@@ -1,0 +1,271 @@
+//! The keys of locks, elections, queues and mirrors as 439cbd7 wrote them: this code honours them and writes the same.
+//!
+//! `./test upgrade --record` compiles this file against that commit, so it uses only the released API.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::TryStreamExt;
+use kvdb::backend::{Backend, Batch, KeyRange, Op, Page, Scan};
+use kvdb::prelude::*;
+use kvdb::recipes::{Election, ElectionOptions, Mirror, MirrorStage, Queue, RwLock, Semaphore};
+use kvdb_memory::{MemoryBackend, MemoryConfig};
+use serde::{Deserialize, Serialize};
+
+const FIXTURE: &str = "fixtures/released/439cbd7/recipes.json";
+
+/// A key as the backend has it.
+#[derive(Debug, Serialize, Deserialize)]
+struct Row {
+    key: String,
+    value: String,
+    leased: bool,
+}
+
+/// The rows of each recipe, in the order of their last writes.
+type Layouts = BTreeMap<String, Vec<Row>>;
+
+fn released() -> Layouts {
+    serde_json::from_slice(&std::fs::read(FIXTURE).unwrap()).unwrap()
+}
+
+async fn soon<T>(future: impl IntoFuture<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(30), future).await.expect("it does not happen")
+}
+
+/// A store in memory, seen by an app and from below.
+struct Store {
+    kv: Handle,
+    backend: Arc<dyn Backend>,
+    /// The leases of loaded rows, in their order.
+    leases: Vec<LeaseId>,
+}
+
+impl Store {
+    fn new() -> Self {
+        let backend: Arc<dyn Backend> = Arc::new(MemoryBackend::new(&MemoryConfig::default()));
+        let kv = Handle::open("mem", Arc::clone(&backend), "app", &Options::new()).unwrap();
+        Self { kv, backend, leases: Vec::new() }
+    }
+
+    async fn load(rows: &[Row]) -> Result<Self> {
+        let mut store = Self::new();
+        for row in rows {
+            let lease = if row.leased { Some(store.backend.grant(Duration::from_secs(600)).await?.0) } else { None };
+            store.leases.extend(lease.clone());
+            let put = Op::Put { key: row.key.as_str().into(), value: row.value.clone().into(), lease, previous: false };
+            store.backend.commit(&Batch { guards: Vec::new(), ops: vec![put] }).await?;
+        }
+        Ok(store)
+    }
+
+    /// Ends the oldest lease, as if its holder had died.
+    async fn expire_first(&mut self) -> Result<()> {
+        self.backend.revoke(&self.leases.remove(0)).await
+    }
+
+    async fn rows(&self) -> Vec<Row> {
+        let pages: Vec<Page> = self.backend.list(&KeyRange::all(), &Scan::default()).try_collect().await.unwrap();
+        let mut entries: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+        // A mirror's position comes after the data of its commit: later data counts as somebody else's.
+        entries.sort_by_key(|entry| (entry.modified, text(entry.key.as_bytes()).contains("/_kvdb/")));
+        let rows = entries.iter().map(|entry| Row {
+            key: text(entry.key.as_bytes()),
+            value: text(&entry.value),
+            leased: entry.lease.is_some(),
+        });
+        rows.collect()
+    }
+
+    /// Runs a call that does not end, and returns the rows once there are `count`.
+    async fn rows_during(&self, call: impl IntoFuture, count: usize) -> Vec<Row> {
+        let written = async {
+            while self.rows().await.len() < count {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            self.rows().await
+        };
+        tokio::select! {
+            _ = call.into_future() => panic!("the call does not wait"),
+            rows = soon(written) => rows,
+        }
+    }
+}
+
+async fn write_lock() -> Result<Vec<Row>> {
+    let store = Store::new();
+    let _held = store.kv.lock("jobs/nightly").id("holder").await?;
+    Ok(store.rows_during(store.kv.lock("jobs/nightly").id("waiter"), 2).await)
+}
+
+async fn write_shared_locks() -> Result<Vec<Row>> {
+    let store = Store::new();
+    let _read = RwLock::new(&store.kv, "index").read().id("reader").await?;
+    let _permit = Semaphore::new(&store.kv, "pool", 2)?.acquire().id("user").await?;
+    Ok(store.rows().await)
+}
+
+async fn write_election() -> Result<Vec<Row>> {
+    let store = Store::new();
+    let election = Election::new(&store.kv, "primary");
+    let mut leader = election.campaign("one:80", ElectionOptions::new().id("leader")).await?;
+    leader.elected().await?;
+    let mut candidate = election.campaign("two:80", ElectionOptions::new().id("candidate")).await?;
+    Ok(store.rows_during(candidate.elected(), 2).await)
+}
+
+async fn write_queue() -> Result<Vec<Row>> {
+    let store = Store::new();
+    let queue = Queue::new(&store.kv, "mail").tries(1);
+    for value in ["dead", "claimed", "waiting"] {
+        queue.put(value).await?;
+    }
+    queue.next().await?.fail();
+    for lease in store.kv.list("mail").await?.into_iter().filter_map(|pair| pair.lease) {
+        store.kv.revoke(&lease).await?;
+    }
+    let _claimed = queue.next().await?;
+    Ok(store.rows().await)
+}
+
+async fn mirror_source() -> Result<Handle> {
+    let source = Store::new().kv;
+    for key in ["conf/a", "conf/b", "conf/c"] {
+        source.put(key, "1").await?;
+    }
+    Ok(source)
+}
+
+async fn write_mirror() -> Result<Vec<Row>> {
+    let (source, target) = (mirror_source().await?, Store::new());
+    let mirror = || Mirror::new(&source, &target.kv).prefix("conf").id("mirror");
+    mirror().once().run().await?;
+    Ok(target.rows_during(mirror().run(), 5).await)
+}
+
+async fn written() -> Result<Layouts> {
+    Ok(Layouts::from([
+        ("lock".into(), write_lock().await?),
+        ("shared locks".into(), write_shared_locks().await?),
+        ("election".into(), write_election().await?),
+        ("queue".into(), write_queue().await?),
+        ("mirror".into(), write_mirror().await?),
+    ]))
+}
+
+/// Finds the random ids and the times in a text.
+fn ids(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_hexdigit()).filter(|digits| digits.len() >= 8)
+}
+
+/// Describes rows with only the length left of each id and time.
+fn shapes(rows: &[Row]) -> Vec<String> {
+    let lines = rows.iter().map(|row| format!("{} = {} (leased: {})", row.key, row.value, row.leased));
+    lines.map(|line| ids(&line).fold(line.clone(), |line, id| line.replacen(id, &"#".repeat(id.len()), 1))).collect()
+}
+
+#[track_caller]
+fn assert_held_by<T: std::fmt::Debug>(attempt: Result<T>, id: &str) {
+    assert_eq!(*attempt.unwrap_err().kind(), ErrorKind::LockTimeout { holder: Some(id.to_owned()) });
+}
+
+#[tokio::test]
+#[ignore = "writes the fixture; only the release may run it"]
+async fn record() -> Result<()> {
+    let path = std::env::var("KVDB_RECORD").expect("run this by `./test upgrade --record`");
+    std::fs::write(path, serde_json::to_string_pretty(&soon(written()).await?).unwrap() + "\n").unwrap();
+    Ok(())
+}
+
+#[tokio::test]
+async fn recipes_write_the_released_layouts() -> Result<()> {
+    let released = released();
+    for (recipe, rows) in soon(written()).await? {
+        assert_eq!(shapes(&rows), shapes(&released[&recipe]), "{recipe}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_holder_and_waiter_have_the_lock_first() -> Result<()> {
+    let rows = &released()["lock"];
+    let mut store = Store::load(rows).await?;
+    for (row, id) in rows.iter().zip(["holder", "waiter"]) {
+        assert_held_by(store.kv.try_lock("jobs/nightly").await, id);
+        let since = Duration::from_millis(ids(&row.value).next().unwrap().parse().unwrap());
+        assert_eq!(store.kv.lock_holder("jobs/nightly").await?.unwrap().since, Some(SystemTime::UNIX_EPOCH + since));
+        store.expire_first().await?;
+    }
+    soon(store.kv.lock("jobs/nightly")).await?.release().await
+}
+
+#[tokio::test]
+async fn a_released_reader_and_permit_count() -> Result<()> {
+    let store = Store::load(&released()["shared locks"]).await?;
+    let (index, pool) = (RwLock::new(&store.kv, "index"), Semaphore::new(&store.kv, "pool", 2)?);
+    index.try_read().await?.release().await?;
+    assert_held_by(index.try_write().await, "reader");
+    let _second = pool.try_acquire().await?;
+    assert_held_by(pool.try_acquire().await, "user");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_leader_and_candidate_lead_first() -> Result<()> {
+    let mut store = Store::load(&released()["election"]).await?;
+    let election = Election::new(&store.kv, "primary");
+    let mut campaign = election.campaign("three:80", ElectionOptions::new()).await?;
+    store.rows_during(campaign.elected(), 3).await;
+    for (id, address) in [("leader", "one:80"), ("candidate", "two:80")] {
+        let leader = election.leader().await?.unwrap();
+        assert_eq!((leader.id.as_str(), leader.value), (id, Bytes::from(address)));
+        assert!(!campaign.is_leader());
+        store.expire_first().await?;
+    }
+    soon(campaign.elected()).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_released_queue_is_drained() -> Result<()> {
+    let mut store = Store::load(&released()["queue"]).await?;
+    let queue = Queue::new(&store.kv, "mail");
+    let finish = async |value: &str, attempt: u32| {
+        let job = soon(queue.next()).await?;
+        assert_eq!((job.text(), job.attempt), (Some(value), attempt));
+        job.finish().await
+    };
+    assert_eq!(queue.len().await?, 2);
+    finish("waiting", 1).await?;
+    store.expire_first().await?;
+    finish("claimed", 2).await?;
+    queue.revive(&queue.dead().await?[0].key).await?;
+    finish("dead", 1).await?;
+    assert_eq!(store.kv.count("mail").await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_mirror_excludes_another_and_is_resumed() -> Result<()> {
+    let source = mirror_source().await?;
+    // The position names its source, and each store in memory has a new id.
+    let (_, id) = source.info().details.into_iter().find(|(name, _)| *name == "store").unwrap();
+    let mut rows = released().remove("mirror").unwrap();
+    let position = rows.iter_mut().find(|row| row.value.contains("source")).unwrap();
+    let recorded = ids(&position.value).next().unwrap().to_owned();
+    position.value = position.value.replace(&recorded, &id);
+    let mut target = Store::load(&rows).await?;
+    source.delete("conf/a").await?;
+    source.put("conf/d", "1").await?;
+
+    let mirror = |target: &Store| Mirror::new(&source, &target.kv).prefix("conf").once();
+    assert_held_by(soon(mirror(&target).wait(Duration::ZERO).run()).await, "mirror");
+    target.expire_first().await?;
+    let resumed = mirror(&target).on_progress(|now| assert!(!matches!(now.stage, MirrorStage::Copying(_)), "{now:?}"));
+    let end = soon(resumed.run()).await?;
+    assert_eq!((end.read, end.copied, end.deleted), (2, 1, 1));
+    assert_eq!(target.kv.list("conf").names().await?, ["conf/b", "conf/c", "conf/d"]);
+    Ok(())
+}
