@@ -1,0 +1,61 @@
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use kvdb_core::backend::{Backend, Capabilities, Limits, Options, Result, async_trait};
+use kvdb_testsuite::decorate::Shared;
+use kvdb_testsuite::{Fixture, Store};
+use kvdb_toy::Toy;
+
+#[derive(Debug)]
+struct Toys;
+
+#[derive(Debug)]
+struct ToyFixture(Arc<Toy>);
+
+#[async_trait]
+impl Store for Toys {
+    fn name(&self) -> &'static str {
+        "toy"
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Toy::open().capabilities()
+    }
+
+    fn limits(&self) -> Limits {
+        Toy::open().limits()
+    }
+
+    fn unsupported(&self) -> &'static [&'static str] {
+        &[
+            "get at",
+            "list at",
+            "lease_info",
+            "compact",
+            "add_user",
+            "remove_user",
+            "grant_user_access",
+            "revoke_user_access",
+            "list_users",
+            "list_members",
+            "endpoints",
+            "set_endpoints",
+            "defragment",
+        ]
+    }
+
+    fn counts_exactly(&self) -> bool {
+        true
+    }
+
+    async fn fixture(&self) -> Result<Box<dyn Fixture>> {
+        Ok(Box::new(ToyFixture(Arc::new(Toy::open()))))
+    }
+}
+
+#[async_trait]
+impl Fixture for ToyFixture {
+    async fn connect(&self, _: &Options) -> Result<Arc<dyn Backend>> {
+        Ok(Arc::new(Shared::new(Arc::clone(&self.0) as Arc<dyn Backend>)))
+    }
+}
