@@ -1,7 +1,7 @@
 //! What `--dry-run` prints.
 
 pub(crate) use kvdb::recipes::MirrorAction as Change;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::key;
@@ -22,6 +22,11 @@ impl DryRun {
     }
 
     pub(crate) fn change(&mut self, change: Change, key: &str) -> Result<(), Failure> {
+        self.change_with(change, key, &[])
+    }
+
+    /// Prints a change, with more fields in JSON.
+    pub(crate) fn change_with(&mut self, change: Change, key: &str, fields: &[(&str, u64)]) -> Result<(), Failure> {
         let (name, count) = match change {
             Change::Create => ("create", &mut self.created),
             Change::Overwrite => ("overwrite", &mut self.overwritten),
@@ -29,14 +34,20 @@ impl DryRun {
         };
         *count += 1;
         let key = key::shown(key);
-        self.out.print(|| json!({ "would": name, "key": key }), || format!("{name}\t{key}"))
+        self.out.print(|| extended(json!({ "would": name, "key": key }), fields), || format!("{name}\t{key}"))
     }
 
     /// Prints the totals.
     pub(crate) fn finish(self) -> Result<(), Failure> {
+        self.finish_with(&[])
+    }
+
+    /// Prints the totals, with more fields in JSON.
+    pub(crate) fn finish_with(self, fields: &[(&str, u64)]) -> Result<(), Failure> {
         let Self { out, created, overwritten, deleted } = self;
+        let totals = json!({ "would_create": created, "would_overwrite": overwritten, "would_delete": deleted });
         out.print(
-            || json!({ "would_create": created, "would_overwrite": overwritten, "would_delete": deleted }),
+            || extended(totals, fields),
             || {
                 let parts = [("create", created), ("overwrite", overwritten), ("delete", deleted)];
                 let parts = parts.iter().filter(|(_, count)| *count > 0);
@@ -46,4 +57,11 @@ impl DryRun {
             },
         )
     }
+}
+
+fn extended(mut document: Value, fields: &[(&str, u64)]) -> Value {
+    if let Some(object) = document.as_object_mut() {
+        object.extend(fields.iter().map(|&(name, number)| (name.to_owned(), json!(number))));
+    }
+    document
 }

@@ -21,6 +21,7 @@ mod output;
 mod owned_key;
 mod run;
 mod signals;
+mod slashes;
 mod store;
 mod terminal;
 

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
 
 use kvdb::Retry;
 
@@ -23,14 +24,24 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return print_usage(&error, arguments.iter().any(|text| text == "--json")),
     };
     let json = cli.json;
-    let Err(failure) = execute(cli) else { return ExitCode::SUCCESS };
-    if let Some(message) = failure.message() {
-        print_error(&if json { failure.json().to_string() } else { format!("kvdb: {message}") });
+    let hint = Arc::default();
+    let failure = execute(cli, Arc::clone(&hint)).err();
+    let message = failure.as_ref().and_then(Failure::message);
+    if json {
+        let mut document = message.and(failure.as_ref()).map(Failure::json);
+        if let Some(hint) = hint.get() {
+            document.get_or_insert_default()["hint"] = hint.as_str().into();
+        }
+        if let Some(document) = document {
+            print_error(&document.to_string());
+        }
+    } else if let Some(message) = message {
+        print_error(&format!("kvdb: {message}"));
     }
-    ExitCode::from(failure.exit_code())
+    ExitCode::from(failure.map_or(0, |failure| failure.exit_code()))
 }
 
-fn execute(cli: Cli) -> Result<(), Failure> {
+fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
     // Two threads, so that a lock is kept alive while one of them waits for a terminal or a child process.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -46,6 +57,8 @@ fn execute(cli: Cli) -> Result<(), Failure> {
         missing_file: cli.command.missing_file(),
         outlasts_outages: cli.command.outlasts_outages(),
         out: Output::new(cli.json),
+        subject: cli.command.subject(),
+        hint,
     };
     runtime.block_on(cli.command.run(context))
 }

@@ -2,12 +2,14 @@
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use kvdb::{Error, ErrorKind, Handle, Kvdb as _, ListOptions, Operation, Options, Retry, Target};
 
 use crate::failure::Failure;
 use crate::output::{Output, note};
+use crate::slashes::{self, Subject};
 use crate::{file_owner, outage};
 
 /// The store if neither `--store` nor KVDB_URL names one.
@@ -86,7 +88,7 @@ fn file_owner(uri: &str) -> String {
 }
 
 /// Whether the store is a file.
-fn is_file(uri: &str) -> bool {
+pub(crate) fn is_file(uri: &str) -> bool {
     let name = uri.split(':').next().unwrap_or_default();
     kvdb::backends()
         .iter()
@@ -94,7 +96,7 @@ fn is_file(uri: &str) -> bool {
 }
 
 /// Whether a URI sets this option.
-fn has_option(uri: &str, name: &str) -> bool {
+pub(crate) fn has_option(uri: &str, name: &str) -> bool {
     let options = uri.split_once('?').map_or("", |(_, options)| options);
     options.split('&').any(|option| option.split('=').next() == Some(name))
 }
@@ -129,6 +131,9 @@ pub(crate) struct Context {
     /// Whether the command keeps running while the store cannot be reached.
     pub(crate) outlasts_outages: bool,
     pub(crate) out: Output,
+    pub(crate) subject: Option<Subject>,
+    /// The hint about stray slashes. With `--json` it is printed last, so that an error stays one document.
+    pub(crate) hint: Arc<OnceLock<String>>,
 }
 
 impl Context {
@@ -166,6 +171,10 @@ impl Context {
 
     /// Opens the store, and waits up to `wait` for a file that another process has open.
     pub(crate) async fn open_within(&self, wait: Duration) -> Result<Handle, Failure> {
+        Box::pin(slashes::open_with_hint(self, || self.open_when_free(wait))).await
+    }
+
+    async fn open_when_free(&self, wait: Duration) -> Result<Handle, Failure> {
         let quietly = wait.min(FILE_WAIT);
         let mut opened = self.open_uri(self.uri(), quietly, self.missing_file).await;
         if quietly < wait

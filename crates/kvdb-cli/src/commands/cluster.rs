@@ -11,7 +11,7 @@ use serde_json::json;
 use super::Run;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::store::{Context, MissingFile};
+use crate::store::{Context, MissingFile, has_option};
 pub(super) use table::{health_table, member_json, member_table, table};
 
 /// List and change the members of a cluster
@@ -85,8 +85,12 @@ impl Run for Cluster {
         MissingFile::Empty
     }
 
-    async fn run(self, context: Context) -> Result<(), Failure> {
+    async fn run(self, mut context: Context) -> Result<(), Failure> {
         let timeout = context.timeout;
+        if matches!(self.action, Action::Defragment { .. }) && has_option(context.uri(), "timeout") {
+            // The flag limits the defragmentation, and the URI all other calls.
+            context.timeout = None;
+        }
         context.with_store(async |kv, out| run(self.action, timeout, kv, out).await).await
     }
 }

@@ -11,6 +11,7 @@ use crate::dry_run::{Change, DryRun};
 use crate::failure::Failure;
 use crate::key;
 use crate::output::{self, Output, count_keys};
+use crate::slashes::Subject;
 use crate::store::{Context, PlainLayout, USE_PLAIN_LAYOUT, describe};
 use crate::terminal::confirm;
 
@@ -44,14 +45,23 @@ pub(crate) struct Del {
 }
 
 impl Run for Del {
+    fn subject(&self) -> Option<Subject> {
+        let name = self.key.clone().unwrap_or_default();
+        if !self.all && name.trim_matches('/').is_empty() {
+            // A hint must not suggest deleting the whole domain.
+            return None;
+        }
+        Some(if self.tree || self.all { Subject::Directory(name) } else { Subject::Key(name) })
+    }
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let key = self.key.as_deref().unwrap_or_default();
-        if self.tree && !self.all && key.is_empty() {
-            return Err(Failure::Usage("only `kvdb del --all` deletes the whole domain".to_owned()));
-        }
+        self.refuse_whole_domain(key)?;
         let (store, plain) = (describe(context.uri()), PlainLayout::new(&context)?);
         context
             .with_store(async |kv, out| {
+                // With `trim_slashes`, `/` is the whole domain, too.
+                self.refuse_whole_domain(&kv.info().stored_name(key))?;
                 if self.dry_run {
                     return self.dry_run(kv, key, out).await;
                 }
@@ -60,7 +70,10 @@ impl Run for Del {
                         self.ask(kv, key, &store).await?;
                     }
                     let deleted = kv.delete_tree(key).await?;
-                    return out.print(|| json!({ "deleted": deleted }), || format!("deleted {}", count_keys(deleted)));
+                    return out.print(
+                        || json!({ "deleted": deleted, "removed": deleted }),
+                        || format!("deleted {}", count_keys(deleted)),
+                    );
                 }
                 let pair = match kv.delete(key).await {
                     Err(error)
@@ -80,6 +93,13 @@ impl Run for Del {
 }
 
 impl Del {
+    fn refuse_whole_domain(&self, key: &str) -> Result<(), Failure> {
+        if self.tree && !self.all && key.is_empty() {
+            return Err(Failure::Usage("only `kvdb del --all` deletes the whole domain".to_owned()));
+        }
+        Ok(())
+    }
+
     /// Asks whether to delete the keys, unless there are none.
     async fn ask(&self, kv: &Handle, key: &str, store: &str) -> Result<(), Failure> {
         let mut options = ListOptions::default();

@@ -11,6 +11,7 @@ use crate::failure::Failure;
 use crate::key;
 use crate::output::{note, pair_json};
 use crate::signals::Signals;
+use crate::slashes::Subject;
 use crate::store::{Context, close};
 
 /// Edit the value of a key in an editor
@@ -31,6 +32,10 @@ pub(crate) struct Edit {
 }
 
 impl Run for Edit {
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Key(self.key.clone()))
+    }
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let kv = context.open().await?;
         let read = kv.get(&self.key).await;

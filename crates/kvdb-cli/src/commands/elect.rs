@@ -13,6 +13,7 @@ use crate::failure::Failure;
 use crate::job::{self, Grace, Held};
 use crate::output::{self, Output, note};
 use crate::signals::Signals;
+use crate::slashes::Subject;
 use crate::store::{self, Context, MissingFile};
 use crate::{arguments, key};
 
@@ -68,6 +69,10 @@ impl Run for Elect {
 
     fn missing_file(&self) -> MissingFile {
         if self.command.is_empty() { MissingFile::Refuse } else { MissingFile::Create }
+    }
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Lock(self.name.clone()))
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {

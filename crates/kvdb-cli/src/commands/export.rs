@@ -11,6 +11,7 @@ use crate::files::{write_dump, write_tree};
 use crate::key;
 use crate::output::{Output, count_keys};
 use crate::signals::Signals;
+use crate::slashes::Subject;
 use crate::store::Context;
 use crate::terminal::progress_bar;
 
@@ -46,6 +47,10 @@ pub(crate) struct Export {
 }
 
 impl Run for Export {
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Directory(self.prefix.first().cloned().unwrap_or_default()))
+    }
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let tree = self.dir || self.path.is_dir() || self.path.as_os_str().as_bytes().ends_with(b"/");
         let destination = match self.path.to_str() {

@@ -5,6 +5,7 @@ use kvdb::prelude::*;
 
 use super::Run;
 use crate::failure::Failure;
+use crate::slashes::Subject;
 use crate::store::{Context, PlainLayout, USE_PLAIN_LAYOUT};
 use crate::{arguments, key, output};
 
@@ -27,6 +28,10 @@ pub(crate) struct Get {
 }
 
 impl Run for Get {
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Key(self.key.clone()))
+    }
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let plain = PlainLayout::new(&context)?;
         context

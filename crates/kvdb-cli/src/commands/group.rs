@@ -12,6 +12,7 @@ use crate::key;
 use crate::output::{self, Output, note};
 use crate::owned_key::{OwnedKeyOptions, held};
 use crate::signals::Signals;
+use crate::slashes::Subject;
 use crate::store::{Context, MissingFile};
 
 /// Join a group while a command runs, or list its members
@@ -83,6 +84,12 @@ impl Run for Group {
 
     fn missing_file(&self) -> MissingFile {
         if matches!(self.action, Action::Join(_)) { MissingFile::Create } else { MissingFile::Refuse }
+    }
+
+    fn subject(&self) -> Option<Subject> {
+        let (Action::Join(Join { group, .. }) | Action::List(GroupName { group }) | Action::Watch(GroupName { group })) =
+            &self.action;
+        Some(Subject::Directory(group.clone()))
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use super::watch::{event_json, event_line};
 use crate::failure::Failure;
 use crate::key;
 use crate::output::note;
+use crate::slashes::Subject;
 use crate::store::Context;
 
 /// Print the past values of a key
@@ -26,6 +27,10 @@ pub(crate) struct History {
 }
 
 impl Run for History {
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Key(self.key.clone()))
+    }
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         context
             .with_store(async |kv, out| {

@@ -65,11 +65,19 @@ impl Run for Import {
         let (items, bad) = self.read()?;
         context
             .with_store(async |kv, out| {
-                let (items, skipped) = self.check_names(items, bad, &kv.limits(), &kv.info().domain, out)?;
+                let (items, skipped) = self.check_names(items, bad, &kv.limits(), &kv.info(), out)?;
                 if self.dry_run {
                     let mut dry_run = DryRun::new(out);
-                    compare(kv, &items, |key, change| dry_run.change(change, key)).await?;
-                    return dry_run.finish();
+                    compare(kv, &items, |item, change| {
+                        dry_run.change_with(change, &item.key, &[("bytes", item.bytes)])
+                    })
+                    .await?;
+                    let (keys, bytes) = (items.len() as u64, items.iter().map(|item| item.bytes).sum());
+                    return dry_run.finish_with(&[
+                        ("would_import", keys),
+                        ("bytes", bytes),
+                        ("skipped", skipped as u64),
+                    ]);
                 }
                 let all = items.len();
                 let items = without_unchanged(kv, items, self.force).await?;
@@ -116,16 +124,16 @@ impl Import {
         items: Vec<Item>,
         mut bad: Vec<BadName>,
         limits: &Limits,
-        domain: &str,
+        info: &kvdb::Info,
         out: Output,
     ) -> Result<(Vec<Item>, usize), Failure> {
         let mut good = Vec::with_capacity(items.len());
         let mut names: HashMap<String, String> = HashMap::new();
         for mut item in items {
-            item.key = format!("{}{}", key::directory(&self.under), item.key);
+            item.key = info.stored_name(&format!("{}{}", key::directory(&self.under), item.key)).into_owned();
             let error = match names.get(&item.key) {
                 Some(other) => Some(format!("it is the same key as {other}")),
-                None => refusal(&item.key, item.bytes, limits, domain),
+                None => refusal(&item.key, item.bytes, limits, &info.domain),
             };
             match error {
                 None => {
@@ -157,7 +165,7 @@ impl Import {
 async fn compare(
     kv: &Handle,
     items: &[Item],
-    mut each: impl FnMut(&str, Change) -> Result<(), Failure>,
+    mut each: impl FnMut(&Item, Change) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     /// Concurrent reads.
     const READS: usize = 16;
@@ -165,9 +173,9 @@ async fn compare(
     let mut reads = stream::iter(reads).buffered(READS);
     while let Some((item, found)) = reads.next().await {
         match found? {
-            None => each(&item.key, Change::Create)?,
+            None => each(item, Change::Create)?,
             Some(pair) if pair.value.len() as u64 != item.bytes || pair.value != item.value()? => {
-                each(&item.key, Change::Overwrite)?;
+                each(item, Change::Overwrite)?;
             }
             Some(_) => {}
         }
@@ -187,7 +195,7 @@ async fn without_unchanged(kv: &Handle, mut items: Vec<Item>, force: bool) -> Re
         return Ok(items);
     }
     let (mut changed, mut overwritten, mut examples) = (HashSet::new(), 0, Vec::new());
-    compare(kv, &items, |key, change| {
+    compare(kv, &items, |Item { key, .. }, change| {
         changed.insert(key.to_owned());
         if matches!(change, Change::Overwrite) {
             overwritten += 1;

@@ -10,6 +10,7 @@ use crate::failure::Failure;
 use crate::job::{self, Grace};
 use crate::output::note;
 use crate::signals::Signals;
+use crate::slashes::Subject;
 use crate::store::{self, Context, MissingFile};
 use crate::{arguments, key};
 
@@ -69,6 +70,10 @@ impl Run for Lock {
 
     fn missing_file(&self) -> MissingFile {
         MissingFile::Create
+    }
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Lock(self.name.clone()))
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {

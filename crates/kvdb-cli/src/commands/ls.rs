@@ -7,6 +7,7 @@ use super::Run;
 use crate::failure::Failure;
 use crate::key;
 use crate::output::{self, Output, note};
+use crate::slashes::Subject;
 use crate::store::{Context, PlainLayout, USE_PLAIN_LAYOUT};
 
 /// List the keys below a directory with their values
@@ -35,6 +36,10 @@ pub(crate) struct Ls {
 }
 
 impl Run for Ls {
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Directory(self.directory.clone()))
+    }
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let plain = PlainLayout::new(&context)?;
         context

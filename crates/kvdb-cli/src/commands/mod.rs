@@ -10,6 +10,7 @@
 use clap::Subcommand;
 
 use crate::failure::Failure;
+use crate::slashes::Subject;
 use crate::store::{Context, MissingFile};
 
 mod backends;
@@ -53,6 +54,11 @@ pub(crate) trait Run {
         MissingFile::Refuse
     }
 
+    /// The name to check for stray slashes.
+    fn subject(&self) -> Option<Subject> {
+        None
+    }
+
     async fn run(self, context: Context) -> Result<(), Failure>;
 }
 
@@ -76,6 +82,12 @@ macro_rules! commands {
             pub(crate) fn missing_file(&self) -> MissingFile {
                 match self {
                     $($(Self::$name(command) => command.missing_file(),)+)+
+                }
+            }
+
+            pub(crate) fn subject(&self) -> Option<Subject> {
+                match self {
+                    $($(Self::$name(command) => command.subject(),)+)+
                 }
             }
 

@@ -9,6 +9,7 @@ use super::Run;
 use super::import::read_file;
 use crate::failure::Failure;
 use crate::output::{self, note};
+use crate::slashes::Subject;
 use crate::store::{Context, MissingFile, PlainLayout, USE_PLAIN_LAYOUT};
 use crate::{arguments, key};
 
@@ -57,6 +58,10 @@ pub(crate) struct Put {
 impl Run for Put {
     fn missing_file(&self) -> MissingFile {
         MissingFile::Create
+    }
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Key(self.key.clone()))
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {

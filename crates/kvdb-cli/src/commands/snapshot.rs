@@ -6,6 +6,7 @@ use super::Run;
 use super::export::{Destination, write};
 use crate::failure::Failure;
 use crate::key;
+use crate::slashes::Subject;
 use crate::store::Context;
 
 /// Write all keys at one revision as JSON
@@ -30,6 +31,10 @@ pub(crate) struct Snapshot {
 }
 
 impl Run for Snapshot {
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Directory(self.prefix.first().cloned().unwrap_or_default()))
+    }
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let destination = self.file.map_or(Destination::Stdout, Destination::File);
         write(context, &self.prefix, destination, self.force).await

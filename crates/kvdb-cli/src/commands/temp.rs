@@ -11,6 +11,7 @@ use crate::key;
 use crate::output::note;
 use crate::owned_key::{OwnedKeyOptions, held};
 use crate::signals::Signals;
+use crate::slashes::Subject;
 use crate::store::{Context, MissingFile};
 
 /// Run a command while a key exists
@@ -49,6 +50,10 @@ impl Run for Temp {
 
     fn missing_file(&self) -> MissingFile {
         MissingFile::Create
+    }
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Key(self.key.clone()))
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use super::Run;
 use crate::failure::Failure;
 use crate::key;
 use crate::output::{self, Output};
+use crate::slashes::Subject;
 use crate::store::Context;
 
 /// Draw the keys below a directory as a tree
@@ -31,11 +32,15 @@ pub(crate) struct Tree {
 }
 
 impl Run for Tree {
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Directory(self.directory.clone()))
+    }
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         context
             .with_store(async |kv, out| {
                 let pairs = kv.list(&self.directory).await?;
-                let prefix = key::directory(&self.directory);
+                let prefix = key::directory(&kv.info().stored_name(&self.directory));
                 let mut root = Node::default();
                 for pair in &pairs {
                     root.add(pair.key.strip_prefix(&prefix).unwrap_or(&pair.key), pair);

@@ -12,6 +12,7 @@ use crate::failure::Failure;
 use crate::key;
 use crate::output::{self, Output};
 use crate::signals::Signals;
+use crate::slashes::Subject;
 use crate::store::Context;
 
 /// Wait until a key exists, is deleted or has a value
@@ -41,12 +42,16 @@ pub(crate) struct Wait {
     #[arg(long, group = "condition")]
     value: Option<OsString>,
     /// Until the key is written after this revision
-    #[arg(long, group = "condition", value_name = "REVISION", value_parser = arguments::revision)]
+    #[arg(long, alias = "above", group = "condition", value_name = "REVISION", value_parser = arguments::revision)]
     after: Option<u64>,
 }
 
 impl Run for Wait {
     const OUTLASTS_OUTAGES: bool = true;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::Key(self.key.clone()))
+    }
 
     async fn run(self, mut context: Context) -> Result<(), Failure> {
         // It limits the whole wait, not each call.

@@ -12,6 +12,7 @@ use crate::failure::Failure;
 use crate::key;
 use crate::output::{self, Output, note};
 use crate::signals::Signals;
+use crate::slashes::Subject;
 use crate::store::Context;
 
 /// Print every change of a key or directory
@@ -58,6 +59,11 @@ const VARIABLE_BYTES: usize = 100 << 10;
 
 impl Run for Watch {
     const OUTLASTS_OUTAGES: bool = true;
+
+    fn subject(&self) -> Option<Subject> {
+        let name = self.key.clone().unwrap_or_default();
+        Some(if self.tree { Subject::Directory(name) } else { Subject::Key(name) })
+    }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         context.with_store(async |kv, out| Signals::listen()?.end(self.watch(kv, out)).await).await
@@ -132,7 +138,7 @@ async fn execute(command: &str, event: &str, pair: &KvPair) -> Result<(), Failur
     let failed = |error| Failure::Io(format!("cannot run `{command}`"), error);
     let mut shell = tokio::process::Command::new("sh");
     shell.arg("-c").arg(command).stdin(Stdio::piped()).kill_on_drop(true);
-    shell.env("KVDB_KEY", &*key::shown(&pair.key)).env("KVDB_EVENT", event);
+    shell.env("KVDB_KEY", &*key::shown(&pair.key)).env("KVDB_EVENT", event).env("KVDB_ACTION", event);
     shell.env("KVDB_REVISION", pair.modified_index.to_string()).env_remove("KVDB_VALUE");
     if pair.value.len() <= VARIABLE_BYTES && !pair.value.contains(&0) {
         use std::os::unix::ffi::OsStrExt as _;

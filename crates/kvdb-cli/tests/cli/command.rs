@@ -13,6 +13,11 @@ use tempfile::TempDir;
 /// Longer than any wait in these tests takes on a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
+/// The command under test. `KVDB_TEST_COMMAND` is the absolute path of another one, such as a release.
+pub(crate) fn binary() -> PathBuf {
+    std::env::var_os("KVDB_TEST_COMMAND").unwrap_or_else(|| env!("CARGO_BIN_EXE_kvdb").into()).into()
+}
+
 /// A directory, and commands that run in it.
 pub(crate) struct Kvdb {
     directory: TempDir,
@@ -49,7 +54,7 @@ impl Kvdb {
     }
 
     pub(crate) fn command<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kvdb"));
+        let mut command = Command::new(binary());
         command.args(arguments).current_dir(self.directory.path());
         command.env_remove("KVDB_URL").env_remove("KVDB_PASSWORD").env_remove("NO_COLOR");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -75,23 +80,22 @@ impl Kvdb {
 
     /// Runs a command at a terminal and answers its question. Returns also what the terminal showed.
     pub(crate) fn run_at_terminal(&self, arguments: &[&str], answer: &str) -> (Ran, String) {
-        self.run_at(arguments, answer, false)
+        Self::run_at(self.command(arguments), answer, false)
     }
 
     /// Runs a command whose stdout is a terminal, too. Returns its exit code and what the terminal showed.
     pub(crate) fn show_at_terminal(&self, arguments: &[&str]) -> (i32, String) {
-        let (ran, shown) = self.run_at(arguments, "", true);
+        let (ran, shown) = Self::run_at(self.command(arguments), "", true);
         (ran.code, shown.replace("\r\n", "\n"))
     }
 
-    fn run_at(&self, arguments: &[&str], answer: &str, stdout: bool) -> (Ran, String) {
+    pub(crate) fn run_at(mut command: Command, answer: &str, stdout: bool) -> (Ran, String) {
         use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
         let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         grantpt(&terminal).unwrap();
         unlockpt(&terminal).unwrap();
         let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
         let open = || File::options().read(true).write(true).open(&name).unwrap();
-        let mut command = self.command(arguments);
         if stdout {
             command.stdout(open());
         }
