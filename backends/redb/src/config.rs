@@ -12,8 +12,9 @@ use serde::Deserialize;
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
     /// Once it is on disk. Checksums over all pages show after a crash which writes are complete, so one sync for each
-    /// write is enough.
+    /// write is enough. The option's older value `fast` means the same.
     #[default]
+    #[serde(alias = "fast")]
     Full,
     /// Once it is in memory. If the process or the machine dies, up to the last 1,024 transactions are lost.
     None,
