@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use kvdb_core::backend::{Error, ErrorKind, Retry};
 
+use crate::rollback::Refusal;
+
 /// Why the store cannot continue. It is kept, so that every later call returns the same error.
 #[derive(Clone)]
 pub(crate) struct Failure {
@@ -78,10 +80,9 @@ fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
             ErrorKind::AlreadyOpen,
             "another handle or process has the file open: close it first, share its handle, or read a copy with `copy=true`",
         ),
-        E::Corrupted(_) | E::RepairAborted => (
-            ErrorKind::Corrupt,
-            "the file is damaged: restore it from a copy, or move it away to start with an empty store",
-        ),
+        E::Corrupted(_) | E::RepairAborted => {
+            (ErrorKind::Corrupt, "the file is damaged: move it away and keep it, then restore the store from a copy")
+        }
         E::UpgradeRequired(_) => (
             ErrorKind::Corrupt,
             "the file has another format of the storage library: open it with the release that wrote it",
@@ -108,6 +109,9 @@ fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
 
 fn io_meaning(error: &io::Error) -> (ErrorKind, &'static str) {
     use io::ErrorKind as K;
+    if let Some(refusal) = error.get_ref().and_then(|source| source.downcast_ref::<Refusal>()) {
+        return (ErrorKind::Corrupt, refusal.advice());
+    }
     match error.kind() {
         K::StorageFull | K::QuotaExceeded | K::FileTooLarge => {
             (ErrorKind::StorageFull, "the disk is full: make room, then open the file again")

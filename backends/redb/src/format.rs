@@ -13,7 +13,7 @@ use redb::TableDefinition;
 
 use crate::error::Failure;
 
-/// The version of this format. It rises with every change that an older release cannot read.
+/// The version of this format. It rises with every change that an older release cannot read, also one of the journal.
 pub(crate) const FORMAT: u128 = 1;
 
 pub(crate) const META: TableDefinition<'static, &str, u128> = TableDefinition::new("meta");

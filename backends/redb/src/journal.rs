@@ -16,6 +16,7 @@ use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
 use crate::place::Place;
+use crate::rollback::{Header, Refusal};
 
 /// The length of the journal: more than a hundred commits of one small key.
 const LENGTH: u64 = 1 << 20;
@@ -116,8 +117,11 @@ impl<S: Storage> Journaled<S> {
             self.storage.sync_data()?;
             return Ok(Journal::without_records(length));
         };
-        if begin.checked_add(LENGTH) != Some(length) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the end of the file is missing"));
+        if self.is_obsolete(Header(&page), begin, epoch, length)? {
+            // The range of the journal belongs to the database now. Every open verifies the checksums of all its pages.
+            self.storage.sync_data()?;
+            self.storage.write_synced(HEADER_AT, &[0; HEADER])?;
+            return Ok(Journal::without_records(length));
         }
         let mut content = vec![0; LENGTH as usize];
         self.storage.read(begin, &mut content)?;
@@ -128,6 +132,30 @@ impl<S: Storage> Journaled<S> {
         journal.records = Some(Records { epoch, end: LENGTH });
         self.remove(&mut journal)?;
         Ok(journal)
+    }
+
+    /// Whether a release without journals has committed to the file since the journal was written.
+    fn is_obsolete(&self, database: Header<'_>, begin: u64, epoch: u64, length: u64) -> io::Result<bool> {
+        let is_resized = begin.checked_add(LENGTH) != Some(length);
+        if is_resized {
+            database.check_resized(begin, length)?;
+        }
+        let mut remains = vec![0; length.saturating_sub(begin).min(LENGTH) as usize];
+        self.storage.read(begin.min(length), &mut remains)?;
+        let recorded = (0..remains.len()).step_by(BLOCK).filter_map(|at| record_at(&remains, epoch, at));
+        let headers: Vec<_> = recorded.flat_map(writes).filter_map(|(at, data)| (at == 0).then_some(data)).collect();
+        let has_grown_into_journal = database.length().is_some_and(|end| begin < end && end <= length);
+        if headers.is_empty() {
+            return Ok(is_resized || has_grown_into_journal);
+        }
+        if !is_resized && !has_grown_into_journal {
+            // The commit that a damaged record had is unknown.
+            records(&remains, epoch)?;
+        }
+        match database.has_overtaken(&headers)? {
+            false if is_resized => Err(Refusal::WrongLength.into()),
+            has_overtaken => Ok(has_overtaken),
+        }
     }
 
     fn sync(&self, journal: &mut Journal) -> io::Result<()> {
@@ -364,21 +392,24 @@ impl Record {
 /// # Errors
 /// `InvalidData` if a record is damaged. A power cut damages only the last one, before its sync has returned.
 fn records(journal: &[u8], epoch: u64) -> io::Result<Vec<&[u8]>> {
-    let record_at = |at: usize| {
-        let head = journal.get(at..at + HEAD)?;
-        let (length, begin) = (usize::try_from(number(head, 8)?).ok()?, at + HEAD);
-        let writes = journal.get(begin..begin.checked_add(length)?)?;
-        (number(head, 0)? == epoch && number(head, 16)? == checksum(epoch, writes)).then_some(writes)
-    };
+    let record_at = |at| record_at(journal, epoch, at);
     let (mut all, mut at) = (Vec::new(), 0);
     while let Some(writes) = record_at(at) {
         all.push(writes);
         at = (at + HEAD + writes.len()).next_multiple_of(BLOCK);
     }
     if (at..journal.len()).step_by(BLOCK).any(|later| record_at(later).is_some()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "a record in the journal is damaged"));
+        return Err(Refusal::DamagedRecord.into());
     }
     Ok(all)
+}
+
+/// The writes in the record that begins at `at`, if there is an intact one.
+fn record_at(journal: &[u8], epoch: u64, at: usize) -> Option<&[u8]> {
+    let head = journal.get(at..at + HEAD)?;
+    let (length, begin) = (usize::try_from(number(head, 8)?).ok()?, at + HEAD);
+    let writes = journal.get(begin..begin.checked_add(length)?)?;
+    (number(head, 0)? == epoch && number(head, 16)? == checksum(epoch, writes)).then_some(writes)
 }
 
 /// Each write of a record: its offset and its data.

@@ -12,6 +12,7 @@ mod journal;
 mod place;
 mod request;
 mod restore;
+mod rollback;
 mod row_cache;
 mod store;
 mod writer;

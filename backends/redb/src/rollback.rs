@@ -1,0 +1,100 @@
+//! Recognizes a journal that a release without journals has left behind.
+//!
+//! Release c81492b takes the journal of a killed process for free pages, and does not touch the journal's header. It
+//! commits to the file, and may overwrite the journal or cut it off. Replaying that journal would undo those commits.
+//!
+//! The evidence is in the header of the storage library, which has the length of the database and its last two commits:
+//! <https://docs.rs/crate/redb/4.4.0/source/src/tree_store/page_store/header.rs>.
+
+use std::{fmt, io};
+
+/// The header of the storage library: the bytes at the start of the file.
+#[derive(Clone, Copy)]
+pub(crate) struct Header<'a>(pub(crate) &'a [u8]);
+
+impl<'a> Header<'a> {
+    /// The length of the database in bytes.
+    pub(crate) fn length(self) -> Option<u64> {
+        let field = |at: usize| Some(u128::from(u32::from_le_bytes(*self.0.get(at..)?.first_chunk()?)));
+        let (page, head, data, regions, rest) = (field(12)?, field(16)?, field(20)?, field(24)?, field(28)?);
+        let last_region = if rest > 0 { head + rest } else { 0 };
+        u64::try_from(page * (1 + regions * (head + data) + last_region)).ok()
+    }
+
+    /// Whether the file was closed, or its last commit had two phases. Only c81492b writes keys in such commits.
+    fn is_settled(self) -> bool {
+        const RECOVERY_REQUIRED: u8 = 2;
+        const TWO_PHASE_COMMIT: u8 = 4;
+        self.0.get(9).is_some_and(|flags| flags & RECOVERY_REQUIRED == 0 || flags & TWO_PHASE_COMMIT != 0)
+    }
+
+    fn commits(self) -> impl Iterator<Item = &'a [u8]> {
+        self.0.get(64..320).unwrap_or_default().chunks(128)
+    }
+
+    fn last_transaction(self) -> Option<u64> {
+        self.commits().filter_map(|commit| Some(u64::from_le_bytes(*commit.get(104..)?.first_chunk()?))).max()
+    }
+
+    /// Checks that the storage library gave the file its `length`, which does not fit the journal at `begin`.
+    pub(crate) fn check_resized(self, begin: u64, length: u64) -> Result<(), Refusal> {
+        // A file that has lost exactly its journal also has the length of its database.
+        let is_resized = self.length() == Some(length) && (length != begin || self.is_settled());
+        if is_resized { Ok(()) } else { Err(Refusal::WrongLength) }
+    }
+
+    /// Whether the file has commits that were made without the journal, whose records contain the headers `recorded`.
+    ///
+    /// The journal's writer is at most one commit before or after its records, so one of its two commits is in them.
+    /// c81492b replaces both when it opens the file: it repairs the database, and then counts the open.
+    pub(crate) fn has_overtaken(self, recorded: &[Vec<u8>]) -> Result<bool, Refusal> {
+        let recorded = || recorded.iter().map(|header| Header(header));
+        if recorded().flat_map(Header::commits).any(|known| self.commits().any(|commit| commit == known)) {
+            return Ok(false);
+        }
+        let is_newer = self.last_transaction() > recorded().filter_map(Header::last_transaction).max();
+        if is_newer { Ok(true) } else { Err(Refusal::Diverged) }
+    }
+}
+
+/// Why a file can be opened neither with its journal nor without it. The file is not changed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Refusal {
+    WrongLength,
+    Diverged,
+    DamagedRecord,
+}
+
+impl Refusal {
+    pub(crate) fn advice(self) -> &'static str {
+        match self {
+            Self::WrongLength => {
+                "the file may lack its newest writes: keep it; if it is a copy, copy it again; if an older release had \
+                 it open last, export the keys with that release; otherwise restore a backup"
+            }
+            Self::Diverged => {
+                "an older release opened the file after a power cut and missed its newest writes: keep it; export the \
+                 remaining keys with that release, or restore a backup"
+            }
+            Self::DamagedRecord => "the newest writes in the file are damaged: keep it, and restore a backup",
+        }
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::WrongLength => "the file does not end where its journal or its database ends",
+            Self::Diverged => "the journal and the database have different commits",
+            Self::DamagedRecord => "a record in the journal is damaged",
+        })
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+impl From<Refusal> for io::Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::new(io::ErrorKind::InvalidData, refusal)
+    }
+}
