@@ -1,0 +1,90 @@
+//! File stores, dumps and exported directories of released versions.
+
+use std::fs;
+use std::process::Command;
+
+use libtest_mimic::Trial;
+
+use crate::fixture::{self, Row, Store, bytes};
+use crate::formats::JOURNAL;
+use crate::{each, test};
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let mut tests = vec![
+        test("durability=fast means full [redb]", fast),
+        test("a file without its end is refused and unchanged [redb]", cut_short),
+        test("a file with a damaged journal is refused and unchanged [redb]", damaged_journal),
+        test("a rollback that missed the journal's writes is refused and unchanged [redb]", || {
+            assert_refused(&bytes("rollback/diverged.redb"), "missed its newest writes");
+        }),
+        test("a damaged value is found after a rollback [redb]", damaged_value),
+    ];
+    tests.extend(each(".redb", "opens whole [redb]", |name| Store::in_file(&bytes(name)).assert_whole(name)));
+    tests.extend(each("dump.json", "is imported whole [redb]", dump));
+    tests.extend(each("export.tar", "is imported whole [redb]", directory));
+    tests
+}
+
+fn fast() {
+    let name = "c81492b/closed.redb";
+    let mut store = Store::in_file(&bytes(name));
+    store.uri.push_str("?durability=fast");
+    store.assert_whole(name);
+    let config: kvdb_redb::RedbConfig = kvdb::Options::new().set("durability", "fast").backend_config().unwrap();
+    assert_eq!(config.durability, kvdb_redb::Durability::Full);
+}
+
+fn dump(name: &str) {
+    let store = Store::in_file(&[]);
+    fs::write(store.directory.path().join("export"), bytes(name)).unwrap();
+    assert_imports(&store, name);
+}
+
+fn directory(name: &str) {
+    let (store, archive) = (Store::in_file(&[]), fixture::path(&format!("{name}.gz")));
+    fixture::stdout(Command::new("tar").arg("-xzf").arg(archive).current_dir(&store.directory).output().unwrap());
+    assert_imports(&store, name);
+}
+
+fn assert_imports(store: &Store, name: &str) {
+    store.run(&["import", "export"]);
+    let pairs = |rows: Vec<Row>| rows.into_iter().map(|row| (row.0, row.1)).collect::<Vec<_>>();
+    assert_eq!(pairs(store.rows()), pairs(fixture::expected(name)));
+}
+
+fn cut_short() {
+    let (replay, rolled_back) = (bytes("439cbd7/replay.redb"), bytes("rollback/opened.redb"));
+    for (file, missing) in [(&replay, 4096), (&replay, JOURNAL), (&replay, JOURNAL + 4096), (&rolled_back, 4096)] {
+        assert_refused(&file[..file.len() - missing], "may lack its newest writes");
+    }
+}
+
+fn damaged_journal() {
+    let mut file = bytes("439cbd7/replay.redb");
+    let in_first_record = file.len() - JOURNAL + 100;
+    file[in_first_record] ^= 1;
+    assert_refused(&file, "are damaged");
+}
+
+fn damaged_value() {
+    let mut file = bytes("rollback/opened.redb");
+    for at in 0..file.len() {
+        if file[at..].starts_with(b"fifty years") {
+            file[at] ^= 1;
+        }
+    }
+    assert_error(&Store::in_file(&file), "the file is damaged");
+}
+
+fn assert_refused(content: &[u8], why: &str) {
+    let store = Store::in_file(content);
+    assert_error(&store, why);
+    assert!(fs::read(store.file()).unwrap() == content, "the file was changed");
+}
+
+fn assert_error(store: &Store, why: &str) {
+    let output = store.try_run(&["snapshot"]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success(), "the file was opened");
+    assert!(error.contains(why) && error.contains("keep it") && !error.contains("empty"), "{error}");
+}

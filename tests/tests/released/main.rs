@@ -1,0 +1,40 @@
+//! What released versions stored opens whole, and no stored format changes without a new number.
+//!
+//! `fixtures/released/README.md` describes the data. `KVDB_TEST_STORES` narrows the stores.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
+
+mod files;
+mod fixture;
+mod formats;
+mod postgres;
+
+use std::process::ExitCode;
+
+use libtest_mimic::{Arguments, Trial};
+
+fn main() -> ExitCode {
+    if let Some(code) = kvdb_tests::command::child() {
+        return code;
+    }
+    let mut tests = vec![test("released steps of the PostgreSQL schema never change", postgres::steps_are_pinned)];
+    for store in kvdb_tests::stores().plain {
+        match store.name() {
+            "redb" => tests.extend(files::tests().into_iter().chain(formats::tests())),
+            "postgres" => tests.extend(each("postgres.sql", "opens whole [postgres]", postgres::opens_whole)),
+            _ => {}
+        }
+    }
+    libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
+}
+
+fn test(name: impl Into<String>, body: impl FnOnce() + Send + 'static) -> Trial {
+    Trial::test(name, || {
+        body();
+        Ok(())
+    })
+}
+
+/// Returns a test for each fixture that has a listing and whose name ends with `kind`.
+fn each(kind: &str, what: &str, body: fn(&str)) -> Vec<Trial> {
+    fixture::names(kind).into_iter().map(|name| test(format!("{name} {what}"), move || body(&name))).collect()
+}
