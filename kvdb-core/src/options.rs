@@ -43,7 +43,8 @@ const CREDENTIALS: &[&str] = &["username", "password", "password_file", "acl_tok
 const SECRETS: &[&str] = &["password", "acl_token"];
 
 /// Options of every store.
-const COMMON: &[&str] = &["timeout", "connect_wait", "lock_ttl", "lock_wait", "lock_hold", "lock_layout"];
+const COMMON: &[&str] =
+    &["timeout", "connect_wait", "lock_ttl", "lock_wait", "lock_hold", "lock_layout", "trim_slashes"];
 
 /// Options of a store. Names are in `snake_case`; the names of portworx/kvdb work, too.
 ///
@@ -297,6 +298,7 @@ pub(crate) struct Common {
     #[serde(with = "duration::optional")]
     pub(crate) lock_hold: Option<Duration>,
     pub(crate) lock_layout: LockLayout,
+    pub(crate) trim_slashes: bool,
 }
 
 impl Default for Common {
@@ -310,6 +312,7 @@ impl Default for Common {
             lock_wait: Duration::from_secs(300),
             lock_hold: None,
             lock_layout: LockLayout::Kvdb,
+            trim_slashes: false,
         }
     }
 }

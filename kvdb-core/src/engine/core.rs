@@ -93,7 +93,8 @@ impl Core {
     }
 
     pub(crate) fn info(&self) -> Info {
-        Info::new(self.name, self.domain.name().to_owned(), self.backend.details())
+        let info = Info::new(self.name, self.domain.name().to_owned(), self.backend.details());
+        Info { slashes: self.domain.slashes, ..info }
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::ops::Bound;
 
 use crate::key_text::{self, LEAD};
+use crate::types::Slashes;
 use crate::{Error, Key, KeyRange, Result, Target};
 
 /// The segment that no user key may have. The library's own keys lie below one.
@@ -14,6 +15,7 @@ const RESERVED: &str = "_kvdb";
 pub(crate) struct Domain {
     /// Empty, or text that ends with a slash.
     prefix: String,
+    pub(crate) slashes: Slashes,
 }
 
 impl Domain {
@@ -21,7 +23,12 @@ impl Domain {
         if let Cow::Owned(_) = stored(name)? {
             return Err(Error::invalid("a domain is UTF-8 text; open a shorter one, its keys may be any bytes"));
         }
-        Ok(Self { prefix: directory(name).into_owned() })
+        Ok(Self { prefix: directory(name).into_owned(), slashes: Slashes::Keep })
+    }
+
+    /// A domain that trims the slashes of its own name and of all names in it (contract 1.8).
+    pub(crate) fn trimmed(name: &str) -> Result<Self> {
+        Ok(Self { slashes: Slashes::Trim, ..Self::new(&Slashes::Trim.name(name))? })
     }
 
     /// A name that opens this domain, without the last slash where that is not needed.
@@ -31,6 +38,7 @@ impl Domain {
 
     /// The absolute key of a user's key.
     pub(crate) fn key(&self, text: &str) -> Result<Key> {
+        let text = &*self.slashes.name(text);
         if text.is_empty() {
             return Err(Error::invalid("the key is empty; name one"));
         }
@@ -47,6 +55,7 @@ impl Domain {
     }
 
     fn directory(&self, prefix: &str) -> Result<KeyRange> {
+        let prefix = &*self.slashes.name(prefix);
         if prefix.is_empty() {
             return Ok(self.whole());
         }
@@ -55,6 +64,7 @@ impl Domain {
 
     /// The keys below a directory in two ranges, between which the library's own keys are.
     pub(crate) fn visible(&self, prefix: &str) -> Result<[KeyRange; 2]> {
+        let prefix = &*self.slashes.name(prefix);
         let all = self.directory(prefix)?;
         let place = if prefix.is_empty() { Cow::default() } else { stored(&directory(prefix))?.into_owned().into() };
         let own = KeyRange::prefix(self.join(&[&place, RESERVED.as_bytes(), b"/"]).as_bytes());
@@ -75,7 +85,7 @@ impl Domain {
 
     fn bounds(&self, start: Bound<&str>, end: Bound<&str>) -> Result<KeyRange> {
         let bound = |bound: Bound<&str>| -> Result<Bound<Key>> {
-            Ok(match bound {
+            Ok(match bound.map(|text| self.slashes.bound(text)) {
                 // No key of the domain has an empty name.
                 Bound::Included("") | Bound::Excluded("") => Bound::Excluded(self.join(&[])),
                 Bound::Included(text) => Bound::Included(self.join(&[&stored(text)?])),
@@ -98,6 +108,7 @@ impl Domain {
 
     /// The directory of a lock's waiters. The reserved segment at its end cannot be part of another lock's name.
     pub(crate) fn lock_directory(&self, name: &str) -> Result<String> {
+        let name = &*self.slashes.name(name);
         if name.is_empty() {
             return Err(Error::invalid("the lock's name is empty"));
         }
@@ -109,6 +120,7 @@ impl Domain {
 
     /// The key in which a recipe stores a note about a directory.
     pub(crate) fn note(&self, recipe: &str, prefix: &str) -> Result<Key> {
+        let prefix = &*self.slashes.name(prefix);
         let (name, own) = (stored(prefix)?, RESERVED.as_bytes());
         let slash: &[u8] = if directory(prefix).len() > prefix.len() { b"/" } else { b"" };
         Ok(self.join(&[own, b"/", recipe.as_bytes(), b"/", &name, slash, own]))
@@ -116,6 +128,7 @@ impl Domain {
 
     /// The absolute prefixes of a directory: of its keys, and of the locks in it.
     pub(crate) fn places(&self, prefix: &str) -> Result<Vec<Key>> {
+        let prefix = &*self.slashes.name(prefix);
         if prefix.is_empty() {
             return Ok(vec![self.join(&[])]);
         }
@@ -180,7 +193,7 @@ fn without_slash(prefix: &str) -> &str {
 
 /// Checks a user's key without a store.
 pub(crate) fn check_key(text: &str) -> Result<()> {
-    Domain { prefix: String::new() }.key(text).map(drop)
+    Domain { prefix: String::new(), slashes: Slashes::Keep }.key(text).map(drop)
 }
 
 /// The bytes of a user's key, which must not have the reserved segment (contract 1.6).

@@ -65,6 +65,12 @@ impl Engine {
         check().map_err(|error| self.core.explain(Operation::Put, key, error))
     }
 
+    /// Returns the option `lock_layout`; `None` if neither the URI nor the options have set it.
+    #[must_use]
+    pub const fn chosen_lock_layout(&self) -> Option<LockLayout> {
+        self.chosen_lock_layout
+    }
+
     /// Checks a lock call without asking the store.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::runtime;
 
 use crate::options::Common;
-use crate::{Backend, Error, ErrorKind, FatalCallback, Operation, Options, Result};
+use crate::{Backend, Error, ErrorKind, FatalCallback, LockLayout, Operation, Options, Result};
 
 mod admin;
 mod core;
@@ -76,6 +76,7 @@ pub struct Engine {
     watches: Arc<Watches>,
     leases: Arc<Leases>,
     locks: Arc<Locks>,
+    chosen_lock_layout: Option<LockLayout>,
 }
 
 impl Engine {
@@ -88,7 +89,8 @@ impl Engine {
         let invalid = |error: Error| error.with_operation(Operation::Connect).with_backend(name);
         let common: Common = options.common().map_err(invalid)?;
         common.lock_layout.check(backend.capabilities()).map_err(invalid)?;
-        let domain = Domain::new(domain).map_err(invalid)?;
+        let domain = if common.trim_slashes { Domain::trimmed(domain) } else { Domain::new(domain) };
+        let domain = domain.map_err(invalid)?;
         let runtime = Self::present_runtime().map_err(invalid)?;
         let core = Arc::new(Core::new(name, backend, domain, common.timeout, runtime));
         let leases = Arc::new(Leases::new(Arc::clone(&core)));
@@ -97,6 +99,7 @@ impl Engine {
         Ok(Self {
             watches: Arc::new(Watches::new(Arc::clone(&core))),
             locks: Arc::new(Locks::new(Arc::clone(&leases), common.lock_layout, common.lock_ttl, settings)),
+            chosen_lock_layout: options.get("lock_layout").map(|_| common.lock_layout),
             leases,
             core,
         })

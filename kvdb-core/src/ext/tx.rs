@@ -1,6 +1,7 @@
 //! A transaction that buffers its writes. The commit is one batch that checks everything that was read (contract 4.5 to
 //! 4.7).
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
@@ -114,11 +115,18 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         Self { kv, state: Arc::default() }
     }
 
+    /// Returns the stored name of a key, so that all its spellings share one read and one write.
+    fn stored_name<'n>(&self, name: &'n str) -> Cow<'n, str> {
+        // `info` allocates, and most names do not need it.
+        if name.split('/').any(str::is_empty) { self.kv.info().stored_name(name) } else { name.into() }
+    }
+
     /// Reads a key. Returns the transaction's own write, or the state at the first read of this key.
     ///
     /// # Errors
     /// The errors of a read; `InvalidArgument` after the transaction has ended.
     pub async fn get(&self, key: &str) -> Result<Option<KvPair>> {
+        let key = &*self.stored_name(key);
         if let Some(known) = self.known(key)? {
             return Ok(known);
         }
@@ -162,6 +170,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// The errors of a list; `Unsupported` without NATIVE_TXN, that is on Consul and ZooKeeper; `InvalidArgument` after the
     /// transaction has ended.
     pub async fn list(&self, directory: &str) -> Result<Vec<KvPair>> {
+        let directory = &*self.stored_name(directory);
         let inside = crate::engine::for_recipes::directory(directory);
         if !self.open()?.lists.contains_key(&*inside) {
             if !self.kv.capabilities().contains(Capabilities::NATIVE_TXN) {
@@ -205,7 +214,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// `InvalidArgument` for an invalid key, or after the transaction has ended.
     pub fn put(&self, key: &str, value: impl IntoValue) -> Result<TxPut> {
         self.write(txn::put(key, value))?;
-        Ok(TxPut { state: Arc::clone(&self.state), key: key.to_owned() })
+        Ok(TxPut { state: Arc::clone(&self.state), key: self.stored_name(key).into_owned() })
     }
 
     /// Writes a value as JSON when the transaction is committed.
@@ -245,11 +254,12 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// # Errors
     /// `InvalidArgument` for an invalid key, after the transaction has ended, and for a read: use [`Tx::get`].
     pub fn write(&self, op: TxnOp) -> Result<()> {
-        check_key(op.key())?;
+        let key = self.stored_name(op.key()).into_owned();
+        check_key(&key)?;
         if matches!(op, TxnOp::Get { .. }) {
             return Err(Error::invalid("a transaction reads with `get`").with_key(op.key()));
         }
-        self.open()?.writes.insert(op.key().to_owned(), op);
+        self.open()?.writes.insert(key, op);
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use crate::Kvdb;
+use crate::types::Slashes;
 
 /// Returns the key that the Go library stores for this name.
 ///
@@ -10,7 +11,14 @@ use crate::Kvdb;
 /// ends. On other stores, it changes nothing.
 pub(super) fn stored<'k, K: Kvdb + ?Sized>(kv: &K, key: &'k str) -> Cow<'k, str> {
     let may_change = key.starts_with('/') || key.ends_with('/') || key.contains("//");
-    if may_change { stored_at(kv.info().backend, key) } else { Cow::Borrowed(key) }
+    if !may_change {
+        return Cow::Borrowed(key);
+    }
+    let info = kv.info();
+    match info.slashes {
+        Slashes::Keep => stored_at(info.backend, key),
+        Slashes::Trim => info.stored_name(key),
+    }
 }
 
 /// The same as [`stored`] for a backend name.

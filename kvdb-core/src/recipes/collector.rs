@@ -7,6 +7,7 @@ use tokio::runtime;
 use tokio::task::AbortHandle;
 
 use crate::engine::for_recipes::directory;
+use crate::types::Slashes;
 use crate::{Error, ErrorKind, Event, KvPair, Kvdb, Result, Revision, Target, Watch, WatchOptions, WatchStart};
 
 /// The most updates, and the most bytes of keys and values, that a collector keeps.
@@ -35,6 +36,7 @@ const MOST_BYTES: usize = 64 << 20;
 pub struct UpdatesCollector {
     state: Arc<Mutex<State>>,
     task: AbortHandle,
+    slashes: Slashes,
 }
 
 #[derive(Debug)]
@@ -91,7 +93,7 @@ impl UpdatesCollector {
         let reached = after.unwrap_or_else(|| watch.revision());
         let state = Arc::new(Mutex::new(State { reached, updates: Vec::new(), bytes: 0, error: None }));
         let task = runtime.spawn(collect(watch, Arc::clone(&state))).abort_handle();
-        Ok(Self { state, task })
+        Ok(Self { state, task, slashes: kv.info().slashes })
     }
 
     /// Stops collecting. The collected updates can still be replayed.
@@ -115,7 +117,8 @@ impl UpdatesCollector {
         };
         for pair in &updates {
             for replay in replays.iter_mut() {
-                if pair.modified_index > replay.after && pair.key.starts_with(&*directory(&replay.prefix)) {
+                let prefix = self.slashes.name(&replay.prefix);
+                if pair.modified_index > replay.after && pair.key.starts_with(&*directory(&prefix)) {
                     (replay.callback)(pair)?;
                 }
             }

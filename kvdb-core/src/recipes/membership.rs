@@ -17,7 +17,7 @@ use super::prefix_state::{PrefixState, PrefixWatch, watch_prefix};
 use super::{PersistentLease, PersistentLeaseOptions, PersistentState, PersistentStates};
 use crate::engine::for_recipes::directory;
 use crate::types::reads_value;
-use crate::{Error, Handle, IntoValue, KvPair, KvdbExt, Operation, Result, Revision};
+use crate::{Error, Handle, IntoValue, KvPair, Kvdb, KvdbExt, Operation, Result, Revision};
 
 /// A group of members. Each process joins it under an id, and everyone can list and watch the members.
 ///
@@ -58,7 +58,7 @@ impl Membership {
     /// Returns the group with the members below the directory `group`. Sends nothing.
     #[must_use]
     pub fn new(kv: &Handle, group: &str) -> Self {
-        Self { kv: kv.clone(), group: group.to_owned() }
+        Self { kv: kv.clone(), group: kv.info().stored_name(group).into_owned() }
     }
 
     /// Joins the group with this id, or with a random one. Returns when everyone can see the member.

@@ -112,7 +112,13 @@ impl Queue {
     #[must_use]
     pub fn new(kv: &Handle, name: &str) -> Self {
         let ttl = kv.limits().nearest_ttl(TTL);
-        Self { kv: kv.clone(), name: name.to_owned(), tries: TRIES, ttl, shared: Arc::default() }
+        Self {
+            kv: kv.clone(),
+            name: kv.info().stored_name(name).into_owned(),
+            tries: TRIES,
+            ttl,
+            shared: Arc::default(),
+        }
     }
 
     /// Sets how often a job is tried before it is put aside as dead. 5 by default; `u32::MAX` never gives up. Only workers need

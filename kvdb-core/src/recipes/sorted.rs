@@ -27,7 +27,7 @@ pub(super) struct Sorted<'a> {
 impl<'a> Sorted<'a> {
     /// Lists the keys below `prefix` and after the key `after`, at a revision or now.
     pub(super) fn new(kv: &'a dyn Kvdb, prefix: &str, after: Option<String>, at: Option<Revision>) -> Result<Self> {
-        let start = directory(prefix).into_owned();
+        let start = directory(&kv.info().stored_name(prefix)).into_owned();
         // In byte order, `0` follows `/`.
         let end = start.strip_suffix('/').map(|name| format!("{name}0"));
         let (queue, revision) = (VecDeque::new(), Revision::ZERO);

@@ -1,9 +1,11 @@
 //! The options of calls, and the results that are plain data.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::Slashes;
 use super::{
     Cancellation, Consistency, Fence, KvPair, LeaseId, LockLayout, LockMode, Operation, Precondition, Revision,
 };
@@ -20,11 +22,27 @@ pub struct Info {
     pub details: Vec<(&'static str, String)>,
     /// The names of the active wrappers. The first one is the nearest to the store.
     pub wrappers: Vec<&'static str>,
+    pub(crate) slashes: Slashes,
 }
 
 impl Info {
     pub(crate) const fn new(backend: &'static str, domain: String, details: Vec<(&'static str, String)>) -> Self {
-        Self { backend, domain, details, wrappers: Vec::new() }
+        Self { backend, domain, details, wrappers: Vec::new(), slashes: Slashes::Keep }
+    }
+
+    /// Returns the name under which the handle stores and lists a key. It differs from `name` only with the option
+    /// `trim_slashes` ([contract 1.8](crate::contract#1.8)).
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*;
+    /// let kv = kvdb::connect("mem:?trim_slashes=true").await?;
+    /// assert_eq!(kv.info().stored_name("/a//b/"), "a/b");
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn stored_name<'n>(&self, name: &'n str) -> Cow<'n, str> {
+        self.slashes.name(name)
     }
 }
 

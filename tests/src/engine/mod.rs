@@ -4,6 +4,7 @@ mod calls;
 mod dumps;
 mod locks;
 mod recipes;
+mod slashes;
 mod transactions;
 mod watches;
 
@@ -11,7 +12,7 @@ use kvdb_testsuite::Test;
 
 /// All tests of the engine, in the order of the contract.
 pub fn tests() -> impl Iterator<Item = &'static Test> {
-    [transactions::TESTS, watches::TESTS, locks::TESTS, dumps::TESTS, calls::TESTS, recipes::TESTS]
+    [slashes::TESTS, transactions::TESTS, watches::TESTS, locks::TESTS, dumps::TESTS, calls::TESTS, recipes::TESTS]
         .into_iter()
         .flatten()
 }

@@ -57,7 +57,8 @@ impl<'a> GetCall<'a> {
         let read = Read { at: self.options.at, consistency: self.options.consistency };
         match store.get(&key, &read)? {
             Ok(fetched) => {
-                Some(Ok(fetched.entry.map(|entry| pair(entry, self.name.to_owned(), KvAction::Get, fetched.revision))))
+                let name = core.domain.slashes.name(self.name);
+                Some(Ok(fetched.entry.map(|entry| pair(entry, name.into_owned(), KvAction::Get, fetched.revision))))
             }
             Err(error) if is_safe_to_repeat(&error) => None,
             Err(error) => Some(Err(error)),
@@ -129,7 +130,7 @@ impl<'a> PutCall<'a> {
             && let Some(OpResult::Put { entry, .. }) = results.into_iter().next()
         {
             let action = action_of(&entry);
-            return Some(pair(entry, self.name.to_owned(), action, revision));
+            return Some(pair(entry, core.domain.slashes.name(self.name).into_owned(), action, revision));
         }
         if let Some(Op::Put { value, .. }) = batch.ops.pop() {
             self.value = value;

@@ -155,7 +155,11 @@ impl<'a, K: Kvdb + ?Sized> Keys<'a, K> {
     timeout!();
 
     async fn names(self) -> Result<Vec<String>> {
-        let mut start = self.prefix.to_owned();
+        let slashes = self.kv.info().slashes;
+        let mut start = match self.separator {
+            "/" => slashes.name(self.prefix).into_owned(),
+            _ => slashes.bound(self.prefix).to_owned(),
+        };
         if !start.is_empty() && !start.ends_with(self.separator) {
             start.push_str(self.separator);
         }

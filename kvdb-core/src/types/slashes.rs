@@ -1,0 +1,29 @@
+//! The option `trim_slashes`.
+
+use std::borrow::Cow;
+
+/// What a handle does with leading, trailing and repeated slashes in the names of keys, directories and locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Slashes {
+    Keep,
+    Trim,
+}
+
+impl Slashes {
+    /// Returns the name under which `name` is stored.
+    pub(crate) fn name(self, name: &str) -> Cow<'_, str> {
+        match self {
+            Self::Keep => name.into(),
+            Self::Trim if !name.contains("//") => name.trim_matches('/').into(),
+            Self::Trim => name.split('/').filter(|segment| !segment.is_empty()).collect::<Vec<_>>().join("/").into(),
+        }
+    }
+
+    /// Returns the bound of a range. Only leading slashes are trimmed: `a` and `a/` have different keys before them.
+    pub(crate) fn bound(self, bound: &str) -> &str {
+        match self {
+            Self::Keep => bound,
+            Self::Trim => bound.trim_start_matches('/'),
+        }
+    }
+}
