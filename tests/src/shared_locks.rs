@@ -22,6 +22,7 @@ const ON_ETCD: &[(&str, Run)] = &[
     ("8.12 a data key below the name blocks the lock and is named", || Box::pin(etcd::data_key())),
     ("8.12 an election is shared with etcd's own clients", || Box::pin(etcd::election())),
     ("8.12 locks of one name exclude each other within a handle", || Box::pin(etcd::one_handle())),
+    ("13.4 hmetcd takes its lock in the layout that the URI names", || Box::pin(etcd::hmetcd_layout())),
     ("8.13 a Go process on etcd and we wait for each other", || Box::pin(portworx::on_etcd())),
     ("8.13 a lock whose Go key is gone is lost", || Box::pin(portworx::key_gone())),
     ("8.13 a process without the option waits for one that has it", || Box::pin(portworx::upgraded())),

@@ -96,6 +96,15 @@ pub(super) async fn delete(on: On) -> Proof {
     }
     expect_kind(store.delete("/", false).await, &ErrorKind::NotEmpty)?;
     ensure_eq!(store.get_tree("/").await?.len(), 6, "what refused deletions left");
+    // A key that ends with a slash is not below itself.
+    store.put("k/", b"1").await?;
+    store.put("k/below", b"1").await?;
+    expect_kind(store.delete("k/", false).await, &ErrorKind::NotEmpty)?;
+    store.delete("k/below", false).await?;
+    store.delete("k/", false).await?;
+    ensure!(!store.exists("k/").await?, "the key is left");
+    let trimmed = KvStore::over(on.open_with(Options::new().set("trim_slashes", true)).await?);
+    expect_kind(trimmed.delete("//", true).await, &ErrorKind::InvalidArgument)?;
     // A directory disappears with its last key.
     store.delete("/dir/sub/y/z", false).await?;
     ensure!(!store.exists("/dir/sub/y").await?, "a directory without keys");

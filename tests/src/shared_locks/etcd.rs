@@ -7,6 +7,7 @@ use etcd_client::{Client, GetOptions, LockOptions};
 use kvdb::prelude::*;
 use kvdb::recipes::{Election, ElectionEvent, ElectionOptions};
 use kvdb::{LockLayout, Options};
+use kvdb_compat::hmetcd;
 use kvdb_servers::{Etcd, EtcdSetup};
 use kvdb_testsuite::help::{eventually, expect_error, expect_kind, soon};
 use kvdb_testsuite::{Proof, ensure, ensure_eq};
@@ -194,5 +195,17 @@ pub(super) async fn one_handle() -> Proof {
     lock.release().await?;
     let second = soon("the second lock", second).await???;
     ensure!(second.fencing_token() > lock.fencing_token(), "token {}", second.fencing_token());
+    Ok(())
+}
+
+pub(super) async fn hmetcd_layout() -> Proof {
+    let there = There::start(LockLayout::Kvdb).await?;
+    let store = there.server.endpoints().join(",").replace("http://", "etcd://");
+    for (query, options, ours) in [("?lock_layout=kvdb", "", true), ("", "lock_layout=kvdb", true), ("", "", false)] {
+        let kvi = hmetcd::open(&format!("{store}/app{query}"), options).await?;
+        kvi.dist_lock().await?;
+        ensure_eq!(there.kv.lock_holder(hmetcd::DIST_LOCK_KEY).await?.is_some(), ours, "{query:?} {options:?}");
+        kvi.dist_unlock().await?;
+    }
     Ok(())
 }

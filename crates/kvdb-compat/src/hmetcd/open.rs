@@ -26,7 +26,7 @@ const SHARED: &str = "hmetcd";
 /// # Cancel safety
 /// If the future is dropped, nothing stays open.
 pub async fn open(endpoint: &str, options: impl Into<KviOptions>) -> Result<Kvi> {
-    let (settings, options) = options.into().split()?;
+    let (mut settings, options) = options.into().split()?;
     let handle = match place(endpoint) {
         Place::Memory(uri) => kvdb::connect_with(&uri, options.set("keep", true)).await?,
         Place::Etcd(address) => {
@@ -35,6 +35,7 @@ pub async fn open(endpoint: &str, options: impl Into<KviOptions>) -> Result<Kvi>
         }
         Place::Uri(uri) => kvdb::connect_with(uri, options).await?,
     };
+    settings.has_lock_layout = handle.engine().chosen_lock_layout().is_some();
     Ok(Kvi::with(handle, settings))
 }
 

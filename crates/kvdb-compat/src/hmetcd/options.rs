@@ -86,7 +86,6 @@ impl KviOptions {
                 Error::new(ErrorKind::InvalidConfig, message).with_source(source)
             })?;
         }
-        settings.has_lock_layout = self.options.get("lock_layout").is_some();
         Ok((settings, self.options.without(LOCK_NAME).without(END_ON_DELETE)))
     }
 }

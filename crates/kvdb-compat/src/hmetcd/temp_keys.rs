@@ -1,7 +1,7 @@
 use std::sync::{MutexGuard, PoisonError};
 
-use kvdb::Result;
 use kvdb::recipes::TempKey;
+use kvdb::{Kvdb, Result};
 
 use super::Kvi;
 use super::kvi::Inner;
@@ -30,6 +30,7 @@ impl Kvi {
     /// # Cancel safety
     /// If the future is dropped, nothing is left.
     pub async fn temp_key(&self, key: &str) -> Result<()> {
+        let key = &*self.inner.kv.info().stored_name(key);
         if is_kept(&self.inner.temp_keys(), key) {
             return Ok(());
         }
@@ -46,6 +47,7 @@ impl Kvi {
 impl Inner {
     /// Stops keeping a key and deletes it. Does nothing for other keys.
     pub(super) async fn give_up(&self, key: &str) -> Result<()> {
+        let key = self.kv.info().stored_name(key);
         let kept = {
             let mut temp_keys = self.temp_keys();
             temp_keys.iter().position(|kept| kept.key() == key).map(|place| temp_keys.swap_remove(place))

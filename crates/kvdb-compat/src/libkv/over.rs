@@ -37,12 +37,16 @@ impl KvStore {
     /// Returns an index from which a watch of the directory misses nothing. Returns `None` if there is no such directory.
     async fn directory(&self, name: &str) -> Result<Option<u64>> {
         let found = self.kv.list(name).limit(1).await?;
-        Ok(found.first().map(|pair| pair.kvdb_index.get()).or_else(|| is_root(name).then_some(0)))
+        Ok(found.first().map(|pair| pair.kvdb_index.get()).or_else(|| self.is_root(name).then_some(0)))
     }
 
     async fn pair(&self, key: &str) -> Result<Option<KvPair>> {
         // The root has no value.
-        if is_root(key) { Ok(None) } else { self.kv.get(key).await }
+        if self.is_root(key) { Ok(None) } else { self.kv.get(key).await }
+    }
+
+    fn is_root(&self, key: &str) -> bool {
+        matches!(&*self.kv.info().stored_name(key), "" | "/")
     }
 
     fn not_found(&self, operation: Operation, key: &str) -> Error {
@@ -52,10 +56,6 @@ impl KvStore {
     fn error(&self, kind: ErrorKind, message: &'static str, operation: Operation, key: &str) -> Error {
         Error::new(kind, message).with_operation(operation).with_key(key).with_backend(self.kv.info().backend)
     }
-}
-
-fn is_root(key: &str) -> bool {
-    matches!(key, "" | "/")
 }
 
 #[async_trait]
@@ -70,7 +70,7 @@ impl Store for KvStore {
 
     async fn get_tree(&self, key: &str) -> Result<Vec<KVPair>> {
         let below = self.kv.list(key).await?;
-        if !below.is_empty() || is_root(key) {
+        if !below.is_empty() || self.is_root(key) {
             return Ok(below.into_iter().map(KVPair::from).collect());
         }
         let pair = self.pair(key).await?.ok_or_else(|| self.not_found(Operation::List, key))?;
@@ -84,14 +84,15 @@ impl Store for KvStore {
     async fn delete(&self, key: &str, recursive: bool) -> Result<()> {
         if !recursive {
             // A key that is written below it after this check stays. Deleting the directory's own value is still correct.
-            if !self.kv.list(key).limit(1).names().await?.is_empty() {
+            // The list of `k/` contains the key `k/` itself.
+            if self.kv.list(key).limit(2).names().await?.iter().any(|name| name != key) {
                 let message = "the directory has keys; delete it with `recursive`";
                 return Err(self.error(ErrorKind::NotEmpty, message, Operation::Delete, key));
             }
             return self.kv.delete(key).await.map(drop);
         }
         // An empty variable must not delete everything. etcd refuses it, too ("Root is read only").
-        if is_root(key) {
+        if self.is_root(key) {
             let message = "the root cannot be deleted; delete its directories, or use `delete_tree` of the handle";
             return Err(self.error(ErrorKind::InvalidArgument, message, Operation::Delete, key));
         }
@@ -107,19 +108,20 @@ impl Store for KvStore {
     }
 
     async fn watch(&self, key: &str, recursive: bool, index: u64) -> Result<Events> {
-        reader::events(&self.kv, Watched::key_of(key, recursive), index.into()).await
+        reader::events(&self.kv, Watched::key_of(&self.kv.info().stored_name(key), recursive), index.into()).await
     }
 
     async fn watch_tree(&self, directory: &str, index: u64) -> Result<Events> {
-        reader::events(&self.kv, Watched::tree_of(directory), index.into()).await
+        reader::events(&self.kv, Watched::tree_of(&self.kv.info().stored_name(directory)), index.into()).await
     }
 
     async fn list(&self, dir: &str) -> Result<Vec<String>> {
         let names = self.kv.keys(dir).await?;
-        if names.is_empty() && !is_root(dir) && self.pair(dir).await?.is_none() {
+        if names.is_empty() && !self.is_root(dir) && self.pair(dir).await?.is_none() {
             return Err(self.not_found(Operation::List, dir));
         }
-        let directory = directory_of(dir);
+        let dir = self.kv.info().stored_name(dir);
+        let directory = directory_of(&dir);
         Ok(names.into_iter().map(|name| format!("{directory}{name}")).collect())
     }
 
