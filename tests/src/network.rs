@@ -16,6 +16,16 @@ use tokio::sync::OnceCell;
 /// The stores that processes share over a network, by the names of their backends.
 pub const NETWORKS: [&str; 4] = ["etcdv3", "consul", "zookeeper", "postgres"];
 
+/// Many tests use this server at once from one address, so it allows more connections than a stock one.
+fn shared_consul() -> ConsulSetup {
+    ConsulSetup::default().config(serde_json::json!({"limits": {"http_max_conns_per_client": 2000}}))
+}
+
+/// As [`shared_consul`]. It also keeps fewer than its last 500 writes in memory, since many tests write values of 1 MB.
+fn shared_zookeeper() -> ZooKeeperSetup {
+    ZooKeeperSetup::default().max_client_cnxns(0).config("commitLogCount=50")
+}
+
 /// Starts a server of one of the [`NETWORKS`].
 ///
 /// # Errors
@@ -23,9 +33,9 @@ pub const NETWORKS: [&str; 4] = ["etcdv3", "consul", "zookeeper", "postgres"];
 pub fn start(store: &str) -> io::Result<Cluster> {
     Ok(match store {
         "etcdv3" => Etcd::start(EtcdSetup::default())?.cluster,
-        "consul" => Consul::start(ConsulSetup::default())?.cluster,
+        "consul" => Consul::start(shared_consul())?.cluster,
         "postgres" => Postgres::start(PostgresSetup::default())?.cluster,
-        _ => ZooKeeper::start(ZooKeeperSetup::default())?.cluster,
+        _ => ZooKeeper::start(shared_zookeeper())?.cluster,
     })
 }
 
@@ -87,7 +97,7 @@ const CONSUL: Way = Way {
     factory: &kvdb_consul::FACTORY,
     engine: Coverage::EachStatement,
     start: |restarts| {
-        let setup = ConsulSetup::default();
+        let setup = shared_consul();
         Ok(Consul::start(if restarts { setup.durable() } else { setup })?.cluster)
     },
     unsupported: &[
@@ -183,8 +193,8 @@ static WAYS: &[Way] = &[
         label: "consul of three",
         // The timeouts are long, so that no leader is replaced because many tests share a small machine.
         start: |_| {
-            let patient = serde_json::json!({"performance": {"raft_multiplier": 4}});
-            Ok(Consul::start(ConsulSetup::default().nodes(3).config(patient))?.cluster)
+            let patient = serde_json::json!({"limits": {"http_max_conns_per_client": 2000}, "performance": {"raft_multiplier": 4}});
+            Ok(Consul::start(shared_consul().nodes(3).config(patient))?.cluster)
         },
         backend: Coverage::EachStatement,
         engine: Coverage::Nothing,
@@ -194,7 +204,7 @@ static WAYS: &[Way] = &[
     Way {
         label: "consul with a token",
         start: |restarts| {
-            let setup = ConsulSetup::default().acl();
+            let setup = shared_consul().acl();
             Ok(Consul::start(if restarts { setup.durable() } else { setup })?.cluster)
         },
         options: |cluster| Ok(vec![("acl_token", cluster.token_for_prefix(PREFIX)?)]),
@@ -206,7 +216,7 @@ static WAYS: &[Way] = &[
     ZOOKEEPER,
     Way {
         label: "zookeeper of three",
-        start: |_| Ok(ZooKeeper::start(ZooKeeperSetup::default().nodes(3))?.cluster),
+        start: |_| Ok(ZooKeeper::start(shared_zookeeper().nodes(3))?.cluster),
         backend: Coverage::EachStatement,
         engine: Coverage::Nothing,
         runs: depends_on_members,
@@ -236,7 +246,7 @@ static WAYS: &[Way] = &[
     // Its events have no zxid. That matters for watches and for large lists.
     Way {
         label: "zookeeper 3.8",
-        start: |_| Ok(ZooKeeper::start(ZooKeeperSetup::default().version_3_8())?.cluster),
+        start: |_| Ok(ZooKeeper::start(shared_zookeeper().version_3_8())?.cluster),
         engine: Coverage::Nothing,
         runs: |test| test.name.starts_with("5.") || test.name.starts_with("7."),
         ..ZOOKEEPER

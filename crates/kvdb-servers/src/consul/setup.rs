@@ -62,7 +62,6 @@ impl ConsulSetup {
     /// The configuration file of one server.
     pub(super) fn file(&self, ports: Ports, certs: Option<&Certs>, token: Option<&str>) -> Value {
         let mut all = json!({
-            "limits": {"http_max_conns_per_client": 2000},
             "disable_update_check": true,
             "leave_on_terminate": false,
             "skip_leave_on_interrupt": true,

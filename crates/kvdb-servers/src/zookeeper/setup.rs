@@ -24,7 +24,7 @@ impl Default for ZooKeeperSetup {
             common: Common::default(),
             old: false,
             super_user: false,
-            max_client_cnxns: 0,
+            max_client_cnxns: 60,
             container_check_ms: 500,
             config: Vec::new(),
         }
@@ -48,7 +48,7 @@ impl ZooKeeperSetup {
         self
     }
 
-    /// How many connections a client's host may have; 0, the default, is any number. ZooKeeper's own default is 60.
+    /// How many connections a client's host may have; 0 is any number. The default is ZooKeeper's own, 60.
     #[must_use]
     pub fn max_client_cnxns(mut self, connections: u32) -> Self {
         self.max_client_cnxns = connections;
@@ -120,19 +120,11 @@ impl ZooKeeperSetup {
     pub(super) fn properties(&self) -> Vec<String> {
         // The digest of `super:superpw`.
         const SUPER: &str = "super:g9oN2HttPfn8MMWJZ2r45Np/LIA=";
-        // The server keeps all values in memory, and also its last writes: 500 of them by default. With values of 1 MB
-        // they need more than the heap.
-        let mut args: Vec<String> = [
-            "-Xms64m",
-            "-Xmx768m",
-            "-XX:+UseSerialGC",
-            "-XX:TieredStopAtLevel=1",
-            "-Xshare:auto",
-            "-XX:-UsePerfData",
-            "-Dzookeeper.commitLogCount=50",
-        ]
-        .map(str::to_owned)
-        .into();
+        // The heap is that of `zkServer.sh`.
+        let mut args: Vec<String> =
+            ["-Xms64m", "-Xmx1000m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-XX:-UsePerfData"]
+                .map(str::to_owned)
+                .into();
         args.push("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn".to_owned());
         args.push(format!("-Dznode.container.checkIntervalMs={}", self.container_check_ms));
         if self.super_user {
