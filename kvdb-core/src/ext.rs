@@ -74,7 +74,8 @@ pub trait KvdbExt: Kvdb {
 
     /// Checks that the store replies within a second: for a readiness probe.
     ///
-    /// It is a read, which a cluster serves only with its quorum.
+    /// It is a read, which a cluster serves only with its quorum. It needs no right on any key, so it does not show whether
+    /// the user may use the keys of the app.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -88,9 +89,7 @@ pub trait KvdbExt: Kvdb {
     /// The error that every call has now, such as `Unavailable`.
     fn check(&self) -> impl Future<Output = Result<()>> + Send {
         const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-        async {
-            self.get_opts("ready", GetOptions { timeout: Some(REPLY_TIMEOUT), ..GetOptions::default() }).await.map(drop)
-        }
+        crate::engine::ready(self, REPLY_TIMEOUT)
     }
 
     /// Writes a key and returns the pair as this write left it.

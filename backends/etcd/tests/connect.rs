@@ -27,3 +27,6 @@ mod routes;
 #[cfg(test)]
 #[path = "connect_parts/users.rs"]
 mod users;
+
+#[cfg(test)]
+mod tenants;

@@ -32,6 +32,7 @@ mod keys;
 mod kvdb;
 mod lease;
 mod lock;
+mod ready;
 mod retries;
 mod snapshot;
 mod verbs;
@@ -40,6 +41,7 @@ pub use feed::{Watch, WatchOptions, WatchStart};
 pub use keys::{ListPage, Listing, Pages};
 pub use kvdb::Kvdb;
 pub use lock::LockGuard;
+pub(crate) use ready::ready;
 pub(crate) use retries::count_retries;
 pub use snapshot::Snapshot;
 

@@ -284,10 +284,13 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
             let message = format!("the transaction has {size} reads and writes, but the store takes only {limit}");
             return Err(Error::new(ErrorKind::TooLarge { limit }, message));
         }
+        let read = self.lock().reads.keys().next().cloned();
         // The store checks sizes and keys but writes nothing, because the condition never holds. The condition takes the
         // place of one write.
         for part in txn.then.chunks(limit.saturating_sub(1).max(1)) {
-            let never = Compare::Value("prepare".to_owned(), Comparison::Less, Bytes::new());
+            // The user may have rights on the keys of this transaction only.
+            let key = read.as_deref().or_else(|| part.first().map(TxnOp::key)).unwrap_or_default();
+            let never = Compare::Value(key.to_owned(), Comparison::Less, Bytes::new());
             let refused = Txn { when: vec![never], then: part.to_vec(), ..Txn::default() };
             let _never = self.kv.txn_opts(refused, CallOptions::default()).await?;
         }

@@ -99,7 +99,7 @@ impl Handle {
         };
         let kv = Self::observed(factory.name, backend, outages, domain, options)?;
         if let Some(wait) = options.common()?.connect_wait {
-            kv.get_opts("ready", GetOptions { timeout: Some(wait), ..GetOptions::default() }).await?;
+            crate::engine::ready(&kv, wait).await?;
         }
         Ok(kv)
     }
