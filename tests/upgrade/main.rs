@@ -1,0 +1,64 @@
+//! The last release and the present code share a store on real servers. `./test upgrade` builds both and runs this.
+//!
+//! It is an example to cargo, so that it is linted and compiled with the workspace but runs only on request.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, clippy::print_stdout)]
+
+mod client;
+mod peer;
+mod scenarios;
+
+use std::process::ExitCode;
+
+use client::Client;
+use client::Version::{Present, Released};
+use kvdb_tests::network::{self, NETWORKS};
+use libtest_mimic::{Arguments, Trial};
+
+type Scenario = fn(Client, Client);
+
+const SCENARIOS: &[(&str, Scenario)] = &[
+    ("the lock, leadership and job of a killed holder pass on", scenarios::killed_holder),
+    ("both see the same keys and revisions", scenarios::keys),
+    ("a watch sees the other's writes", scenarios::watches),
+    ("a compare-and-set fails after the other's write", scenarios::stale_writes),
+    ("one of two racing compare-and-sets wins", scenarios::racing_writes),
+    ("one of two racing transactions wins", scenarios::racing_transactions),
+    ("a lock has one holder and passes on", scenarios::lock),
+    ("racing holders of a lock lose no update", scenarios::racing_locks),
+    ("an election has one leader and passes on", scenarios::election),
+    ("a job has one worker and passes on", scenarios::queue),
+    ("a mirror resumes from the other's position", scenarios::mirror),
+];
+
+fn main() -> ExitCode {
+    if std::env::args().nth(1).as_deref() == Some("peer") {
+        peer::main();
+        return ExitCode::SUCCESS;
+    }
+    let stores = kvdb_tests::stores().plain;
+    let mut tests = Vec::new();
+    for store in NETWORKS.into_iter().filter(|name| stores.iter().any(|store| store.name() == *name)) {
+        for (first, second) in [(Released, Present), (Present, Released)] {
+            let name = |what| format!("{what} [{store}, {first:?} first]");
+            tests.push(Trial::test(name("a client keeps what it holds while the other opens the store"), move || {
+                let server = network::start(store)?;
+                let start = |version, id| Client::start(version, &server.uri(), "app", id);
+                scenarios::opening(start(first, "a"), || start(second, "b"));
+                scenarios::reopening(&start(first, "a"));
+                Ok(())
+            }));
+            for &(what, scenario) in SCENARIOS {
+                let domain = format!("test-{}", tests.len());
+                tests.push(Trial::test(name(what), move || {
+                    let uri = network::shared(store)?.uri();
+                    scenario(Client::start(first, &uri, &domain, "a"), Client::start(second, &uri, &domain, "b"));
+                    Ok(())
+                }));
+            }
+        }
+    }
+    let mut arguments = Arguments::from_args();
+    // Most of the time goes into waiting for leases to expire.
+    arguments.test_threads.get_or_insert(8);
+    libtest_mimic::run(&arguments, tests).exit_code()
+}

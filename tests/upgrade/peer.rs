@@ -1,0 +1,170 @@
+//! A client that answers each line of its input with one line: `PROGRAM peer URI DOMAIN ID`.
+//!
+//! This file is compiled against the release and against the present code, so it uses only the released API.
+
+use std::time::Duration;
+
+use kvdb::prelude::*;
+use kvdb::recipes::{Campaign, Election, ElectionOptions, Job, Mirror, Queue, RwLock};
+use kvdb::{LockLayout, Result as KvResult};
+
+type Answer = std::result::Result<String, Box<dyn std::error::Error>>;
+
+pub(crate) fn main() {
+    let arguments: Vec<String> = std::env::args().skip(2).collect();
+    let [uri, domain, id] = &arguments[..] else { panic!("usage: peer URI DOMAIN ID") };
+    // Its worker renews the leases while this thread waits for a line.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let _inside = runtime.enter();
+    let open = |domain: &str| runtime.block_on(kvdb::connect_with(uri, Options::new().set("domain", domain))).unwrap();
+    let mut peer = Peer { kv: open(domain), id: id.clone(), watch: None, lock: None, campaign: None, job: None };
+    for line in std::io::stdin().lines() {
+        let answer = match line.unwrap().split(' ').collect::<Vec<_>>()[..] {
+            ["mirror"] => runtime.block_on(peer.mirror(&open(&format!("{domain}-copy")))),
+            ref words => runtime.block_on(peer.answer(words)),
+        };
+        println!("{}", answer.unwrap_or_else(|error| describe(&*error)));
+    }
+}
+
+fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    match error.downcast_ref::<Error>().map(Error::kind) {
+        Some(ErrorKind::LockTimeout { holder: Some(holder) }) => format!("held by {holder}"),
+        Some(ErrorKind::AlreadyExists | ErrorKind::Modified) => "conflict".to_owned(),
+        _ => format!("error: {}", error.to_string().escape_debug()),
+    }
+}
+
+fn show(pair: &KvPair) -> String {
+    format!("{}={}", pair.key, pair.value.escape_ascii())
+}
+
+async fn list(kv: &Handle) -> KvResult<String> {
+    Ok(kv.list("").await?.iter().map(show).collect::<Vec<_>>().join(" "))
+}
+
+fn ok<T>(_: T) -> String {
+    "ok".to_owned()
+}
+
+struct Peer {
+    kv: Handle,
+    id: String,
+    watch: Option<Watch>,
+    lock: Option<LockGuard>,
+    campaign: Option<Campaign>,
+    job: Option<Job>,
+}
+
+impl Peer {
+    async fn answer(&mut self, words: &[&str]) -> Answer {
+        let (kv, id) = (&self.kv, self.id.as_str());
+        let (election, queue) = (Election::new(kv, "election"), Queue::new(kv, "queue"));
+        Ok(match *words {
+            ["put", key, value] => ok(kv.put(key, value).await?),
+            ["create", key, value] => ok(kv.create(key, value).await?),
+            ["put-at", key, value, at] => ok(kv.put(key, value).if_revision(Revision::new(at.parse()?)).await?),
+            ["delete", key] => ok(kv.delete(key).await?),
+            ["delete-tree", prefix] => kv.delete_tree(prefix).await?.to_string(),
+            ["list"] => list(kv).await?,
+            ["created", key] => kv.get(key).await?.ok_or("no key")?.created_index.get().to_string(),
+            ["modified", key] => kv.get(key).await?.ok_or("no key")?.modified_index.get().to_string(),
+            ["race", mine, theirs] => self.race(mine, theirs).await?,
+
+            ["watch", prefix] => ok(self.watch.insert(kv.watch_tree(prefix).await?)),
+            ["event"] => loop {
+                match self.watch.as_mut().ok_or("no watch")?.next().await.ok_or("the watch ended")?? {
+                    Event::Put(pair) => break show(&pair),
+                    Event::Delete(pair) => break format!("deleted {}", pair.key),
+                    Event::Progress(_) => {}
+                    other => break format!("{other:?}"),
+                }
+            },
+
+            ["lock"] => ok(self.lock.insert(kv.lock("lock").id(id).wait(Duration::MAX).await?)),
+            ["try-lock"] => ok(self.lock.insert(kv.try_lock("lock").id(id).await?)),
+            ["try-read"] => ok(self.lock.insert(RwLock::new(kv, "lock").try_read().id(id).await?)),
+            ["unlock"] => self.lock.take().ok_or("no lock")?.release().await.map(ok)?,
+            ["token"] => self.lock.as_ref().ok_or("no lock")?.fencing_token().get().to_string(),
+            ["put-fenced"] => ok(kv.put("fenced", id).fence(self.lock.as_ref().ok_or("no lock")?).await?),
+            ["holder"] => kv.lock_holder("lock").await?.map_or("nobody".to_owned(), |holder| holder.id),
+            ["queued", name] => kv.engine().lock_queue(name, LockLayout::Kvdb).await?.to_string(),
+            ["take-turns", rounds] => self.take_turns(rounds.parse()?).await?,
+
+            ["campaign", value] => {
+                ok(self.campaign.insert(election.campaign(value, ElectionOptions::new().id(id)).await?))
+            }
+            ["elected"] => ok(self.campaign.as_mut().ok_or("no campaign")?.elected().await?),
+            ["leads"] => self.campaign.as_ref().ok_or("no campaign")?.is_leader().to_string(),
+            ["resign"] => self.campaign.take().ok_or("no campaign")?.resign().await.map(ok)?,
+            ["leader"] => {
+                let leader = election.leader().await?.ok_or("no leader")?;
+                format!("{} at {}", leader.id, leader.value.escape_ascii())
+            }
+
+            ["add-job", value] => ok(queue.put(value).await?),
+            ["claim"] => {
+                let job = self.job.insert(queue.next().await?);
+                format!("{}, try {}", job.value.escape_ascii(), job.attempt)
+            }
+            ["finish"] => self.job.take().ok_or("no job")?.finish().await.map(ok)?,
+            ["give-back"] => self.job.take().ok_or("no job")?.give_back().await.map(ok)?,
+            _ => return Err("no such command".into()),
+        })
+    }
+
+    /// Draws numbers by compare-and-set: sets `mine` above both keys, unless one has changed. Returns those it won.
+    ///
+    /// Ends when both peers have won their share, so they overlap however late the other one starts.
+    async fn race(&self, mine: &str, theirs: &str) -> Answer {
+        const SHARE: usize = 40;
+        let mut won = Vec::new();
+        loop {
+            if won.len() >= SHARE {
+                self.kv.put(&format!("done/{}", self.id), "").await?;
+                if self.kv.count("done").await? == 2 {
+                    return Ok(won.join(" "));
+                }
+            }
+            let (own, other) = (self.number(mine).await?, self.number(theirs).await?);
+            let next = (own.0.max(other.0) + 1).to_string();
+            let written = if mine == theirs {
+                self.kv.put(mine, &next).if_revision(own.1).await.map(|_| true)
+            } else {
+                let unchanged = self.kv.txn().when(txn::modified(theirs).eq(other.1));
+                unchanged.then(txn::put(mine, &next)).await.map(|reply| reply.succeeded)
+            };
+            match written {
+                Ok(true) => won.push(next),
+                Err(error) if !error.is_conflict() => return Err(error.into()),
+                _ => {}
+            }
+        }
+    }
+
+    /// Raises the key `turns` with nothing but the lock to protect it.
+    async fn take_turns(&self, rounds: u32) -> Answer {
+        for _ in 0..rounds {
+            let lock = self.kv.lock("lock").wait(Duration::MAX).await?;
+            let (turns, _) = self.number("turns").await?;
+            self.kv.put("turns", (turns + 1).to_string()).await?;
+            lock.release().await?;
+        }
+        Ok("ok".to_owned())
+    }
+
+    async fn number(&self, key: &str) -> KvResult<(u64, Revision)> {
+        self.kv.get(key).await?.map_or(Ok((0, Revision::ZERO)), |pair| Ok((pair.json()?, pair.modified_index)))
+    }
+
+    /// Returns the keys of the target after one run, and whether the run took the stored position for its own.
+    async fn mirror(&self, target: &Handle) -> Answer {
+        use kvdb::recipes::MirrorReason::{First, OtherSource};
+        use kvdb::recipes::MirrorStage::Copying;
+        let (report, stages) = std::sync::mpsc::channel();
+        let mirror = Mirror::new(&self.kv, target).on_progress(move |now| report.send(now.stage.clone()).unwrap());
+        mirror.once().run().await?;
+        let began = stages.try_iter().any(|stage| matches!(stage, Copying(First | OtherSource)));
+        Ok(format!("{} {}", if began { "began" } else { "resumed" }, list(target).await?))
+    }
+}

@@ -1,0 +1,173 @@
+//! What two versions must agree on. The peers have the ids `a` and `b`; each version plays both parts.
+
+use crate::client::Client;
+
+/// `a` has opened a new store. It holds, watches and writes while `b` opens it, and maybe migrates it.
+pub(crate) fn opening(a: Client, open: impl FnOnce() -> Client) {
+    for command in ["put n 0", "watch w", "lock", "campaign here", "elected", "add-job one"] {
+        a.does(command);
+    }
+    a.says("claim", "one, try 1");
+    let created = a.ask("created n");
+    a.send("race n n");
+    let b = open();
+    b.says("try-lock", "held by a");
+    b.send("race n n");
+    each_number_is_won_once(&a, &b);
+    b.says("created n", &created);
+    b.says("leader", "a at here");
+    b.does("put w/k 1");
+    a.says("event", "w/k=1");
+    a.says("leads", "true");
+    a.does("finish");
+    hand_over(&a, &b);
+    hand_over(&b, &a);
+}
+
+/// A client can still start after both versions have used the store, as it does in a rollback.
+pub(crate) fn reopening(a: &Client) {
+    a.says("create w/k 2", "conflict");
+    a.does("put w/k 2");
+}
+
+pub(crate) fn keys(a: Client, b: Client) {
+    for command in ["put d 1", "put d/e/f 2", "put empty ", "put grün%2F?#/. 3"] {
+        a.does(command);
+    }
+    b.says("list", "d=1 d/e/f=2 empty= grün%2F?#/.=3");
+    b.says("create d 0", "conflict");
+    b.does("create d/e 4");
+    b.does("put d/e/f 5");
+    for question in ["created d/e", "modified d/e", "created d/e/f", "modified d/e/f"] {
+        a.says(question, &b.ask(question));
+    }
+    b.does("delete d");
+    a.says("list", "d/e=4 d/e/f=5 empty= grün%2F?#/.=3");
+    a.says("delete-tree d", "2");
+    b.says("list", "empty= grün%2F?#/.=3");
+}
+
+pub(crate) fn watches(a: Client, b: Client) {
+    a.does("watch w");
+    for (write, event) in [("put w/d/k 1", "w/d/k=1"), ("put w/d/k 2", "w/d/k=2"), ("delete w/d/k", "deleted w/d/k")] {
+        b.does("put other 0");
+        b.does(write);
+        a.says("event", event);
+    }
+}
+
+pub(crate) fn stale_writes(a: Client, b: Client) {
+    a.does("put k 0");
+    for writes in [&["put k 1"][..], &["put k 1"], &["delete k", "create k 1"]] {
+        let seen = a.number("modified k");
+        writes.iter().for_each(|write| b.does(write));
+        a.says(&format!("put-at k stale {seen}"), "conflict");
+    }
+    a.does(&format!("put-at k 2 {}", b.number("modified k")));
+    b.says("list", "k=2");
+}
+
+pub(crate) fn racing_writes(a: Client, b: Client) {
+    a.does("put n 0");
+    a.send("race n n");
+    b.send("race n n");
+    each_number_is_won_once(&a, &b);
+}
+
+/// Each transaction depends on a key that only the other version writes, and that is absent at first.
+pub(crate) fn racing_transactions(a: Client, b: Client) {
+    a.send("race x/n y/n");
+    b.send("race y/n x/n");
+    each_number_is_won_once(&a, &b);
+}
+
+fn each_number_is_won_once(a: &Client, b: &Client) {
+    let both = format!("{} {}", a.answer(), b.answer());
+    let mut won: Vec<usize> = both.split(' ').map(|number| number.parse().unwrap()).collect();
+    won.sort_unstable();
+    assert_eq!(won, (1..=won.len()).collect::<Vec<_>>());
+}
+
+pub(crate) fn lock(a: Client, b: Client) {
+    a.does("lock");
+    b.says("try-lock", "held by a");
+    b.says("try-read", "held by a");
+    hand_over(&a, &b);
+    a.says("holder", "b");
+    b.does("unlock");
+    a.does("try-read");
+    b.says("try-lock", "held by a");
+    b.does("try-read");
+}
+
+fn hand_over(holder: &Client, next: &Client) {
+    let token = holder.number("token");
+    next.send("lock");
+    holder.sees_waiting(next, "lock", 2);
+    holder.does("put-fenced");
+    next.still_waits();
+    holder.does("unlock");
+    assert_eq!(next.answer(), "ok");
+    assert!(next.number("token") > token, "the fencing token does not rise");
+    next.does("put-fenced");
+}
+
+pub(crate) fn racing_locks(a: Client, b: Client) {
+    // Both are connected before one begins.
+    a.says("holder", "nobody");
+    b.says("holder", "nobody");
+    a.send("take-turns 40");
+    b.does("take-turns 40");
+    assert_eq!(a.answer(), "ok");
+    a.says("list", "turns=80");
+}
+
+pub(crate) fn election(a: Client, b: Client) {
+    a.does("campaign here");
+    a.does("elected");
+    b.does("campaign there");
+    b.says("leader", "a at here");
+    b.send("elected");
+    a.sees_waiting(&b, "election", 2);
+    a.says("leads", "true");
+    a.does("resign");
+    assert_eq!(b.answer(), "ok");
+    a.says("leader", "b at there");
+}
+
+pub(crate) fn queue(a: Client, b: Client) {
+    b.does("add-job one");
+    a.does("add-job two");
+    a.says("claim", "one, try 1");
+    b.says("claim", "two, try 1");
+    b.does("finish");
+    b.send("claim");
+    a.sees_waiting(&b, "queue/turn", 1);
+    a.does("give-back");
+    assert_eq!(b.answer(), "one, try 1");
+    b.does("finish");
+    a.says("list", "");
+}
+
+pub(crate) fn killed_holder(a: Client, b: Client) {
+    for command in ["lock", "campaign here", "elected", "add-job one"] {
+        a.does(command);
+    }
+    a.says("claim", "one, try 1");
+    b.does("campaign there");
+    b.send("lock");
+    a.sees_waiting(&b, "lock", 2);
+    drop(a);
+    assert_eq!(b.answer(), "ok");
+    b.does("elected");
+    b.says("claim", "one, try 2");
+}
+
+pub(crate) fn mirror(a: Client, b: Client) {
+    a.does("put gone 1");
+    a.does("put kept 2");
+    a.says("mirror", "began gone=1 kept=2");
+    a.does("delete gone");
+    a.does("put new 3");
+    b.says("mirror", "resumed kept=2 new=3");
+}
