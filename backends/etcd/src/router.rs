@@ -20,6 +20,7 @@ use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http2::SendRequest;
 use kvdb_net::{ConnectError, Endpoint, Health, Pool, Server, State};
+use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::util::{BoxCloneSyncService, service_fn};
@@ -29,6 +30,13 @@ use crate::connection::{ConnectionOptions, Lost, Unreached, connect, is_unproces
 /// The path of the call that opens a watch. Without the header `hasleader`, a member without a leader would keep the
 /// watch open but send nothing.
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// The path of the call that renews a lease.
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
+/// How many calls on a connection may wait for their replies. Further ones wait here, where they need no memory of the
+/// server and keep-alives pass them.
+const IN_FLIGHT: usize = 256;
 
 /// How often one call may be sent again because its connection ended before sending it.
 const RESENDS: usize = 8;
@@ -46,6 +54,8 @@ struct Connection {
     watches: Arc<()>,
     /// Each call has a clone until its reply begins.
     calls: Arc<()>,
+    /// Has [`IN_FLIGHT`] permits.
+    budget: Semaphore,
 }
 
 impl Connection {
@@ -152,7 +162,8 @@ impl Member {
             match connect(&member.endpoint, &options, Arc::downgrade(&calls)).await {
                 Ok((sender, driver)) => {
                     tokio::spawn(drive(driver, Arc::downgrade(&member)));
-                    let connection = Arc::new(Connection { sender, watches: Arc::default(), calls });
+                    let budget = Semaphore::new(IN_FLIGHT);
+                    let connection = Arc::new(Connection { sender, watches: Arc::default(), calls, budget });
                     member.connection.store(Some(Arc::clone(&connection)));
                     Ok(connection)
                 }
@@ -181,6 +192,10 @@ impl Member {
         (parts.scheme, parts.authority) = (self.scheme.clone(), self.authority.clone());
         // A request of gRPC has a path, so all three parts are there.
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+        let _permit = match request.uri().path() {
+            KEEP_ALIVE => None,
+            _ => connection.budget.acquire().await.ok(),
+        };
         self.health.asked();
         let _call = Arc::clone(&connection.calls);
         let response = connection.sender.clone().try_send_request(request).await;

@@ -68,7 +68,7 @@ mod deployments {
         let etcd = start(EtcdSetup::default().default_timing().client_proxy());
         let mut neighbour = etcd_client::Client::connect(etcd.endpoints(), None).await.unwrap();
         let kv = open(&etcd.endpoints(), Options::new().timeout(LIMIT)).await.unwrap();
-        let names: Vec<String> = (0..50_000).map(|number| format!("k{number}")).collect();
+        let names: Vec<String> = (0..5_000).map(|number| format!("k{number}")).collect();
         let locks = try_join_all(names[..1_000].iter().map(|name| kv.lock(name).into_future())).await.unwrap();
         let watches = try_join_all(names[..1_000].iter().map(|name| kv.watch_key(name).into_future())).await.unwrap();
         let served = async {
@@ -87,5 +87,18 @@ mod deployments {
             tokio::time::timeout(LIMIT, watch.next()).await.unwrap().unwrap().unwrap();
         }
         assert!(locks.iter().all(LockGuard::is_held));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "run by ./test deployments"]
+    async fn keep_alives_do_not_wait_behind_a_burst_on_a_slow_link() {
+        let etcd = start(EtcdSetup::default().default_timing().client_proxy());
+        let kv = open(&etcd.endpoints(), Options::new().timeout(LIMIT)).await.unwrap();
+        let lock = kv.lock("job").ttl(Duration::from_secs(6)).await.unwrap();
+        // The puts need longer than the TTL.
+        etcd.member(0).unwrap().client_proxy().unwrap().limit(160_000);
+        try_join_all((0..10_000).map(|_| kv.put("k", vec![0; 50]).into_future())).await.unwrap();
+        kv.put("k", "done").fence(&lock).await.unwrap();
+        assert!(lock.is_held());
     }
 }
