@@ -14,10 +14,10 @@ use kvdb_net::future_revision;
 use crate::call::{Call, number, revision};
 use crate::client::Client;
 use crate::commit::Writer;
-use crate::config::{PostgresConfig, limits};
+use crate::config::{Extras, PostgresConfig, limits};
 use crate::error::unexpected;
 use crate::program::{self, Program};
-use crate::{lease, list, read, watch};
+use crate::{lease, list, read, store, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::SHARED_LEASES)
@@ -50,14 +50,16 @@ pub static FACTORY: BackendFactory = BackendFactory {
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let backend = PostgresBackend::open(&endpoints, &PostgresConfig::read(&options)?).await?;
+    let (config, extras) = Extras::read(&options)?;
+    let backend = PostgresBackend::start(Client::new(&endpoints, &config, extras)?);
     backend.0.client.gate.observe(&options);
     Ok(Arc::new(backend))
 }
 
 async fn version(endpoint: String, options: Options) -> Result<String> {
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
-    Client::new(&endpoints, &PostgresConfig::read(&options)?)?.version().await
+    let (config, extras) = Extras::read(&options)?;
+    Client::new(&endpoints, &config, extras)?.version().await
 }
 
 /// A handle of a store in PostgreSQL.
@@ -80,7 +82,7 @@ impl Shared {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner).clone().ok_or_else(Gate::closed_error)
     }
 
-    fn client(&self) -> Result<&Arc<Client>> {
+    pub(crate) fn client(&self) -> Result<&Arc<Client>> {
         self.client.gate.check().map(|()| &self.client)
     }
 
@@ -97,9 +99,13 @@ impl PostgresBackend {
     /// # Errors
     /// `InvalidConfig` for options and endpoints that are wrong.
     pub async fn open(endpoints: &[String], config: &PostgresConfig) -> Result<Self> {
-        let client = Arc::new(Client::new(endpoints, config)?);
+        Client::new(endpoints, config, Extras::default()).map(Self::start)
+    }
+
+    fn start(client: Client) -> Self {
+        let client = Arc::new(client);
         let writer = Mutex::new(Some(Arc::new(Writer::start(&client))));
-        Ok(Self(Shared { client, writer }))
+        Self(Shared { client, writer })
     }
 }
 
@@ -135,6 +141,12 @@ impl Backend for PostgresBackend {
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         let writer = self.0.writer()?;
         check_batch(batch, &limits())?;
+        if store::is_missing(&self.0.client).await?
+            && let Some(rows) = Program::batch(batch).on_empty_store()
+        {
+            return program::outcome(batch, rows);
+        }
+        store::before_write(&self.0.client).await?;
         let (call, bytes, notification) = Program::commit(batch);
         program::outcome(batch, writer.write(call, bytes, notification).await?)
     }
@@ -143,6 +155,14 @@ impl Backend for PostgresBackend {
         let writer = self.0.writer()?;
         let mut program = Program::txn(txn)?;
         check_txn(txn, &limits())?;
+        if store::is_missing(&self.0.client).await?
+            && let Some(rows) = program.on_empty_store()
+        {
+            return program::reply(txn, rows);
+        }
+        if !program.only_reads() {
+            store::before_write(&self.0.client).await?;
+        }
         let (bytes, notification) = (program.bytes, std::mem::take(&mut program.notification));
         program::reply(txn, writer.write(program.into_call(), bytes, notification).await?)
     }

@@ -44,6 +44,22 @@ impl Call {
         self.with(value, Type::BOOL)
     }
 
+    /// What the call returns on a store that was never written, if it leaves the store so.
+    pub(crate) fn on_empty_store(&self) -> Option<Vec<ReplyRow>> {
+        let horizon = ReplyRow { modified: Some(1), created: Some(1), ..ReplyRow::new(0, 0, 1) };
+        match self.function {
+            "get" | "read_horizon" | "changes" | "compact" => Some(vec![horizon]),
+            "list" => Some(vec![horizon, ReplyRow::new(1, 0, 0)]),
+            "keep_lease" | "lease_info" => Some(Vec::new()),
+            _ => None,
+        }
+    }
+
+    /// Whether a call that is no write can still wait for writers or for a replica.
+    pub(crate) fn waits_like_a_write(&self) -> bool {
+        ["compact", "prune", "shrink", "kvdb_rewrite", "kvdb_trim"].contains(&self.function)
+    }
+
     /// The statement, for a store in this schema.
     pub(crate) fn sql(&self, schema: &str) -> String {
         let arguments: Vec<String> = (1..=self.arguments.len()).map(|number| format!("${number}")).collect();
@@ -89,6 +105,10 @@ pub(crate) struct ReplyRow {
 }
 
 impl ReplyRow {
+    pub(crate) fn new(op: i32, part: i32, number: i64) -> Self {
+        Self { op, part, number: Some(number), ..Self::default() }
+    }
+
     pub(crate) fn read(row: &Row) -> Result<Self, tokio_postgres::Error> {
         let bytes = |column| Ok(row.try_get::<_, Option<&[u8]>>(column)?.map(Bytes::copy_from_slice));
         // A function that returns nothing has one empty row.

@@ -6,20 +6,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvdb_core::backend::Gate;
-use kvdb_core::{Error, Result, Retry};
+use kvdb_core::{Error, ErrorKind, Operation, Result, Retry};
 use kvdb_net::{Attempts, Call as Kind, Connector, Endpoint, Health, Pool, Server, State, within};
 use rustls::ClientConfig;
 
 use crate::call::{Call, ReplyRow};
-use crate::config::{PostgresConfig, SslMode};
+use crate::config::{Extras, PostgresConfig, SslMode};
 use crate::error::{error, unexpected};
 use crate::link::Link;
+use crate::session::{self, Sessions};
 use crate::signal::Signal;
+use crate::store::{self, Store};
 use crate::tls::Tls;
-use crate::{schema, upkeep};
+use crate::upkeep;
 
 /// A connection gets no new calls if a reply is missing for this long.
 pub(crate) const SILENT: Duration = Duration::from_secs(3);
+/// Calls prefer other connections to one whose reply is missing for this long.
+const SLOW: Duration = Duration::from_millis(250);
 /// After this time without a reply, the connection is closed, and the calls on it fail.
 const DEAD: Duration = Duration::from_secs(15);
 /// Connections beyond the first are closed if they were not used for so long.
@@ -31,6 +35,8 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// after the other, more for calls that come together.
 pub(crate) struct Client {
     pub(crate) config: PostgresConfig,
+    pub(crate) extras: Extras,
+    pub(crate) store: Store,
     login: tokio_postgres::Config,
     tls: Option<(Arc<ClientConfig>, SslMode)>,
     hosts: Pool<Host>,
@@ -49,6 +55,7 @@ pub(crate) struct Client {
 struct Host {
     endpoint: Endpoint,
     health: Health,
+    sessions: Sessions,
 }
 
 impl Server for Host {
@@ -69,11 +76,13 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Client {
     /// Checks the options. Connects with the first call.
-    pub(crate) fn new(endpoints: &[String], config: &PostgresConfig) -> Result<Self> {
+    pub(crate) fn new(endpoints: &[String], config: &PostgresConfig, extras: Extras) -> Result<Self> {
         config.check()?;
         let hosts = PostgresConfig::endpoints(endpoints)?;
         hosts.iter().try_for_each(|endpoint| config.server_name(endpoint).map(drop))?;
-        let hosts = hosts.into_iter().map(|endpoint| Arc::new(Host { endpoint, health: Health::default() }));
+        let hosts = hosts
+            .into_iter()
+            .map(|endpoint| Arc::new(Host { endpoint, health: Health::default(), sessions: Sessions::default() }));
         Ok(Self {
             login: config.login(),
             tls: config.tls()?.map(|(tls, mode)| (Arc::new(tls), mode)),
@@ -85,6 +94,8 @@ impl Client {
             gate: Gate::default(),
             maintained: AtomicBool::new(false),
             config: config.clone(),
+            extras,
+            store: Store::default(),
         })
     }
 
@@ -97,27 +108,97 @@ impl Client {
     /// # Cancel safety
     /// A call that was sent goes on.
     pub(crate) async fn ask(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
-        let link = self.link().await?;
-        // Replies are read in a task, because a caller that stops polling would delay all later replies.
-        let reply = tokio::spawn(async move { link.call(call).await });
-        reply.await.map_err(|_| Gate::closed_error())?.map_err(|source| error(Kind::Read, source))
+        if store::is_missing(self).await? {
+            return call.on_empty_store().ok_or_else(unexpected);
+        }
+        let link = if call.waits_like_a_write() { self.link_for_writes().await? } else { self.link().await? };
+        ask_on(link, call).await
+    }
+
+    /// Makes a call that may be repeated. If it is queued behind a slow call, it is also sent on another connection.
+    pub(crate) async fn ask_urgently(self: &Arc<Self>, call: impl Fn() -> Call) -> Result<Vec<ReplyRow>> {
+        if store::is_missing(self).await? {
+            return self.ask(call()).await;
+        }
+        let first = self.link().await?;
+        let again = async {
+            loop {
+                tokio::time::sleep(SLOW).await;
+                let other = self.choose(|link| !link.takes_writes.load(Relaxed));
+                match other.filter(|other| !Arc::ptr_eq(other, &first)) {
+                    Some(other) => return ask_on(other, call()).await,
+                    None => self.grow(),
+                }
+            }
+        };
+        tokio::select! {
+            reply = ask_on(Arc::clone(&first), call()) => reply,
+            Ok(reply) = again => Ok(reply),
+        }
     }
 
     /// Returns the connection with the fewest calls on it.
     pub(crate) async fn link(self: &Arc<Self>) -> Result<Arc<Link>> {
         self.gate.check()?;
-        let (best, count) = {
+        if let Some(best) = self.choose(|_| true) {
+            return Ok(best);
+        }
+        self.open().await.map_err(|error| match error.kind() {
+            // The role lacks the rights for the whole store, not for one key.
+            ErrorKind::PermissionDenied => error.with_operation(Operation::Connect),
+            _ => error,
+        })
+    }
+
+    /// Returns a connection for a call that can wait for other writers or a replica. One connection of the budget takes no such
+    /// calls, so that reads and keep-alives go on. No connection begins to take them while earlier ones wait.
+    pub(crate) async fn link_for_writes(self: &Arc<Self>) -> Result<Arc<Link>> {
+        let writes = |link: &Link| link.takes_writes.load(Relaxed);
+        let has_room = |links: &[Arc<Link>]| {
+            let writers = || links.iter().filter(|link| writes(link));
+            writers().count() + 1 < self.config.connections || !writers().any(|link| link.takes_calls())
+        };
+        loop {
+            self.gate.check()?;
+            if let Some(best) = self.choose(writes)
+                && (best.waiting() == 0 || !has_room(&locked(&self.links)))
+            {
+                return Ok(best);
+            }
+            let link = self.link().await?;
+            if writes(&link) {
+                return Ok(link);
+            }
+            let checked = Arc::clone(&link);
+            let check = tokio::spawn(async move { checked.promptly(session::check_progress(&checked)).await });
+            check.await.map_err(|_| Gate::closed_error())??;
+            let links = locked(&self.links);
+            if has_room(&links) {
+                link.takes_writes.store(true, Relaxed);
+                return Ok(link);
+            }
+        }
+    }
+
+    /// Returns the least busy of the open connections that fit.
+    fn choose(self: &Arc<Self>, fits: impl Fn(&Link) -> bool) -> Option<Arc<Link>> {
+        let best = {
             let mut links = locked(&self.links);
             links.retain(|link| !link.is_closed());
-            let usable = links.iter().filter(|link| link.takes_calls());
-            (usable.min_by_key(|link| link.waiting()).cloned(), links.len())
+            let usable = links.iter().filter(|link| link.takes_calls() && fits(link));
+            usable.min_by_key(|link| (link.silence() >= SLOW, link.waiting())).cloned()?
         };
-        let Some(best) = best else { return self.open().await };
-        if best.waiting() > 0 && count < self.config.connections {
-            // Later calls use the new connection.
+        if best.waiting() > 0 && !locked(&self.links).iter().any(|link| link.takes_calls() && link.waiting() == 0) {
+            self.grow();
+        }
+        Some(best)
+    }
+
+    /// Opens a connection for later calls, if the budget allows it.
+    fn grow(self: &Arc<Self>) {
+        if locked(&self.links).len() < self.config.connections {
             self.attempts.begin(PAUSE, Arc::clone(self).add());
         }
-        Ok(best)
     }
 
     /// Opens a connection, or takes the one that another call has opened meanwhile.
@@ -129,9 +210,17 @@ impl Client {
     /// Opens a connection to the first server that takes writes.
     async fn add(self: Arc<Self>) -> Result<Arc<Link>> {
         let link = Arc::new(self.connect().await?);
-        if !self.maintained.load(Relaxed) {
+        if !self.maintained.load(Relaxed) && self.store.level() > 0 {
             // Keys whose leases expired while no client was connected are deleted before the first read.
-            within(self.config.dial_timeout, upkeep::expire(&link)).await?;
+            let expire = async {
+                // While writes wait, the connection still serves reads.
+                if session::check_progress(&link).await.is_err() {
+                    return Ok(());
+                }
+                link.takes_writes.store(true, Relaxed);
+                upkeep::expire(&link).await
+            };
+            within(self.config.dial_timeout, expire).await?;
         }
         {
             let mut links = locked(&self.links);
@@ -149,7 +238,7 @@ impl Client {
         let mut failed: Option<Error> = None;
         for candidate in self.hosts.candidates() {
             let host = candidate.server;
-            match within(self.config.dial_timeout, self.connect_to(&host.endpoint)).await {
+            match within(self.config.dial_timeout, self.connect_to(host)).await {
                 Ok(link) => {
                     host.health.replied();
                     if self.hosts.current().is_some_and(|current| !Arc::ptr_eq(current, host)) {
@@ -171,10 +260,13 @@ impl Client {
         Err(failed.unwrap_or_else(|| kvdb_net::invalid("there are no endpoints")))
     }
 
-    async fn connect_to(&self, endpoint: &Endpoint) -> Result<Link> {
-        let mut link = self.log_in(endpoint).await?;
-        let process = schema::prepare(&link.client, &self.config).await?;
-        link.detect_pooler(process);
+    async fn connect_to(&self, host: &Host) -> Result<Link> {
+        let mut link = self.log_in(&host.endpoint).await?;
+        session::configure(&mut link).await?;
+        let used: Vec<i32> =
+            locked(&self.links).iter().filter(|link| link.takes_calls()).filter_map(|link| link.process).collect();
+        host.sessions.admit(&link, &used, self.config.connections).await?;
+        store::open(self, &link).await?;
         Ok(link)
     }
 
@@ -204,14 +296,14 @@ impl Client {
     }
 
     /// Closes connections that are dead, and those that are no longer needed.
-    pub(crate) fn tidy(&self, keep: &Arc<Link>) {
+    pub(crate) fn tidy(&self, keep: Option<&Arc<Link>>) {
         let mut links = locked(&self.links);
         links.retain(|link| {
             if link.silence() > DEAD {
                 link.abort();
             }
             let is_needed = if link.takes_calls() { link.idle() < IDLE } else { link.waiting() > 0 };
-            !link.is_closed() && (Arc::ptr_eq(link, keep) || is_needed)
+            !link.is_closed() && (keep.is_some_and(|keep| Arc::ptr_eq(link, keep)) || is_needed)
         });
     }
 
@@ -225,4 +317,10 @@ impl Client {
             }
         }
     }
+}
+
+async fn ask_on(link: Arc<Link>, call: Call) -> Result<Vec<ReplyRow>> {
+    // Replies are read in a task, because a caller that stops polling would delay all later replies.
+    let reply = tokio::spawn(async move { link.call(call).await });
+    reply.await.map_err(|_| Gate::closed_error())?.map_err(|source| error(Kind::Read, source))
 }

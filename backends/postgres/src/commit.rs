@@ -55,7 +55,7 @@ async fn send(client: Arc<Client>, mut jobs: Vec<Job>) {
     if jobs.is_empty() {
         return;
     }
-    let link = match client.link().await {
+    let link = match client.link_for_writes().await {
         Ok(link) => link,
         // Nothing was sent.
         Err(error) => {

@@ -78,7 +78,8 @@ pub struct PostgresConfig {
     /// How long it may take to connect to one server. Default: 5 s.
     #[serde(with = "duration")]
     pub dial_timeout: Duration,
-    /// The most connections of a handle. It uses one while calls come one after the other. Default: 4.
+    /// The most sessions of a handle on the server, including those that still wait there after their connection was closed.
+    /// It uses one while calls come one after the other. Default: 4.
     pub connections: usize,
     /// How soon watches see a change if the server sends no notifications, as behind a pooler that does not keep sessions.
     /// Default: 250 ms.
@@ -90,6 +91,27 @@ pub struct PostgresConfig {
     /// Has no effect. It is accepted because URLs for libpq can have it. The store always uses the server that accepts
     /// writes.
     pub target_session_attrs: Option<String>,
+}
+
+/// Options that only a URI or [`Options`] can set, because programs list all fields of [`PostgresConfig`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Extras {
+    /// `create=on-write`: a missing store reads as empty, and the first write creates or migrates it.
+    pub(crate) create_on_write: bool,
+    /// `rewrite_tables`: whether upkeep truncates and refills tables that vacuum cannot clean.
+    pub(crate) rewrite_tables: bool,
+}
+
+impl Extras {
+    /// Reads all options of a store.
+    pub(crate) fn read(options: &Options) -> Result<(PostgresConfig, Self)> {
+        let create_on_write = options.get("create") == Some("on-write");
+        let rewrite_tables = options.get("rewrite_tables").map_or(Ok(false), str::parse);
+        let rewrite_tables = rewrite_tables.map_err(|_| invalid("`rewrite_tables` is true or false"))?;
+        let rest = options.clone().without("rewrite_tables");
+        let rest = if create_on_write { rest.without("create") } else { rest };
+        Ok((PostgresConfig::read(&rest)?, Self { create_on_write, rewrite_tables }))
+    }
 }
 
 /// See [`PostgresConfig::channel_binding`].

@@ -7,7 +7,7 @@ use std::error::Error as StdError;
 
 use kvdb_core::{Error, ErrorKind, LeaseId};
 use kvdb_net::{Call, Effect, Failure, root_cause, tls_problem};
-use tokio_postgres::error::{DbError, Severity, SqlState};
+use tokio_postgres::error::{DbError, Severity};
 
 /// The error of a failed call.
 pub(crate) fn error(call: Call, source: tokio_postgres::Error) -> Error {
@@ -99,12 +99,6 @@ fn by_state(refused: &DbError) -> Failure {
         },
     };
     Failure::new(kind, effect, format!("{text} (PostgreSQL error {}){advice}", state.code()))
-}
-
-/// Whether the server does not know the schema or its functions.
-pub(crate) fn is_missing(source: &tokio_postgres::Error) -> bool {
-    let missing = [SqlState::UNDEFINED_FUNCTION, SqlState::INVALID_SCHEMA_NAME, SqlState::UNDEFINED_TABLE];
-    source.code().is_some_and(|code| missing.contains(code))
 }
 
 pub(crate) fn no_lease(lease: &LeaseId) -> Error {

@@ -12,6 +12,7 @@ use crate::client::Client;
 use crate::config::TTLS;
 use crate::error::{no_lease, unexpected};
 use crate::signal::Notification;
+use crate::store;
 
 /// Grants a lease with a TTL of whole milliseconds.
 pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseId, Duration)> {
@@ -24,18 +25,22 @@ pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseI
     let milliseconds = i64::try_from(milliseconds).unwrap_or(i64::MAX);
     // Positive, so that every tool and language prints the same number.
     let id = (rand::random::<u64>() >> 1).max(1).cast_signed();
+    store::before_write(client).await?;
     client.ask(Call::new("grant_lease").number(id).number(milliseconds)).await?;
     Ok((LeaseId::Number(id), duration(Some(milliseconds)).unwrap_or(ttl)))
 }
 
 pub(crate) async fn keep_alive(client: &Arc<Client>, lease: &LeaseId) -> Result<Duration> {
     let id = lease.number().ok_or_else(|| no_lease(lease))?;
-    let rows = client.ask(Call::new("keep_lease").number(id)).await?;
+    let rows = client.ask_urgently(|| Call::new("keep_lease").number(id)).await?;
     duration(rows.first().and_then(|row| row.number)).ok_or_else(|| no_lease(lease))
 }
 
 pub(crate) async fn revoke(shared: &Shared, lease: &LeaseId) -> Result<()> {
     let id = lease.number().ok_or_else(|| no_lease(lease))?;
+    if store::is_missing(shared.client()?).await? {
+        return Err(no_lease(lease));
+    }
     let rows = shared.writer()?.write(Call::new("revoke_lease").number(id), 0, Notification::all()).await?;
     match rows.first().and_then(|row| row.number) {
         Some(0) => Err(no_lease(lease)),

@@ -1,6 +1,6 @@
 //! The PostgreSQL backend of kvdb.
 //!
-//! The store is a schema with a few tables, and functions that clients call: `sql/001.sql`. Each write is a row of a log in the
+//! The store is a schema with a few tables, and functions that clients call: see `sql/`. Each write is a row of a log in the
 //! order of revisions; a watch is a position in it.
 
 mod backend;
@@ -15,7 +15,9 @@ mod list;
 mod program;
 mod read;
 mod schema;
+mod session;
 mod signal;
+mod store;
 mod tls;
 mod upkeep;
 mod watch;

@@ -4,24 +4,26 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fmt;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::join3;
 use futures_util::{StreamExt, TryStreamExt};
-use kvdb_core::Result;
+use kvdb_core::{Error, ErrorKind, Result, Retry};
 use kvdb_net::{Call as Kind, Connection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::Type;
-use tokio_postgres::{AsyncMessage, Config, NoTls, Statement, config};
+use tokio_postgres::types::{FromSql, ToSql, Type};
+use tokio_postgres::{AsyncMessage, Config, NoTls, Row, Statement, config};
 
 use crate::call::{Call, ReplyRow};
 use crate::client::SILENT;
 use crate::config::SslMode;
-use crate::error::error;
+use crate::error::{error, unexpected};
 use crate::signal::Signal;
 use crate::tls::{AsIs, Plain, Tls};
 
@@ -31,11 +33,17 @@ use crate::tls::{AsIs, Plain, Tls};
 /// [`crate::client::Client::ask`].
 pub(crate) struct Link {
     pub(crate) client: tokio_postgres::Client,
-    schema: Arc<str>,
+    pub(crate) schema: Arc<str>,
     /// The id of the server's process that the server sent at the login.
-    process: Option<i32>,
+    pub(crate) process: Option<i32>,
     /// Whether the server has a session for this connection alone. Otherwise there is a pooler in between.
     pub(crate) is_direct: bool,
+    /// Whether each call must set its isolation level: the default is another one, and the session is shared.
+    pub(crate) needs_begin: bool,
+    /// Keeps the statements of one such call together.
+    sending: Mutex<()>,
+    /// See [`crate::client::Client::link_for_writes`].
+    pub(crate) takes_writes: AtomicBool,
     /// Another server takes the writes now.
     is_left: AtomicBool,
     parsed: Mutex<HashMap<&'static str, Parsed>>,
@@ -83,6 +91,9 @@ impl Link {
             schema: Arc::from(schema),
             process,
             is_direct: false,
+            needs_begin: false,
+            sending: Mutex::default(),
+            takes_writes: AtomicBool::new(false),
             is_left: AtomicBool::new(false),
             parsed: Mutex::default(),
             driver,
@@ -92,10 +103,49 @@ impl Link {
         })
     }
 
-    /// Detects a pooler: compares the process that runs calls with that of the login. A pooler sends an id of its own
-    /// at the login.
-    pub(crate) fn detect_pooler(&mut self, process: Option<i32>) {
-        self.is_direct = process.is_some() && process == self.process;
+    /// Runs a statement at the level `read committed`: a writer must see what was committed while it waited for its turn.
+    /// Everything is sent when the future is first polled.
+    async fn isolated<T>(
+        &self,
+        statement: impl Future<Output = Result<T, tokio_postgres::Error>>,
+    ) -> Result<T, tokio_postgres::Error> {
+        const BEGIN: &str =
+            "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '15s'";
+        let _waiting = Waiting::new(self);
+        if !self.needs_begin {
+            return statement.await;
+        }
+        // `session::check_progress` looks for the comment. After an error, COMMIT rolls back.
+        let commit = format!("-- \"{}\".commit()\nCOMMIT", self.schema);
+        let mut all = pin!(join3(self.client.batch_execute(BEGIN), statement, self.client.batch_execute(&commit)));
+        let (_, reply, committed) = poll_fn(|context| {
+            let _sending = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
+            all.as_mut().poll(context)
+        })
+        .await;
+        reply.and_then(|reply| committed.map(|()| reply))
+    }
+
+    /// Runs a query that returns one row.
+    pub(crate) async fn row(&self, sql: &str, arguments: &[(&(dyn ToSql + Sync), Type)]) -> Result<Row> {
+        let rows = self.isolated(self.client.query_typed(sql, arguments)).await;
+        rows.map_err(|source| error(Kind::Read, source))?.pop().ok_or_else(unexpected)
+    }
+
+    /// Runs a statement that may be repeated.
+    pub(crate) async fn execute(&self, sql: &str) -> Result<()> {
+        self.isolated(self.client.batch_execute(sql)).await.map_err(|source| error(Kind::Read, source))
+    }
+
+    /// Waits for work that may be repeated. If the connection falls silent, it gets no more calls.
+    pub(crate) async fn promptly<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            done = work => done,
+            () = self.falls_silent() => {
+                self.leave();
+                Err(Error::new(ErrorKind::Unavailable, "PostgreSQL does not reply").with_retry(Retry::Safe))
+            }
+        }
     }
 
     fn now(&self) -> u64 {
@@ -111,7 +161,7 @@ impl Link {
     /// Calls a function of the store. The call is sent when the future is first polled.
     pub(crate) async fn run(&self, call: Call) -> Result<Vec<ReplyRow>, tokio_postgres::Error> {
         const REPLICA: [SqlState; 2] = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::FEATURE_NOT_SUPPORTED];
-        let rows = self.send(call).await;
+        let rows = self.isolated(self.send(call)).await;
         if rows.as_ref().is_err_and(|error| error.code().is_some_and(|code| REPLICA.contains(code))) {
             self.leave();
         }
@@ -119,7 +169,6 @@ impl Link {
     }
 
     async fn send(&self, call: Call) -> Result<Vec<ReplyRow>, tokio_postgres::Error> {
-        let _waiting = Waiting::new(self);
         let kept = match self.parsed().get(call.function) {
             Some(Parsed::Kept(statement)) => Some(statement.clone()),
             _ => None,
@@ -166,9 +215,10 @@ impl Link {
     /// Notifies all clients that watch. The notification does not wait for the disk, and is in a transaction of its own: it
     /// keeps a lock of the whole server until its commit, and every other application that notifies waits for that.
     pub(crate) async fn notify(&self, payload: String) -> Result<(), tokio_postgres::Error> {
-        let _waiting = Waiting::new(self);
         let sql = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)";
-        self.client.query_typed(sql, &[(&&*self.schema, Type::TEXT), (&payload, Type::TEXT)]).await.map(drop)
+        self.isolated(self.client.query_typed(sql, &[(&&*self.schema, Type::TEXT), (&payload, Type::TEXT)]))
+            .await
+            .map(drop)
     }
 
     /// Starts or stops the notifications on this connection.
@@ -225,6 +275,11 @@ impl Link {
     pub(crate) fn abort(&self) {
         self.driver.abort();
     }
+}
+
+/// Reads a column of [`Link::row`].
+pub(crate) fn column<'a, T: FromSql<'a>>(row: &'a Row, name: &str) -> Result<T> {
+    row.try_get(name).map_err(|source| error(Kind::Read, source))
 }
 
 /// The statement of a function that was called on a connection.

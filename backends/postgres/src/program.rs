@@ -204,6 +204,37 @@ impl Program {
         self.op_flags.push(step.flags);
     }
 
+    /// What `write` returns on a store that was never written; `None` if it would put a key.
+    pub(crate) fn on_empty_store(&self) -> Option<Vec<ReplyRow>> {
+        let holds = |txn: i32| {
+            let conditions = self.if_txn.iter().zip(&self.if_what).zip(self.if_how.iter().zip(&self.if_number));
+            conditions
+                .filter(|((of, _), _)| **of == txn)
+                .all(|((_, what), (how, number))| *what != VALUE && how & if *number == 0 { EQUAL } else { LESS } != 0)
+        };
+        // The branch that each transaction runs.
+        let mut runs = HashMap::from([(0, true)]);
+        let mut rows = vec![ReplyRow::new(0, holds(1).into(), 1)];
+        for (txn, (parent, side)) in (1..).zip(self.parent.iter().zip(&self.side)) {
+            if runs.get(parent) == Some(side) {
+                runs.insert(txn, holds(txn));
+            }
+            rows.push(ReplyRow::new(-txn, 0, holds(txn).into()));
+        }
+        for ((op, kind), (txn, side)) in (1..).zip(&self.op_kind).zip(self.op_txn.iter().zip(&self.op_side)) {
+            if *kind == PUT && runs.get(txn) == Some(side) {
+                return None;
+            }
+            rows.push(ReplyRow::new(op, 0, 0));
+        }
+        Some(rows)
+    }
+
+    /// Whether every operation is a read.
+    pub(crate) fn only_reads(&self) -> bool {
+        self.op_kind.iter().all(|kind| [LIST, LIST_REVERSE].contains(kind))
+    }
+
     pub(crate) fn into_call(self) -> Call {
         let (bytes, numbers, long, flags) = (Type::BYTEA_ARRAY, Type::INT4_ARRAY, Type::INT8_ARRAY, Type::BOOL_ARRAY);
         Call::new("write")

@@ -1,99 +1,139 @@
-//! The tables and functions of a store: their version, and how they are created.
+//! The tables and functions of a store: their level, and how they are created and migrated.
 
 use kvdb_core::{Error, ErrorKind, Result};
-use kvdb_net::Call;
-use tokio_postgres::{Client, Row};
+use kvdb_net::invalid;
 
-use crate::config::PostgresConfig;
-use crate::error::{error, is_missing};
+use crate::link::{Link, column};
+use crate::session;
 
-/// The SQL that leads to each version, starting with an empty schema. A released step never changes.
-const STEPS: &[&str] = &[include_str!("../sql/001.sql")];
+/// The SQL that leads to each level, starting with an empty schema. A released step never changes.
+const STEPS: &[&str] = &[include_str!("../sql/001.sql"), include_str!("../sql/002.sql")];
 
-/// Checks on a new connection that the server can be used: it accepts writes, and the store has the version of this
-/// library. Creates what is missing. Returns the id of the server's process.
+/// What `hello` returns. Unlike the level, it rises only if older clients can no longer use the store.
+const VERSION: i32 = 1;
+
+/// The target of warnings that the command prints.
+const NOTICE: &str = "kvdb::notice";
+
+/// What a schema contains.
+pub(crate) struct Found {
+    /// How many steps have run; 0 if there is no store.
+    pub(crate) level: usize,
+    /// Whether the role has the rights of the store's owner.
+    is_owner: bool,
+}
+
+/// Returns the query for [`Found`]. It reads only the catalog, because a function or a table with one of our names may belong
+/// to an app. The name of a schema has no character that needs an escape.
+fn catalog(schema: &str) -> String {
+    format!(
+        "SELECT pg_is_in_recovery() AS replica, space.oid AS space, pg_get_userbyid(own.proowner)::text AS owner,
+            pg_has_role(own.proowner, 'USAGE') IS TRUE AS is_owner,
+            CASE WHEN own.oid IS NULL THEN 0 ELSE coalesce((
+                SELECT substring(prosrc FROM '[0-9]+')::int FROM pg_proc
+                WHERE pronamespace = space.oid AND proname = 'kvdb_level'
+            ), 1) END AS level,
+            CASE WHEN own.oid IS NULL THEN (
+                SELECT pg_describe_object(classid, objid, 0) FROM pg_depend
+                WHERE refclassid = 'pg_namespace'::regclass AND refobjid = space.oid AND deptype = 'n' LIMIT 1
+            ) END AS other
+        FROM (SELECT) AS one LEFT JOIN pg_namespace space ON nspname = '{schema}'
+        LEFT JOIN pg_proc own ON pronamespace = space.oid AND proname = 'begin_write' AND prosrc LIKE '%1802921058%'"
+    )
+}
+
+/// Checks that the server accepts writes, and that the schema is missing, empty, or has a store that this library can use.
 ///
 /// # Errors
 /// `Unavailable` for a replica, `PermissionDenied` and `InvalidConfig` with the next step.
-pub(crate) async fn prepare(client: &Client, config: &PostgresConfig) -> Result<Option<i32>> {
-    let hello = format!("SELECT version, replica, isolation, pg_backend_pid() FROM \"{}\".hello()", config.schema);
-    let (version, process) = match client.query_typed(&hello, &[]).await {
-        Ok(rows) => {
-            let row = rows.first().ok_or_else(crate::error::unexpected)?;
-            (check(row)?, row.try_get(3).map_err(|source| error(Call::Read, source))?)
-        }
-        Err(source) if is_missing(&source) => (0, None),
-        Err(source) => return Err(error(Call::Read, source)),
-    };
-    let known = STEPS.len();
-    if version > known {
-        let name = &config.schema;
-        return Err(Error::new(
-            ErrorKind::InvalidConfig,
-            format!(
-                "the store in schema `{name}` has version {version}, and this program knows {known}: update the program"
-            ),
-        ));
-    }
-    if version < known && config.create {
-        return create(client, &config.schema).await;
-    }
-    if version == 0 {
-        let name = &config.schema;
-        return Err(Error::new(
-            ErrorKind::StoreNotFound,
-            format!("the database has no store in schema `{name}`: open it once with `create=true` as its owner"),
-        ));
-    }
-    Ok(process)
-}
-
-/// Reads the first reply of a server.
-fn check(hello: &Row) -> Result<usize> {
-    let failed = |source| error(Call::Read, source);
-    if hello.try_get(1).map_err(failed)? {
+pub(crate) async fn inspect(link: &Link) -> Result<Found> {
+    let schema = &link.schema;
+    let row = link.row(&catalog(schema), &[]).await?;
+    if column(&row, "replica")? {
+        link.leave();
         return Err(Error::new(
             ErrorKind::Unavailable,
             "the server is a read-only replica: name the primary, or all servers of the cluster",
         ));
     }
-    let isolation: &str = hello.try_get(2).map_err(failed)?;
-    if isolation != "read committed" {
-        return Err(Error::new(
-            ErrorKind::InvalidConfig,
-            format!(
-                "the role's transactions are `{isolation}` by default, and the store needs `read committed`: \
-                 ALTER ROLE .. SET default_transaction_isolation = 'read committed'"
-            ),
-        ));
+    if let Some(other) = column::<Option<&str>>(&row, "other")? {
+        return Err(invalid(format!(
+            "schema `{schema}` has objects of another program, such as {}, and a store needs a schema of its own: \
+             set the option `schema` to a new name",
+            other.escape_debug()
+        )));
     }
-    Ok(usize::try_from(hello.try_get::<_, i32>(0).map_err(failed)?).unwrap_or_default())
+    let level = usize::try_from(column::<i32>(&row, "level")?).unwrap_or_default();
+    if level > 0 {
+        let version: i32 = column(&link.row(&format!("SELECT * FROM \"{schema}\".hello()"), &[]).await?, "version")?;
+        if version > VERSION {
+            return Err(invalid(format!(
+                "the store in schema `{schema}` has version {version}, and this program knows {VERSION}: update the program"
+            )));
+        }
+    }
+    Ok(Found { level, is_owner: column(&row, "is_owner")? })
 }
 
-/// Runs the missing steps in one transaction. Another client that does the same waits for it.
-///
-/// If that fails, the connection must be closed, which ends the transaction.
-async fn create(client: &Client, schema: &str) -> Result<Option<i32>> {
-    let failed = |source| error(Call::Read, source);
-    let run = async |sql: &str| client.batch_execute(sql).await.map_err(failed);
-    let read = async |sql: &str| {
-        let rows = client.query_typed(sql, &[]).await.map_err(failed)?;
-        rows.first().map_or(Ok(None), |row| row.try_get::<_, Option<i32>>(0)).map_err(failed)
-    };
-    run(&format!("BEGIN; SELECT pg_advisory_xact_lock(1802921058, hashtext('{schema}'))")).await?;
-    if read(&format!("SELECT 1 FROM pg_namespace WHERE nspname = '{schema}'")).await?.is_none() {
-        run(&format!("CREATE SCHEMA \"{schema}\"")).await?;
+/// The error for a store that is missing and may not be created.
+pub(crate) fn not_found(schema: &str) -> Error {
+    Error::new(
+        ErrorKind::StoreNotFound,
+        format!("the database has no store in schema `{schema}`: open it once with `create=true` as its owner"),
+    )
+}
+
+/// Creates a missing store, and migrates an old one if the role owns it. Returns the level. A store that cannot be migrated now
+/// is used as it is.
+pub(crate) async fn provide(link: &Link, found: Found) -> Result<usize> {
+    if found.level == 0 {
+        run_steps(link).await?;
+        warn_of_publications(link).await?;
+    } else if found.level >= STEPS.len() || !found.is_owner {
+        return Ok(found.level);
+    } else if let Err(error) = run_steps(link).await {
+        tracing::warn!(
+            target: NOTICE,
+            "the store in schema `{}` works, but was not migrated: {}; open it again with `create=true`",
+            link.schema,
+            error.message()
+        );
     }
-    run(&format!("SET LOCAL search_path = \"{schema}\", pg_temp")).await?;
-    let present = match read(&format!("SELECT 1 WHERE to_regclass('\"{schema}\".meta') IS NOT NULL")).await? {
-        Some(_) => read(&format!("SELECT version FROM \"{schema}\".meta")).await?.unwrap_or_default(),
-        None => 0,
-    };
-    for step in STEPS.iter().skip(usize::try_from(present).unwrap_or_default()) {
-        run(step).await?;
+    Ok(inspect(link).await?.level)
+}
+
+/// Runs the missing steps. It is one statement, so a client that stops holds no lock. Another client that does the same waits.
+async fn run_steps(link: &Link) -> Result<()> {
+    session::check_progress(link).await?;
+    let (schema, catalog) = (&link.schema, catalog(&link.schema));
+    let step = |(done, sql)| format!("IF present.level <= {done} THEN EXECUTE $step${sql}$step$; END IF;");
+    let steps: String = STEPS.iter().enumerate().map(step).collect();
+    let sql = format!(
+        "-- \"{schema}\".migrate()
+        DO $steps$ DECLARE present record; BEGIN
+            PERFORM pg_advisory_xact_lock(1802921058, hashtext('{schema}'));
+            {catalog} INTO present;
+            IF present.other IS NOT NULL THEN RETURN; END IF;
+            IF present.space IS NULL THEN CREATE SCHEMA \"{schema}\"; END IF;
+            IF present.owner <> current_user THEN PERFORM set_config('role', present.owner, true); END IF;
+            SET LOCAL search_path = \"{schema}\", pg_temp;
+            SET LOCAL lock_timeout = '1500ms';
+            {steps}
+        END $steps$"
+    );
+    link.execute(&sql).await
+}
+
+async fn warn_of_publications(link: &Link) -> Result<()> {
+    let schema = &link.schema;
+    let sql = format!("SELECT min(pubname::text) AS name FROM pg_publication_tables WHERE schemaname = '{schema}'");
+    if let Some(name) = column::<Option<&str>>(&link.row(&sql, &[]).await?, "name")? {
+        tracing::warn!(
+            target: NOTICE,
+            "the publication `{}` includes the new tables of schema `{schema}`, and its subscribers halt until they have \
+             them, too: run the output of `pg_dump --schema-only --schema={schema}` on each subscriber",
+            name.escape_debug()
+        );
     }
-    run(&format!("UPDATE \"{schema}\".meta SET version = {}", STEPS.len())).await?;
-    let process = read("SELECT pg_backend_pid()").await?;
-    run("COMMIT").await?;
-    Ok(process)
+    Ok(())
 }

@@ -17,6 +17,7 @@ use crate::client::{Client, SILENT};
 use crate::error::{error, unexpected};
 use crate::link::Link;
 use crate::signal::Notification;
+use crate::store;
 
 /// How often the client on duty looks for expired leases.
 const TICK: Duration = Duration::from_millis(250);
@@ -92,7 +93,12 @@ impl Upkeep {
 
     /// Works until its connection ends or is silent for too long.
     async fn run(&mut self, client: &Arc<Client>) -> Result<()> {
-        let link = client.link().await?;
+        client.tidy(None);
+        while store::is_missing(client).await? {
+            sleep(TICK).await;
+            client.tidy(None);
+        }
+        let link = client.link_for_writes().await?;
         tokio::select! {
             ended = self.work(client, &link) => ended,
             () = until_silent(client, &link) => Ok(()),
@@ -136,9 +142,10 @@ impl Upkeep {
             if self.on_duty && is_due(&mut self.history, HISTORY) {
                 self.trim(client).await?;
             }
-            if self.on_duty && is_due(&mut self.shrunk, SHRINK) {
+            if self.on_duty && client.extras.rewrite_tables && is_due(&mut self.shrunk, SHRINK) {
+                let function = if client.store.level() < 2 { "shrink" } else { "kvdb_rewrite" };
                 // This fails if another client reads the table for too long. The next attempt is soon enough.
-                let _ = client.ask(Call::new("shrink").number(DEAD)).await;
+                let _ = client.ask(Call::new(function).number(DEAD)).await;
             }
         }
         Ok(())
@@ -146,6 +153,9 @@ impl Upkeep {
 
     /// Moves the start of the history, and deletes what is before it.
     async fn trim(&mut self, client: &Arc<Client>) -> Result<()> {
+        if let Some(trim) = trim_on_server(client, false) {
+            return client.ask(trim).await.map(drop);
+        }
         let mut now = horizon(client).await?;
         let kept = u64::from(client.config.history_revisions);
         let old = self.newest.see(now.newest, Instant::now());
@@ -166,6 +176,12 @@ impl Upkeep {
         }
         Ok(())
     }
+}
+
+/// Returns the call that deletes old history. A store of level 1 has none: there the client remembers the age of revisions.
+pub(crate) fn trim_on_server(client: &Client, passing: bool) -> Option<Call> {
+    let kept = i64::from(client.config.history_revisions);
+    (client.store.level() >= 2).then(|| Call::new("kvdb_trim").number(kept).flag(passing))
 }
 
 /// A revision that rises, and what it was a minute ago.
@@ -201,7 +217,7 @@ impl Aging {
 async fn until_silent(client: &Client, link: &Arc<Link>) {
     while link.silence() < SILENT {
         sleep(TICK).await;
-        client.tidy(link);
+        client.tidy(Some(link));
     }
 }
 

@@ -1,11 +1,13 @@
 //! Helpers: one shared server, a new schema for each test, and short functions for calls.
 
 mod crashes;
+mod deployments;
 mod errors;
 mod leases;
 mod neighbours;
 mod pooler;
 mod races;
+mod tenants;
 mod tls;
 
 use std::sync::OnceLock;

@@ -38,7 +38,7 @@ async fn a_transaction_that_stays_open_elsewhere_neither_blocks_writes_nor_lets_
         call("VACUUM $.log");
         call("VACUUM $.flushed");
         // This fails if a reader uses the table for too long. The next attempt is soon enough.
-        let _ = server.psql(0, "postgres", &format!("SELECT {}.shrink(10)", config.schema));
+        let _ = server.psql(0, "postgres", &format!("SELECT {}.kvdb_rewrite(10)", config.schema));
         call("SELECT pg_relation_size('$.log')").parse::<u64>().unwrap() < before / 10
     })
     .await;

@@ -1,0 +1,164 @@
+//! A stock server that an app uses, too. The app stays served, and its objects stay as they are.
+
+use std::sync::Arc;
+
+use kvdb_core::{ErrorKind, Handle, KvdbExt, Options};
+
+use super::*;
+
+/// Runs SQL in which `@` is the schema.
+pub(super) fn sql(server: &Cluster, config: &PostgresConfig, text: &str) -> String {
+    server.psql(0, "postgres", &text.replace('@', &config.schema)).unwrap()
+}
+
+/// Creates a store as 439cbd7 does.
+pub(super) fn create_released(server: &Cluster, config: &PostgresConfig) {
+    let first = include_str!("../../sql/001.sql");
+    sql(server, config, &format!("CREATE SCHEMA @; SET search_path = @, pg_temp; {first}"));
+}
+
+pub(super) async fn neighbour(endpoint: &str) -> tokio_postgres::Client {
+    let uri = format!("postgres://{}@{endpoint}/postgres", Postgres::OWNER.0);
+    let (client, connection) = tokio_postgres::connect(&uri, tokio_postgres::NoTls).await.unwrap();
+    tokio::spawn(connection);
+    client
+}
+
+pub(super) async fn handle(server: &Cluster, config: &PostgresConfig, options: Options) -> Handle {
+    let options = options.username(config.username.as_ref().unwrap()).set("database", "postgres");
+    let backend = (kvdb_postgres::FACTORY.connect)(server.endpoints(), options.set("schema", &config.schema));
+    Handle::open("postgres", backend.await.unwrap(), "", &Options::new()).unwrap()
+}
+
+#[tokio::test]
+async fn a_schema_with_foreign_objects_is_refused_and_an_empty_one_is_used() {
+    for (object, unchanged) in [
+        ("TABLE @.meta AS SELECT 7 AS version", "version = 7 FROM @.meta"),
+        (
+            "FUNCTION @.total() RETURNS int AS 'SELECT 1' LANGUAGE sql",
+            "NOT prosecdef FROM pg_proc WHERE oid = '@.total'::regproc",
+        ),
+        ("TYPE @.colour AS ENUM ('red')", "to_regclass('@.log') IS NULL"),
+    ] {
+        let config = owner();
+        sql(server(), &config, &format!("CREATE SCHEMA @; CREATE {object}"));
+        let error = refused(&server().endpoints(), &config).await;
+        assert_eq!(sql(server(), &config, &format!("SELECT {unchanged}")), "t");
+        assert!(error == ErrorKind::InvalidConfig && error.message().contains("`schema`"), "{error}");
+    }
+    let config = owner();
+    sql(server(), &config, "CREATE SCHEMA @; ALTER DEFAULT PRIVILEGES IN SCHEMA @ GRANT SELECT ON TABLES TO PUBLIC");
+    write(&open(server(), &config).await, "a", "1").await;
+}
+
+#[tokio::test]
+async fn the_migration_keeps_rights_owners_and_foreign_objects() {
+    let config = owner();
+    let run = |text: &str| sql(server(), &config, text);
+    create_released(server(), &config);
+    run("CREATE ROLE app@ LOGIN");
+    let app = PostgresConfig { username: Some(format!("app{}", config.schema)), ..config.clone() };
+    let denied = handle(server(), &app, Options::new()).await;
+    eventually("the check is denied", async || denied.check().await.unwrap_err() == ErrorKind::PermissionDenied).await;
+    run("GRANT USAGE ON SCHEMA @ TO app@; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA @ TO app@;
+        CREATE FUNCTION @.shrink(text) RETURNS int AS 'SELECT 1' LANGUAGE sql");
+    let foreign = || run("SELECT p FROM pg_proc p WHERE oid = '@.shrink(text)'::regprocedure");
+    let before = foreign();
+    let early = open(server(), &app).await;
+    write(&early, "a", "1").await;
+    write(&open(server(), &PostgresConfig { create: false, ..config.clone() }).await, "b", "1").await;
+    handle(server(), &config, Options::new().set("create", "on-write")).await.get("a").await.unwrap();
+    assert_eq!(run("SELECT to_regproc('@.kvdb_level')"), "");
+
+    write(&open(server(), &config).await, "c", "1").await;
+    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "2|1");
+    assert_eq!(foreign(), before);
+    run("SET ROLE app@; SELECT @.kvdb_trim(10, false), @.shrink(1)");
+    assert_eq!(run("SELECT has_function_privilege('public', '@.kvdb_trim(bigint, bool)', 'EXECUTE')"), "f");
+    write(&early, "d", "1").await;
+    assert_eq!(names(&open(server(), &app).await, &KeyRange::all()).await, ["a", "b", "c", "d"]);
+}
+
+#[tokio::test]
+async fn a_watch_of_a_missing_store_creates_nothing_and_sees_the_first_write() {
+    let config = owner();
+    let lazy = || handle(server(), &config, Options::new().set("create", "on-write"));
+    let reader = lazy().await;
+    let mut watch = reader.watch_tree("").await.unwrap();
+    assert_eq!(sql(server(), &config, "SELECT to_regnamespace('@')"), "");
+    lazy().await.put("a", "1").await.unwrap();
+    let first = async {
+        loop {
+            if let kvdb_core::Event::Put(pair) = watch.next().await.unwrap().unwrap() {
+                return pair.key;
+            }
+        }
+    };
+    assert_eq!(tokio::time::timeout(SOON, first).await.unwrap(), "a");
+}
+
+#[tokio::test]
+async fn short_lived_writers_delete_old_history() {
+    let config = PostgresConfig { history_revisions: 5, ..owner() };
+    let run = |text: &str| sql(server(), &config, text);
+    write(&open(server(), &config).await, "a", "1").await;
+    run("SELECT @.put(true, 'a', '1', NULL, NULL, 0) FROM generate_series(1, 100)");
+    write(&open(server(), &config).await, "a", "1").await;
+    assert_eq!(run("SELECT count(*) FROM @.log"), "102", "the last minute is kept");
+    for _ in 0..4 {
+        // A minute passes.
+        run("SELECT setval(to_regclass('@.kvdb_marked_at'), 1), setval('@.duty', 0)");
+        write(&open(server(), &config).await, "a", "1").await;
+    }
+    let rows: u32 = run("SELECT count(*) FROM @.log").parse().unwrap();
+    assert!((5..12).contains(&rows), "{rows}");
+}
+
+#[tokio::test]
+async fn deleted_values_count_for_the_size_of_a_reply() {
+    let config = owner();
+    let store = open(server(), &config).await;
+    for key in ["a", "b", "c"] {
+        write(&store, key, &"x".repeat(2_000)).await;
+    }
+    let mut feed = watch(&store, KeyRange::all(), None).await;
+    commit(&store, Vec::new(), Op::DeleteRange { range: KeyRange::all() }).await.unwrap();
+    assert_eq!(sql(server(), &config, "SELECT count(value) FROM @.changes(4, 9, 'a', 'z', 1000, 1000, false)"), "1");
+    assert_eq!(changes(&mut feed).await, ["-a", "-b", "-c"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_serializable_default_works_and_stays_for_the_neighbour() {
+    let server =
+        Postgres::start(PostgresSetup::default().config("default_transaction_isolation = serializable")).unwrap();
+    let pooler = server.pgbouncer().unwrap();
+    for endpoints in [server.endpoints(), vec![pooler.endpoint()]] {
+        let (config, mut writes) = (owner(), tokio::task::JoinSet::new());
+        for _ in 0..3 {
+            let store = Arc::new(PostgresBackend::open(&endpoints, &config).await.unwrap());
+            for store in std::iter::repeat_n(store, 4) {
+                writes.spawn(async move {
+                    for _ in 0..10 {
+                        write(&store, "a", "1").await;
+                    }
+                });
+            }
+        }
+        writes.join_all().await;
+        assert_eq!(sql(&server, &config, "SELECT version FROM @.entries"), "120");
+        let level = neighbour(&endpoints[0]).await.query_typed("SHOW transaction_isolation", &[]).await.unwrap();
+        assert_eq!(level[0].get::<_, &str>(0), "serializable");
+    }
+}
+
+#[test]
+fn the_damage_of_the_release_is_found() {
+    let (config, first) = (owner(), include_str!("../../sql/001.sql"));
+    let run = |text: &str| sql(server(), &config, text);
+    run("CREATE SCHEMA @; CREATE FUNCTION @.total() RETURNS int AS 'SELECT 1' LANGUAGE sql;
+        CREATE SCHEMA @_app; CREATE TABLE @_app.meta (version int)");
+    run(&format!("SET search_path = @, pg_temp; {first} {}", include_str!("../../sql/002.sql")));
+    let found = server().psql(0, "postgres", include_str!("../../sql/damage.sql")).unwrap();
+    let found: Vec<_> = found.lines().filter_map(|line| line.strip_prefix(&config.schema)?.split('|').next()).collect();
+    assert_eq!(found, [".total()", "_app.meta"]);
+}
