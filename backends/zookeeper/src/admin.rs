@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt;
 use futures_util::future::{join_all, select_ok};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use kvdb_core::{AdminReply, AdminRequest, Capabilities, Error, ErrorKind, MemberInfo, Result, Revision};
 use kvdb_net::{Call, Endpoint, invalid};
 
@@ -83,6 +84,7 @@ async fn members(shared: &Shared, within: Duration) -> Result<BTreeMap<u64, Memb
             servers(&String::from_utf8_lossy(&text))
         }
     };
+    let _asking = shared.asking.lock().await;
     if configured.is_empty() {
         let endpoints = settings.endpoints();
         let asked = endpoints.iter().zip(1..).map(|(endpoint, id)| async move {
@@ -169,6 +171,24 @@ pub(crate) async fn status(settings: &Settings) -> Result<Status> {
     };
     let (reply, _) = select_ok(endpoints.iter().map(ask)).await?;
     Ok(status_of(&reply).unwrap_or_default())
+}
+
+/// Returns the newest zxid of the servers, or an older one that is at least `enough`. `None` if a server returns none.
+pub(crate) async fn newest_zxid(shared: &Shared, enough: Revision) -> Option<Revision> {
+    let _asking = shared.asking.lock().await;
+    let settings = &shared.sessions.settings;
+    let endpoints = settings.endpoints();
+    let mut replies = FuturesUnordered::new();
+    for endpoint in &endpoints {
+        replies.push(connection::command(&settings.connector, endpoint, "srvr", settings.dial_timeout));
+    }
+    let mut newest = Revision::new(shared.sessions.seen().cast_unsigned());
+    while newest < enough
+        && let Some(reply) = replies.next().await
+    {
+        newest = newest.max(Revision::new(status_of(&reply.ok()?)?.zxid));
+    }
+    Some(newest)
 }
 
 /// The version of a server.

@@ -74,6 +74,8 @@ pub(crate) struct Shared {
     pub(crate) sessions: Sessions,
     pub(crate) gate: Gate,
     pub(crate) leases: Arc<Leases>,
+    /// Locked while a call has connections of its own, so that a burst of calls does not open many.
+    pub(crate) asking: tokio::sync::Mutex<()>,
     /// `None` until a server has returned them.
     bounds: Mutex<Option<(Duration, Duration)>>,
 }
@@ -85,6 +87,10 @@ impl Shared {
 
     /// The shortest and the longest timeout of a session. Asks the servers if they are not known yet.
     pub(crate) async fn bounds(&self) -> Result<(Duration, Duration)> {
+        if let Some(bounds) = *self.known_bounds() {
+            return Ok(bounds);
+        }
+        let _asking = self.asking.lock().await;
         let known = *self.known_bounds();
         match known {
             Some(bounds) => Ok(bounds),
@@ -120,6 +126,7 @@ impl ZooKeeperBackend {
             sessions: Sessions::new(Settings::new(endpoints, config)?),
             gate: Gate::default(),
             leases: Arc::default(),
+            asking: tokio::sync::Mutex::default(),
             bounds: Mutex::default(),
         });
         let (bounds, status, session) =

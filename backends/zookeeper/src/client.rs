@@ -11,9 +11,10 @@ use futures_util::future::select_ok;
 use kvdb_core::{Error, Result, Retry};
 use kvdb_net::{Attempts, Call, Connector, Endpoint, parse_endpoints, uses_tls};
 use tokio::time::timeout;
-use zookeeper::{Acl, Client, Error as Cause, SessionState};
+use zookeeper::{Acl, Error as Cause, SessionState};
 
 use crate::acl;
+use crate::budget::Client;
 use crate::config::ZooKeeperConfig;
 use crate::connection;
 use crate::error::{disconnected, explain, silent};
@@ -82,7 +83,7 @@ impl Settings {
     /// `Unavailable` if none does, at the latest after twice `dial_timeout` for each server; `Unauthenticated` if a
     /// certificate is refused.
     pub(crate) async fn connect(&self, session_timeout: Duration) -> Result<Client> {
-        let mut connector = Client::connector()
+        let mut connector = zookeeper::Client::connector()
             .with_fail_eagerly()
             .with_session_timeout(session_timeout)
             .with_connection_timeout(self.dial_timeout);
@@ -97,7 +98,7 @@ impl Settings {
         let limit = self.dial_timeout.saturating_mul(tries);
         let cluster = addresses(&endpoints);
         let cause = match timeout(limit, connector.connect(&cluster)).await {
-            Ok(Ok(client)) => return Ok(client),
+            Ok(Ok(client)) => return Ok(Client::new(client)),
             Ok(Err(cause)) => cause,
             Err(_) => return Err(silent(limit)),
         };

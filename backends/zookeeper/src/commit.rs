@@ -6,16 +6,18 @@ use std::sync::Arc;
 
 use kvdb_core::{Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
 use kvdb_net::{Call, key_of};
-use zookeeper::{Acls, Client, CreateMode, Error as Cause, MultiWriteError, MultiWriteResult, MultiWriter, Stat};
+use zookeeper::{Acls, CreateMode, Error as Cause, MultiWriteError, MultiWriteResult, MultiWriter, Stat};
 
+use crate::anchor::Anchors;
 use crate::backend::Shared;
+use crate::budget::Client;
 use crate::client::reply;
 use crate::config::REQUEST_BYTES;
-use crate::error::{contention, explain, lease_gone, mismatched};
+use crate::error::{contention, explain, lease_gone, mismatched, unanswered};
 use crate::layout::{Layout, RESERVED};
 use crate::lease::Hold;
 use crate::plan::{self, Act, Plan, Role, Step, Under, View};
-use crate::read::{Found, Look, look};
+use crate::view::Fresh;
 use crate::{parents, path};
 
 /// How often a batch is planned again. That is needed when another client changed one of its keys, or a key with the
@@ -24,6 +26,10 @@ const ROUNDS: usize = 256;
 
 /// The bytes of a step in a request besides its path, value and ACL.
 const STEP_BYTES: usize = 32;
+
+/// How often the bytes of a write count in the budget. The servers copy, log and forward them, and keep-alives are
+/// behind them in the connection.
+const WRITE_WEIGHT: usize = 8;
 
 /// What one failed step of a multi means. Nothing of the multi was written.
 enum Verdict {
@@ -34,18 +40,8 @@ enum Verdict {
     MissingParent,
     /// The user may not create znodes beside the keys, so only the versions of the keys can be checked.
     NoProbes,
-}
-
-/// How fresh a view of the keys is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fresh {
-    /// The view only prepares a write. The write fails if the view was too old.
-    MayLag,
-    /// The view is read after a write of this session, which the servers processed even if they refused it.
-    Behind,
-    /// The view decides the outcome, so it is read after a write, as a strict read is. A leader that was replaced
-    /// cannot complete that write.
-    Strict,
+    /// The user may not use this generation node.
+    NoGeneration,
 }
 
 impl Shared {
@@ -75,11 +71,13 @@ impl Shared {
     async fn write_under(&self, lease: &LeaseId, hold: Hold, batch: &Batch) -> Result<Outcome> {
         // While this guard is held, this handle does not end the lease.
         let _writing = hold.writing().await?;
+        let mut leased = Vec::new();
         for op in &batch.ops {
             if let Op::Put { key, lease: Some(_), .. } = op {
-                hold.expect(&self.layout().value(key.as_bytes())?);
+                leased.push(self.layout().value(key.as_bytes())?);
             }
         }
+        let _reserved = hold.reserve(&self.sessions, &leased).await?;
         let under = Under { lease: lease.clone(), session: hold.session() };
         let outcome = self.write(hold.client(), batch, Some(&under)).await.map_err(|error| match error.source() {
             // With these two errors nothing was written.
@@ -90,10 +88,8 @@ impl Shared {
         })?;
         self.detach(batch, &outcome);
         if let Outcome::Committed { .. } = outcome {
-            for op in &batch.ops {
-                if let Op::Put { key, lease: Some(_), .. } = op {
-                    self.leases.attach(&self.layout().value(key.as_bytes())?, &hold);
-                }
+            for value_node in &leased {
+                self.leases.attach(value_node, &hold);
             }
         }
         Ok(outcome)
@@ -111,17 +107,24 @@ impl Shared {
     pub(crate) async fn write(&self, client: &Client, batch: &Batch, under: Option<&Under>) -> Result<Outcome> {
         let mut fresh = if batch.ops.is_empty() { Fresh::Strict } else { Fresh::MayLag };
         let mut known = plan::is_blind(self.layout(), batch).then(|| (View::default(), 0));
-        let mut no_probes = false;
+        let (mut no_probes, mut denied) = (false, BTreeSet::new());
+        let mut writer = client.writer().await?;
+        let mut anchors = Anchors::new(client);
         for _ in 0..ROUNDS {
             let (mut view, shown) = match known.take() {
                 Some(known) => known,
-                None => self.view(client, batch, fresh).await?,
+                None => self.view(client, batch, fresh, &denied).await?,
             };
+            if view.denied != denied {
+                // Keys without a generation node need their directories, which were not read.
+                denied.append(&mut view.denied);
+                continue;
+            }
             view.no_probes = no_probes;
             let steps = match plan::plan(self.layout(), batch, &view, under)? {
                 Plan::Steps(steps) => steps,
                 Plan::MissingGeneration(generation) => {
-                    parents::create(client, &[], &[&generation], &self.sessions.settings).await?;
+                    denied.extend(parents::create(client, &[], &[&generation], &self.sessions.settings).await?);
                     continue;
                 }
                 Plan::Conflict { surely: true } => return Ok(Outcome::Conflict),
@@ -135,11 +138,23 @@ impl Shared {
                     return Ok(Outcome::Committed { revision: Revision::new(shown.cast_unsigned()), results });
                 }
             };
-            let mut multi = self.multi(client, &steps)?;
-            if view.generations.values().any(Option::is_none) {
-                self.create_parents(client, &steps).await?;
+            let (mut multi, bytes) = self.multi(client, &steps)?;
+            let loose = unanchored(self.layout(), &steps, &anchors);
+            if !loose.is_empty() {
+                // Probes in one directory fail each other.
+                writer = client.only_writer(writer).await?;
+                for directory in loose {
+                    anchors.add(directory, &self.sessions.settings.acl).await?;
+                }
+                continue;
             }
-            let failed = match multi.commit().await {
+            if view.generations.values().any(Option::is_none) {
+                denied.extend(self.create_parents(client, &steps).await?);
+                if view.denied != denied {
+                    continue;
+                }
+            }
+            let failed = match client.spend(bytes * WRITE_WEIGHT, || multi.commit()).await? {
                 Ok(results) => {
                     let zxid = match results.iter().find_map(stat_of) {
                         Some(stat) => stat.mzxid,
@@ -150,7 +165,7 @@ impl Shared {
                     };
                     return self.committed(batch, &view, under, &steps, &results, zxid);
                 }
-                Err(MultiWriteError::RequestFailed { source }) => return Err(explain(Call::Write, source)),
+                Err(MultiWriteError::RequestFailed { source }) => return Err(unanswered(bytes, source)),
                 Err(MultiWriteError::OperationFailed { index, source }) => (steps.get(index), source),
             };
             let (Some(step), cause) = failed else { return Err(mismatched()) };
@@ -160,13 +175,22 @@ impl Shared {
             };
             match verdict {
                 Verdict::Conflict => return Ok(Outcome::Conflict),
-                Verdict::Again => fresh = Fresh::Behind,
+                Verdict::Again => {
+                    if step.role == Role::Probe {
+                        writer = client.only_writer(writer).await?;
+                    }
+                    fresh = Fresh::Behind;
+                }
+                Verdict::NoGeneration => {
+                    denied.insert(step.path.clone());
+                }
+                Verdict::NoProbes if no_probes => return Err(explain(Call::Write, Cause::NoAuth)),
                 Verdict::NoProbes => {
                     no_probes = true;
                     known = Some((view, shown));
                 }
                 Verdict::MissingParent => {
-                    self.create_parents(client, &steps).await?;
+                    denied.extend(self.create_parents(client, &steps).await?);
                     known = Some((view, shown));
                 }
             }
@@ -174,8 +198,8 @@ impl Shared {
         Err(contention())
     }
 
-    /// Creates the parent nodes and generation nodes that these steps need.
-    async fn create_parents(&self, client: &Client, steps: &[Step]) -> Result<()> {
+    /// Creates the parent nodes and generation nodes that these steps need. Returns the denied generation nodes.
+    async fn create_parents(&self, client: &Client, steps: &[Step]) -> Result<Vec<String>> {
         let creates = steps.iter().filter(|step| matches!(step.act, Act::Create { .. }));
         let value_nodes: Vec<&str> = creates.map(|step| step.path.as_str()).collect();
         let generations = steps.iter().filter(|step| step.role == Role::Generation);
@@ -183,76 +207,7 @@ impl Shared {
         parents::create(client, &value_nodes, &own, &self.sessions.settings).await
     }
 
-    /// Reads the generations of a batch and then its keys; also returns a zxid up to which they contain every write.
-    async fn view(&self, client: &Client, batch: &Batch, fresh: Fresh) -> Result<(View, i64)> {
-        let keys = plan::keys(batch)?;
-        let mut seen = self.sessions.seen();
-        let layout = self.layout();
-        let value_nodes = keys.iter().map(|key| layout.value(key.as_bytes())).collect::<Result<Vec<String>>>()?;
-        let (mut generations, mut directories) = (BTreeSet::new(), BTreeSet::new());
-        for (key, value_node) in keys.iter().zip(&value_nodes) {
-            if !layout.is_plain(value_node) {
-                generations.insert(path::generation(key.as_bytes()));
-                continue;
-            }
-            let mut directory = value_node.as_str();
-            while directory != "/" {
-                directory = path::parent(directory);
-                directories.insert(directory);
-            }
-        }
-        // These requests are sent before the keys are read. They need no right to read the nodes.
-        let above: Vec<_> = directories.into_iter().map(|path| (path, client.check_stat(path))).collect();
-        let looks: Vec<Look> = generations.iter().chain(&value_nodes).cloned().map(Look::Data).collect();
-        let results = match keys.first().filter(|_| fresh == Fresh::Strict) {
-            Some(key) => {
-                // Both are sent before either is awaited: one round trip.
-                let written = client.set_data(&path::barrier(key.as_bytes()), b"", None);
-                let results = look(client, &looks).await?;
-                match written.await {
-                    Ok(stat) => {
-                        self.sessions.note(stat.mzxid);
-                        seen = seen.max(stat.mzxid);
-                        results
-                    }
-                    // The servers processed the refused write like any other, and no node is left in a tree that
-                    // belongs to others.
-                    Err(Cause::NoNode | Cause::NoAuth) if layout == Layout::Plain => results,
-                    Err(Cause::NoNode) => {
-                        seen = seen.max(self.pass_barrier(client, key.as_bytes()).await?);
-                        look(client, &looks).await?
-                    }
-                    // A user who may not write gets what a plain read returns.
-                    Err(Cause::NoAuth) => self.sessions.fresh(client, look(client, &looks)).await?,
-                    // The barrier holds no data, so this write is safe to repeat.
-                    Err(cause) => return Err(explain(Call::Read, cause)),
-                }
-            }
-            None if fresh == Fresh::Strict => self.sessions.fresh(client, look(client, &looks)).await?,
-            None => look(client, &looks).await?,
-        };
-        let mut found = results.found.into_iter();
-        let mut view = View::default();
-        for generation in generations {
-            let version = found.next().and_then(Found::data).map(|(_, stat)| stat.version);
-            view.generations.insert(generation, version);
-        }
-        for (path, stat) in above {
-            view.directories.insert(path.to_owned(), reply(Call::Read, stat).await?);
-        }
-        for value_node in value_nodes {
-            let node = found.next().and_then(Found::data);
-            let owner = node.as_ref().map_or(0, |(_, stat)| stat.ephemeral_owner);
-            if owner != 0 && layout.is_plain(&value_node) && self.leases.name(&value_node, owner).is_none() {
-                view.theirs.insert(value_node.clone());
-            }
-            view.keys.insert(value_node, node);
-        }
-        let newest = view.keys.values().flatten().map(|(_, stat)| stat.mzxid).max().unwrap_or(1);
-        Ok((view, if fresh == Fresh::MayLag { newest } else { seen.max(newest) }))
-    }
-
-    fn multi<'a>(&self, client: &'a Client, steps: &[Step]) -> Result<MultiWriter<'a>> {
+    fn multi<'a>(&self, client: &'a Client, steps: &[Step]) -> Result<(MultiWriter<'a>, usize)> {
         let acl = Acls::new(&self.sessions.settings.acl);
         let acl_bytes: usize = acl.iter().map(|acl| acl.scheme().len() + acl.id().len() + 16).sum();
         let mut writer = client.new_multi_writer();
@@ -279,10 +234,10 @@ impl Shared {
             added.map_err(|cause| explain(Call::Read, cause))?;
         }
         if bytes > REQUEST_BYTES {
-            let message = format!("the request has {bytes} bytes, ZooKeeper takes {REQUEST_BYTES}");
+            let message = format!("the request has {bytes} bytes, ZooKeeper takes {REQUEST_BYTES} (`jute.maxbuffer`)");
             return Err(Error::new(ErrorKind::TooLarge { limit: REQUEST_BYTES }, message));
         }
-        Ok(writer)
+        Ok((writer, bytes))
     }
 
     /// Returns the outcome of a successful multi.
@@ -331,6 +286,12 @@ impl Shared {
     }
 }
 
+/// Returns the directories of the native layout that the steps probe and that have no anchor.
+fn unanchored<'a>(layout: Layout, steps: &'a [Step], anchors: &Anchors<'_>) -> Vec<&'a str> {
+    let probed = steps.iter().filter(|step| step.act == Act::CreateNumbered).map(|step| path::parent(&step.path));
+    probed.filter(|directory| !layout.is_plain(directory) && !anchors.has(directory)).collect()
+}
+
 /// Returns the state of a node that the multi set. Its `mzxid` is the transaction of the whole multi.
 fn stat_of(result: &MultiWriteResult) -> Option<Stat> {
     match result {
@@ -362,6 +323,7 @@ fn judge(layout: Layout, batch: &Batch, step: &Step, cause: Cause) -> Result<Ver
     };
     match (&step.act, cause) {
         (_, Cause::NoAuth) if step.role == Role::Probe => Ok(Verdict::NoProbes),
+        (_, Cause::NoAuth) if step.role == Role::Generation => Ok(Verdict::NoGeneration),
         (_, Cause::NoNode) if step.role == Role::Generation => Ok(Verdict::MissingParent),
         (Act::Create { .. }, Cause::NoNode) if !layout.is_plain(&step.path) => Ok(Verdict::MissingParent),
         (Act::Create { .. }, Cause::NodeExists) if matches!(guard, Some(Guard::Absent(_))) => Ok(Verdict::Conflict),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvdb_core::Result;
+use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::{ConnectError, Connector, Endpoint, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -47,7 +47,19 @@ pub(crate) async fn granted_timeout(connector: &Connector, endpoint: &Endpoint, 
             Err(_) => Err(ConnectError::Protocol("the server that replies is not ZooKeeper: check the endpoints")),
         }
     };
-    Ok(within(connector.timeout, opening).await?)
+    within(connector.timeout, opening).await.map_err(explain)
+}
+
+/// A server gives no reason when it closes a connection that is above its limit.
+fn explain(error: ConnectError) -> Error {
+    if !error.is_closed() && !matches!(error, ConnectError::Closed(_)) {
+        return error.into();
+    }
+    let message = format!(
+        "the server closed the new connection: it is not serving, or this host has all connections that its `maxClientCnxns` \
+         allows, 60 by default ({error})"
+    );
+    Error::new(ErrorKind::Unavailable, message)
 }
 
 /// Sends a command of four letters and returns the reply.
@@ -70,7 +82,7 @@ pub(crate) async fn command(
             _ => Ok::<_, ConnectError>(String::from_utf8_lossy(&reply).into_owned()),
         }
     };
-    Ok(within(limit, asking).await?)
+    within(limit, asking).await.map_err(explain)
 }
 
 #[cfg(test)]

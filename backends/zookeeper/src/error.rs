@@ -24,7 +24,11 @@ pub(crate) fn explain(call: Call, cause: Cause) -> Error {
         Cause::ClientClosed => (K::Unavailable, Unknown, "the session was closed"),
         Cause::Throttled => (K::Unavailable, NotDone, "the server has too much to do"),
         Cause::NotReadOnly => (K::NoQuorum, NotDone, "the server has no quorum and takes no writes"),
-        Cause::NoHosts | Cause::Timeout => (K::Unavailable, NotDone, "no server can be reached"),
+        Cause::NoHosts | Cause::Timeout => (
+            K::Unavailable,
+            NotDone,
+            "no server can be reached, or this host has all connections that the servers' `maxClientCnxns` allows",
+        ),
         Cause::NoAuth => (K::PermissionDenied, Refused, "the user may not do this with the znode"),
         Cause::AuthFailed => (K::Unauthenticated, Refused, "the servers do not accept the user name and password"),
         Cause::InvalidAcl => (K::PermissionDenied, Refused, "the servers do not accept the ACL of this user"),
@@ -43,9 +47,11 @@ pub(crate) fn explain(call: Call, cause: Cause) -> Error {
         }
         Cause::ReconfigDisabled => (K::Unsupported(Capabilities::MEMBERS), Refused, "reconfiguration is disabled"),
         Cause::BadArguments(_) => (K::InvalidArgument, Refused, "ZooKeeper does not accept the request"),
-        Cause::MarshallingError => {
-            (K::TooLarge { limit: REQUEST_BYTES }, Refused, "the request is too large for the server")
-        }
+        Cause::MarshallingError => (
+            K::TooLarge { limit: REQUEST_BYTES },
+            Refused,
+            "the request is too large for the server's `jute.maxbuffer`",
+        ),
         Cause::UnmarshalError { .. } | Cause::UnexpectedError(_) | Cause::UnexpectedErrorCode(_) => {
             (K::Internal, Unreadable, "the client does not understand the server's reply")
         }
@@ -53,6 +59,15 @@ pub(crate) fn explain(call: Call, cause: Cause) -> Error {
         _ => (K::Internal, Unreadable, "the client failed"),
     };
     Failure::new(kind, effect, message).error(call).with_source(cause)
+}
+
+/// Returns the error of a write of this size that got no reply. A server closes the connection if a request is too long.
+pub(crate) fn unanswered(bytes: usize, cause: Cause) -> Error {
+    if bytes < 16 << 10 || !matches!(cause, Cause::ConnectionLoss | Cause::Custom(_)) {
+        return explain(Call::Write, cause);
+    }
+    let message = format!("the connection broke; if this repeats, check that `jute.maxbuffer` allows {bytes} bytes");
+    Failure::new(ErrorKind::Unavailable, Effect::Unknown, message).error(Call::Write).with_source(cause)
 }
 
 /// Returns whether a call failed because its connection broke. Earlier reads from that connection are then invalid.
@@ -74,7 +89,12 @@ pub(crate) fn mismatched() -> Error {
 
 /// A connection that broke and did not come back; the client does not report the reason.
 pub(crate) fn disconnected(limit: Duration) -> Error {
-    Error::new(ErrorKind::Unavailable, format!("the connection broke and did not come back within {limit:?}"))
+    Error::new(
+        ErrorKind::Unavailable,
+        format!(
+            "the connection broke and did not come back within {limit:?}; if the servers run, check `maxClientCnxns`"
+        ),
+    )
 }
 
 /// A server that does not reply.

@@ -9,24 +9,51 @@ use std::time::Duration;
 
 use kvdb_core::{Batch, Error, ErrorKind, Guard, LeaseId, Op, Outcome, Result, Retry, Revision};
 use kvdb_net::{Call, backoff};
-use tokio::sync::{Notify, OwnedRwLockReadGuard, RwLock};
+use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedSemaphorePermit, RwLock, RwLockReadGuard, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use zookeeper::{Client, Error as Cause, MultiWriteError};
+use zookeeper::Error as Cause;
 
 use crate::backend::Shared;
+use crate::budget::Client;
 use crate::client::{Sessions, reconnected};
+use crate::ephemerals::Ephemerals;
 use crate::error::{explain, lease_gone, silent};
-use crate::path;
-use crate::read::{Found, Look, look};
+use crate::look::{Look, look};
 
-/// The most keys that one multi deletes. With this number the request fits, however long their names are.
+/// The most keys that one multi deletes.
 const KEYS_AT_ONCE: usize = 64;
 
-/// A session that all leases with the same TTL share, because by default servers accept only 60 connections from one
+/// The most sessions for the leases of a handle. With its other connections a handle then has at most 32 to one server.
+const SESSIONS: usize = 28;
+
+/// One permit for each session.
+struct Permits(Arc<Semaphore>);
+
+impl Default for Permits {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(SESSIONS)))
+    }
+}
+
+impl Permits {
+    fn take(&self) -> Result<OwnedSemaphorePermit> {
+        Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
+            let message = format!(
+                "the leases of this handle have {SESSIONS} connections, and the rest of ZooKeeper's `maxClientCnxns` is \
+                 left to other programs; use fewer different TTLs or fewer leased keys"
+            );
+            Error::new(ErrorKind::Unavailable, message)
+        })
+    }
+}
+
+/// A session that leases with the same TTL share, because by default servers accept only 60 connections from one
 /// host.
 struct Session {
     client: Client,
     id: i64,
+    ephemerals: Ephemerals,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// One lease. It ends once: by its deadline, by `revoke` or with its session.
@@ -52,6 +79,7 @@ pub(crate) struct Leases {
     /// Read-locked while keys of an ended lease are being deleted.
     deleting: Arc<RwLock<()>>,
     slots: Mutex<HashMap<Duration, Slot>>,
+    permits: Permits,
 }
 
 type Slot = Arc<tokio::sync::Mutex<Weak<Session>>>;
@@ -92,9 +120,14 @@ impl Hold {
         self.lease.session.id
     }
 
-    /// Notes that this key may be attached to the lease from now on.
-    pub(crate) fn expect(&self, value_node: &str) {
-        lock(&self.lease.keys).insert(value_node.to_owned());
+    /// Notes that these keys may be attached to the lease from now on. The caller holds the guard while it writes them.
+    ///
+    /// # Errors
+    /// `TooLarge` if the session has no room for them.
+    pub(crate) async fn reserve(&self, sessions: &Sessions, value_nodes: &[String]) -> Result<RwLockReadGuard<'_, ()>> {
+        let reserved = self.lease.session.ephemerals.reserve(sessions, self.client(), value_nodes).await?;
+        lock(&self.lease.keys).extend(value_nodes.iter().cloned());
+        Ok(reserved)
     }
 }
 
@@ -179,7 +212,9 @@ impl Shared {
         let slot = self.leases.slot(ttl);
         let (session, alive) = loop {
             let mut place = slot.lock().await;
-            if let Some(session) = place.upgrade().filter(|session| !session.client.state().is_terminated()) {
+            if let Some(session) = place.upgrade().filter(|session| !session.client.state().is_terminated())
+                && !session.ephemerals.is_crowded(&self.sessions, &session.client).await?
+            {
                 drop(place);
                 let sent = Instant::now();
                 match prove_alive(&self.sessions, &session.client, sent + ttl).await {
@@ -189,6 +224,7 @@ impl Shared {
                 }
             }
             let sent = Instant::now();
+            let permit = self.leases.permits.take()?;
             let client = self.sessions.settings.connect(ttl).await?;
             if client.session_timeout() != ttl {
                 drop(client);
@@ -196,7 +232,7 @@ impl Shared {
                 return Err(clamped(self.probe_bounds().await?));
             }
             let id = client.session_id().0;
-            let session = Arc::new(Session { client, id });
+            let session = Arc::new(Session { client, id, ephemerals: Ephemerals::default(), _permit: permit });
             *place = Arc::downgrade(&session);
             break (session, sent);
         };
@@ -277,6 +313,7 @@ impl Shared {
                 Ok(done) => done,
                 // Another user's node can have the name of a key that was refused. It must not keep the others alive.
                 Err(error) if *error.kind() == ErrorKind::PermissionDenied => keys.len() == 1,
+                Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => false,
                 Err(_) => {
                     backoff.pause().await;
                     continue;
@@ -295,52 +332,19 @@ impl Shared {
     /// Deletes the value nodes that the session owns. Returns false if others changed them meanwhile.
     async fn delete_owned(&self, session: &Session, value_nodes: &[String]) -> Result<bool> {
         let client = &session.client;
-        let layout = self.layout();
-        let keys = value_nodes
-            .iter()
-            .filter(|value_node| !layout.is_plain(value_node))
-            .filter_map(|value_node| layout.key(value_node));
-        let mut generations: Vec<String> = keys.map(|key| path::generation(key.as_bytes())).collect();
-        generations.sort_unstable();
-        generations.dedup();
-        let looks: Vec<Look> = generations.iter().chain(value_nodes).cloned().map(Look::Data).collect();
-        let mut found = self.sessions.fresh(client, look(client, &looks)).await?.found.into_iter().map(Found::data);
-        let versions: Vec<Option<i32>> =
-            found.by_ref().take(generations.len()).map(|node| node.map(|(_, stat)| stat.version)).collect();
-        let mut owned: Vec<&String> = Vec::new();
-        let mut plain = Batch { guards: Vec::new(), ops: Vec::new() };
+        let looks: Vec<Look> = value_nodes.iter().cloned().map(Look::Data).collect();
+        let found = self.sessions.fresh(client, look(client, &looks)).await?.found;
+        let mut batch = Batch::default();
         for (value_node, node) in value_nodes.iter().zip(found) {
-            let Some((_, stat)) = node.filter(|(_, stat)| stat.ephemeral_owner == session.id) else { continue };
-            match layout.key(value_node).filter(|_| layout.is_plain(value_node)) {
-                Some(key) => {
-                    plain.guards.push(Guard::Unchanged(key.clone(), Revision::new(stat.mzxid.cast_unsigned())));
-                    plain.ops.push(Op::Delete { key, previous: false });
-                }
-                None => owned.push(value_node),
+            if let Some((_, stat)) = node.data().filter(|(_, stat)| stat.ephemeral_owner == session.id)
+                && let Some(key) = self.layout().key(value_node)
+            {
+                // Without the guard, a znode that replaced ours since the read would be deleted.
+                batch.guards.push(Guard::Unchanged(key.clone(), Revision::new(stat.mzxid.cast_unsigned())));
+                batch.ops.push(Op::Delete { key, previous: false });
             }
         }
-        // These have no generation: without the guards, a znode that replaced ours since the read would be deleted.
-        if !plain.ops.is_empty() && matches!(self.write(client, &plain, None).await?, Outcome::Conflict) {
-            return Ok(false);
-        }
-        if owned.is_empty() {
-            return Ok(true);
-        }
-        let mut writer = client.new_multi_writer();
-        for (generation, version) in generations.iter().zip(versions) {
-            if version.is_some() {
-                writer.add_set_data(generation, b"", version).map_err(|cause| explain(Call::Read, cause))?;
-            }
-        }
-        for value_node in owned {
-            writer.add_delete(value_node, None).map_err(|cause| explain(Call::Read, cause))?;
-        }
-        match writer.commit().await {
-            Ok(_) => Ok(true),
-            Err(MultiWriteError::OperationFailed { source: Cause::BadVersion | Cause::NoNode, .. }) => Ok(false),
-            // Deleting the session's own nodes twice is harmless.
-            Err(error) => Err(explain(Call::Read, error.into())),
-        }
+        Ok(batch.ops.is_empty() || self.write(client, &batch, None).await? != Outcome::Conflict)
     }
 }
 

@@ -2,15 +2,19 @@
 
 mod acl;
 mod admin;
+mod anchor;
 mod backend;
+mod budget;
 mod client;
 mod commit;
 mod config;
 mod connection;
+mod ephemerals;
 mod error;
 mod layout;
 mod lease;
 mod list;
+mod look;
 mod parents;
 mod path;
 mod pending;
@@ -18,6 +22,7 @@ mod plan;
 mod read;
 #[cfg_attr(not(feature = "tls"), path = "without_tls.rs")]
 mod tls;
+mod view;
 mod watch;
 
 pub use backend::{FACTORY, ZooKeeperBackend};

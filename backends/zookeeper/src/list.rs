@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvdb_core::{Consistency, Entry, Fetched, Key, KeyRange, Page, Result, Revision, Scan};
 use kvdb_net::{common_prefix, pages};
-use zookeeper::{Client, Stat};
+use zookeeper::Stat;
 
 use crate::backend::Shared;
+use crate::budget::Client;
 use crate::layout::Layout;
-use crate::read::{Found, Look, look};
+use crate::look::{Found, Look, look};
 use crate::{path, watch};
 
 /// How often the range is read again because a node was created meanwhile.

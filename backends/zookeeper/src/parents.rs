@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _, err};
-use kvdb_core::Result;
+use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::Call;
 use zookeeper::{Acls, Client, CreateMode, CreateOptions, Error as Cause};
 
@@ -13,14 +13,21 @@ use crate::layout::RESERVED;
 use crate::path;
 
 /// Creates the parent nodes of `value_nodes` as containers, which the servers remove once they are empty. Also creates
-/// `own`, which stay, and their parents. All requests are sent at once. If a parent disappears meanwhile, that is no
-/// error: the caller tries again.
+/// `generations` and their barriers, which stay. All requests are sent at once. If a parent disappears meanwhile, that
+/// is no error: the caller tries again. Returns the generation nodes that the user may not create.
 ///
 /// # Errors
-/// `PermissionDenied`, also if the user may not create one of the directories above.
-pub(crate) async fn create(client: &Client, value_nodes: &[&str], own: &[&str], settings: &Settings) -> Result<()> {
+/// `PermissionDenied` if the user may not create a missing directory above a value node.
+pub(crate) async fn create(
+    client: &Client,
+    value_nodes: &[&str],
+    generations: &[&str],
+    settings: &Settings,
+) -> Result<Vec<String>> {
+    let barriers: BTreeSet<String> = generations.iter().map(|node| path::barrier_beside(node)).collect();
+    let own: Vec<&str> = barriers.iter().map(String::as_str).chain(generations.iter().copied()).collect();
     let mut directories = BTreeSet::new();
-    for node in value_nodes.iter().chain(own) {
+    for node in value_nodes.iter().chain(&own) {
         let mut directory = path::parent(node);
         while directory != "/" && directories.insert(directory) {
             directory = path::parent(directory);
@@ -37,26 +44,30 @@ pub(crate) async fn create(client: &Client, value_nodes: &[&str], own: &[&str], 
         false => client.create(path, b"", options).map_ok(drop).boxed(),
     };
     let requests: Vec<_> = wanted.map(|(path, options)| (path, create(path, options))).collect();
-    let (mut denied, mut failed) = (None, None);
-    let mut refused: Vec<&str> = Vec::new();
+    let mut refused = Vec::new();
     for (path, request) in requests {
         match request.await {
-            Ok(()) | Err(Cause::NodeExists) => {
-                // A user who may not create a directory may still use an existing one.
-                refused.retain(|above| path::parent(path) != *above);
-            }
-            Err(Cause::NoAuth) => {
-                denied = Some(Cause::NoAuth);
-                refused.push(path);
-            }
-            Err(Cause::NoNode) => {}
-            Err(cause) => failed = failed.or(Some(cause)),
+            Ok(()) | Err(Cause::NodeExists | Cause::NoNode) => {}
+            // A user who may not create a directory may still use an existing one.
+            Err(Cause::NoAuth) => refused.push((path, client.check_stat(path))),
+            Err(cause) => return Err(explain(Call::Read, cause)),
         }
     }
-    match failed.or(denied.filter(|_| !refused.is_empty())) {
-        Some(cause) => Err(explain(Call::Read, cause)),
-        None => Ok(()),
+    let mut denied = Vec::new();
+    for (path, stat) in refused {
+        match stat.await {
+            Ok(None) => {}
+            Ok(Some(_)) | Err(Cause::NoAuth) => continue,
+            Err(cause) => return Err(explain(Call::Read, cause)),
+        }
+        let needs = |node: &str| node.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        if value_nodes.iter().copied().any(needs) {
+            let message = format!("the user may not create the znode {path}; create it with rights for this user");
+            return Err(Error::new(ErrorKind::PermissionDenied, message).with_source(Cause::NoAuth));
+        }
+        denied.extend(generations.iter().copied().filter(|node| needs(node)).map(str::to_owned));
     }
+    Ok(denied)
 }
 
 /// Creates a parent node of the plain layout. Lists never show it, not even before its first key exists, because it has

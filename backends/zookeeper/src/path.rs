@@ -122,6 +122,11 @@ pub(crate) fn barrier(key: &[u8]) -> String {
     format!("{}/strict", reserved(key))
 }
 
+/// The barrier in the same first directory as a generation node.
+pub(crate) fn barrier_beside(generation: &str) -> String {
+    child(parent(parent(generation)), "strict")
+}
+
 /// The library's own directory for a key.
 fn reserved(key: &[u8]) -> String {
     let mut path = String::new();

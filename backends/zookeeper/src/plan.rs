@@ -7,12 +7,13 @@
 //! The plain layout puts no such nodes into the trees of other programs. There the multi creates a sequential znode
 //! beside the key and deletes it again. The znode's name ends with the number of znodes that were ever created in that
 //! directory. So the multi fails if any program has created the key, or a znode beside it, since the read.
+//! The native layout does the same for a user who may not use the generation node.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kvdb_core::{Batch, Guard, Key, LeaseId, Op, Result, Revision};
+use kvdb_core::{Batch, Error, ErrorKind, Guard, Key, LeaseId, Op, Result, Revision};
 use kvdb_net::key_of;
 use zookeeper::Stat;
 
@@ -29,7 +30,9 @@ pub(crate) struct View {
     pub(crate) generations: BTreeMap<String, Option<i32>>,
     /// By value node; `None` if the key does not exist.
     pub(crate) keys: BTreeMap<String, Option<(Bytes, Stat)>>,
-    /// The directories above the keys of the plain layout.
+    /// The generation nodes that the user may not read, write or create.
+    pub(crate) denied: BTreeSet<String>,
+    /// The directories above the keys that have no generation node, without those that the user may not read.
     pub(crate) directories: BTreeMap<String, Option<Stat>>,
     /// Keys of the plain layout that sessions of other programs hold.
     pub(crate) theirs: BTreeSet<String>,
@@ -45,7 +48,7 @@ impl View {
     /// The nearest existing directory above a path.
     fn directory_above<'p>(&self, path: &'p str) -> &'p str {
         let mut directory = path::parent(path);
-        while directory != "/" && !matches!(self.directories.get(directory), Some(Some(_))) {
+        while directory != "/" && matches!(self.directories.get(directory), Some(None)) {
             directory = path::parent(directory);
         }
         directory
@@ -166,18 +169,25 @@ impl Pins<'_> {
     /// The key must not have been recreated since it was read. With `exactly` false, the plain layout does not check
     /// this.
     fn rely_on(&mut self, key: &Key, value_node: &str, exactly: bool) {
-        if !self.layout.is_plain(value_node) {
-            self.generations.entry(path::generation(key.as_bytes())).or_default().relied_on = true;
-        } else if exactly && !self.view.no_probes {
+        if let Some(generation) = self.generation(key, value_node) {
+            generation.relied_on = true;
+        } else if !self.layout.is_plain(value_node) || (exactly && !self.view.no_probes) {
             self.directories.insert(self.view.directory_above(value_node).to_owned());
         }
     }
 
     /// Notes that the multi creates or deletes the key.
     fn renew(&mut self, key: &Key, value_node: &str) {
-        if !self.layout.is_plain(value_node) {
-            self.generations.entry(path::generation(key.as_bytes())).or_default().set = true;
+        if let Some(generation) = self.generation(key, value_node) {
+            generation.set = true;
         }
+    }
+
+    /// Returns the generation node of a key, if it has one that the user may use.
+    fn generation(&mut self, key: &Key, value_node: &str) -> Option<&mut Generation> {
+        let node = path::generation(key.as_bytes());
+        let usable = !self.layout.is_plain(value_node) && !self.view.denied.contains(&node);
+        usable.then(|| self.generations.entry(node).or_default())
     }
 }
 
@@ -206,13 +216,13 @@ fn show_transaction(directory: &str) -> Vec<Step> {
 }
 
 /// Creates the missing directories above the new keys of a batch, in the plain layout.
-fn missing_directories(view: &View, writes: &[Step]) -> Vec<Step> {
+fn missing_directories(layout: Layout, view: &View, writes: &[Step]) -> Vec<Step> {
     let made = |step: &&Step| matches!(step.act, Act::Create { .. });
     let ours: BTreeSet<&str> = writes.iter().filter(made).map(|step| step.path.as_str()).collect();
     let deleted: BTreeSet<&str> =
         writes.iter().filter(|step| matches!(step.act, Act::Delete(_))).map(|step| step.path.as_str()).collect();
     let mut missing = BTreeSet::new();
-    for path in &ours {
+    for path in ours.iter().filter(|path| layout.is_plain(path)) {
         let mut directory = path::parent(path);
         while directory != "/" {
             let is_there = !matches!(view.directories.get(directory), Some(None)) && !deleted.contains(directory);
@@ -330,16 +340,20 @@ pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, under: Option<&Un
         };
         steps.push(Step { role: Role::Generation, path, act });
     }
+    let mut shows = steps.iter().chain(&writes).any(|step| matches!(step.act, Act::Set { .. }));
+    for directory in &pins.directories {
+        if !view.directories.contains_key(directory) {
+            let message = format!("the user may not read the znode {directory}, which this write needs");
+            return Err(Error::new(ErrorKind::PermissionDenied, message));
+        }
+        steps.extend(probe(view, directory, !shows));
+        shows = true;
+    }
+    if let Some(first) = writes.first().filter(|_| !shows && !view.no_probes) {
+        steps.extend(show_transaction(view.directory_above(&first.path)));
+    }
     if layout == Layout::Plain {
-        let mut shows = steps.iter().chain(&writes).any(|step| matches!(step.act, Act::Set { .. }));
-        for directory in &pins.directories {
-            steps.extend(probe(view, directory, !shows));
-            shows = true;
-        }
-        if let Some(first) = writes.first().filter(|_| !shows && !view.no_probes) {
-            steps.extend(show_transaction(view.directory_above(&first.path)));
-        }
-        writes.extend(missing_directories(view, &writes));
+        writes.extend(missing_directories(layout, view, &writes));
         writes.sort_by(in_tree_order);
     }
     steps.extend(checks);

@@ -12,15 +12,15 @@ use kvdb_net::{Call, backoff, future_revision};
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-use zookeeper::{AddWatchMode, Client, EventType, PersistentWatcher, WatchedEvent};
+use zookeeper::{AddWatchMode, EventType, PersistentWatcher, WatchedEvent};
 
 use crate::backend::Shared;
+use crate::budget::Client;
 use crate::client::reply;
 use crate::error::{contention, is_lost};
-use crate::layout::Layout;
 use crate::list::{self, Known};
+use crate::look::{Found, Look, look};
 use crate::pending::{Node, Pending};
-use crate::read::{Found, Look, look};
 use crate::{admin, path};
 
 /// How many batches are kept for a slow reader. While there is no room, only the names of changed keys are kept.
@@ -75,21 +75,14 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
 async fn check_past(shared: &Shared, spec: &WatchSpec, after: Revision) -> Result<()> {
     let client = shared.sessions.client().await?;
     let below = shared.layout().prefix(&list::root(shared.layout(), &spec.range)?).unwrap_or_default();
-    let current = match shared.pass_barrier(&client, &below).await {
-        // In the plain layout the barrier writes nothing, so it has no zxid.
-        Ok(zxid) if shared.layout() == Layout::Plain => match admin::status(&shared.sessions.settings).await {
-            Ok(status) => Revision::new(status.zxid.max(zxid.cast_unsigned())),
-            Err(_) => return Ok(()),
-        },
-        Ok(zxid) => Revision::new(zxid.cast_unsigned()),
-        // If the user may not write, the revision cannot be checked.
-        Err(error) if error.retry() == Retry::Never => return Ok(()),
-        Err(error) => return Err(error),
+    let current = match shared.pass_barrier(&client, &below).await? {
+        Some(zxid) => Some(Revision::new(zxid.cast_unsigned())),
+        None => admin::newest_zxid(shared, after).await,
     };
-    if after > current {
-        return Err(future_revision(current));
+    match current {
+        Some(current) if after > current => Err(future_revision(current)),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// How many changed keys are remembered while nothing is read. If there are more, the whole range is read.

@@ -2,6 +2,7 @@
 
 #[path = "../../../consul/tests/parts/calls.rs"]
 mod calls;
+mod deployments;
 mod foreign;
 mod leases;
 mod old_servers;
@@ -12,6 +13,7 @@ mod refused;
 mod rights;
 mod servers;
 mod sessions;
+mod tenants;
 mod watches;
 mod writes;
 

@@ -4,7 +4,7 @@ use super::*;
 use kvdb_core::Secret;
 use kvdb_servers::Tls;
 
-fn user(name: &str, password: &str) -> ZooKeeperConfig {
+pub(super) fn user(name: &str, password: &str) -> ZooKeeperConfig {
     ZooKeeperConfig {
         username: Some(name.to_owned()),
         password: Some(Secret::new(password)),

@@ -1,0 +1,52 @@
+//! Keeps directories from being removed during a commit.
+//!
+//! A probe relies on the number of znodes that were ever created in a directory. The servers remove an empty directory
+//! of the native layout, and its number starts again when it is recreated. An ephemeral child prevents that.
+
+use std::collections::BTreeMap;
+
+use kvdb_core::Result;
+use kvdb_net::Call;
+use zookeeper::{Acl, Acls, Client, CreateMode, Error as Cause};
+
+use crate::error::explain;
+use crate::layout::RESERVED;
+use crate::path;
+
+/// The ephemeral children of one commit. They are deleted on drop.
+pub(crate) struct Anchors<'a> {
+    client: &'a Client,
+    by_directory: BTreeMap<String, String>,
+}
+
+impl<'a> Anchors<'a> {
+    pub(crate) fn new(client: &'a Client) -> Self {
+        Self { client, by_directory: BTreeMap::new() }
+    }
+
+    pub(crate) fn has(&self, directory: &str) -> bool {
+        self.by_directory.contains_key(directory)
+    }
+
+    /// Anchors a directory, unless it is gone.
+    pub(crate) async fn add(&mut self, directory: &str, acl: &[Acl]) -> Result<()> {
+        // Lists and watches ignore this name: it ends like a value node, but no key has it.
+        let anchor = path::child(directory, &format!("{RESERVED}-{:016x}==", rand::random::<u64>()));
+        self.by_directory.insert(directory.to_owned(), anchor.clone());
+        match self.client.create(&anchor, b"", &CreateMode::Ephemeral.with_acls(Acls::new(acl))).await {
+            Ok(_) => {}
+            Err(Cause::NoNode) => drop(self.by_directory.remove(directory)),
+            Err(cause) => return Err(explain(Call::Read, cause)),
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Anchors<'_> {
+    fn drop(&mut self) {
+        for anchor in self.by_directory.values() {
+            // The request is sent without being awaited. If it is lost, the znode ends with the session.
+            drop(self.client.delete(anchor, None));
+        }
+    }
+}

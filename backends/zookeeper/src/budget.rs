@@ -1,0 +1,80 @@
+//! Bounds what a session has in flight. A server keeps each request and each reply in its heap until it is sent.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use kvdb_core::Result;
+use kvdb_core::backend::Gate;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+
+/// The most bytes in flight. The default heap of a server has 1,000 MB.
+const BYTES: u32 = 64 << 20;
+
+/// The most commits that are in progress. More would mostly repeat, because they share 64 generation nodes.
+const WRITERS: u32 = 64;
+
+/// A session with its budget. Keep-alives and other small requests do not wait for the budget.
+#[derive(Debug)]
+pub(crate) struct Client {
+    inner: zookeeper::Client,
+    bytes: Arc<Semaphore>,
+    writers: Semaphore,
+}
+
+impl Deref for Client {
+    type Target = zookeeper::Client;
+
+    fn deref(&self) -> &Self::Target {
+        &self.inner
+    }
+}
+
+impl Client {
+    pub(crate) fn new(inner: zookeeper::Client) -> Self {
+        Self { inner, bytes: Arc::new(Semaphore::new(BYTES as usize)), writers: Semaphore::new(WRITERS as usize) }
+    }
+
+    /// Calls `send` once there is room for `bytes`, and returns its reply.
+    pub(crate) async fn spend<F: Future>(&self, bytes: usize, send: impl FnOnce() -> F) -> Result<F::Output> {
+        let bytes = u32::try_from(bytes).unwrap_or(BYTES).min(BYTES);
+        let permit = Arc::clone(&self.bytes).acquire_many_owned(bytes).await.map_err(|_| Gate::closed_error())?;
+        let mut in_flight = InFlight { client: &self.inner, permit: Some(permit) };
+        let reply = send().await;
+        drop(in_flight.permit.take());
+        Ok(reply)
+    }
+
+    /// Waits until one more commit may begin.
+    pub(crate) async fn writer(&self) -> Result<SemaphorePermit<'_>> {
+        self.writers.acquire().await.map_err(|_| Gate::closed_error())
+    }
+
+    /// Exchanges the permit of a commit for one that excludes all other commits of the session.
+    pub(crate) async fn only_writer<'a>(&'a self, permit: SemaphorePermit<'a>) -> Result<SemaphorePermit<'a>> {
+        if permit.num_permits() > 1 {
+            return Ok(permit);
+        }
+        drop(permit);
+        self.writers.acquire_many(WRITERS).await.map_err(|_| Gate::closed_error())
+    }
+}
+
+/// Keeps the bytes of a cancelled call reserved until the server has replied.
+struct InFlight<'a> {
+    client: &'a zookeeper::Client,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        let Some(permit) = self.permit.take() else { return };
+        let Ok(runtime) = Handle::try_current() else { return };
+        let client = self.client.clone();
+        runtime.spawn(async move {
+            // Replies arrive in the order of their requests.
+            let _ = client.check_stat("/").await;
+            drop(permit);
+        });
+    }
+}

@@ -1,0 +1,100 @@
+//! Counts the paths of a session's ephemeral nodes. The transaction that ends a session contains all of them. If it is
+//! larger than `jute.maxbuffer`, the ensemble stops and cannot restart: <https://github.com/apache/zookeeper/pull/1716>.
+
+use std::collections::HashSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use kvdb_core::{Error, ErrorKind, Result};
+use kvdb_net::Call;
+use tokio::sync::{RwLock, RwLockReadGuard};
+
+use crate::budget::Client;
+use crate::client::{Sessions, reply};
+
+/// The most bytes of paths in a session: half of the default `jute.maxbuffer`.
+const LIMIT: usize = 512 << 10;
+
+/// Lock order: `writing`, then `paths`, which is never locked across an await.
+#[derive(Default)]
+pub(crate) struct Ephemerals {
+    /// Read-locked by each write, and write-locked while the server is asked for the paths.
+    writing: RwLock<()>,
+    paths: Mutex<Paths>,
+}
+
+/// The paths that the session may own. Any client can delete them, so only the server knows which are left.
+#[derive(Default)]
+struct Paths {
+    all: HashSet<String>,
+    bytes: usize,
+}
+
+/// The bytes of a path and its length.
+fn size(path: &str) -> usize {
+    path.len() + 4
+}
+
+impl Paths {
+    /// Adds the paths if all of them fit.
+    fn add(&mut self, paths: &[String]) -> bool {
+        let more: usize = paths.iter().filter(|path| !self.all.contains(*path)).map(|path| size(path)).sum();
+        let fits = self.bytes + more <= LIMIT;
+        if fits {
+            self.bytes += more;
+            self.all.extend(paths.iter().cloned());
+        }
+        fits
+    }
+}
+
+impl Ephemerals {
+    fn paths(&self) -> MutexGuard<'_, Paths> {
+        self.paths.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reserves room for paths. The caller holds the guard until their write has ended.
+    ///
+    /// # Errors
+    /// `TooLarge` if there is no room.
+    pub(crate) async fn reserve(
+        &self,
+        sessions: &Sessions,
+        client: &Client,
+        paths: &[String],
+    ) -> Result<RwLockReadGuard<'_, ()>> {
+        let writing = self.writing.read().await;
+        if self.paths().add(paths) {
+            return Ok(writing);
+        }
+        drop(writing);
+        let alone = self.writing.write().await;
+        if !self.paths().add(paths) {
+            self.recount(sessions, client).await?;
+            if !self.paths().add(paths) {
+                let message = format!(
+                    "the names of the leased keys in one ZooKeeper session may have {LIMIT} bytes, because the servers \
+                     fail if they outgrow `jute.maxbuffer`; attach further keys to a new lease, or use shorter names"
+                );
+                return Err(Error::new(ErrorKind::TooLarge { limit: LIMIT }, message));
+            }
+        }
+        Ok(alone.downgrade())
+    }
+
+    /// Returns whether more than half of the room is used. The rest is kept for the leases that the session has.
+    pub(crate) async fn is_crowded(&self, sessions: &Sessions, client: &Client) -> Result<bool> {
+        let is_crowded = || self.paths().bytes > LIMIT / 2;
+        if is_crowded() {
+            let _alone = self.writing.write().await;
+            self.recount(sessions, client).await?;
+        }
+        Ok(is_crowded())
+    }
+
+    async fn recount(&self, sessions: &Sessions, client: &Client) -> Result<()> {
+        reply(Call::Read, sessions.catch_up(client)).await?;
+        let paths = reply(Call::Read, client.list_ephemerals("/")).await?;
+        *self.paths() = Paths { bytes: paths.iter().map(|path| size(path)).sum(), all: paths.into_iter().collect() };
+        Ok(())
+    }
+}

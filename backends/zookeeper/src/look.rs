@@ -1,0 +1,213 @@
+//! Reads of many nodes, in requests whose replies have a bounded size.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kvdb_core::{Error, ErrorKind, Result};
+use kvdb_net::Call;
+use zookeeper::{Error as Cause, MultiReadResult, Stat};
+
+use crate::budget::Client;
+use crate::client::reply;
+use crate::config::REQUEST_BYTES;
+use crate::error::{explain, mismatched};
+
+/// The most bytes that one reply is expected to have.
+const REPLY_BYTES: usize = 16 << 20;
+
+/// The bytes of one result in a reply besides its data.
+const RESULT_BYTES: usize = 96;
+
+/// The assumed length of a child's name. A server only reports the number of children.
+const NAME_BYTES: usize = 256;
+
+/// How many nodes are asked for their state together.
+const STATS_AT_ONCE: usize = 256;
+
+/// The bytes of one read in a multi-read besides its path.
+const READ_BYTES: usize = 16;
+
+/// The bytes of a multi-read request besides its reads.
+const FRAME_BYTES: usize = 64;
+
+/// One read of a multi-read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Look {
+    Data(String),
+    Children(String),
+    /// The data of a generation node, which is empty and can belong to another user.
+    Generation(String),
+}
+
+impl Look {
+    fn path(&self) -> &str {
+        match self {
+            Self::Data(path) | Self::Children(path) | Self::Generation(path) => path,
+        }
+    }
+
+    pub(crate) fn into_path(self) -> String {
+        match self {
+            Self::Data(path) | Self::Children(path) | Self::Generation(path) => path,
+        }
+    }
+}
+
+/// What one read of a multi-read found.
+#[derive(Debug)]
+pub(crate) enum Found {
+    Data(Bytes, Stat),
+    Children(Vec<String>),
+    Absent,
+    /// The user may not read this generation node.
+    Denied,
+}
+
+impl Found {
+    pub(crate) fn data(self) -> Option<(Bytes, Stat)> {
+        match self {
+            Self::Data(data, stat) => Some((data, stat)),
+            _ => None,
+        }
+    }
+}
+
+/// The results of several reads.
+pub(crate) struct Results {
+    /// In the order of the reads.
+    pub(crate) found: Vec<Found>,
+    /// All reads fitted in one request, so they were one atomic step.
+    pub(crate) at_once: bool,
+}
+
+/// Returns the state of each node.
+async fn stats(client: &Client, paths: &[&str]) -> Result<Vec<Result<Option<Stat>, Cause>>> {
+    let mut stats = Vec::with_capacity(paths.len());
+    for paths in paths.chunks(STATS_AT_ONCE) {
+        // A full chunk counts as a full reply, so that few chunks are in the server's queue.
+        let bytes = paths.len() * (REPLY_BYTES / STATS_AT_ONCE);
+        for stat in client.spend(bytes, || join_all(paths.iter().map(|path| client.check_stat(path)))).await? {
+            match stat {
+                Err(cause) if cause != Cause::NoAuth => return Err(explain(Call::Read, cause)),
+                stat => stats.push(stat),
+            }
+        }
+    }
+    Ok(stats)
+}
+
+/// Returns the expected bytes of each result. Asks the server, unless the largest possible values fit in one reply.
+async fn sizes(client: &Client, looks: &[Look]) -> Result<Vec<usize>> {
+    let largest = |look: &Look| if matches!(look, Look::Generation(_)) { RESULT_BYTES } else { REQUEST_BYTES };
+    if looks.iter().map(largest).fold(0, usize::saturating_add) <= REPLY_BYTES {
+        return Ok(looks.iter().map(largest).collect());
+    }
+    let paths: Vec<&str> = looks.iter().map(Look::path).collect();
+    let stats = stats(client, &paths).await?;
+    let sizes = looks.iter().zip(stats).map(|pair| match pair {
+        (Look::Children(_), Ok(Some(stat))) => stat.num_children.unsigned_abs() as usize * NAME_BYTES,
+        (_, Ok(Some(stat))) => stat.data_length.unsigned_abs() as usize,
+        _ => 0,
+    });
+    Ok(sizes.map(|size| size + RESULT_BYTES).collect())
+}
+
+/// The reads of one request.
+#[derive(Default)]
+struct Request<'a> {
+    looks: Vec<&'a Look>,
+    bytes: usize,
+    reply_bytes: usize,
+}
+
+async fn split<'a>(client: &Client, looks: &'a [Look]) -> Result<Vec<Request<'a>>> {
+    let (mut requests, mut last) = (Vec::new(), Request::default());
+    let sizes = sizes(client, looks).await?;
+    for (look, reply_bytes) in looks.iter().zip(sizes) {
+        let bytes = look.path().len() + READ_BYTES;
+        let fits = FRAME_BYTES + last.bytes + bytes <= REQUEST_BYTES && last.reply_bytes + reply_bytes <= REPLY_BYTES;
+        if !fits && !last.looks.is_empty() {
+            requests.push(std::mem::take(&mut last));
+        }
+        last.looks.push(look);
+        last.bytes += bytes;
+        last.reply_bytes += reply_bytes;
+    }
+    requests.push(last);
+    Ok(requests)
+}
+
+/// Returns the state of a node with its last change as `mzxid`. For a node without data, a change of its children
+/// counts too, because the children decide whether lists of the plain layout show it. Value nodes of the native layout
+/// have no children.
+pub(crate) fn last_change(data: &[u8], mut stat: Stat) -> Stat {
+    if data.is_empty() {
+        stat.mzxid = stat.mzxid.max(stat.pzxid);
+    }
+    stat
+}
+
+fn unreadable(look: &Look) -> Error {
+    let path = look.path();
+    Error::new(
+        ErrorKind::PermissionDenied,
+        format!("the user may not read the znode {path}; a list of a part without it works"),
+    )
+    .with_source(Cause::NoAuth)
+}
+
+/// Reads many nodes, in one step if they fit in one request and one reply.
+pub(crate) async fn look(client: &Client, looks: &[Look]) -> Result<Results> {
+    let requests = split(client, looks).await?;
+    let mut found = Vec::with_capacity(looks.len());
+    for request in &requests {
+        found.extend(send(client, request).await?);
+    }
+    Ok(Results { found, at_once: requests.len() == 1 })
+}
+
+/// Reads many nodes in one step. Returns `None` if they do not fit.
+pub(crate) async fn look_at_once(client: &Client, looks: &[Look]) -> Result<Option<Vec<Found>>> {
+    match split(client, looks).await?.as_slice() {
+        [request] => send(client, request).await.map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// Returns whether the values that were found are still the present ones.
+pub(crate) async fn is_current(client: &Client, looks: &[Look], found: &[Found]) -> Result<bool> {
+    let paths: Vec<&str> = looks.iter().map(Look::path).collect();
+    let stats = stats(client, &paths).await?;
+    Ok(looks.iter().zip(found).zip(stats).all(|((look, found), now)| match (look, found, now) {
+        (Look::Generation(_), ..) | (_, Found::Absent, Ok(None)) => true,
+        (_, Found::Data(_, then), Ok(Some(now))) => now.mzxid <= then.mzxid,
+        _ => false,
+    }))
+}
+
+async fn send(client: &Client, request: &Request<'_>) -> Result<Vec<Found>> {
+    let mut reader = client.new_multi_reader();
+    for look in &request.looks {
+        let added = match look {
+            Look::Data(path) | Look::Generation(path) => reader.add_get_data(path),
+            Look::Children(path) => reader.add_get_children(path),
+        };
+        added.map_err(|cause| explain(Call::Read, cause))?;
+    }
+    let results = client.spend(request.bytes + request.reply_bytes, || reply(Call::Read, reader.commit())).await??;
+    if results.len() != request.looks.len() {
+        return Err(mismatched());
+    }
+    let found = request.looks.iter().zip(results).map(|(look, result)| match result {
+        MultiReadResult::Data { data, stat } => {
+            let stat = last_change(&data, stat);
+            Ok(Found::Data(data.into(), stat))
+        }
+        MultiReadResult::Children { children } => Ok(Found::Children(children)),
+        MultiReadResult::Error { err: Cause::NoNode } => Ok(Found::Absent),
+        MultiReadResult::Error { err: Cause::NoAuth } if matches!(look, Look::Generation(_)) => Ok(Found::Denied),
+        MultiReadResult::Error { err: Cause::NoAuth } => Err(unreadable(look)),
+        MultiReadResult::Error { err } => Err(explain(Call::Read, err)),
+        _ => Err(mismatched()),
+    });
+    found.collect()
+}

@@ -1,0 +1,99 @@
+//! Reads what the plan of a commit needs.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::try_join;
+use kvdb_core::{Batch, Result};
+use kvdb_net::Call;
+use zookeeper::Error as Cause;
+
+use crate::backend::Shared;
+use crate::budget::Client;
+use crate::error::{contention, explain};
+use crate::look::{Found, Look, is_current, look};
+use crate::path;
+use crate::plan::{self, View};
+
+/// How fresh a view of the keys is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fresh {
+    /// The view only prepares a write. The write fails if the view was too old.
+    MayLag,
+    /// The view is read after a write of this session, which the servers processed even if they refused it.
+    Behind,
+    /// The view decides the outcome, so it is read after a write, as a strict read is. A leader that was replaced
+    /// cannot complete that write.
+    Strict,
+}
+
+impl Shared {
+    /// Reads the generations of a batch and then its keys; also returns a zxid up to which they contain every write.
+    pub(crate) async fn view(
+        &self,
+        client: &Client,
+        batch: &Batch,
+        fresh: Fresh,
+        denied: &BTreeSet<String>,
+    ) -> Result<(View, i64)> {
+        let keys = plan::keys(batch)?;
+        let mut seen = self.sessions.seen();
+        let layout = self.layout();
+        let value_nodes = keys.iter().map(|key| layout.value(key.as_bytes())).collect::<Result<Vec<String>>>()?;
+        let (mut generations, mut directories) = (BTreeSet::new(), BTreeSet::new());
+        for (key, value_node) in keys.iter().zip(&value_nodes) {
+            let generation = path::generation(key.as_bytes());
+            if !layout.is_plain(value_node) && !denied.contains(&generation) {
+                generations.insert(generation);
+                continue;
+            }
+            let mut directory = value_node.as_str();
+            while directory != "/" {
+                directory = path::parent(directory);
+                directories.insert(directory);
+            }
+        }
+        // These requests are sent before the keys are read.
+        let above: Vec<_> = directories.into_iter().map(|path| (path, client.check_stat(path))).collect();
+        let mut looks: Vec<Look> = generations.iter().cloned().map(Look::Generation).collect();
+        looks.extend(value_nodes.iter().cloned().map(Look::Data));
+        let results = match keys.first().filter(|_| fresh == Fresh::Strict) {
+            Some(key) => {
+                // Both are sent in this order before either is awaited: one round trip.
+                let (zxid, results) = try_join(self.pass_barrier(client, key.as_bytes()), look(client, &looks)).await?;
+                seen = zxid.unwrap_or(seen);
+                results
+            }
+            None if fresh == Fresh::Strict => self.sessions.fresh(client, look(client, &looks)).await?,
+            None => look(client, &looks).await?,
+        };
+        // This view can decide the outcome without a multi, so it must show one revision.
+        if !results.at_once && fresh != Fresh::MayLag && !is_current(client, &looks, &results.found).await? {
+            return Err(contention());
+        }
+        let mut found = results.found.into_iter();
+        let mut view = View { denied: denied.clone(), ..View::default() };
+        for (generation, node) in generations.into_iter().zip(found.by_ref()) {
+            if matches!(node, Found::Denied) {
+                view.denied.insert(generation);
+            } else {
+                view.generations.insert(generation, node.data().map(|(_, stat)| stat.version));
+            }
+        }
+        for (path, stat) in above {
+            let stat = stat.await;
+            if stat != Err(Cause::NoAuth) {
+                view.directories.insert(path.to_owned(), stat.map_err(|cause| explain(Call::Read, cause))?);
+            }
+        }
+        for value_node in value_nodes {
+            let node = found.next().and_then(Found::data);
+            let owner = node.as_ref().map_or(0, |(_, stat)| stat.ephemeral_owner);
+            if owner != 0 && layout.is_plain(&value_node) && self.leases.name(&value_node, owner).is_none() {
+                view.theirs.insert(value_node.clone());
+            }
+            view.keys.insert(value_node, node);
+        }
+        let newest = view.keys.values().flatten().map(|(_, stat)| stat.mzxid).max().unwrap_or(1);
+        Ok((view, if fresh == Fresh::MayLag { newest } else { seen.max(newest) }))
+    }
+}
