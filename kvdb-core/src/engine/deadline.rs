@@ -9,8 +9,25 @@ use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use super::retries::add_retries;
-use crate::backend::{Backoff, sleep};
+use crate::backend::{Backoff, Gate, sleep};
 use crate::{Error, ErrorKind, Result, Retry};
+
+tokio::task_local! {
+    /// The time limit of the running call, and its end if it has begun.
+    static CALL: (Duration, Option<Instant>);
+}
+
+impl Gate {
+    /// Returns until when the running call may wait in a queue of the backend, or `None` if it has no timeout.
+    ///
+    /// The last tenth of the timeout is left for the reply. A backend that gives up at this moment returns `Timeout`
+    /// with [`Retry::Safe`]. A write that still runs at the end of its timeout is ambiguous.
+    #[must_use]
+    pub fn queue_deadline() -> Option<Instant> {
+        let (limit, at) = CALL.try_with(|call| *call).ok()?;
+        at.unwrap_or_else(|| later(limit)).checked_sub(limit.min(Duration::from_secs(600)) / 10)
+    }
+}
 
 /// The time limit of a call. It begins when the call has to wait for the first time: a call that returns at once never
 /// reads a clock.
@@ -101,11 +118,14 @@ impl Deadline {
         // Calls that return at once would never let other tasks run, so every call takes a share of the budget.
         consume_budget().await;
         let mut future = pin!(future);
-        if let Poll::Ready(result) = poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await {
+        let call = (self.limit, self.at);
+        let first = poll_fn(|context| Poll::Ready(CALL.sync_scope(call, || future.as_mut().poll(context))));
+        if let Poll::Ready(result) = first.await {
             self.failed = None;
             return result;
         }
-        let result = tokio::time::timeout_at(self.at(), future).await;
+        let at = self.at();
+        let result = tokio::time::timeout_at(at, CALL.scope((self.limit, Some(at)), future)).await;
         let failed = self.failed.take();
         result.unwrap_or_else(|_| {
             // "Connection refused" helps more than "timeout".
