@@ -64,10 +64,18 @@ pub(crate) async fn admin(client: &Client, request: &AdminRequest) -> Result<Adm
 
 async fn members(client: &Client) -> Result<BTreeMap<u64, MemberInfo>> {
     let (raft, gossip) = (Request::get("/v1/operator/raft/configuration?stale"), Request::get("/v1/agent/members"));
-    let (raft, gossip) = futures_util::future::try_join(client.send(&raft), client.send(&gossip)).await?;
+    let (raft, gossip) =
+        futures_util::future::try_join(client.send(&raft), client.send(&gossip)).await.map_err(with_rights)?;
     let raft: Configuration = raft.json()?;
     let gossip: Vec<Member> = gossip.json()?;
     Ok(raft.servers.into_iter().map(|server| (number(&server.id), info(server, &gossip))).collect())
+}
+
+/// Names the rights that the list of members takes, if it was denied.
+fn with_rights(error: Error) -> Error {
+    const RIGHTS: &str =
+        r#"to list the servers, the token needs operator = "read" and node_prefix "" { policy = "read" }"#;
+    if *error.kind() == ErrorKind::PermissionDenied { Error::new(ErrorKind::PermissionDenied, RIGHTS) } else { error }
 }
 
 fn info(server: Server, gossip: &[Member]) -> MemberInfo {

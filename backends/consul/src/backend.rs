@@ -1,3 +1,4 @@
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,14 +11,18 @@ use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, Feed, Fetched, Guard, Key, KeyRange, LeaseId, Limits, Op,
     Options, Outcome, Page, Read, Result, Scan, WatchSpec,
 };
+use tokio::sync::Semaphore;
 
 use crate::api::Item;
+use crate::budget::OWN_QUERIES;
 use crate::client::Client;
 use crate::config::ConsulConfig;
 use crate::key_cache::KeyCache;
 use crate::last_index::LastIndex;
+use crate::lease::OwnSessions;
 use crate::marker::Depth;
-use crate::{admin, watch};
+use crate::shared_query::SharedQueries;
+use crate::{admin, ttl_bounds, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::SHARED_LEASES)
@@ -76,6 +81,12 @@ pub(crate) struct Shared {
     pub(crate) keys: KeyCache,
     pub(crate) last_index: LastIndex,
     pub(crate) depth: Depth,
+    pub(crate) sessions: OwnSessions,
+    /// Permits for blocking queries that serve one watch.
+    pub(crate) own_queries: Arc<Semaphore>,
+    pub(crate) queries: SharedQueries,
+    /// How many lists lacked keys that the token may not read.
+    pub(crate) filtered_lists: AtomicU64,
     pub(crate) wait: Duration,
     /// The most bytes that a watch reads per second; 0 means no limit.
     pub(crate) watch_rate: u32,
@@ -98,6 +109,9 @@ impl ConsulBackend {
     /// `InvalidConfig` for invalid options and endpoints, before anything is connected.
     pub async fn open(endpoints: &[String], config: &ConsulConfig) -> Result<Self> {
         let client = Client::new(config, endpoints)?;
+        // Without them, the first refused grant shows the bounds.
+        let bounds =
+            tokio::time::timeout(DEFAULT_TIMEOUT, ttl_bounds::read(&client, config.datacenter.as_deref())).await;
         let shared = Shared {
             client,
             gate: Gate::default(),
@@ -106,10 +120,12 @@ impl ConsulBackend {
             depth: Depth::default(),
             wait: config.watch_wait,
             watch_rate: config.watch_rate,
-            bounds: Mutex::default(),
+            sessions: OwnSessions::default(),
+            own_queries: Arc::new(Semaphore::new(OWN_QUERIES)),
+            queries: SharedQueries::new(),
+            filtered_lists: AtomicU64::new(0),
+            bounds: Mutex::new(bounds.ok().flatten()),
         };
-        // If no agent replies, the next grant asks again.
-        let _ = tokio::time::timeout(DEFAULT_TIMEOUT, shared.ask_bounds()).await;
         Ok(Self(Arc::new(shared)))
     }
 
@@ -197,7 +213,10 @@ impl Backend for ConsulBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        vec![("endpoints", self.0.client.endpoints().join(","))]
+        let mut details = vec![("endpoints", self.0.client.endpoints().join(","))];
+        let filtered = self.0.filtered_lists.load(Ordering::Relaxed);
+        details.extend((filtered > 0).then(|| ("filtered_lists", filtered.to_string())));
+        details
     }
 
     async fn close(&self) -> Result<()> {

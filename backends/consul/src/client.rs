@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Result, Retry};
 use kvdb_net::{Call, Endpoint, Health, Pool, Server, State, invalid};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -14,9 +15,13 @@ use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Method, redirect, retry};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use tokio::sync::oneshot;
+use tokio::task::{JoinError, coop::unconstrained};
+use tokio::time::{Instant, timeout_at};
 
+use crate::budget::{CALLS, IDLE, Queue, Task};
 use crate::config::ConsulConfig;
-use crate::error::{refused, silent, unanswered, unreadable};
+use crate::error::{interrupted, queued, refused, silent, unanswered, unreadable};
 
 /// How long an agent may take to begin its reply to a read before another agent is asked. On a healthy network a new
 /// leader is elected in less time. (Measured from a leader's death: at most 3.7 s, most of it until the death is
@@ -30,6 +35,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a reply that has begun may pause.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How often a request in the queue checks whether its agent has failed.
+const RECONSIDER: Duration = Duration::from_millis(250);
+
 /// A request that can be sent to any agent.
 #[derive(Debug)]
 pub(crate) struct Request {
@@ -40,17 +48,32 @@ pub(crate) struct Request {
     call: Call,
     /// How long the agent is asked to hold its reply.
     hold: Option<Duration>,
+    keep_alive: bool,
 }
 
 impl Request {
     /// A request that reads.
     pub(crate) fn get(path: impl Into<String>) -> Self {
-        Self { method: Method::GET, path: path.into(), body: Bytes::new(), call: Call::Read, hold: None }
+        Self {
+            method: Method::GET,
+            path: path.into(),
+            body: Bytes::new(),
+            call: Call::Read,
+            hold: None,
+            keep_alive: false,
+        }
     }
 
     /// A request that writes.
     pub(crate) fn put(path: impl Into<String>, body: impl Into<Bytes>) -> Self {
-        Self { method: Method::PUT, path: path.into(), body: body.into(), call: Call::Write, hold: None }
+        Self {
+            method: Method::PUT,
+            path: path.into(),
+            body: body.into(),
+            call: Call::Write,
+            hold: None,
+            keep_alive: false,
+        }
     }
 
     /// Marks the request as safe to send again.
@@ -58,7 +81,13 @@ impl Request {
         Self { call: Call::Read, ..self }
     }
 
-    /// The agent may hold its reply for this long. It adds up to a sixteenth at random.
+    /// Marks the request as a keep-alive, which does not wait behind calls.
+    pub(crate) fn keep_alive(self) -> Self {
+        Self { keep_alive: true, ..self.repeatable() }
+    }
+
+    /// The agent may hold its reply for this long. It adds up to a sixteenth at random. Such a request is not queued:
+    /// the caller has a permit for its connection.
     pub(crate) fn held(self, hold: Duration) -> Self {
         Self { hold: Some(hold), ..self }
     }
@@ -70,6 +99,10 @@ pub(crate) struct Reply {
     pub(crate) status: u16,
     /// `X-Consul-Index`, or 0 if the reply has none.
     pub(crate) index: u64,
+    /// Whether keys were left out that the token may not read. Consul reports that from 1.11 on.
+    pub(crate) filtered: bool,
+    /// Whether the default policy of the ACLs is `allow`. Consul reports that from 1.9 on.
+    pub(crate) allows_by_default: Option<bool>,
     pub(crate) body: Bytes,
     call: Call,
 }
@@ -87,6 +120,7 @@ struct Agent {
     base: String,
     http: reqwest::Client,
     health: Health,
+    queue: Queue,
 }
 
 impl Server for Agent {
@@ -142,13 +176,14 @@ impl Client {
     pub(crate) async fn send(&self, request: &Request) -> Result<Reply> {
         let agents = self.agents();
         let mut failure = None;
-        for candidate in agents.candidates() {
-            let agent = candidate.server;
-            // An agent holds the request of a watch on purpose, so a late reply does not count as a failure.
-            if request.hold.is_none() {
-                agent.health.asked();
-            }
-            match self.ask(agent, request, agents.servers().len() > 1).await {
+        let mut candidates = agents.candidates().into_iter().peekable();
+        while let Some(candidate) = candidates.next() {
+            let (agent, next) = (candidate.server, candidates.peek().map(|next| Arc::clone(next.server)));
+            let Some(result) = self.ask(agent, next, request, agents.servers().len() > 1).await else {
+                failure = Some(queued());
+                continue;
+            };
+            match result {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::Timeout) =>
                 {
@@ -169,30 +204,113 @@ impl Client {
         Err(failure.unwrap_or_else(|| invalid("there are no endpoints")))
     }
 
-    async fn ask(&self, agent: &Agent, request: &Request, others: bool) -> Result<Reply> {
+    /// Returns `None` if the request leaves the queue unsent: its time is over, or `next` is the better agent now.
+    async fn ask(
+        &self,
+        agent: &Arc<Agent>,
+        next: Option<Arc<Agent>>,
+        request: &Request,
+        others: bool,
+    ) -> Option<Result<Reply>> {
         let mut url = format!("{}{}", agent.base, request.path);
         if let Some(datacenter) = &self.datacenter {
             url.push(if request.path.contains('?') { '&' } else { '?' });
             url.push_str(datacenter);
         }
-        let call = request.call;
-        let sent = agent.http.request(request.method.clone(), url).body(request.body.clone()).send();
-        let limit = match request.hold {
+        let Request { call, hold, keep_alive, .. } = *request;
+        let prepared = agent.http.request(request.method.clone(), url).body(request.body.clone());
+        let limit = match hold {
             Some(hold) => hold + hold / 2,
             None if call == Call::Read && others => FAILOVER_TIMEOUT,
             None => self.reply_timeout,
         };
-        let mut response = within(call, limit, sent).await?;
-        let status = response.status().as_u16();
-        let index = response.headers().get("X-Consul-Index").and_then(|index| index.to_str().ok()?.parse().ok());
-        let mut body = Vec::new();
-        while let Some(chunk) = within(call, CHUNK_TIMEOUT, response.chunk()).await? {
-            body.extend_from_slice(&chunk);
+        // An agent holds the request of a watch on purpose, so a late reply does not count as a failure.
+        if hold.is_some() {
+            return Some(exchange(prepared, call, limit).await);
         }
-        match status {
-            200 | 404 | 409 => Ok(Reply { status, index: index.unwrap_or(0), body: body.into(), call }),
-            _ => Err(refused(call, status, &body)),
+        let sent = agent.in_turn(next, keep_alive, exchange(prepared, call, limit)).await;
+        sent.unwrap_or_else(|source| Some(Err(interrupted(call, source))))
+    }
+}
+
+impl Agent {
+    /// Runs a request when a connection is free. Returns `None` if it was not started.
+    ///
+    /// It runs in a task, because a caller that stops polling, such as the slow reader of a watch, must not keep a permit.
+    async fn in_turn(
+        self: &Arc<Self>,
+        next: Option<Arc<Self>>,
+        keep_alive: bool,
+        request: impl Future<Output = Result<Reply>> + Send + 'static,
+    ) -> std::result::Result<Option<Result<Reply>>, JoinError> {
+        let deadline = Gate::queue_deadline();
+        if deadline.is_some_and(|deadline| self.queue.was_full_after(deadline)) {
+            return Ok(None);
         }
+        let (agent, free) = (Arc::clone(self), self.queue.try_enter());
+        let deadline = deadline.filter(|_| free.is_none());
+        let (start, mut started) = oneshot::channel();
+        let task = tokio::spawn(async move {
+            let _permit = match free {
+                Some(permit) => permit,
+                None => tokio::select! {
+                    biased;
+                    permit = agent.queue.enter(keep_alive) => permit?,
+                    Some(()) = until_better(&agent, next.as_deref()) => return None,
+                },
+            };
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                agent.queue.note_overdue();
+                return None;
+            }
+            start.send(()).ok()?;
+            agent.health.asked();
+            Some(request.await)
+        });
+        let _abort = Task(task.abort_handle());
+        if let Some(deadline) = deadline {
+            // The result must be there before the call's own timeout, however busy the runtime is.
+            let sent = unconstrained(timeout_at(deadline, &mut started)).await.map_or_else(
+                |_| {
+                    self.queue.note_overdue();
+                    started.close();
+                    started.try_recv().is_ok()
+                },
+                |started| started.is_ok(),
+            );
+            if !sent {
+                return Ok(None);
+            }
+        }
+        task.await
+    }
+}
+
+/// Waits until `agent` is ejected and `next` is not. Returns `None` if there is no next agent.
+async fn until_better(agent: &Agent, next: Option<&Agent>) -> Option<()> {
+    while next?.is_ejected() || !agent.is_ejected() {
+        tokio::time::sleep(RECONSIDER).await;
+    }
+    Some(())
+}
+
+async fn exchange(request: reqwest::RequestBuilder, call: Call, limit: Duration) -> Result<Reply> {
+    let mut response = within(call, limit, request.send()).await?;
+    let status = response.status().as_u16();
+    // https://developer.hashicorp.com/consul/api-docs/api-structure
+    let header = |name: &str| response.headers().get(name)?.to_str().ok();
+    let index = header("X-Consul-Index").and_then(|index| index.parse().ok()).unwrap_or(0);
+    let filtered = header("X-Consul-Results-Filtered-By-ACLs") == Some("true");
+    let allows_by_default = header("X-Consul-Default-ACL-Policy").map(|policy| policy == "allow");
+    let mut body = Vec::new();
+    while let Some(chunk) = within(call, CHUNK_TIMEOUT, response.chunk()).await? {
+        body.extend_from_slice(&chunk);
+    }
+    // Lets the connection return to the pool. Otherwise the next request in the queue opens another one.
+    tokio::task::yield_now().await;
+    match status {
+        200 | 404 | 409 => Ok(Reply { status, index, filtered, allows_by_default, body: body.into(), call }),
+        _ => Err(refused(call, status, &body)),
     }
 }
 
@@ -216,7 +334,7 @@ fn agents(config: &ConsulConfig, endpoints: &[String]) -> Result<Arc<Pool<Agent>
         let host = name.clone().unwrap_or_else(|| endpoint.host.clone());
         let base = Endpoint { host, ..endpoint.clone() }.to_string();
         let http = http(config, tls.as_ref(), endpoint.host.clone())?;
-        Ok(Arc::new(Agent { endpoint, base, http, health: Health::default() }))
+        Ok(Arc::new(Agent { endpoint, base, http, health: Health::default(), queue: Queue::new() }))
     });
     Ok(Arc::new(Pool::new(agents.collect::<Result<_>>()?, 0)))
 }
@@ -241,8 +359,8 @@ fn http(config: &ConsulConfig, tls: Option<&ClientConfig>, host: String) -> Resu
         .connect_timeout(config.dial_timeout)
         .tcp_nodelay(true)
         .tcp_keepalive(Duration::from_secs(15))
-        // Agents close idle connections after two minutes.
-        .pool_idle_timeout(Duration::from_secs(60))
+        .pool_idle_timeout(IDLE)
+        .pool_max_idle_per_host(CALLS)
         .dns_resolver(Arc::new(OneHost(host)));
     with_tls(builder, tls)?
         .build()

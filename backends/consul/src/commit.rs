@@ -37,14 +37,18 @@ impl Shared {
     /// Commits a batch. Each write carries a random number. If the reply is lost and the store has that number, the
     /// write was applied.
     pub(crate) async fn commit(&self, batch: &Batch) -> Result<Outcome> {
+        let absent = batch.guards.iter().any(|guard| matches!(guard, Guard::Absent(_)));
+        if batch.ops.is_empty() && batch.guards.len() > 1 && absent {
+            return match self.all_hold(&batch.guards).await? {
+                true => self.committed(batch, &[], false, TxnReply::default()).await,
+                false => Ok(Outcome::Conflict),
+            };
+        }
         let mut expectations = self.expectations(batch)?;
         for _ in 0..ROUNDS {
-            for (op, expected) in batch.ops.iter().zip(&mut expectations) {
-                if let (Op::Put { lease: None, .. }, State::Held(session)) = (op, &expected.state)
-                    && self.is_of_others(session).await?
-                {
-                    expected.state = State::Theirs(Arc::clone(session));
-                }
+            if self.takes_from_others(batch, &mut expectations).await? {
+                let holds = batch.guards.is_empty() || self.all_hold(&batch.guards).await?;
+                return if holds { Err(held_by_others()) } else { Ok(Outcome::Conflict) };
             }
             let marker = self.marker_for(batch, &expectations)?;
             let steps =
@@ -85,6 +89,27 @@ impl Shared {
         }
         Err(Error::new(ErrorKind::Contention, "other clients kept changing the keys; try again later")
             .with_retry(Retry::Safe))
+    }
+
+    /// Notes which keys sessions of other programs hold. Returns whether the batch would attach one of them to a lease,
+    /// which ends that program's lock.
+    async fn takes_from_others(&self, batch: &Batch, expectations: &mut [Expected]) -> Result<bool> {
+        for (op, expected) in batch.ops.iter().zip(expectations) {
+            let (Op::Put { key, lease, .. }, State::Held(session)) = (op, &expected.state) else { continue };
+            if matches!(lease, Some(LeaseId::Text(same)) if same == session) || !self.is_of_others(session).await? {
+                continue;
+            }
+            if lease.is_none() {
+                expected.state = State::Theirs(Arc::clone(session));
+                continue;
+            }
+            let (item, _) = self.item(key, "consistent").await?;
+            if item.as_ref().and_then(Item::holder) == Some(&**session) {
+                return Ok(true);
+            }
+            (expected.state, expected.sure) = (State::Free, false);
+        }
+        Ok(false)
     }
 
     /// Returns the expected state of the written keys: what the guards require, and otherwise what this handle has seen
@@ -309,7 +334,7 @@ fn entry(key: &Key, value: &Bytes, lease: Option<&LeaseId>, created: u64, modifi
 }
 
 /// Returns the body of a transaction, or an error if the servers would refuse it as too large.
-fn encode(steps: Vec<Step<'_>>) -> Result<Vec<u8>> {
+pub(crate) fn encode(steps: Vec<Step<'_>>) -> Result<Vec<u8>> {
     let too_large = |size: usize, limit: usize, unit: &str| {
         let message = format!("the transaction has {size} {unit}, Consul takes {limit}");
         Err(Error::new(ErrorKind::TooLarge { limit }, message))
@@ -323,6 +348,12 @@ fn encode(steps: Vec<Step<'_>>) -> Result<Vec<u8>> {
         return too_large(body.len(), BODY_BYTES, "bytes once encoded");
     }
     Ok(body)
+}
+
+fn held_by_others() -> Error {
+    let message = "a session of another program holds the key, or one that the token may not read (session_prefix); \
+        write it without a TTL or lease, or delete it first";
+    Error::new(ErrorKind::PermissionDenied, message)
 }
 
 fn unknown_refusal(what: &str) -> Error {

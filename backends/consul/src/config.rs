@@ -19,7 +19,7 @@ const KEY_BYTES: usize = 2 << 10;
 /// The longest TTL of a session. No setting changes it.
 pub(crate) const LONGEST: Duration = Duration::from_secs(24 * 3600);
 /// The bounds of a TTL with Consul's default settings.
-const BOUNDS: (Duration, Duration) = (Duration::from_secs(10), LONGEST);
+pub(crate) const BOUNDS: (Duration, Duration) = (Duration::from_secs(10), LONGEST);
 
 /// The options of a Consul store.
 #[derive(Clone, Debug, Deserialize)]

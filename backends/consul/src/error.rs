@@ -51,14 +51,24 @@ fn failure(status: u16, text: &str) -> Failure {
     }
     match status {
         401 | 403 => is(ErrorKind::PermissionDenied, Refused, DENIED),
-        413 => is(ErrorKind::TooLarge { limit: BODY_BYTES }, Refused, "the request is too large for the servers"),
-        429 => is(ErrorKind::Unavailable, NotDone, "the agent has too many connections or requests from here"),
+        413 => is(
+            ErrorKind::TooLarge { limit: BODY_BYTES },
+            Refused,
+            "the request is above Consul's `limits.txn_max_req_len` or `limits.kv_max_value_size`",
+        ),
+        429 => is(ErrorKind::Unavailable, NotDone, TOO_MANY),
         400 => is(ErrorKind::InvalidArgument, Refused, "the agent does not accept the request"),
         500 => server_failure(text),
         502..=504 => is(ErrorKind::Unavailable, Unknown, "a proxy in front of the agent could not reach it"),
         _ => is(ErrorKind::InvalidConfig, Refused, "the server that replies is not Consul: check the endpoints"),
     }
 }
+
+const TOO_MANY: &str = "the agent has too many connections or requests from here: see its \
+    `limits.http_max_conns_per_client` and `limits.rpc_rate`";
+
+/// Consul 1.8.7 closes a connection above its limit without a reply.
+const AT_LIMIT: &str = "if the agent runs, this host may have reached its `limits.http_max_conns_per_client`";
 
 const DENIED: &str = "the token may not do this: `acl_token` needs key_prefix and session_prefix rules for the domain";
 
@@ -132,10 +142,34 @@ pub(crate) fn unanswered(call: Call, source: reqwest::Error) -> Error {
     let (effect, message) = match tls_problem(&source) {
         Some((kind, message)) => return Error::new(kind, message).with_source(source),
         None if source.is_builder() => return Error::invalid("the request cannot be written").with_source(source),
+        None if source.is_connect() && was_closed(&source) => {
+            (Effect::NotDone, format!("the agent cannot be reached: {cause}; {AT_LIMIT}"))
+        }
         None if source.is_connect() => (Effect::NotDone, format!("the agent cannot be reached: {cause}")),
-        None => (Effect::Unknown, format!("the connection broke: {cause}")),
+        None => (Effect::Unknown, format!("the connection broke: {cause}; {AT_LIMIT}")),
     };
     Failure::new(ErrorKind::Unavailable, effect, message).error(call)
+}
+
+/// Whether the other side accepted a connection and then closed it.
+fn was_closed(error: &(dyn StdError + 'static)) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    match error.downcast_ref::<std::io::Error>() {
+        Some(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => true,
+        Some(error) => error.get_ref().is_some_and(|inner| was_closed(inner)),
+        None => error.source().is_some_and(was_closed),
+    }
+}
+
+/// Returns the error of a request that left the queue unsent.
+pub(crate) fn queued() -> Error {
+    let message = "earlier calls kept all connections to the agent busy; make fewer calls at once, or raise `timeout`";
+    Error::new(ErrorKind::Timeout, message).with_retry(Retry::Safe)
+}
+
+/// Returns the error of a request whose task ended with its runtime.
+pub(crate) fn interrupted(call: Call, source: tokio::task::JoinError) -> Error {
+    Failure::new(ErrorKind::Unavailable, Effect::Unknown, "the request was interrupted").error(call).with_source(source)
 }
 
 /// Returns the error of a request that got no reply in time.

@@ -1,5 +1,7 @@
 //! Leases. Each one is a session of its own. The servers delete its keys when it ends.
 
+use std::collections::HashSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, LeaseId, Result};
@@ -25,17 +27,35 @@ pub(crate) fn session(lease: &LeaseId) -> Result<&str> {
     }
 }
 
+/// The sessions that a handle has created last. A put on one of their keys need not read the session.
+#[derive(Debug, Default)]
+pub(crate) struct OwnSessions(Mutex<HashSet<String>>);
+
+impl OwnSessions {
+    const MOST: usize = 8192;
+
+    fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note(&self, id: &str) {
+        let mut ids = self.lock();
+        if ids.len() >= Self::MOST {
+            ids.clear();
+        }
+        ids.insert(id.to_owned());
+    }
+}
+
 impl Shared {
     pub(crate) async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        if self.bounds().is_none() {
-            self.ask_bounds().await;
-        }
         let known = *self.bounds();
         if let Some((min, max)) = known.filter(|(min, max)| !(min..=max).contains(&&ttl)) {
             let message = format!("{ttl:?} is not granted; the servers take TTLs from {min:?} to {max:?}");
             return Err(Error::new(ErrorKind::TtlNotSupported { min, max: Some(max) }, message));
         }
-        let asked = duration::milliseconds(ttl);
+        // The refusal names the bounds only if Go can parse the duration.
+        let asked = duration::milliseconds(ttl.min(2 * LONGEST));
         let granted = duration::parse(&asked).unwrap_or(ttl);
         let made: Created = match self.create(asked).await {
             Ok(reply) => reply.json()?,
@@ -44,18 +64,25 @@ impl Shared {
                 return Err(error);
             }
         };
+        self.sessions.note(&made.id);
         Ok((LeaseId::Text(made.id.into()), granted))
     }
 
-    /// Returns whether another program created a session.
+    /// Returns whether another program may have created a session. A session that the token may not read looks like one
+    /// that has ended: [the list is empty][1].
+    ///
+    /// [1]: https://github.com/hashicorp/consul/blob/057ff9d91b8fe2a715d2a081fbf9f1b1eff5a0ac/agent/consul/session_endpoint.go
     pub(crate) async fn is_of_others(&self, id: &str) -> Result<bool> {
+        if self.sessions.lock().contains(id) {
+            return Ok(false);
+        }
         let found = self.client.send(&Request::get(format!("/v1/session/info/{id}?consistent"))).await;
         match found {
             Ok(reply) if reply.status == 200 => {
                 let sessions: Vec<Session> = reply.json()?;
-                Ok(sessions.iter().any(|session| session.name != NAME))
+                Ok(sessions.iter().all(|session| session.name != NAME))
             }
-            Ok(_) => Ok(false),
+            Ok(_) => Ok(true),
             // This token could read a session that it was able to create.
             Err(error) if *error.kind() == ErrorKind::PermissionDenied => Ok(true),
             Err(error) => Err(error),
@@ -69,19 +96,6 @@ impl Shared {
         self.client.send(&Request::put("/v1/session/create", body)).await
     }
 
-    /// Asks for the bounds of a TTL. It requests a session with an invalid TTL, and the refusal names the bounds.
-    pub(crate) async fn ask_bounds(&self) {
-        match self.create("1ns".to_owned()).await {
-            Err(error) => self.note_bounds(&error),
-            // This server accepts any TTL, so the new session is destroyed.
-            Ok(reply) => {
-                if let Ok(Created { id }) = reply.json() {
-                    let _ = self.destroy(&id).await;
-                }
-            }
-        }
-    }
-
     fn note_bounds(&self, error: &Error) {
         if let ErrorKind::TtlNotSupported { min, max: Some(max) } = *error.kind() {
             *self.bounds() = Some((min, max));
@@ -90,7 +104,7 @@ impl Shared {
 
     pub(crate) async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
         let path = format!("/v1/session/renew/{}", session(lease)?);
-        let reply = self.client.send(&Request::put(path, "").repeatable()).await?;
+        let reply = self.client.send(&Request::put(path, "").keep_alive()).await?;
         if reply.status == 404 {
             return Err(lease_gone());
         }

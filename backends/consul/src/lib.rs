@@ -3,6 +3,8 @@
 mod admin;
 mod api;
 mod backend;
+mod budget;
+mod check;
 mod client;
 mod commit;
 mod config;
@@ -14,7 +16,9 @@ mod last_index;
 mod lease;
 mod marker;
 mod read;
+mod shared_query;
 mod transaction;
+mod ttl_bounds;
 mod watch;
 
 pub use backend::{ConsulBackend, FACTORY};

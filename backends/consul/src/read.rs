@@ -1,5 +1,6 @@
 //! Reads of one key, of several at one revision, and of ranges.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Page, Read, Result, Revision, Scan};
@@ -121,6 +122,7 @@ impl Shared {
             Some(hold) => self.client.send(&request.held(hold.wait)).await?,
             None => self.client.send(&request).await?,
         };
+        self.note_filtered(&reply);
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
         let mut entries: Vec<Entry> =
             items(&reply)?.into_iter().map(Item::entry).filter(|entry| shown(&entry.key)).collect();
@@ -128,6 +130,18 @@ impl Shared {
             entries.sort_by(|one, other| one.key.cmp(&other.key));
         }
         Ok(RangeSnapshot { index: reply.index, revision: self.revision(mode, before, reply.index), entries })
+    }
+
+    /// Counts the lists that lack keys because of the token's rights, and warns of the first one.
+    fn note_filtered(&self, reply: &Reply) {
+        if reply.filtered && self.filtered_lists.fetch_add(1, Ordering::Relaxed) == 0 {
+            tracing::warn!("Consul hides keys that the token may not read: lists and snapshots may be incomplete");
+        }
+    }
+
+    /// Returns how long a watch pauses after it has read so many bytes.
+    pub(crate) fn time_for(&self, bytes: usize) -> Duration {
+        Duration::from_secs(bytes as u64).checked_div(self.watch_rate).unwrap_or_default()
     }
 
     /// Checks whether a list is empty only because the token may not read it. A plain read of the prefix shows that, if
@@ -150,6 +164,7 @@ impl Shared {
         let path = format!("/v1/kv/{}?keys&{mode}", encoded(plain_part(prefix)));
         let before = self.last_index.get();
         let reply = self.client.send(&Request::get(path)).await?;
+        self.note_filtered(&reply);
         let names: Vec<String> = found(&reply)?;
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
         let mut names: Vec<Key> = names.into_iter().map(key).filter(shown).collect();
@@ -201,6 +216,9 @@ impl Shared {
                     state_in_refusal(&refusal.what),
                     present.get_mut(refusal.op_index),
                 ) {
+                    (Some(error), ..) if *error.kind() == ErrorKind::PermissionDenied => {
+                        return self.get_and_check(keys).await;
+                    }
                     (Some(error), ..) => return Err(error),
                     (None, Some(state), Some(present)) => *present = state != State::Absent,
                     _ => return Ok(None),

@@ -1,8 +1,7 @@
-//! Watches: one blocking query for each range. Each reply is a snapshot. Its differences from the previous one are
-//! delivered as one batch (contract 7.6).
+//! Watches. A range has a blocking query of its own while a connection is free, and otherwise waits for a shared one.
+//! Each read is a snapshot. Its differences from the previous one are delivered as one batch (contract 7.6).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvdb_core::backend::{Backoff, Gate, Known};
 use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Key, KeyRange, Result, Retry, Revision, WatchSpec};
@@ -11,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::backend::Shared;
+use crate::key_path::{common_prefix, plain_part};
 use crate::read::{Hold, RangeSnapshot};
 
 /// Registers a watch. Reads the present state, and compares every later reply with the previous one.
@@ -47,6 +47,7 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
         index: present.index.max(1),
         last: present.index.max(1),
         position,
+        seen: Some(present.revision),
         empty: present.entries.is_empty(),
         known,
         closed,
@@ -60,8 +61,8 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
 /// Refuses a revision that the store has not reached. The reply for a range has the index of its own last change. The
 /// reply for a key that does not exist has the index of the whole store.
 async fn check_past(shared: &Shared, range: &KeyRange, after: Revision) -> Result<()> {
-    let prefix = crate::key_path::common_prefix(range);
-    let absent = format!("{}_kvdb/none/{:016x}", crate::key_path::plain_part(prefix), rand::random::<u64>());
+    let prefix = common_prefix(range);
+    let absent = format!("{}_kvdb/none/{:016x}", plain_part(prefix), rand::random::<u64>());
     let (_, present) = shared.item(&Key::from(absent), "consistent").await?;
     if after > present {
         return Err(future_revision(present));
@@ -69,13 +70,12 @@ async fn check_past(shared: &Shared, range: &KeyRange, after: Revision) -> Resul
     Ok(())
 }
 
-/// Returns how long reading a snapshot takes at a rate in bytes per second. A rate of 0 means no limit.
-fn time_for(snapshot: &RangeSnapshot, rate: u32) -> Duration {
+/// Returns about how many bytes the reply with a snapshot has.
+fn bytes_of(snapshot: &RangeSnapshot) -> usize {
     /// The bytes of an entry besides its key and value: its other fields and their names.
     const ENTRY: usize = 150;
     // A value is sent as base64.
-    let bytes: usize = snapshot.entries.iter().map(|entry| entry.key.len() + entry.value.len() / 3 * 4 + ENTRY).sum();
-    Duration::from_secs(bytes as u64).checked_div(rate).unwrap_or_default()
+    snapshot.entries.iter().map(|entry| entry.key.len() + entry.value.len() / 3 * 4 + ENTRY).sum()
 }
 
 struct Follower {
@@ -87,6 +87,8 @@ struct Follower {
     last: u64,
     /// All changes up to this revision are delivered.
     position: Revision,
+    /// The revision of the last read. `None` if that failed.
+    seen: Option<Revision>,
     known: Known,
     empty: bool,
     closed: watch::Receiver<bool>,
@@ -111,13 +113,14 @@ impl Source for Follower {
                 reply = self.ask() => reply,
             };
             self.shared.gate.note(Instant::now(), &reply);
+            self.seen = reply.as_ref().ok().map(|(snapshot, _)| snapshot.revision);
             match reply {
-                Ok(snapshot) => {
+                Ok((snapshot, held)) => {
                     self.backoff.reset();
-                    self.ready = Instant::now() + time_for(&snapshot, self.shared.watch_rate);
+                    self.ready = Instant::now() + self.shared.time_for(bytes_of(&snapshot));
                     // When an operator restores the store, Consul ends the query with the state from before the restore
                     // (seen with 1.8.7). The next query would then wait for an index that is far away.
-                    let woken = self.index > 0 && snapshot.index == self.index && asked.elapsed() < self.shared.wait;
+                    let woken = held && snapshot.index == self.index && asked.elapsed() < self.shared.wait;
                     let changes = self.changes_to(snapshot);
                     if woken {
                         self.index = 0;
@@ -135,14 +138,25 @@ impl Source for Follower {
 }
 
 impl Follower {
-    async fn ask(&self) -> Result<RangeSnapshot> {
+    /// Reads the range when it may have changed. Also returns whether that read was a blocking query.
+    async fn ask(&self) -> Result<(RangeSnapshot, bool)> {
         tokio::time::sleep_until(self.ready).await;
-        let hold = (self.index > 0).then_some(Hold { index: self.index, wait: self.shared.wait });
-        let snapshot = self.shared.snapshot(&self.range, "consistent", hold.as_ref()).await?;
+        let permit = Arc::clone(&self.shared.own_queries).try_acquire_owned().ok().filter(|_| self.index > 0);
+        let held = permit.is_some();
+        let snapshot = if let Some(permit) = permit {
+            let (range, hold) = (self.range.clone(), Hold { index: self.index, wait: self.shared.wait });
+            let query = |shared: Arc<Shared>| async move { shared.snapshot(&range, "consistent", Some(&hold)).await };
+            self.shared.to_its_end(permit, query).await?
+        } else {
+            if let Some(seen) = self.seen.filter(|_| self.index > 0) {
+                self.shared.until_changed(plain_part(common_prefix(&self.range)), seen.get(), self.empty).await;
+            }
+            self.shared.snapshot(&self.range, "consistent", None).await?
+        };
         if snapshot.entries.is_empty() && !self.empty {
             self.shared.check_readable(&self.range).await?;
         }
-        Ok(snapshot)
+        Ok((snapshot, held))
     }
 
     /// Returns the differences from the previous snapshot.

@@ -35,7 +35,7 @@ async fn each_verb_takes_the_fewest_requests_there_can_be() {
     let address = format!("http://127.0.0.1:{}", proxy.port());
     // Opening asks for the bounds of a TTL.
     let mut counter = Counter { proxy, expected: 0 };
-    counter.call("opening", 1, async {}).await;
+    counter.call("opening", 3, async {}).await;
     let mut count = async |what: &str, requests: u64, guards: Vec<Guard>, op: Op| {
         counter.call(what, requests, commit(&store, guards, vec![op])).await;
     };
@@ -43,8 +43,8 @@ async fn each_verb_takes_the_fewest_requests_there_can_be() {
     count("a put on a key seen before", 1, vec![], put(&key, "2")).await;
     count("a put with a lease", 1, vec![], put_held(&key, "3", &lease)).await;
     count("a put with the same lease", 1, vec![], put_held(&key, "4", &lease)).await;
-    count("a put with another lease", 1, vec![], put_held(&key, "5", &other)).await;
     // The first request reads the session, to see which program created it.
+    count("a put with another lease", 2, vec![], put_held(&key, "5", &other)).await;
     count("a put that clears the lease", 2, vec![], put(&key, "6")).await;
     let now = get(&beside, &key).await.unwrap();
     count("a CAS", 1, vec![Guard::Unchanged(key.clone(), now.modified)], put(&key, "7")).await;
@@ -62,6 +62,6 @@ async fn each_verb_takes_the_fewest_requests_there_can_be() {
     counter.call("a check", 1, commit(&store, vec![Guard::Present(key.clone())], vec![])).await;
     counter.call("a listing", 1, names(&store, &KeyRange::prefix(prefix.as_bytes()))).await;
     let fresh = open_at(&[address], &ConsulConfig::default()).await;
-    counter.call("opening", 1, async {}).await;
+    counter.call("opening", 3, async {}).await;
     counter.call("a put on a present key that was never seen", 2, commit(&fresh, vec![], vec![put(&key, "y")])).await;
 }

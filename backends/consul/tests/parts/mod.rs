@@ -3,10 +3,12 @@
 mod agents;
 mod calls;
 mod counts;
+mod deployments;
 mod leases;
 mod reads;
 mod rights;
 mod settle;
+mod tenants;
 mod watches;
 mod writes;
 

@@ -1,0 +1,58 @@
+//! Checks of absent keys that take only the right to read.
+//!
+//! Consul's `check-not-exists` takes the right to write ([`kvsPreApply`][1]). But a refused transaction names all
+//! operations that failed at one index, so the refusal of `check-index` proves the same.
+//!
+//! [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
+
+use futures_util::future::try_join_all;
+use kvdb_core::{Fetched, Guard, Key, Read, Result};
+
+use crate::api::{KvOp, TxnReply};
+use crate::backend::Shared;
+use crate::client::Request;
+use crate::commit::encode;
+use crate::error::operation_refused;
+use crate::key_path::name;
+use crate::transaction::{Role, State, Step, state_in_refusal};
+
+impl Shared {
+    /// Returns whether all guards hold at one index.
+    pub(crate) async fn all_hold(&self, guards: &[Guard]) -> Result<bool> {
+        let steps = guards.iter().map(|guard| {
+            // No key has the index 0.
+            let index = Some(if let Guard::Unchanged(_, revision) = guard { revision.get() } else { 0 });
+            Step {
+                op: KvOp { verb: "check-index", key: name(guard.key()), index, ..KvOp::default() },
+                role: Role::Guard,
+            }
+        });
+        let request = Request::put("/v1/txn?consistent", encode(steps.collect())?).repeatable();
+        let refusals = self.client.send(&request).await?.json::<TxnReply>()?.errors.unwrap_or_default();
+        if let Some(error) = refusals.iter().find_map(|refusal| operation_refused(&refusal.what)) {
+            return Err(error);
+        }
+        Ok(guards.iter().enumerate().all(|(at, guard)| {
+            let what = refusals.iter().find(|refusal| refusal.op_index == at).map(|refusal| refusal.what.as_str());
+            match guard {
+                Guard::Absent(_) => what.and_then(state_in_refusal) == Some(State::Absent),
+                Guard::Present(_) => what.is_some_and(|what| what.ends_with("!= 0")),
+                Guard::Unchanged(..) => what.is_none(),
+            }
+        }))
+    }
+
+    /// Reads each key, then checks that all are as they were read. Returns `None` if one has changed.
+    pub(crate) async fn get_and_check(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
+        let read = Read::default();
+        let found = try_join_all(keys.iter().map(|key| self.get(key, &read))).await?;
+        let guard = |(key, found): (&Key, &Fetched)| match &found.entry {
+            Some(entry) => Guard::Unchanged(key.clone(), entry.modified),
+            None => Guard::Absent(key.clone()),
+        };
+        let guards: Vec<Guard> = keys.iter().zip(&found).map(guard).collect();
+        let revision = found.iter().map(|found| found.revision).max().unwrap_or_default();
+        let holds = self.all_hold(&guards).await?;
+        Ok(holds.then(|| found.into_iter().map(|found| Fetched { revision, ..found }).collect()))
+    }
+}

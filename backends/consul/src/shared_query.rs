@@ -1,0 +1,284 @@
+//! Blocking queries that many watches share.
+//!
+//! A shared query lists the names directly below a common prefix, and no values. Its index is that of the last change
+//! anywhere below the prefix, also if the token may read only some of the keys ([`ListKeys`][1]). When the index rises,
+//! lists of ever longer prefixes find the watches that may be concerned. These wake up and read their own ranges.
+//!
+//! [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use kvdb_core::{ErrorKind, Result};
+use kvdb_net::backoff;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::backend::Shared;
+use crate::budget::{SHARED_QUERIES, Task};
+use crate::client::Request;
+use crate::key_path::{encoded, plain_part};
+
+/// The most prefixes. One connection is left for a query whose prefix was just replaced.
+const PREFIXES: usize = SHARED_QUERIES - 1;
+/// The pause for each list. It bounds the requests while keys change all the time.
+const PACE: Duration = Duration::from_millis(10);
+/// How often a prefix is listed while replaced queries still have all connections.
+const POLL: Duration = Duration::from_millis(100);
+/// A watch reads its range after one to two times this, in any case. No index shows a lost right, or a restore that
+/// other writes have followed.
+const REFRESH: Duration = Duration::from_secs(300);
+/// The lists of one search that are open at a time.
+const PARALLEL: usize = 4;
+
+/// The shared queries of a handle, and the watches that wait for them.
+#[derive(Debug)]
+pub(crate) struct SharedQueries {
+    state: Mutex<State>,
+    permits: Arc<Semaphore>,
+    /// The token may not list a common prefix (`acl.enable_key_list_policy`), so the watches poll.
+    denied: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// By prefix and a number.
+    waiters: BTreeMap<(String, u64), Arc<Waiter>>,
+    numbers: u64,
+    /// By prefix. None begins with another one.
+    queries: BTreeMap<String, Query>,
+}
+
+#[derive(Debug)]
+struct Query {
+    joined: Arc<Notify>,
+    task: Task,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    prefix: String,
+    empty: bool,
+    /// The watch has all changes up to this index.
+    seen: AtomicU64,
+    woken: Notify,
+}
+
+impl Waiter {
+    fn wake(&self) {
+        self.seen.store(u64::MAX, Relaxed);
+        self.woken.notify_one();
+    }
+}
+
+/// Removes a waiter when it is dropped.
+struct Place<'a>(&'a SharedQueries, (String, u64));
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        self.0.state().waiters.remove(&self.1);
+    }
+}
+
+/// What the list of a prefix shows.
+#[derive(Clone, Copy)]
+struct Listed {
+    index: u64,
+    empty: bool,
+    bytes: usize,
+}
+
+impl SharedQueries {
+    pub(crate) fn new() -> Self {
+        Self { state: Mutex::default(), permits: Arc::new(Semaphore::new(SHARED_QUERIES)), denied: false.into() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wake_all(&self, prefix: &str) {
+        self.state().below(prefix).for_each(|waiter| waiter.wake());
+    }
+
+    /// Aborts the query of a prefix if no watch waits for it.
+    fn end_if_unused(&self, prefix: &str) {
+        let mut state = self.state();
+        if state.below(prefix).next().is_none() {
+            state.queries.remove(prefix);
+        }
+    }
+}
+
+impl State {
+    fn below(&self, prefix: &str) -> impl Iterator<Item = &Arc<Waiter>> {
+        let from = self.waiters.range((prefix.to_owned(), 0)..).map(|(_, waiter)| waiter);
+        from.take_while(move |waiter| waiter.prefix.starts_with(prefix))
+    }
+
+    /// Makes sure that a query covers `prefix`. If there are too many, the two most similar ones become one.
+    fn cover(&mut self, shared: &Arc<Shared>, prefix: &str) {
+        // A task ends with the runtime that started it.
+        self.queries.retain(|_, query| !query.task.0.is_finished());
+        if let Some((_, query)) = self.queries.iter().find(|(covered, _)| prefix.starts_with(*covered)) {
+            return query.joined.notify_one();
+        }
+        self.queries.retain(|covered, _| !covered.starts_with(prefix));
+        let joined = Arc::new(Notify::new());
+        let task = tokio::spawn(Arc::clone(shared).serve(prefix.to_owned(), Arc::clone(&joined)));
+        self.queries.insert(prefix.to_owned(), Query { joined, task: Task(task.abort_handle()) });
+        if self.queries.len() > PREFIXES {
+            let pairs = self.queries.keys().zip(self.queries.keys().skip(1));
+            let longest = pairs.map(|(one, other)| common(one, other)).max_by_key(|common| common.len());
+            let longest = longest.unwrap_or_default().to_owned();
+            self.cover(shared, &longest);
+        }
+    }
+}
+
+impl Shared {
+    /// Waits until a range below `prefix` may have changed after the index `seen`, at which it was `empty` or not.
+    pub(crate) async fn until_changed(self: &Arc<Self>, prefix: &str, seen: u64, empty: bool) {
+        let waiter = Arc::new(Waiter { prefix: prefix.to_owned(), empty, seen: seen.into(), woken: Notify::new() });
+        let (_place, limit) = {
+            let mut state = self.queries.state();
+            state.numbers += 1;
+            let id = (prefix.to_owned(), state.numbers);
+            state.waiters.insert(id.clone(), Arc::clone(&waiter));
+            let limit = if self.queries.denied.load(Relaxed) {
+                pace(state.waiters.len()).max(Duration::from_secs(1))
+            } else {
+                state.cover(self, prefix);
+                REFRESH.mul_f64(rand::random_range(1.0..2.0))
+            };
+            (Place(&self.queries, id), limit)
+        };
+        let _ = timeout(limit, waiter.woken.notified()).await;
+    }
+
+    /// Serves the waiters below a prefix until the handle is closed.
+    async fn serve(self: Arc<Self>, prefix: String, joined: Arc<Notify>) {
+        let (mut closed, mut backoff) = (self.gate.subscribe(), backoff());
+        loop {
+            let ended = tokio::select! {
+                biased;
+                _ = closed.wait_for(|closed| *closed) => return,
+                ended = self.follow(&prefix, &joined) => ended,
+            };
+            let denied = ended.as_ref().is_err_and(|error| *error.kind() == ErrorKind::PermissionDenied);
+            self.queries.denied.fetch_or(denied, Relaxed);
+            // Each watch gets the error, or the restored state, by its own read.
+            self.queries.wake_all(&prefix);
+            if denied {
+                return;
+            }
+            backoff.pause_until_closed(&mut closed).await;
+            self.queries.end_if_unused(&prefix);
+        }
+    }
+
+    /// Wakes the waiters whose ranges change. Returns when the store may have been restored.
+    async fn follow(self: &Arc<Self>, prefix: &str, joined: &Notify) -> Result<()> {
+        // Watches often start together, and then this prefix is replaced before it takes a connection.
+        sleep(PACE).await;
+        let mut last = self.listed(prefix, None).await?;
+        loop {
+            self.search(prefix, last).await?;
+            sleep(PACE + self.time_for(last.bytes)).await;
+            let mut query = pin!(self.next_listed(prefix, last.index));
+            let next = loop {
+                tokio::select! {
+                    biased;
+                    next = &mut query => break next?,
+                    () = joined.notified() => self.search(prefix, last).await?,
+                }
+            };
+            let Some(next) = next.filter(|next| next.index >= last.index) else { return Ok(()) };
+            last = next;
+            self.queries.end_if_unused(prefix);
+        }
+    }
+
+    /// Waits for a change above `index`. Returns `None` if the query ends early without one, as at a restore.
+    async fn next_listed(self: &Arc<Self>, prefix: &str, index: u64) -> Result<Option<Listed>> {
+        let Ok(permit) = Arc::clone(&self.queries.permits).try_acquire_owned() else {
+            sleep(POLL).await;
+            return self.listed(prefix, None).await.map(Some);
+        };
+        let (prefix, asked) = (prefix.to_owned(), Instant::now());
+        let next = self.to_its_end(permit, |shared| async move { shared.listed(&prefix, Some(index)).await }).await?;
+        Ok(Some(next).filter(|next| next.index != index || asked.elapsed() >= self.wait))
+    }
+
+    /// Wakes the waiters below `prefix` that may lack a change up to the index of `top`, its list.
+    async fn search(&self, prefix: &str, top: Listed) -> Result<()> {
+        let behind: Vec<_> = self
+            .queries
+            .state()
+            .below(prefix)
+            .filter(|waiter| waiter.seen.load(Relaxed) < top.index)
+            .cloned()
+            .collect();
+        let mut open = narrow(prefix, top, behind.clone());
+        let (mut lists, mut bytes) = (0, 0);
+        while !open.is_empty() {
+            let groups = open.split_off(open.len().saturating_sub(PARALLEL));
+            let replies = try_join_all(groups.iter().map(|(prefix, _)| self.listed(prefix, None))).await?;
+            for ((prefix, waiters), listed) in groups.into_iter().zip(replies) {
+                (lists, bytes) = (lists + 1, bytes + listed.bytes);
+                open.extend(narrow(&prefix, listed, waiters));
+            }
+        }
+        for waiter in behind {
+            waiter.seen.fetch_max(top.index, Relaxed);
+        }
+        sleep(pace(lists).min(Duration::from_secs(1)) + self.time_for(bytes)).await;
+        Ok(())
+    }
+
+    /// Lists a prefix, at once or after a change above an index.
+    async fn listed(&self, prefix: &str, above: Option<u64>) -> Result<Listed> {
+        let path = format!("/v1/kv/{}?keys&separator=/&consistent", encoded(plain_part(prefix)));
+        let request = match above {
+            Some(index) => {
+                Request::get(format!("{path}&index={index}&wait={}ms", self.wait.as_millis())).held(self.wait)
+            }
+            None => Request::get(path),
+        };
+        let reply = self.client.send(&request).await?;
+        self.last_index.saw(reply.index);
+        Ok(Listed { index: reply.index.max(1), empty: reply.status == 404, bytes: reply.body.len() })
+    }
+}
+
+/// Wakes the waiters for which the list of `prefix` decides. Returns those that a longer prefix must decide, in groups
+/// with that prefix. `waiters` are in order.
+fn narrow(prefix: &str, listed: Listed, mut waiters: Vec<Arc<Waiter>>) -> Vec<(String, Vec<Arc<Waiter>>)> {
+    waiters.retain(|waiter| {
+        // The index of an empty list proves nothing: the deletion of a whole tree leaves one tombstone, at its top.
+        let changed = if listed.empty { !waiter.empty } else { listed.index > waiter.seen.load(Relaxed) };
+        let decided = listed.empty || waiter.prefix == prefix;
+        if changed && decided {
+            waiter.wake();
+        }
+        changed && !decided
+    });
+    let next = |waiter: &Waiter| waiter.prefix.strip_prefix(prefix)?.chars().next();
+    let group = |group: &[Arc<Waiter>]| {
+        Some((common(&group.first()?.prefix, &group.last()?.prefix).to_owned(), group.to_vec()))
+    };
+    waiters.chunk_by(|one, other| next(one) == next(other)).filter_map(group).collect()
+}
+
+fn common<'a>(one: &'a str, other: &str) -> &'a str {
+    let same = one.chars().zip(other.chars()).take_while(|(one, other)| one == other);
+    one.get(..same.map(|(char, _)| char.len_utf8()).sum::<usize>()).unwrap_or_default()
+}
+
+fn pace(requests: usize) -> Duration {
+    PACE.saturating_mul(requests.try_into().unwrap_or(u32::MAX))
+}

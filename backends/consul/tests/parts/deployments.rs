@@ -1,0 +1,48 @@
+//! One busy handle on a server with stock limits.
+
+use super::tenants::{Stock, until};
+use super::*;
+use futures_util::future::join_all;
+use kvdb_core::{Event, KvdbExt};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn thousands_of_puts_locks_and_watches_take_at_most_32_connections() {
+    let stock = Stock::start(ConsulSetup::default().default_sessions().durable());
+    let kv = stock.connect("timeout=60s").await;
+    let requests = || stock.proxy().requests("GET", "/v1/") + stock.proxy().requests("PUT", "/v1/");
+    let work = async {
+        let locks = join_all((0..1000).map(async |at| kv.lock(&format!("job{at}")).await.unwrap())).await;
+        let mut watches = join_all((0..1000).map(async |at| kv.watch_key(&format!("k/{at}")).await.unwrap())).await;
+        let began = std::time::Instant::now();
+        join_all((0..5000).map(async |at| kv.put(&format!("k/{at}"), "v").await.unwrap())).await;
+        eprintln!("5,000 puts: {:?}", began.elapsed());
+        for watch in &mut watches {
+            while !matches!(watch.next().await.unwrap().unwrap(), Event::Put(_)) {}
+        }
+        // The locks outlive twice their TTL.
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        let before = requests();
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        let idle = requests() - before;
+        eprintln!("idle: {idle} requests in 20 s, {} connections", stock.proxy().open());
+        assert!(idle < 200, "{idle}");
+        join_all(locks.into_iter().map(async |lock| lock.release().await.unwrap())).await;
+    };
+    let mut most = 0;
+    let observe = async {
+        for _ in 0..3000 {
+            most = most.max(stock.proxy().open());
+            stock.assert_neighbour_is_served();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        () = observe => panic!("the work does not end"),
+    }
+    eprintln!("at most {most} connections");
+    assert!(most <= 32, "{most}");
+    // The session of the locks is kept alive for one more TTL.
+    until(|| stock.proxy().open() <= 1).await;
+}
