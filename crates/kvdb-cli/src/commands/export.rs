@@ -9,7 +9,7 @@ use super::Run;
 use crate::failure::Failure;
 use crate::files::{write_dump, write_tree};
 use crate::key;
-use crate::output::{Output, count_keys};
+use crate::output::{Output, count_keys, note};
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::Context;
@@ -92,6 +92,11 @@ async fn write_to(
     out: Output,
 ) -> Result<(), Failure> {
     let snapshot = kv.snapshot(prefixes).await?;
+    if kv.info().details.iter().any(|(name, _)| *name == "filtered_lists") {
+        note(
+            "the snapshot may be incomplete: the store hides keys that you may not read; ask for the right to read them",
+        );
+    }
     let (path, (keys, bytes)) = match destination {
         Destination::Stdout => {
             let dump = snapshot.serialize().await?;

@@ -2,14 +2,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use kvdb::MemberInfo;
+use kvdb::prelude::*;
+use kvdb::{Error, ErrorKind, MemberInfo};
 use serde_json::json;
 
 use super::Run;
 use super::cluster::{health_table, list_members, member_json};
 use crate::arguments;
 use crate::failure::Failure;
+use crate::output::{Output, note};
 use crate::store::{Context, MissingFile};
+
+const NO_QUORUM: &str = "UNHEALTHY: no quorum; nothing can be written";
 
 /// Print the health of each member of a cluster
 #[derive(Debug, Args)]
@@ -20,7 +24,10 @@ Examples:
   kvdb status --json            one document: healthy, quorum, leader, members
 
 Exits with 0 if the cluster is healthy, and with 1 if a member is not, there is no leader, or there is no quorum. It works \
-without a quorum, except on an etcd with users: there only root can run it, and a login needs a quorum.")]
+without a quorum, except on an etcd with users: there a login needs a quorum.
+
+If you may not list the members, it checks only the quorum, with a read of the key `ready`. Then it exits with 0 if there \
+is a quorum, and `healthy` in JSON is null.")]
 pub(crate) struct Status {
     /// How long a member may take to reply
     #[arg(long, default_value = "2s", value_parser = arguments::duration)]
@@ -43,7 +50,12 @@ impl Run for Status {
     async fn run(self, context: Context) -> Result<(), Failure> {
         context
             .with_store(async |kv, out| {
-                let members = list_members(kv, Some(self.within)).await?;
+                let members = match list_members(kv, Some(self.within)).await {
+                    Err(Failure::Store(denied)) if *denied.kind() == ErrorKind::PermissionDenied => {
+                        return quorum_only(kv, denied, out).await;
+                    }
+                    members => members?,
+                };
                 let health = Health::of(&members);
                 out.print(
                     || {
@@ -62,6 +74,23 @@ impl Run for Status {
     }
 }
 
+/// Prints the status for a user who may not list the members. A linearizable read succeeds only with a quorum.
+async fn quorum_only(kv: &Handle, denied: Error, out: Output) -> Result<(), Failure> {
+    let quorum = match kv.get("ready").await {
+        Ok(_) => true,
+        Err(error) if matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::Timeout) => false,
+        Err(error) if *error.kind() == ErrorKind::PermissionDenied => return Err(denied.into()),
+        Err(error) => return Err(error.into()),
+    };
+    note(denied.message());
+    let text = if quorum { "there is a quorum; the health of the members is unknown" } else { NO_QUORUM };
+    out.print(
+        || json!({ "healthy": (!quorum).then_some(false), "quorum": quorum, "leader": null, "members": [] }),
+        || text.to_owned(),
+    )?;
+    if quorum { Ok(()) } else { Err(Failure::Exit(1)) }
+}
+
 impl<'m> Health<'m> {
     fn of(members: &'m BTreeMap<u64, MemberInfo>) -> Self {
         let leader = members.values().find(|member| member.leader).map(|member| member.id.as_str());
@@ -76,7 +105,7 @@ impl<'m> Health<'m> {
         match self {
             Self { healthy: true, .. } => "healthy",
             Self { quorum: true, .. } => "UNHEALTHY: a member is down; there is a quorum",
-            _ => "UNHEALTHY: no quorum; nothing can be written",
+            _ => NO_QUORUM,
         }
     }
 }
