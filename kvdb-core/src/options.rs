@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -37,7 +38,7 @@ const ALIASES: &[(&str, &str)] = &[
 ];
 
 /// Options with credentials. A store without users refuses them as `Unsupported`.
-const CREDENTIALS: &[&str] = &["username", "password", "password_file", "acl_token"];
+const CREDENTIALS: &[&str] = &["username", "password", "password_file", "acl_token", "acl_token_file"];
 
 /// Options with values that are never shown.
 const SECRETS: &[&str] = &["password", "acl_token"];
@@ -62,6 +63,8 @@ const COMMON: &[&str] =
 #[derive(Clone, Default)]
 pub struct Options {
     map: BTreeMap<String, String>,
+    /// The file from which the password was read.
+    password_file: Option<PathBuf>,
     on_fatal: Option<FatalCallback>,
     on_outage: Option<OutageCallback>,
     /// The callback has received `Began` for an outage in which a connect failed. The next connect with these options
@@ -162,6 +165,25 @@ impl Options {
     #[must_use]
     pub fn password(self, password: &Secret) -> Self {
         self.set("password", password.reveal())
+    }
+
+    /// Replaces the option `password_file` by the password in that file. `kvdb::connect` does this for apps.
+    ///
+    /// # Errors
+    /// `InvalidConfig` if the file cannot be read, or if there is a password, too.
+    pub fn read_password_file(mut self) -> Result<Self> {
+        let Some(path) = self.map.remove("password_file") else { return Ok(self) };
+        if self.get("password").is_some() {
+            return Err(Error::new(ErrorKind::InvalidConfig, "set `password` or `password_file`, not both"));
+        }
+        let password = Secret::from_file(&path)?;
+        Ok(Self { password_file: Some(path.into()), ..self }.password(&password))
+    }
+
+    /// Returns the file that [`Options::read_password_file`] has read. A backend reads it again after a refusal.
+    #[must_use]
+    pub fn password_file(&self) -> Option<&Path> {
+        self.password_file.as_deref()
     }
 
     /// Sets the callback for failures that no call can report, such as a lost lock. By default they are logged.

@@ -7,6 +7,7 @@
 
 mod attempt;
 mod connect;
+mod credential;
 mod endpoint;
 mod error;
 mod feed;
@@ -21,6 +22,7 @@ mod tls;
 
 pub use attempt::{Attempts, SharedError};
 pub use connect::{ConnectError, Connection, Connector, Io, within};
+pub use credential::Credential;
 pub use endpoint::{Endpoint, parse_endpoints, uses_tls};
 pub use error::{Call, Effect, Failure, compacted, future_revision, root_cause};
 pub use feed::{Batches, Source, backoff, feed};

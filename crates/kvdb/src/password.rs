@@ -1,6 +1,6 @@
 //! Passwords that are not visible in a list of processes.
 
-use kvdb_core::{Error, ErrorKind, Options, Result, Secret};
+use kvdb_core::{Options, Result, Secret};
 
 /// The environment variable with the password of a user without one.
 const VARIABLE: &str = "KVDB_PASSWORD";
@@ -14,19 +14,8 @@ pub(crate) fn fill(options: Options) -> Result<Options> {
 }
 
 fn fill_from(options: Options, variable: impl FnOnce() -> Option<String>) -> Result<Options> {
-    let present = options.get("password").is_some();
-    if let Some(path) = options.get("password_file") {
-        if present {
-            return Err(Error::new(ErrorKind::InvalidConfig, "set `password` or `password_file`, not both"));
-        }
-        let text = std::fs::read_to_string(path).map_err(|error| {
-            let shown = path.escape_debug();
-            Error::new(ErrorKind::InvalidConfig, format!("cannot read the password file `{shown}`: {error}"))
-        })?;
-        let password = Secret::new(text.trim_end_matches(['\r', '\n']));
-        return Ok(options.without("password_file").password(&password));
-    }
-    if present || options.get("username").is_none() {
+    let options = options.read_password_file()?;
+    if options.get("password").is_some() || options.get("username").is_none() {
         return Ok(options);
     }
     Ok(match variable() {
@@ -37,6 +26,8 @@ fn fill_from(options: Options, variable: impl FnOnce() -> Option<String>) -> Res
 
 #[cfg(test)]
 mod tests {
+    use kvdb_core::ErrorKind;
+
     use super::*;
 
     #[test]

@@ -284,6 +284,8 @@ pub struct MemberInfo {
     pub revision: Revision,
     /// How long it took to reply, including the connection. `None` if it did not reply.
     pub latency: Option<Duration>,
+    /// The alarms that it reports, such as `NOSPACE` on etcd.
+    pub alarms: Vec<String>,
 }
 
 #[cfg(test)]

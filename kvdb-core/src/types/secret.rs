@@ -1,4 +1,7 @@
 use std::fmt;
+use std::path::Path;
+
+use crate::{Error, ErrorKind, Result};
 
 /// A text that is never shown by `Debug`, logs or errors.
 ///
@@ -16,6 +19,19 @@ impl Secret {
     #[must_use]
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
+    }
+
+    /// Reads a password or token from a file. Line breaks at its end are ignored.
+    ///
+    /// # Errors
+    /// `InvalidConfig` if the file cannot be read.
+    pub fn from_file(path: impl AsRef<Path>) -> Result<Self> {
+        let text = std::fs::read_to_string(&path).map_err(|error| {
+            let path = path.as_ref().to_string_lossy();
+            let message = format!("cannot read the token or password file `{}`: {error}", path.escape_debug());
+            Error::new(ErrorKind::InvalidConfig, message)
+        })?;
+        Ok(Self::new(text.trim_end_matches(['\r', '\n'])))
     }
 
     /// Returns the text.
