@@ -23,6 +23,8 @@ const TESTS: &[(&str, Run)] = &[
     ("12.1 new watches wait until no-quorum is gone", |on| Box::pin(table::watches_wait(on))),
     ("12.2 auto refuses calls when the quorum is lost, until a probe succeeds", |on| Box::pin(auto::lost_quorum(on))),
     ("12.2 auto refuses calls when the store is out of reach for too long", |on| Box::pin(auto::out_of_reach(on))),
+    ("12.2 auto counts from the start of a call, also if it never returns", |on| Box::pin(auto::unfinished_call(on))),
+    ("12.2 auto does not take the wait for a lock for an outage", |on| Box::pin(auto::long_wait(on))),
     ("12.2 any reply of the store restarts the time of auto", |on| Box::pin(auto::reply_in_between(on))),
     ("12.2 auto counts only calls that were sent to the store", |on| Box::pin(auto::only_what_was_asked(on))),
     ("12.2 auto does not count failures of an earlier outage", |on| Box::pin(auto::forgets_the_outage(on))),

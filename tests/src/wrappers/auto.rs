@@ -212,3 +212,25 @@ pub(super) async fn forgets_the_outage(on: On) -> Proof {
     expect_kind(kv.put("a/_kvdb/b", "1").await, &ErrorKind::InvalidArgument)?;
     Ok(())
 }
+
+pub(super) async fn unfinished_call(on: On) -> Proof {
+    let (kv, network) = open(&on).await?;
+    network.set(State::Silent);
+    let began = Instant::now();
+    eventually("calls are refused", async || {
+        let dropped = tokio::time::timeout(Duration::from_millis(10), kv.get("k").timeout(LONG)).await;
+        Ok(matches!(dropped, Ok(Err(error)) if error == ErrorKind::NoQuorum))
+    })
+    .await?;
+    ensure!(began.elapsed() >= UNREACHABLE, "up after {:?} of {UNREACHABLE:?}", began.elapsed());
+    recovers(&kv, &network).await
+}
+
+pub(super) async fn long_wait(on: On) -> Proof {
+    let (kv, _network) = open(&on).await?;
+    let _held = kv.lock("job").timeout(LONG).await?;
+    let waited = tokio::time::timeout(UNREACHABLE * 3 / 2, kv.lock("job").timeout(LONG)).await;
+    ensure!(waited.is_err(), "the wait has ended: {waited:?}");
+    kv.get("k").timeout(LONG).await?;
+    Ok(())
+}

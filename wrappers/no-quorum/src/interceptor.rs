@@ -4,7 +4,7 @@ use kvdb_core::Operation::{self, Close, LeaseKeepAlive, LeaseRevoke, Snapshot, U
 use kvdb_core::wrapper::{Before, Call, End, Interceptor, Placement, WrapperFactory};
 use kvdb_core::{Error, ErrorKind, Kvdb, KvdbExt, Result};
 use std::{sync::Arc, sync::Weak, time::Duration};
-use tokio::{runtime::Handle, sync::watch, time::Instant};
+use tokio::{runtime::Handle, sync::watch, task::AbortHandle, time::Instant};
 
 /// Registers this wrapper.
 pub static FACTORY: WrapperFactory = WrapperFactory {
@@ -18,7 +18,7 @@ kvdb_core::inventory::submit! { kvdb_core::wrapper::WrapperRegistration(&FACTORY
 /// Whether calls are refused.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
-    /// Calls pass. With `auto`, the time since which the store has been out of reach.
+    /// Calls pass. With `auto`, the start of the first call after the last reply.
     Passing(Option<Instant>),
     Refusing,
     /// The wrapper was removed, or the handle closed. It never refuses calls again.
@@ -29,9 +29,14 @@ enum State {
 #[derive(Debug)]
 pub struct NoQuorum {
     state: watch::Sender<State>,
-    config: NoQuorumConfig,
-    base: Weak<dyn Kvdb>,
-    auto: Option<Handle>,
+    /// The task of [`supervise`].
+    auto: Option<AbortHandle>,
+}
+
+impl Drop for NoQuorum {
+    fn drop(&mut self) {
+        self.auto.iter().for_each(AbortHandle::abort);
+    }
 }
 
 impl NoQuorum {
@@ -45,7 +50,8 @@ impl NoQuorum {
             Error::new(ErrorKind::InvalidConfig, "`auto` needs a tokio runtime for its probes").with_source(source)
         })?;
         let state = watch::Sender::new(if config.auto { State::Passing(None) } else { State::Refusing });
-        Ok(Self { state, config: config.clone(), base: Arc::downgrade(base), auto })
+        let task = supervise(Arc::downgrade(base), config.clone(), state.clone());
+        Ok(Self { state, auto: auto.map(|runtime| runtime.spawn(task).abort_handle()) })
     }
 }
 
@@ -84,6 +90,8 @@ impl Interceptor for NoQuorum {
             // Watches that wait must end, and from now on the store itself refuses calls.
             self.removed();
         }
+        // The time counts from here, because the call may take its whole timeout or be dropped.
+        change(&self.state, State::Passing(None), State::Passing(Some(Instant::now())));
         match call.operation {
             _ if *self.state.borrow() != State::Refusing || passes(call) => Before::Go(()),
             Watch => Before::Wait(Box::pin(async {
@@ -94,19 +102,7 @@ impl Interceptor for NoQuorum {
     }
 
     fn after(&self, (): (), call: &Call<'_>, end: &End<'_>) {
-        let (Some(runtime), Some(reached)) = (&self.auto, reached(call.operation, end.error)) else { return };
-        let lost = end.error.is_some_and(|error| *error.kind() == ErrorKind::NoQuorum);
-        let refuses = self.state.send_if_modified(|state| {
-            let State::Passing(since) = state else { return false };
-            *since = if reached { None } else { since.or_else(|| Some(Instant::now())) };
-            let refuses = lost || since.is_some_and(|since| since.elapsed() >= self.config.unreachable);
-            *state = if refuses { State::Refusing } else { *state };
-            refuses
-        });
-        if refuses {
-            tracing::warn!(target: "kvdb::no_quorum", "the store is out of reach: calls are refused until it is back");
-            runtime.spawn(probe(self.base.clone(), self.config.probe, self.state.clone()));
-        }
+        record(&self.state, call.operation, end.error);
     }
 
     fn removed(&self) {
@@ -114,15 +110,80 @@ impl Interceptor for NoQuorum {
     }
 }
 
-/// Probes the store until it replies, then lets calls pass. Ends with the handle, or when the wrapper is removed.
-async fn probe(base: Weak<dyn Kvdb>, pause: Duration, state: watch::Sender<State>) {
-    while *state.borrow() == State::Refusing {
-        tokio::time::sleep(pause).await;
-        let Some(kvdb) = base.upgrade() else { return };
-        let reply = kvdb.get("no-quorum-probe").timeout(pause.max(Duration::from_millis(100))).await;
-        if reached(Operation::Get, reply.as_ref().err()) != Some(false) {
-            state.send_modify(|state| *state = if *state == State::Removed { *state } else { State::Passing(None) });
-            tracing::info!(target: "kvdb::no_quorum", "the store is back");
+/// Changes the state unless it differs from `from` by now.
+fn change(state: &watch::Sender<State>, from: State, to: State) {
+    state.send_if_modified(|state| {
+        let changes = *state == from;
+        *state = if changes { to } else { *state };
+        changes
+    });
+}
+
+/// Takes the result of a call into account while calls pass.
+fn record(state: &watch::Sender<State>, operation: Operation, error: Option<&Error>) {
+    let Some(reached) = reached(operation, error) else { return };
+    state.send_if_modified(|state| {
+        let State::Passing(since) = *state else { return false };
+        *state = match error {
+            _ if reached => State::Passing(None),
+            Some(error) if *error == ErrorKind::NoQuorum => State::Refusing,
+            _ => State::Passing(since.or_else(|| Some(Instant::now()))),
+        };
+        !reached
+    });
+}
+
+/// Probes the store while calls get no reply, and starts and ends the refusals. A call can also wait on a healthy store, for
+/// example for a lock: then the probe gets a reply. Ends with the handle, or when the wrapper is removed.
+async fn supervise(base: Weak<dyn Kvdb>, config: NoQuorumConfig, state: watch::Sender<State>) -> Option<()> {
+    const SHORTEST: Duration = Duration::from_millis(100);
+    let replies = async |timeout: Duration| {
+        let reply = base.upgrade()?.get("no-quorum-probe").timeout(timeout.max(SHORTEST)).await;
+        Some(reached(Operation::Get, reply.as_ref().err()) != Some(false))
+    };
+    let mut states = state.subscribe();
+    loop {
+        let seen = *states.borrow_and_update();
+        match seen {
+            State::Passing(Some(since)) => {
+                // Most calls return during this pause, and need no probe.
+                tokio::time::sleep(config.probe.min(config.unreachable / 2).saturating_sub(since.elapsed())).await;
+                let left = || config.unreachable.saturating_sub(since.elapsed());
+                let verdict = async {
+                    while !replies(left()).await? {
+                        if left().is_zero() {
+                            return Some(State::Refusing);
+                        }
+                        tokio::time::sleep(left().min(config.probe)).await;
+                    }
+                    Some(State::Passing(None))
+                };
+                tokio::select! {
+                    biased;
+                    () = async { drop(states.wait_for(|state| *state != seen).await) } => {}
+                    verdict = verdict => change(&state, seen, verdict?),
+                }
+            }
+            State::Refusing => {
+                tracing::warn!(target: "kvdb::no_quorum", "the store is out of reach: calls are refused until it is back");
+                loop {
+                    tokio::time::sleep(config.probe).await;
+                    if *state.borrow() == State::Removed {
+                        return None;
+                    }
+                    if replies(config.probe).await? {
+                        break;
+                    }
+                }
+                change(&state, seen, State::Passing(None));
+                tracing::info!(target: "kvdb::no_quorum", "the store is back");
+            }
+            State::Passing(None) => {
+                states.changed().await.ok()?;
+                // Otherwise every quick call would wake this task.
+                tokio::time::sleep(SHORTEST.min(config.probe)).await;
+            }
+            State::Removed => return None,
         }
     }
 }
