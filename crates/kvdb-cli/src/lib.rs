@@ -16,6 +16,7 @@ mod file_owner;
 mod files;
 mod job;
 mod key;
+mod notices;
 mod outage;
 mod output;
 mod owned_key;

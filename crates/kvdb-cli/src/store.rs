@@ -10,7 +10,7 @@ use kvdb::{Error, ErrorKind, Handle, Kvdb as _, ListOptions, Operation, Options,
 use crate::failure::Failure;
 use crate::output::{Output, note};
 use crate::slashes::{self, Subject};
-use crate::{file_owner, outage};
+use crate::{file_owner, notices, outage};
 
 /// The store if neither `--store` nor KVDB_URL names one.
 const DEFAULT_STORE: &str = "redb:kvdb.redb";
@@ -89,10 +89,14 @@ fn file_owner(uri: &str) -> String {
 
 /// Whether the store is a file.
 pub(crate) fn is_file(uri: &str) -> bool {
+    is_backend(uri, "redb")
+}
+
+fn is_backend(uri: &str, wanted: &str) -> bool {
     let name = uri.split(':').next().unwrap_or_default();
     kvdb::backends()
         .iter()
-        .any(|backend| backend.name == "redb" && (backend.name == name || backend.aliases.contains(&name)))
+        .any(|backend| backend.name == wanted && (backend.name == name || backend.aliases.contains(&name)))
 }
 
 /// Whether a URI sets this option.
@@ -160,6 +164,11 @@ impl Context {
                 return Err(twice("timeout"));
             }
             options = options.timeout(timeout);
+        }
+        notices::report(self.out);
+        if is_backend(uri, "postgres") && !has_option(uri, "create") {
+            // A command that only reads creates nothing.
+            options = options.set("create", "on-write");
         }
         Ok(options)
     }

@@ -20,7 +20,10 @@ fn main() -> ExitCode {
     for store in kvdb_tests::stores().plain {
         match store.name() {
             "redb" => tests.extend(files::tests().into_iter().chain(formats::tests())),
-            "postgres" => tests.extend(each("postgres.sql", "opens whole [postgres]", postgres::opens_whole)),
+            "postgres" => {
+                tests.extend(each("postgres.sql", "opens whole [postgres]", postgres::opens_whole));
+                tests.push(test("reads of a missing store create nothing [postgres]", postgres::reads_create_nothing));
+            }
             _ => {}
         }
     }

@@ -29,7 +29,31 @@ pub(crate) fn opens_whole(name: &str) {
     // psql may run as another user.
     fs::set_permissions(&script, Permissions::from_mode(0o644)).unwrap();
     server.psql(0, "postgres", &format!("\\i '{}'", script.path().display())).unwrap();
+    store(&server, "").assert_whole(name);
+    assert_eq!(server.psql(0, "postgres", "SELECT kvdb.kvdb_level(), version FROM kvdb.hello()").unwrap(), "2|1");
+}
+
+/// The release created the store for these commands. Their results stay those of an empty store.
+pub(crate) fn reads_create_nothing() {
+    let server = Postgres::start(PostgresSetup::default().config("wal_level = logical")).unwrap();
+    let sql = |text| server.psql(0, "postgres", text).unwrap();
+    sql("CREATE PUBLICATION everything FOR ALL TABLES");
+    let results = || {
+        ["ls", "tree", "get a", "history a", "snapshot", "del a", "lease revoke 5", "status"]
+            .map(|line| store(&server, "").try_run(&line.split(' ').collect::<Vec<_>>()))
+    };
+    let missing = results();
+    assert_eq!(sql("SELECT to_regnamespace('kvdb')"), "");
+    for (options, command) in [("&create=true", &["ls"][..]), ("&schema=other", &["put", "a", "1"])] {
+        let created = store(&server, options).try_run(command);
+        let warned = String::from_utf8_lossy(&created.stderr).contains("warning: the publication `everything`");
+        assert!(created.status.success() && warned, "{created:?}");
+    }
+    assert_eq!(missing, results());
+}
+
+fn store(server: &Postgres, options: &str) -> Store {
     let endpoint = &server.cluster.endpoints()[0];
     let address = endpoint.rsplit("://").next().unwrap();
-    Store::at(format!("postgres://{address}?database=postgres&username={}", Postgres::OWNER.0)).assert_whole(name);
+    Store::at(format!("postgres://{address}?database=postgres&username={}{options}", Postgres::OWNER.0))
 }
