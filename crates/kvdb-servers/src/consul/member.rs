@@ -18,13 +18,14 @@ pub(super) struct Ports {
     pub(super) https: u16,
     pub(super) serf: u16,
     pub(super) server: u16,
+    pub(super) wan: u16,
 }
 
 impl Ports {
     pub(super) fn free() -> io::Result<Self> {
-        let [http, https, serf, server] =
-            <[u16; 4]>::try_from(ports::free(4)?).map_err(|_| io::Error::other("no free ports"))?;
-        Ok(Self { http, https, serf, server })
+        let [http, https, serf, server, wan] =
+            <[u16; 5]>::try_from(ports::free(5)?).map_err(|_| io::Error::other("no free ports"))?;
+        Ok(Self { http, https, serf, server, wan })
     }
 }
 
@@ -52,7 +53,7 @@ impl Plan<'_> {
             "-dns-port=-1".to_owned(),
             "-grpc-port=-1".to_owned(),
             format!("-serf-lan-port={}", ports.serf),
-            "-serf-wan-port=-1".to_owned(),
+            format!("-serf-wan-port={}", if self.setup.wan { i32::from(ports.wan) } else { -1 }),
             format!("-server-port={}", ports.server),
             format!("-config-file={}", config.display()),
             "-log-level=warn".to_owned(),
@@ -60,8 +61,10 @@ impl Plan<'_> {
         if self.setup.in_memory() {
             args.push("-dev".to_owned());
         } else {
-            args.push("-server".to_owned());
-            args.push(format!("-bootstrap-expect={}", common.nodes));
+            if self.setup.servers.is_empty() {
+                args.push("-server".to_owned());
+                args.push(format!("-bootstrap-expect={}", common.nodes));
+            }
             args.push(format!("-data-dir={}", self.dir.join(&name).display()));
             args.push("-retry-interval=200ms".to_owned());
             args.extend(self.join.iter().map(|serf| format!("-retry-join=127.0.0.1:{serf}")));
@@ -77,7 +80,7 @@ impl Plan<'_> {
             args,
             client,
             admin: ports.http,
-            listens: vec![ports.http, ports.https, ports.serf, ports.server],
+            listens: vec![ports.http, ports.https, ports.serf, ports.server, ports.wan],
             probe: Box::new(move |member| {
                 makes_session(member.admin, token.as_deref()).is_ok_and(|made| made) && member.owns_its_ports()
             }),

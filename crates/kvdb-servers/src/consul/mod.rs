@@ -3,6 +3,7 @@
 mod acl;
 mod member;
 mod setup;
+mod topology;
 
 pub use setup::ConsulSetup;
 
@@ -42,7 +43,11 @@ impl Consul {
         let token = setup.acl.then(acl::uuid);
         cluster.login.extend(token.iter().map(|token| ("acl_token", token.clone())));
         let ports = (0..setup.common.nodes).map(|_| Ports::free()).collect::<io::Result<Vec<_>>>()?;
-        let join: Vec<u16> = ports.iter().map(|ports| ports.serf).collect();
+        let join: Vec<u16> = if setup.servers.is_empty() {
+            ports.iter().map(|ports| ports.serf).collect()
+        } else {
+            setup.servers.clone()
+        };
         let plan =
             Plan { setup, dir: cluster.dir.path(), certs: cluster.certs(), token: token.as_deref(), join: &join };
         let name: u64 = rand::random();

@@ -16,11 +16,23 @@ pub struct ConsulSetup {
     pub(super) default_sessions: bool,
     pub(super) acl: bool,
     pub(super) config: Value,
+    /// Whether other datacenters can join.
+    pub(super) wan: bool,
+    /// For a client agent, the serf ports of its servers.
+    pub(super) servers: Vec<u16>,
 }
 
 impl Default for ConsulSetup {
     fn default() -> Self {
-        Self { common: Common::default(), durable: false, default_sessions: false, acl: false, config: json!({}) }
+        Self {
+            common: Common::default(),
+            durable: false,
+            default_sessions: false,
+            acl: false,
+            config: json!({}),
+            wan: false,
+            servers: Vec::new(),
+        }
     }
 }
 
@@ -56,7 +68,7 @@ impl ConsulSetup {
     }
 
     pub(super) fn in_memory(&self) -> bool {
-        self.common.nodes == 1 && !self.durable
+        self.common.nodes == 1 && !self.durable && self.servers.is_empty()
     }
 
     /// The configuration file of one server.
