@@ -1,7 +1,9 @@
 //! etcd: one node or a cluster.
 
 mod ctl;
+mod grpc_proxy;
 mod member;
+mod restore;
 mod setup;
 mod spare;
 
