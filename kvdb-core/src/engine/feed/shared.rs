@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use tokio::sync::broadcast;
 use tokio::task::AbortHandle;
@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 use super::resume::{ResumingFeed, Step, revision_of};
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
-use crate::{Capabilities, Change, Changes, Entry, Error, KeyRange, Result, Revision, WatchSpec};
+use crate::{Capabilities, Change, Changes, Entry, Error, ErrorKind, KeyRange, Result, Revision, WatchSpec};
 
 /// How many steps the slowest watch may be behind before it has to catch up by itself (contract 7.11). All watches share
 /// the steps.
@@ -62,6 +62,8 @@ struct SharedFeed {
 struct Channel {
     position: Mutex<Position>,
     messages: broadcast::Sender<Arc<Message>>,
+    /// The error that ended the feed, if the store was restored. A watch that is behind never gets it as a message.
+    restored: OnceLock<Error>,
 }
 
 #[derive(Clone, Copy)]
@@ -81,6 +83,11 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
+    /// The error that ended the feed, if the store was restored. Its revisions may stand for other changes now.
+    pub(super) fn restored(&self) -> Option<Error> {
+        self.feed.channel.restored.get().map(Error::duplicate)
+    }
+
     /// The last revision at which the range is known to be the same as at `revision`. If nothing has changed in it for
     /// long, the store's history may reach back only to that one.
     pub(super) fn unchanged_since(&self, revision: Revision) -> Revision {
@@ -118,7 +125,12 @@ impl Channel {
             }
             Message::Step(step) => position.revision = position.revision.max(revision_of(&step.changes)),
             Message::Large { revision, .. } => position.revision = position.revision.max(*revision),
-            Message::End(_) => position.ended = true,
+            Message::End(error) => {
+                position.ended = true;
+                if matches!(error.kind(), ErrorKind::FutureRevision { .. }) {
+                    self.restored.get_or_init(|| error.duplicate());
+                }
+            }
         }
         // It fails without subscriptions; the task is then about to end.
         let _ = self.messages.send(Arc::new(message));
@@ -200,6 +212,7 @@ impl Watches {
         let channel = Arc::new(Channel {
             position: Mutex::new(Position { revision: position, ended: false, quiet: Default::default() }),
             messages: broadcast::Sender::new(backlog),
+            restored: OnceLock::new(),
         });
         let messages = channel.messages.subscribe();
         let has_history = self.core.has(Capabilities::WATCH_RESUME);

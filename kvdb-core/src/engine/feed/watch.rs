@@ -1,6 +1,6 @@
 //! What users watch: where a watch starts, which events it delivers, and how it catches up after falling behind.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use crate::engine::core::key_inside;
 use crate::engine::deadline::{Deadline, may_pass};
 use crate::types::Attachment;
 use crate::{
-    Capabilities, Changes, Entry, Error, ErrorKind, Event, Key, KeyRange, KvAction, OnGap, Operation, Page, Read,
-    Result, Revision, Scan, Snapshot, Target, WatchSpec,
+    Capabilities, Change, Changes, Entry, Error, ErrorKind, Event, Key, KeyRange, KvAction, OnGap, Operation, Page,
+    Read, Result, Revision, Scan, Snapshot, Target, WatchSpec,
 };
 
 /// Options of a watch.
@@ -559,9 +559,7 @@ impl Reader {
                     Recovery::Gap(error) => match *error.kind() {
                         ErrorKind::Compacted { oldest } => self.resync(oldest).await,
                         // The store was restored to a state before `delivered`.
-                        ErrorKind::FutureRevision { current } if self.on_gap == OnGap::Resync => {
-                            self.resync(current).await
-                        }
+                        ErrorKind::FutureRevision { .. } => self.resync_restored(error.duplicate()).await,
                         _ => return Err(error.duplicate()),
                     },
                 };
@@ -577,6 +575,9 @@ impl Reader {
 
     /// Subscribes again, and reads what lies between from the history or from the present state.
     async fn catch_up(&mut self) -> Result<()> {
+        if let Some(error) = self.subscription.as_ref().and_then(Subscription::restored).filter(|_| self.has_history) {
+            return self.resync_restored(error).await;
+        }
         if let Some(shared) = &self.subscription {
             self.delivered = shared.unchanged_since(self.delivered);
         }
@@ -607,14 +608,45 @@ impl Reader {
         if self.on_gap == OnGap::Fail {
             return Err(compacted(oldest));
         }
+        let (present, revision) = self.subscribe_at_present().await?;
+        let first = self.deliver(&Changes::Resync { revision, present }, self.delivered)?;
+        self.queue.extend(first);
+        Ok(())
+    }
+
+    /// Does the same after a restore. It delivers every key, because a known revision may have another value now.
+    async fn resync_restored(&mut self, error: Error) -> Result<()> {
+        if self.on_gap == OnGap::Fail {
+            return Err(error);
+        }
+        let (present, revision) = self.subscribe_at_present().await?;
+        let mut changes = self.known.as_mut().map(|known| known.differences(&present, revision)).unwrap_or_default();
+        let written = |change: &Change| match change {
+            Change::Put { entry, .. } => Some(entry.key.clone()),
+            Change::Delete { .. } => None,
+        };
+        let written: HashSet<Key> = changes.iter().filter_map(written).collect();
+        let others = present.into_iter().filter(|entry| !written.contains(&entry.key));
+        changes.extend(others.map(|entry| Change::Put { entry, previous: None }));
+        changes.sort_by_key(|change| match change {
+            Change::Put { entry, .. } => entry.modified,
+            Change::Delete { .. } => Revision::MAX,
+        });
+        (self.delivered, self.begins) = (revision, Revision::ZERO);
+        let core = &self.watches.core;
+        self.queue.extend(changes.iter().filter_map(|change| core.event(change, revision, self.previous)));
+        self.queue.push_back(Event::Resynced { revision, complete: false });
+        Ok(())
+    }
+
+    /// Subscribes again, and returns the present state.
+    async fn subscribe_at_present(&mut self) -> Result<(Vec<Entry>, Revision)> {
         let core = Arc::clone(&self.watches.core);
         let (subscription, _) = self.watches.subscribe(&self.range, self.previous, &mut core.deadline(None)).await?;
         let (present, revision) = core.present(&self.range, core.deadline(None)).await?;
         self.subscription = Some(subscription);
         self.own = None;
-        let first = self.deliver(&Changes::Resync { revision, present }, self.delivered)?;
-        self.queue.extend(first);
-        Ok(())
+        Ok((present, revision))
     }
 
     /// Continues a broken list behind its last page, if the store still has that revision.
