@@ -65,7 +65,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A handle of an etcd cluster.
 ///
-/// Every verb is one round trip. Only the connection and the TTLs of leases are kept in memory.
+/// Every verb is one round trip. No read is served from memory.
 #[derive(Debug)]
 pub struct EtcdBackend {
     pub(crate) shared: Arc<Shared>,
@@ -77,6 +77,7 @@ pub(crate) struct Shared {
     client: RwLock<Option<Arc<Client>>>,
     closed: signal::Sender<bool>,
     leases: Leases,
+    pub(crate) broken: watch::Broken,
     interval: Duration,
 }
 
@@ -117,6 +118,7 @@ impl EtcdBackend {
             client: RwLock::new(Some(Arc::new(client))),
             closed: signal::Sender::new(false),
             leases: Leases::default(),
+            broken: watch::Broken::default(),
             interval: config.watch_progress_interval.min(INTERVAL_MAX),
         };
         Ok(Self { shared: Arc::new(shared) })
@@ -156,11 +158,11 @@ impl Backend for EtcdBackend {
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
-        self.shared.leases.keep_alive(&*self.shared.client()?, lease).await
+        lease::keep_alive(&*self.shared.client()?, lease).await
     }
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        self.shared.leases.revoke(&*self.shared.client()?, lease).await
+        lease::revoke(&*self.shared.client()?, lease).await
     }
 
     async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {

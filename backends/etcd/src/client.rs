@@ -1,17 +1,20 @@
 //! The connection to a cluster.
 
+use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{AuthClient, ClusterClient, ConnectOptions, KvClient, LeaseClient, MaintenanceClient, WatchClient};
-use kvdb_core::options::Secret;
+use etcd_client::{AuthClient, Channel, ClusterClient, KvClient, LeaseClient, MaintenanceClient, WatchClient};
 use kvdb_core::{Error, ErrorKind, Result, Retry};
-use kvdb_net::{Call, Connector, Endpoint, parse_endpoints, uses_tls};
+use kvdb_net::{Call, Connector, Credential, Endpoint, parse_endpoints, uses_tls};
 use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+use tonic::client::Grpc;
 
 use crate::config::EtcdConfig;
 use crate::connection::ConnectionOptions;
-use crate::error::error;
+use crate::error::{error, messages};
+use crate::login::Login;
 use crate::router::Router;
 
 /// etcd's port for clients.
@@ -29,7 +32,7 @@ pub(crate) struct Client {
 struct Access {
     tls: bool,
     connection: Arc<ConnectionOptions>,
-    user: Option<(String, Secret)>,
+    user: Option<Arc<Login>>,
     timeout: Duration,
 }
 
@@ -96,12 +99,21 @@ impl Client {
         self.access.client(&Router::new(endpoints, Arc::clone(&self.access.connection))).await
     }
 
-    /// Authenticates again, which streams need. Calls do this by themselves. Without a user it does nothing.
-    ///
-    /// # Errors
-    /// `Unauthenticated`; `Unavailable` if no member could be reached.
-    pub(crate) async fn authenticate(&self) -> Result<()> {
-        self.inner.refresh_token().await.map_err(|source| error(Call::Read, source))
+    /// For calls whose replies etcd's client does not return.
+    pub(crate) fn grpc(&self) -> Grpc<Channel> {
+        Grpc::new(self.access.channel(&self.router))
+    }
+
+    /// Opens a stream, and once more with a new token if the token is refused. Other calls do this by themselves.
+    pub(crate) async fn stream<T, F: Future<Output = Result<T>>>(&self, open: impl Fn() -> F) -> Result<T> {
+        let Some(login) = &self.access.user else { return open().await };
+        let token = login.token();
+        match open().await {
+            Err(failed) if needs_token(&failed) => {}
+            opened => return opened,
+        }
+        Box::pin(login.renew(&self.router, token)).await.map_err(|source| error(Call::Read, source))?;
+        open().await
     }
 
     /// The endpoints that calls go to, with scheme and port.
@@ -141,7 +153,8 @@ impl Access {
             keep_alive_timeout: config.keep_alive_timeout,
         });
         let user = kvdb_net::user(config.username.as_deref(), config.password.as_ref())?;
-        let user = user.map(|(name, password)| (name.to_owned(), password.clone()));
+        let user = user
+            .map(|(name, password)| Login::new(name, Credential::new(password.clone(), config.password_file.clone())));
         Ok((Self { tls, connection, user, timeout: config.timeout }, parsed))
     }
 
@@ -154,7 +167,12 @@ impl Access {
         let deadline = Instant::now() + self.timeout;
         let (mut backoff, mut last) = (kvdb_net::backoff(), None);
         loop {
-            let client = etcd_client::Client::from_channel(router.channel(), Some(self.options()));
+            let client = async {
+                if let Some(login) = self.user.as_ref().filter(|login| login.token().is_none()) {
+                    login.renew(router, None).await?;
+                }
+                etcd_client::Client::from_channel(self.channel(router), None).await
+            };
             let failed = match timeout_at(deadline, client).await {
                 Ok(Ok(client)) => return Ok(client),
                 Ok(Err(source)) => error(Call::Read, source),
@@ -167,14 +185,14 @@ impl Access {
         }
     }
 
-    fn options(&self) -> ConnectOptions {
-        match &self.user {
-            None => ConnectOptions::new(),
-            Some((name, password)) => {
-                ConnectOptions::new().with_user(name, password.reveal()).with_auto_token_refresh(true)
-            }
-        }
+    fn channel(&self, router: &Router) -> Channel {
+        self.user.as_ref().map_or_else(|| router.channel(), |login| login.channel(router))
     }
+}
+
+fn needs_token(failed: &Error) -> bool {
+    let status = failed.source().and_then(|source| source.downcast_ref::<Status>());
+    status.is_some_and(|status| messages::needs_token(status.message()))
 }
 
 /// Returns the error of a cluster that does not reply.

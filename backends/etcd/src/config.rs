@@ -1,4 +1,4 @@
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvdb_core::options::{Secret, duration};
@@ -53,6 +53,9 @@ pub struct EtcdConfig {
     /// The option `timeout`, which every store has. It limits authenticating and asking for the version.
     #[serde(skip)]
     pub(crate) timeout: Duration,
+    /// The file from which `password` was read.
+    #[serde(skip)]
+    pub(crate) password_file: Option<PathBuf>,
 }
 
 impl Default for EtcdConfig {
@@ -74,6 +77,7 @@ impl Default for EtcdConfig {
             keep_alive_timeout: Duration::from_secs(2),
             watch_progress_interval: Duration::from_secs(5),
             timeout: Duration::from_secs(10),
+            password_file: None,
         }
     }
 }
@@ -86,6 +90,7 @@ impl EtcdConfig {
     pub(crate) fn read(options: &Options) -> Result<Self> {
         let mut config: Self = options.backend_config()?;
         config.timeout = kvdb_net::timeout(options, config.timeout)?;
+        config.password_file = options.password_file().map(Path::to_owned);
         Ok(config)
     }
 

@@ -6,6 +6,7 @@
 //! If the client and the server do not accept each other's certificates, the error is `Unauthenticated`, as on every
 //! store, and the call is not repeated.
 
+pub(crate) mod foreign;
 pub(crate) mod messages;
 
 use std::error::Error as _;

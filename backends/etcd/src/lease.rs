@@ -1,43 +1,39 @@
 //! Leases. A grant, a keep-alive and a read of a lease are safe to repeat: an unused lease expires by itself.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcd_client::LeaseTimeToLiveOptions;
+use etcd_client::proto::{PbLeaseKeepAliveResponse, PbLeaseStatus};
+use futures_util::stream;
+use http::uri::PathAndQuery;
 use kvdb_core::{Error, ErrorKind, Key, LeaseId, LeaseInfo, Result};
 use kvdb_net::Call;
+use tokio::sync::mpsc;
+use tonic::Request;
+use tonic_prost::ProstCodec;
 
 use crate::client::Client;
 use crate::convert::{lease_number, no_lease};
-use crate::error::error;
+use crate::error::{error, status_error};
+use crate::router::KEEP_ALIVE;
 
-/// How many leases' TTLs are remembered. With more, all are forgotten and read again.
-const REMEMBERED: usize = 1024;
-
-/// The TTLs that this handle knows.
+/// What this handle knows about TTLs.
 #[derive(Debug)]
 pub(crate) struct Leases {
     /// The shortest TTL that the server is known to grant, in seconds.
     shortest: AtomicU64,
-    /// The TTLs of leases that were kept alive. The TTL of a lease never changes.
-    known: Mutex<HashMap<i64, Duration>>,
 }
 
 impl Default for Leases {
     fn default() -> Self {
-        Self { shortest: AtomicU64::new(1), known: Mutex::default() }
+        Self { shortest: AtomicU64::new(1) }
     }
 }
 
 impl Leases {
     pub(crate) fn shortest(&self) -> u64 {
         self.shortest.load(Ordering::Relaxed)
-    }
-
-    fn known(&self) -> MutexGuard<'_, HashMap<i64, Duration>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Grants a lease with a TTL of whole seconds, at least one. If the server returns a longer TTL, that is its
@@ -52,54 +48,35 @@ impl Leases {
         }
         Ok((LeaseId::Number(response.id), Duration::from_secs(granted)))
     }
+}
 
-    pub(crate) async fn keep_alive(&self, client: &Client, lease: &LeaseId) -> Result<Duration> {
-        let number = lease_number(lease).ok_or_else(|| no_lease(lease))?;
-        let kept = self.kept_alive(client, number).await;
-        match kept {
-            Ok(Some(ttl)) => Ok(ttl),
-            Ok(None) => {
-                self.known().remove(&number);
-                Err(no_lease(lease))
-            }
-            Err(error) => Err(error),
-        }
-    }
+/// Keeps a lease alive and returns its TTL.
+pub(crate) async fn keep_alive(client: &Client, lease: &LeaseId) -> Result<Duration> {
+    let number = lease_number(lease).ok_or_else(|| no_lease(lease))?;
+    let ttl = client.stream(|| renew(client, number)).await?;
+    u64::try_from(ttl).ok().filter(|ttl| *ttl > 0).map(Duration::from_secs).ok_or_else(|| no_lease(lease))
+}
 
-    /// Keeps a lease alive and returns its TTL. The client does not return the first reply of a stream, which has the
-    /// TTL. If the TTL is not known yet, this sends a second request.
-    async fn kept_alive(&self, client: &Client, lease: i64) -> Result<Option<Duration>> {
-        let broken = |source| error(Call::Read, source);
-        let (mut requests, mut replies) = match client.lease().keep_alive(lease).await {
-            Ok(stream) => stream,
-            Err(etcd_client::Error::LeaseKeepAliveError(_)) => return Ok(None),
-            Err(etcd_client::Error::WatchError(_)) => return Err(ended()),
-            Err(source) => return Err(broken(source)),
-        };
-        if let Some(ttl) = self.known().get(&lease) {
-            return Ok(Some(*ttl));
-        }
-        if requests.keep_alive().await.is_err() {
-            return Err(ended());
-        }
-        let response = replies.message().await.map_err(broken)?.ok_or_else(ended)?;
-        let ttl = u64::try_from(response.ttl()).ok().filter(|ttl| *ttl > 0).map(Duration::from_secs);
-        if let Some(ttl) = ttl {
-            let mut known = self.known();
-            if known.len() >= REMEMBERED {
-                known.clear();
-            }
-            known.insert(lease, ttl);
-        }
-        Ok(ttl)
-    }
+/// Sends one request on a new stream, and returns the TTL of the reply, which etcd's client would drop.
+///
+/// [`etcd grpc-proxy`](https://github.com/etcd-io/etcd/blob/0739142ee3f1d7a834b618b26748d8bbcf3d6c6b/server/proxy/grpcproxy/lease.go)
+/// replies to a second request only at its own next renewal, and to none once the client has closed its side.
+async fn renew(client: &Client, id: i64) -> Result<i64> {
+    let broken = |status| status_error(Call::Read, status);
+    let (sender, mut receiver) = mpsc::channel(1);
+    // The client does not export the type of the request. This one has the same single field.
+    sender.try_send(PbLeaseStatus { id }).map_err(|_| ended())?;
+    let requests = Request::new(stream::poll_fn(move |context| receiver.poll_recv(context)));
+    let (mut grpc, codec) = (client.grpc(), ProstCodec::<PbLeaseStatus, PbLeaseKeepAliveResponse>::default());
+    grpc.ready().await.map_err(|_| ended())?;
+    let replies = grpc.streaming(requests, PathAndQuery::from_static(KEEP_ALIVE), codec).await.map_err(broken)?;
+    let mut replies = replies.into_inner();
+    Ok(replies.message().await.map_err(broken)?.ok_or_else(ended)?.ttl)
+}
 
-    pub(crate) async fn revoke(&self, client: &Client, lease: &LeaseId) -> Result<()> {
-        let number = lease_number(lease).ok_or_else(|| no_lease(lease))?;
-        client.lease().revoke(number).await.map_err(|source| error(Call::Write, source))?;
-        self.known().remove(&number);
-        Ok(())
-    }
+pub(crate) async fn revoke(client: &Client, lease: &LeaseId) -> Result<()> {
+    let number = lease_number(lease).ok_or_else(|| no_lease(lease))?;
+    client.lease().revoke(number).await.map(drop).map_err(|source| error(Call::Write, source))
 }
 
 /// Returns the remaining time of a lease, and its keys.

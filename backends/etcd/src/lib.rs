@@ -12,6 +12,7 @@ mod error;
 mod executor;
 mod lease;
 mod list;
+mod login;
 mod preface;
 mod range;
 mod read;

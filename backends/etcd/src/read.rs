@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use etcd_client::proto::PbRangeResponse;
 use etcd_client::{GetOptions, WatchOptions};
 use kvdb_core::{Consistency, Error, ErrorKind, Fetched, Key, Read, Result, Revision};
 use kvdb_net::{Call, compacted, future_revision};
@@ -66,9 +67,12 @@ pub(crate) async fn get(client: &Client, key: &Key, read: &Read) -> Result<Fetch
 
 /// Returns the store's present revision, by a read of this key that returns no entry.
 pub(crate) async fn present(client: &Client, key: Vec<u8>) -> Result<Revision> {
-    let options = GetOptions::new().with_count_only();
-    let response = client.kv().get(key, Some(options)).await.map_err(|source| error(Call::Read, source))?.0;
-    shown(response.header.as_ref())
+    shown(range(client, &key, GetOptions::new().with_count_only()).await?.header.as_ref())
+}
+
+/// Returns etcd's reply to one read.
+pub(crate) async fn range(client: &Client, key: &[u8], options: GetOptions) -> Result<PbRangeResponse> {
+    Ok(client.kv_unbounded().get(key, Some(options)).await.map_err(|source| error(Call::Read, source))?.0)
 }
 
 /// Returns the revision of the member. This call needs no permission for keys.

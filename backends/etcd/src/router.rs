@@ -26,13 +26,14 @@ use tonic::{Code, Status};
 use tower::util::{BoxCloneSyncService, service_fn};
 
 use crate::connection::{ConnectionOptions, Lost, Unreached, connect, is_unprocessed};
+use crate::error::{foreign, messages};
 
 /// The path of the call that opens a watch. Without the header `hasleader`, a member without a leader would keep the
 /// watch open but send nothing.
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The path of the call that renews a lease.
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// How many calls on a connection may wait for their replies. Further ones wait here, where they need no memory of the
 /// server and keep-alives pass them.
@@ -258,11 +259,11 @@ impl Router {
         let router = self.clone();
         Channel::Custom(BoxCloneSyncService::new(service_fn(move |request| {
             let router = router.clone();
-            async move { router.route(request).await.map(|response| response.map(Body::new)) }
+            async move { router.route(request).await }
         })))
     }
 
-    async fn route(&self, mut request: Request<Body>) -> Result<Response<Reply>, tower::BoxError> {
+    pub(crate) async fn route(&self, mut request: Request<Body>) -> Result<Response<Body>, tower::BoxError> {
         let is_watch = request.uri().path() == WATCH;
         if is_watch {
             request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
@@ -283,9 +284,9 @@ impl Router {
             }
             let watch = is_watch.then(|| Arc::clone(&connection.watches));
             let mut error = match member.send(&connection, request).await {
-                Ok(mut response) => {
-                    read_status(&member, &mut response);
-                    return Ok(response.map(|body| Reply { body, _watch: watch }));
+                Ok(response) => {
+                    read_status(&member, &response)?;
+                    return Ok(response.map(|body| Body::new(Reply { body, _watch: watch })));
                 }
                 Err(error) => error,
             };
@@ -352,21 +353,23 @@ impl Router {
     }
 }
 
-/// Reads the status of a reply. Only errors have it in their headers.
-fn read_status(member: &Member, response: &mut Response<Incoming>) {
-    let Some(status) = response.headers().get(Status::GRPC_STATUS) else { return };
-    match Code::from_bytes(status.as_bytes()) {
-        Code::Unavailable => member.health.failed(),
-        // The token is older than a change of users or roles. The client renews a token only after the status code
-        // `Unauthenticated`.
-        Code::InvalidArgument if has_message(response, "etcdserver: revision of auth store is old") => {
-            let code = HeaderValue::from(Code::Unauthenticated as i32);
-            response.headers_mut().insert(Status::GRPC_STATUS, code);
-        }
-        _ => {}
+/// Reads the status of a reply, and ejects a member that cannot serve. Only errors have it in their headers.
+///
+/// # Errors
+/// If the reply is not etcd's. The gateway that sent it may have passed the call on.
+fn read_status(member: &Member, response: &Response<Incoming>) -> Result<(), tower::BoxError> {
+    let status = Status::from_header_map(response.headers());
+    if let Some(reply) = foreign::describe(response, status.as_ref()) {
+        member.health.failed();
+        let message =
+            format!("{} replied with {reply}, which is not from etcd: check the gateway there", member.endpoint);
+        return Err(Status::unavailable(message).into());
     }
-}
-
-fn has_message(response: &Response<Incoming>, message: &str) -> bool {
-    response.headers().get(Status::GRPC_MESSAGE).is_some_and(|found| found.as_bytes() == message.as_bytes())
+    // A learner of etcd 3.6 refuses with `FailedPrecondition`.
+    if status.is_some_and(|status| {
+        status.code() == Code::Unavailable || messages::text(status.message()) == messages::LEARNER
+    }) {
+        member.health.failed();
+    }
+    Ok(())
 }

@@ -30,3 +30,9 @@ mod users;
 
 #[cfg(test)]
 mod tenants;
+
+#[cfg(test)]
+mod deployments;
+
+#[cfg(test)]
+mod gateways;

@@ -1,6 +1,6 @@
 //! The members and the status of each. All are asked at the same time.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -121,6 +121,8 @@ fn info(member: &Member, response: Option<&Reply>, leader: u64) -> MemberInfo {
     info.db_size = status.db_size();
     // `errors` has the alarms, and "no leader".
     info.healthy = status.leader() != 0 && status.errors().is_empty();
+    let alarms = status.errors().iter().filter_map(|error| Some(error.split_once("alarm:")?.1.trim()));
+    info.alarms = alarms.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect();
     info.version = status.version().to_owned();
     let revision = status.header().map_or(0, |header| header.revision());
     info.revision = Revision::new(u64::try_from(revision).unwrap_or_default());

@@ -21,6 +21,17 @@ pub(crate) const ROLE_NOT_FOUND: &str = "role name not found";
 pub(crate) const NOT_GRANTED: &str = "permission is not granted to the role";
 pub(crate) const MEMBER_NOT_FOUND: &str = "member not found";
 pub(crate) const NOT_A_LEARNER: &str = "can only promote a learner member";
+pub(crate) const LEARNER: &str = "rpc not supported for learner";
+pub(crate) const AUTH_OFF: &str = "authentication is not enabled";
+pub(crate) const WRONG_PASSWORD: &str = "authentication failed, invalid user ID or password";
+const NO_TOKEN: &str = "user name is empty";
+const INVALID_TOKEN: &str = "invalid auth token";
+const OLD_TOKEN: &str = "revision of auth store is old";
+
+/// Returns whether a call was refused for its token, so that it can be repeated with a new one.
+pub(crate) fn needs_token(message: &str) -> bool {
+    matches!(text(message), NO_TOKEN | INVALID_TOKEN | OLD_TOKEN)
+}
 
 /// Returns a message without the name of the part of etcd that it comes from.
 pub(crate) fn text(message: &str) -> &str {
@@ -77,6 +88,13 @@ fn cluster(message: &str) -> Option<Failure> {
             "the members did not agree in time: check that most of them run and reach each other",
         ));
     }
+    // The words of tonic for a reply that a gateway has ended early.
+    if ["Missing response message", "Unexpected EOF decoding stream", "protocol error: missing grpc-status"]
+        .iter()
+        .any(|start| message.starts_with(start))
+    {
+        return Some(Failure::new(ErrorKind::Unavailable, Unknown, "the reply is incomplete"));
+    }
     let (kind, fate, advice) = match message {
         "no leader" => (
             ErrorKind::NoQuorum,
@@ -92,7 +110,7 @@ fn cluster(message: &str) -> Option<Failure> {
             (ErrorKind::Unavailable, NotDone, "the member is overloaded: try again, with fewer calls at once")
         }
         "not capable" => (ErrorKind::Unavailable, NotDone, "the cluster does not know its version yet: try again"),
-        "rpc not supported for learner" => (
+        LEARNER => (
             ErrorKind::Unavailable,
             NotDone,
             "the endpoint is a learner, which serves no such calls: name voting members as endpoints",
@@ -187,14 +205,12 @@ fn too_long(message: &str) -> Option<Failure> {
 
 fn users(message: &str) -> Option<Failure> {
     let (kind, advice) = match message {
-        "authentication failed, invalid user ID or password" => {
-            (ErrorKind::Unauthenticated, "wrong user or password: check `username` and `password`")
-        }
-        "user name is empty" => {
+        WRONG_PASSWORD => (ErrorKind::Unauthenticated, "wrong user or password: check `username` and `password`"),
+        NO_TOKEN => {
             (ErrorKind::Unauthenticated, "the store has users and none was given: set `username` and `password`")
         }
-        "invalid auth token" => (ErrorKind::Unauthenticated, "the server accepts neither the old token nor a new one"),
-        "authentication is not enabled" => (
+        INVALID_TOKEN => (ErrorKind::Unauthenticated, "the server accepts neither the old token nor a new one"),
+        AUTH_OFF => (
             ErrorKind::InvalidConfig,
             "authentication is off in the store: remove `username` and `password`, or run `etcdctl auth enable`",
         ),
@@ -209,7 +225,7 @@ fn users(message: &str) -> Option<Failure> {
             ErrorKind::InvalidArgument,
             "authentication needs a user `root` with the role `root`: grant the role first",
         ),
-        "revision of auth store is old" => {
+        OLD_TOKEN => {
             return Some(Failure::new(
                 ErrorKind::Unavailable,
                 NotDone,

@@ -1,10 +1,10 @@
 //! The error kinds of what real servers refuse.
 
-use kvdb_core::{Backend, Batch, Bytes, Key, Op, Options, Read};
+use kvdb_core::{AdminReply, AdminRequest, Backend, Batch, Bytes, Key, Op, Options, Read};
 use kvdb_core::{ErrorKind, KvdbExt, LeaseId, Retry};
 use kvdb_servers::EtcdSetup;
 
-use crate::help::{backend, open, put, refused, start};
+use crate::help::{LIMIT, backend, open, put, refused, start};
 
 fn put_op(key: &str, value: usize, lease: Option<LeaseId>) -> Op {
     Op::Put { key: Key::from(key), value: Bytes::from(vec![0; value]), lease, previous: false }
@@ -26,6 +26,9 @@ async fn a_full_database_is_reported_with_the_way_out() {
     assert_eq!((error.kind(), error.retry()), (&ErrorKind::StorageFull, Retry::Never), "{error:?}");
     assert!(error.to_string().contains("defragment") && error.to_string().contains("alarm"), "{error}");
     assert!(store.get(&Key::from("a"), &Read::default()).await.unwrap().entry.is_some());
+    let request = AdminRequest::ListMembers { within: Some(LIMIT) };
+    let AdminReply::Members(members) = store.admin(&request).await.unwrap() else { panic!("no members") };
+    assert_eq!(members.into_values().flat_map(|member| member.alarms).collect::<Vec<_>>(), ["NOSPACE"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvdb_core::{Backend, Batch, Bytes, Error, ErrorKind, Handle, Key, Op, Options, Outcome, Result};
+use kvdb_core::{Backend, Batch, Bytes, Error, ErrorKind, Event, Handle, Key, Op, Options, Outcome, Result, Watch};
 use kvdb_etcd::FACTORY;
 use kvdb_servers::{Etcd, EtcdSetup};
 
@@ -49,4 +49,26 @@ pub(crate) fn refused<T>(result: Result<T>, kind: &ErrorKind, says: &str) -> Err
     assert_eq!(error.kind(), kind, "{error:?}");
     assert!(error.to_string().contains(says), "`{says}` is not in: {error}");
     error
+}
+
+/// Runs `etcdctl`, which must succeed. Blanks separate the arguments.
+pub(crate) fn ctl(etcd: &Etcd, line: &str) {
+    let done = etcd.etcdctl(line.split(' ')).unwrap();
+    assert!(done.status.success(), "{line}: {done:?}");
+}
+
+/// Returns the value of the next event, which must be a put.
+pub(crate) async fn next_value(watch: &mut Watch) -> Bytes {
+    match tokio::time::timeout(LIMIT, watch.next()).await.unwrap().unwrap().unwrap() {
+        Event::Put(pair) => pair.value,
+        other => panic!("{other:?}"),
+    }
+}
+
+pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
+    let began = std::time::Instant::now();
+    while !condition().await {
+        assert!(began.elapsed() < LIMIT, "the condition never held");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }

@@ -6,10 +6,19 @@ use kvdb_core::{ErrorKind, Kvdb, KvdbExt, Options, Secret};
 use kvdb_servers::{CertFiles, Certs, Etcd, EtcdSetup, ROOT};
 use tokio::time::timeout;
 
-use crate::help::{LIMIT, backend, open, refused, start, text};
+use crate::help::{LIMIT, backend, ctl, next_value, open, refused, start, text};
 
 fn root() -> Options {
     Options::new().username(ROOT.0).password(&Secret::new(ROOT.1))
+}
+
+fn with_jwt() -> (Etcd, Certs) {
+    // A token of this kind contains the revision of the users at its creation.
+    let certs = Certs::new("root").unwrap();
+    let CertFiles { cert, key } = certs.client_files();
+    let token = format!("jwt,pub-key={},priv-key={},sign-method=ES256,ttl=10m", text(cert), text(key));
+    let etcd = start(EtcdSetup::default().auth().extra_args([format!("--auth-token={token}")]));
+    (etcd, certs)
 }
 
 fn authentications(etcd: &Etcd) -> f64 {
@@ -33,9 +42,51 @@ async fn connecting_checks_the_user_and_the_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_without_users_refuses_a_user() {
+async fn a_user_works_while_authentication_is_switched_on_and_off() {
     let etcd = start(EtcdSetup::default());
-    refused(open(&etcd.endpoints(), root()).await, &ErrorKind::InvalidConfig, "etcdctl auth enable");
+    let (writer, watcher) =
+        (open(&etcd.endpoints(), root()).await.unwrap(), open(&etcd.endpoints(), root()).await.unwrap());
+    for (key, step) in [("a", "user add root:rootpw"), ("b", "auth enable"), ("c", "--user=root:rootpw auth disable")] {
+        ctl(&etcd, step);
+        let mut watch = watcher.watch_key(key).await.unwrap();
+        writer.put(key, "1").await.unwrap();
+        assert_eq!(next_value(&mut watch).await, "1");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_password_file_is_read_again_after_a_refusal() {
+    let (etcd, file) = (start(EtcdSetup::default().auth()), tempfile::NamedTempFile::new().unwrap());
+    ctl(&etcd, "user add me:first");
+    ctl(&etcd, "user grant-role me root");
+    std::fs::write(&file, "first").unwrap();
+    let kv = open(
+        &etcd.endpoints(),
+        Options::new().username("me").set("password_file", text(&file)).read_password_file().unwrap(),
+    )
+    .await
+    .unwrap();
+    for step in ["user delete me", "user add me:second", "user grant-role me root"] {
+        ctl(&etcd, step);
+    }
+    refused(kv.put("a", "1").await, &ErrorKind::Unauthenticated, "wrong user or password");
+    std::fs::write(&file, "second").unwrap();
+    kv.put("a", "1").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_renew_a_token_from_before_users_were_changed() {
+    let (etcd, _keys) = with_jwt();
+    let (kv, store) =
+        (open(&etcd.endpoints(), root()).await.unwrap(), backend(&etcd.endpoints(), root()).await.unwrap());
+    let mut watch = kv.watch_key("a").await.unwrap();
+    let (lease, ttl) = store.grant(Duration::from_secs(600)).await.unwrap();
+    ctl(&etcd, &format!("put leased 1 --lease={:x}", lease.number().unwrap()));
+    ctl(&etcd, "user add other:otherpw");
+    assert_eq!(store.keep_alive(&lease).await.unwrap(), ttl);
+    etcd.restart().unwrap();
+    ctl(&etcd, "put app/a 1");
+    assert_eq!(next_value(&mut watch).await, "1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,11 +130,7 @@ async fn a_token_that_ran_out_is_renewed_once_for_all_and_watches_live_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_from_before_users_were_changed_is_renewed() {
-    // A token of this kind contains the revision of the users at its creation.
-    let certs = Certs::new("root").unwrap();
-    let CertFiles { cert, key } = certs.client_files();
-    let token = format!("jwt,pub-key={},priv-key={},sign-method=ES256,ttl=10m", text(cert), text(key));
-    let etcd = start(EtcdSetup::default().auth().extra_args([format!("--auth-token={token}")]));
+    let (etcd, _keys) = with_jwt();
     let kv = open(&etcd.endpoints(), root()).await.unwrap();
     kv.put("a", "1").await.unwrap();
     assert!(etcd.etcdctl(["user", "add", "other:otherpw"]).unwrap().status.success());

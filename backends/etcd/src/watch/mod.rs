@@ -1,15 +1,18 @@
 //! Watches. Each one has its own stream, which is only read when the watch's reader wants more. While the stream is
 //! quiet, the watch requests its progress.
 
+mod lineage;
+mod proxy;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::proto::{PbEvent, PbWatchResponse};
+use etcd_client::proto::{PbEvent, PbResponseHeader, PbWatchResponse};
 use etcd_client::{GetOptions, WatchOptions, WatchStream};
-use futures_util::future::{self, Either};
+use futures_util::future;
 use futures_util::{FutureExt, stream};
 use kvdb_core::backend::Gate;
-use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Key, Result, Revision, WatchSpec};
+use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Key, KeyRange, Result, Revision, WatchSpec};
 use kvdb_net::{Batches, Call, Source, compacted, feed, future_revision};
 use tokio::time::Instant;
 use tonic::Status;
@@ -19,7 +22,10 @@ use crate::client::Client;
 use crate::convert::{entry, mismatched, number, revision, shown};
 use crate::error::{error, status_error};
 use crate::range::{Span, probe_key};
-use crate::read::present;
+use crate::read::{present, range};
+pub(crate) use lineage::Broken;
+use lineage::{Lineage, diverged, restored};
+use proxy::Peer;
 
 /// Registers a watch.
 ///
@@ -27,34 +33,58 @@ use crate::read::present;
 /// while the watch is registered. Older changes that the member receives late are not delivered.
 pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed> {
     let Some(span) = Span::of(&spec.range) else { return quiet(shared, spec).await };
-    match register(shared, spec, span.clone()).await {
-        // The token may have expired: the client does not renew it if a watch is refused.
-        Err(error) if *error.kind() == ErrorKind::Unauthenticated => {
-            shared.client()?.authenticate().await?;
-            register(shared, spec, span).await
-        }
-        registered => registered,
+    let client = shared.client()?;
+    let place = spec.after.map(|after| (spec.range.clone(), after));
+    let before = place.as_ref().and_then(|place| shared.broken.find(place));
+    let resumed = place.filter(|_| before.is_some());
+    let feed = register(shared, &client, spec, span, before).await?;
+    if let Some(place) = resumed {
+        shared.broken.remove(&place);
     }
+    Ok(feed)
 }
 
-async fn register(shared: &Arc<Shared>, spec: &WatchSpec, span: Span) -> Result<Feed> {
-    let client = shared.client()?;
-    let key = span.key.clone();
-    let store = match spec.after {
-        None => Either::Left(present(&client, key.clone())),
-        Some(_) => Either::Right(future::ready(Ok(Revision::ZERO))),
-    };
-    let ((stream, member), store) = future::try_join(create(&client, spec, span), store).await?;
-    let mut revision = member.max(store);
-    if spec.after.is_some_and(|after| after > revision) {
-        revision = present(&client, key).await?;
+/// `before` is the lineage of the broken feed that this one resumes.
+async fn register(
+    shared: &Arc<Shared>,
+    client: &Client,
+    spec: &WatchSpec,
+    span: Span,
+    before: Option<Lineage>,
+) -> Result<Feed> {
+    let first_key = || range(client, &span.key, GetOptions::new());
+    let store = async { if spec.after.is_none() { first_key().await.map(Some) } else { Ok(None) } };
+    let ((stream, member), mut store) =
+        future::try_join(client.stream(|| create(client, spec, span.clone())), store).await?;
+    let mut revision = member.as_ref().map_or(Revision::ZERO, |header| revision(header.revision));
+    let mut lineage = Lineage::default();
+    if let (Some(before), Some(after)) = (before, spec.after) {
+        lineage = before;
+        match lineage.check(client, &span.key, after).await {
+            Ok(current) => revision = current,
+            // It is an item of the feed, because the engine takes a refusal for that of a member that lags.
+            Err(error) if matches!(error.kind(), ErrorKind::FutureRevision { .. }) => {
+                return Ok(Feed { revision: after, changes: Box::pin(stream::iter([Err(error)])) });
+            }
+            Err(error) => return Err(error),
+        }
+    } else if spec.after.is_some_and(|after| after > revision || member.is_none()) {
+        store = Some(first_key().await?);
     }
-    if let Some(after) = spec.after
-        && after > revision
-    {
+    lineage.accept(member.as_ref());
+    if let Some(reply) = store {
+        let current = shown(reply.header.as_ref())?;
+        revision = revision.max(current);
+        lineage.accept(reply.header.as_ref());
+        if spec.after.unwrap_or(revision) == current {
+            lineage.note_read(span.key.clone(), reply);
+        }
+    }
+    if spec.after.is_some_and(|after| after > revision) {
         return Err(future_revision(revision));
     }
-    let mut follower = Follower::new(Arc::clone(shared), stream, spec.after.unwrap_or(revision), spec.previous);
+    let mut follower = Follower::new(Arc::clone(shared), stream, spec, span, spec.after.unwrap_or(revision));
+    follower.lineage = lineage;
     match spec.after {
         None => {}
         // There is no history to deliver: every change that comes is new.
@@ -64,9 +94,10 @@ async fn register(shared: &Arc<Shared>, spec: &WatchSpec, span: Span) -> Result<
     Ok(Feed { revision, changes: feed(follower) })
 }
 
-/// Returns a stream with a registered watch, and the revision of the member at that time. The stream delivers every
-/// change above that revision.
-async fn create(client: &Client, spec: &WatchSpec, span: Span) -> Result<(WatchStream, Revision)> {
+/// Returns a stream with a registered watch, and the member's header. The stream delivers every change above its revision.
+/// There is none if `etcd grpc-proxy` adds the watch to one that it has, because it then
+/// [makes a revision up](https://github.com/etcd-io/etcd/blob/11da6aeca17e1c55e8095f35c34d23dc514a25c9/server/proxy/grpcproxy/watch_broadcast.go).
+async fn create(client: &Client, spec: &WatchSpec, span: Span) -> Result<(WatchStream, Option<PbResponseHeader>)> {
     let broken = |source| error(Call::Read, source);
     // The previous entry is always requested, because a deletion needs it (contract 2.4).
     let mut options = WatchOptions::new().with_range(span.end).with_fragment().with_prev_key();
@@ -81,8 +112,7 @@ async fn create(client: &Client, spec: &WatchSpec, span: Span) -> Result<(WatchS
     if created.canceled {
         return Err(refused(&created));
     }
-    let revision = shown(created.header.as_ref())?;
-    Ok((stream, revision))
+    Ok((stream, created.header.filter(|header| header.cluster_id != 0)))
 }
 
 /// Returns the feed of a range that cannot contain a key.
@@ -106,6 +136,10 @@ fn ended() -> Error {
     Error::new(ErrorKind::Unavailable, "etcd ended the watch")
 }
 
+fn silent(interval: Duration) -> Error {
+    Error::new(ErrorKind::Unavailable, format!("etcd reported no progress within {:?}", interval.saturating_mul(2)))
+}
+
 /// How soon a feed requests the progress that it has promised. etcd sends history every 100 ms, and does not reply to a
 /// request for progress before that.
 const CATCH_UP: Duration = Duration::from_millis(110);
@@ -123,6 +157,12 @@ const CATCH_UP: Duration = Duration::from_millis(110);
 struct Follower {
     shared: Arc<Shared>,
     stream: WatchStream,
+    peer: Peer,
+    range: KeyRange,
+    span: Span,
+    /// Every change up to this revision is delivered.
+    position: Revision,
+    lineage: Lineage,
     batches: Batches,
     /// Whether puts have the previous entry.
     previous: bool,
@@ -138,10 +178,24 @@ struct Follower {
 
 impl Follower {
     /// Follows a registered watch, and delivers the changes above `floor`.
-    fn new(shared: Arc<Shared>, stream: WatchStream, floor: Revision, previous: bool) -> Self {
+    fn new(shared: Arc<Shared>, stream: WatchStream, spec: &WatchSpec, span: Span, floor: Revision) -> Self {
         let (last_reply, pause) = (Instant::now(), shared.interval());
         let batches = Batches::new(floor);
-        Self { shared, stream, batches, previous, unfinished: None, last_reply, ask_at: last_reply + pause, pause }
+        Self {
+            shared,
+            stream,
+            peer: Peer::Unknown,
+            range: spec.range.clone(),
+            span,
+            position: floor,
+            lineage: Lineage::default(),
+            batches,
+            previous: spec.previous,
+            unfinished: None,
+            last_reply,
+            ask_at: last_reply + pause,
+            pause,
+        }
     }
 
     /// Notes that there is no history up to `revision`.
@@ -168,13 +222,32 @@ impl Follower {
                 biased;
                 () = self.shared.closed() => return Err(Gate::closed_error()),
                 reply = self.stream.message() => Some(reply.map_err(|source| error(Call::Read, source))?.ok_or_else(ended)?.0),
-                () = tokio::time::sleep_until(self.ask_at) => return self.tick(),
+                () = tokio::time::sleep_until(self.ask_at) => return self.tick().await,
             };
+        }
+        if let Some(refusal) = self.unfinished.take_if(|reply| self.peer == Peer::Identifying && reply.created) {
+            self.peer = Peer::Member;
+            if refusal.header.is_none_or(|header| header.cluster_id == 0) {
+                (self.peer, self.ask_at) = (Peer::Proxy(None), Instant::now());
+            }
+            return Ok(());
         }
         self.read_missing_previous().await?;
         let reply = self.unfinished.take().ok_or_else(mismatched)?;
         let is_complete = !reply.events.is_empty() && !reply.fragment;
-        self.take(reply)?;
+        match self.peer {
+            Peer::Proxy(_) => self.peer = Peer::Proxy(None),
+            Peer::Unknown | Peer::Asked if reply.events.is_empty() && !reply.created => self.peer = Peer::Member,
+            _ => {}
+        }
+        let may_be_late = matches!(self.peer, Peer::Proxy(_)) && !reply.canceled;
+        self.take(reply).map_err(|error| match error.kind() {
+            // To resume at the position would skip this change.
+            ErrorKind::Compacted { .. } if may_be_late => {
+                diverged(self.position, "a proxy delivered a change too late")
+            }
+            _ => error,
+        })?;
         self.last_reply = Instant::now();
         if !self.batches.owes_progress() {
             self.pause = self.shared.interval();
@@ -210,19 +283,28 @@ impl Follower {
         Ok(())
     }
 
-    fn tick(&mut self) -> Result<()> {
+    async fn tick(&mut self) -> Result<()> {
+        if let Peer::Proxy(settled) = self.peer {
+            // Boxed, because it is large and seldom needed.
+            return Box::pin(self.tick_behind_proxy(settled)).await;
+        }
         let (now, interval) = (Instant::now(), self.shared.interval());
         if now.duration_since(self.last_reply) >= interval.saturating_mul(2) {
             // If the feed was not read for a while, it could not receive anything.
             let unread = now.duration_since(self.ask_at) > interval / 2;
             if !unread {
-                let message = format!("etcd reported no progress within {:?}", interval.saturating_mul(2));
-                return Err(Error::new(ErrorKind::Unavailable, message));
+                return Err(silent(interval));
             }
             self.last_reply = now.checked_sub(interval).unwrap_or(now);
         }
         self.ask();
         self.ask_at = now + self.pause;
+        match self.peer {
+            Peer::Unknown => (self.peer, self.ask_at) = (Peer::Asked, self.ask_at.min(now + interval / 4)),
+            Peer::Asked => self.identify_peer(),
+            _ => {}
+        }
+        self.ask_at = self.ask_at.min(self.last_reply + interval.saturating_mul(2));
         // Without history, the first reply completes the range. With a long history, more frequent requests do not
         // help.
         self.pause = self.pause.saturating_mul(2).min(interval);
@@ -231,7 +313,10 @@ impl Follower {
 
     /// Requests progress. The client sends the request at once unless a hundred are queued already.
     fn ask(&mut self) {
-        let _ = self.stream.request_progress().now_or_never();
+        // A proxy logs each one as an error.
+        if !matches!(self.peer, Peer::Proxy(_)) {
+            let _ = self.stream.request_progress().now_or_never();
+        }
     }
 
     /// Adds a reply of etcd to the batches. All changes of a revision are in one reply, but a reply can come in several
@@ -240,6 +325,9 @@ impl Follower {
     /// # Errors
     /// The reason why etcd ended the watch; `Compacted` if progress was reported before the changes that it covers.
     fn take(&mut self, response: PbWatchResponse) -> Result<()> {
+        if !self.lineage.accept(response.header.as_ref()) {
+            return Err(restored(shown(response.header.as_ref())?));
+        }
         if response.canceled {
             return Err(refused(&response));
         }
@@ -264,9 +352,22 @@ impl Source for Follower {
     async fn next(&mut self) -> Result<Changes> {
         loop {
             if let Some(changes) = self.batches.pop() {
+                let (Changes::Batch { revision, .. } | Changes::Progress(revision) | Changes::Resync { revision, .. }) =
+                    &changes;
+                self.position = *revision;
+                if let Changes::Batch { changes, .. } = &changes
+                    && let Some(last) = changes.last()
+                {
+                    self.lineage.note_change(last);
+                }
                 return Ok(changes);
             }
-            self.step().await?;
+            if let Err(error) = self.step().await {
+                if !matches!(error.kind(), ErrorKind::FutureRevision { .. }) {
+                    self.shared.broken.add((self.range.clone(), self.position), std::mem::take(&mut self.lineage));
+                }
+                return Err(error);
+            }
         }
     }
 }
@@ -322,7 +423,9 @@ mod tests {
         client.kv().compact(3, None).await.unwrap();
         let without_previous = WatchOptions::new().with_start_revision(3);
         let stream = client.watch().watch("k", Some(without_previous)).await.unwrap();
-        let mut follower = Follower::new(Arc::clone(&store.shared), stream, Revision::new(2), true);
+        let spec = WatchSpec::new(KeyRange::single(Key::from("k")), None, true);
+        let span = Span::of(&spec.range).unwrap();
+        let mut follower = Follower::new(Arc::clone(&store.shared), stream, &spec, span, Revision::new(2));
         let mut values = Vec::new();
         while values.len() < 3 {
             let Changes::Batch { changes, .. } = follower.next().await.unwrap() else { continue };

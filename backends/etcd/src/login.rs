@@ -1,0 +1,104 @@
+//! The user of a handle, and the token that its calls have.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use etcd_client::{Channel, Error};
+use http::{HeaderValue, Request, Response};
+use http_body_util::{BodyExt, Full};
+use kvdb_net::Credential;
+use tokio::sync::Mutex;
+use tonic::Status;
+use tonic::body::Body;
+use tower::util::{BoxCloneSyncService, service_fn};
+
+use crate::error::messages::{AUTH_OFF, WRONG_PASSWORD, needs_token, text};
+use crate::router::{KEEP_ALIVE, Router, WATCH};
+
+/// `None` before the first login. It is empty while authentication is off: etcd ignores it then, and refuses it later. Without
+/// any token, etcd would take the user from the client's certificate.
+pub(crate) type Token = Option<Arc<HeaderValue>>;
+
+#[derive(Debug)]
+pub(crate) struct Login {
+    name: String,
+    password: Credential,
+    token: ArcSwapOption<HeaderValue>,
+    /// Locked during a login, so that all refused calls share one.
+    renewing: Mutex<()>,
+}
+
+impl Login {
+    pub(crate) fn new(name: &str, password: Credential) -> Arc<Self> {
+        Arc::new(Self { name: name.to_owned(), password, token: ArcSwapOption::empty(), renewing: Mutex::default() })
+    }
+
+    pub(crate) fn token(&self) -> Token {
+        self.token.load_full()
+    }
+
+    /// Logs in, unless another call has replaced the refused token.
+    pub(crate) async fn renew(&self, router: &Router, refused: Token) -> Result<(), Error> {
+        let _renewing = self.renewing.lock().await;
+        if self.token() != refused {
+            return Ok(());
+        }
+        let mut auth = etcd_client::Client::from_channel(router.channel(), None).await?.auth_client();
+        let password = self.password.current();
+        let mut reply = auth.authenticate(self.name.clone(), password.reveal().to_owned()).await;
+        if reply.as_ref().is_err_and(|error| says(error, WRONG_PASSWORD)) && self.password.reload(&password) {
+            reply = auth.authenticate(self.name.clone(), self.password.current().reveal().to_owned()).await;
+        }
+        let token = match reply {
+            Err(error) if says(&error, AUTH_OFF) => {
+                tracing::warn!(target: "kvdb::notice", "authentication is off in etcd: the user and the password are not checked until `etcdctl auth enable`");
+                String::new()
+            }
+            reply => reply?.0.token,
+        };
+        let mut token = HeaderValue::try_from(token).map_err(|_| Status::internal("the token is not text"))?;
+        token.set_sensitive(true);
+        self.token.store(Some(Arc::new(token)));
+        Ok(())
+    }
+
+    /// Returns a channel that adds the token to each call, and repeats the call once with a new token if that is refused.
+    /// It cannot repeat a stream: [`Client::stream`](crate::client::Client::stream) does that.
+    pub(crate) fn channel(self: &Arc<Self>, router: &Router) -> Channel {
+        let (login, router) = (Arc::clone(self), router.clone());
+        Channel::Custom(BoxCloneSyncService::new(service_fn(move |request| {
+            let (login, router) = (Arc::clone(&login), router.clone());
+            async move { login.send(&router, request).await }
+        })))
+    }
+
+    async fn send(&self, router: &Router, request: Request<Body>) -> Result<Response<Body>, tower::BoxError> {
+        let token = self.token();
+        if matches!(request.uri().path(), WATCH | KEEP_ALIVE) {
+            return router.route(with_token(request, token.as_deref())).await;
+        }
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, Full::new(body.collect().await?.to_bytes()));
+        let response = router.route(with_token(request.clone().map(Body::new), token.as_deref())).await?;
+        if !Status::from_header_map(response.headers()).is_some_and(|status| needs_token(status.message())) {
+            return Ok(response);
+        }
+        // Boxed, because it is large and seldom needed.
+        match Box::pin(self.renew(router, token)).await {
+            Ok(()) => router.route(with_token(request.map(Body::new), self.token().as_deref())).await,
+            Err(Error::GRpcStatus(status)) => Err(status.into()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+fn with_token(mut request: Request<Body>, token: Option<&HeaderValue>) -> Request<Body> {
+    if let Some(token) = token {
+        request.headers_mut().insert("token", token.clone());
+    }
+    request
+}
+
+fn says(error: &Error, message: &str) -> bool {
+    matches!(error, Error::GRpcStatus(status) if text(status.message()) == message)
+}

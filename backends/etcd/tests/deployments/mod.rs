@@ -1,0 +1,4 @@
+//! Slow scenarios, run by `./test deployments`.
+
+mod grpc_proxy;
+mod restores;
