@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use crate::client::{Client, Request};
 use crate::error::silent;
+use crate::origin::HEALTH;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -39,12 +40,31 @@ struct Member {
     status: i64,
 }
 
+/// The servers as the leader's autopilot knows them.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Report {
+    servers: Option<Vec<Reported>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Reported {
+    #[serde(rename = "ID")]
+    id: String,
+    serf_status: String,
+    version: String,
+}
+
+/// How long the report may take. A new leader has its first one after about 2 s (measured on 1.8.7).
+const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// The status of a node that replies to gossip.
 const ALIVE: i64 = 1;
 
 pub(crate) async fn admin(client: &Client, request: &AdminRequest) -> Result<AdminReply> {
     match request {
-        // The agent knows by gossip which members are alive, so no other server is asked.
+        // Gossip shows which members are alive, so they are not asked one by one.
         AdminRequest::ListMembers { .. } => members(client).await.map(AdminReply::Members),
         AdminRequest::AddUser { .. }
         | AdminRequest::RemoveUser { .. }
@@ -68,7 +88,32 @@ async fn members(client: &Client) -> Result<BTreeMap<u64, MemberInfo>> {
         futures_util::future::try_join(client.send(&raft), client.send(&gossip)).await.map_err(with_rights)?;
     let raft: Configuration = raft.json()?;
     let gossip: Vec<Member> = gossip.json()?;
-    Ok(raft.servers.into_iter().map(|server| (number(&server.id), info(server, &gossip))).collect())
+    let mut members: Vec<_> = raft.servers.into_iter().map(|server| info(server, &gossip)).collect();
+    // The agent's gossip lacks other datacenters, and nodes that the token may not read.
+    if members.iter().any(|member| member.version.is_empty()) && members.iter().any(|member| member.leader) {
+        let report = timeout(REPORT_TIMEOUT, report(client)).await;
+        let report = match report.unwrap_or_else(|_| Err(silent(Call::Read, REPORT_TIMEOUT))) {
+            // Gossip also forgets dead servers.
+            Err(_) if members.iter().any(|member| member.healthy) => Vec::new(),
+            report => report?,
+        };
+        for member in members.iter_mut().filter(|member| member.version.is_empty()) {
+            if let Some(reported) = report.iter().find(|reported| reported.id == member.id) {
+                member.healthy = reported.serf_status == "alive";
+                member.version.clone_from(&reported.version);
+            }
+        }
+    }
+    Ok(members.into_iter().map(|member| (number(&member.id), member)).collect())
+}
+
+async fn report(client: &Client) -> Result<Vec<Reported>> {
+    loop {
+        match client.send(&Request::get(HEALTH)).await?.json::<Report>()?.servers {
+            Some(servers) if !servers.is_empty() => return Ok(servers),
+            _ => tokio::time::sleep(Duration::from_millis(200)).await,
+        }
+    }
 }
 
 /// Names the rights that the list of members takes, if it was denied.

@@ -144,7 +144,7 @@ pub(crate) struct TxnError {
     pub(crate) what: String,
 }
 
-/// A request to create a session. Its keys are deleted when it ends, and can be locked again at once. It lives until it
+/// A request to create a session. Its keys are deleted when it ends. It lives until it
 /// is no longer renewed: without the empty `NodeChecks` it would also end when its agent fails.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -154,6 +154,8 @@ pub(crate) struct NewSession<'a> {
     pub(crate) ttl: String,
     pub(crate) behavior: &'a str,
     pub(crate) lock_delay: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) node: Option<&'a str>,
     pub(crate) node_checks: [&'a str; 0],
 }
 

@@ -3,15 +3,16 @@
 use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvdb_core::backend::Gate;
-use kvdb_core::{Error, ErrorKind, Result, Retry};
-use kvdb_net::{Call, Endpoint, Health, Pool, Server, State, invalid};
+use kvdb_core::{Error, ErrorKind, Result, Retry, Secret};
+use kvdb_net::{Call, Credential, Endpoint, Health, Pool, Server, State, invalid};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::header::{HeaderMap, HeaderValue};
+use reqwest::header::HeaderMap;
 use reqwest::{Method, redirect, retry};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -19,9 +20,16 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinError, coop::unconstrained};
 use tokio::time::{Instant, timeout_at};
 
+use crate::api::TxnReply;
 use crate::budget::{CALLS, IDLE, Queue, Task};
-use crate::config::ConsulConfig;
-use crate::error::{interrupted, queued, refused, silent, unanswered, unreadable};
+use crate::config::{ConsulConfig, Settings};
+use crate::error::{
+    NO_PATH, datacenter_lost, has_text, interrupted, is_rerouted, operation_refused, queued, refused, rerouted, silent,
+    unanswered, unreadable,
+};
+use crate::key_path::{Paths, encoded};
+use crate::route::{LEADER, Route};
+use crate::{origin, token};
 
 /// How long an agent may take to begin its reply to a read before another agent is asked. On a healthy network a new
 /// leader is elected in less time. (Measured from a leader's death: at most 3.7 s, most of it until the death is
@@ -93,7 +101,7 @@ impl Request {
     }
 }
 
-/// A reply with the status 200, 404 or 409.
+/// A result of Consul.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
@@ -114,12 +122,28 @@ impl Reply {
     }
 }
 
-struct Agent {
+/// Whether the token was refused, or has too few rights for a whole list. Nothing was written then.
+fn lacks_rights(result: &Result<Reply>) -> bool {
+    let denies = |error: &Error| matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::PermissionDenied);
+    match result {
+        Ok(reply) if reply.status == 409 => {
+            let refusals = reply.json::<TxnReply>().ok().and_then(|reply| reply.errors).unwrap_or_default();
+            refusals.iter().filter_map(|refusal| operation_refused(&refusal.what)).any(|error| denies(&error))
+        }
+        Ok(reply) => reply.filtered && reply.call == Call::Read,
+        Err(error) => denies(error),
+    }
+}
+
+pub(crate) struct Agent {
     endpoint: Endpoint,
     /// `https://host:port`, with the name that its certificate must have as host.
     base: String,
+    /// `dc=name`.
+    datacenter: Option<String>,
     http: reqwest::Client,
-    health: Health,
+    pub(crate) health: Health,
+    pub(crate) route: Route,
     queue: Queue,
 }
 
@@ -133,8 +157,10 @@ impl Server for Agent {
 pub(crate) struct Client {
     config: ConsulConfig,
     agents: RwLock<Arc<Pool<Agent>>>,
-    /// `dc=name`.
-    datacenter: Option<String>,
+    token: Credential,
+    pub(crate) paths: Paths,
+    /// Whether the datacenter has ever replied.
+    reached: AtomicBool,
     /// [`REPLY_TIMEOUT`], except in tests.
     reply_timeout: Duration,
 }
@@ -147,14 +173,23 @@ impl fmt::Debug for Client {
 
 impl Client {
     /// Prepares the connections to all endpoints, but does not connect yet.
-    pub(crate) fn new(config: &ConsulConfig, endpoints: &[String]) -> Result<Self> {
-        let agents = RwLock::new(agents(config, endpoints)?);
-        let datacenter = config.datacenter.as_ref().map(|name| format!("dc={}", crate::key_path::encoded(name)));
-        Ok(Self { config: config.clone(), agents, datacenter, reply_timeout: REPLY_TIMEOUT })
+    pub(crate) fn new(settings: &Settings, endpoints: &[String]) -> Result<Self> {
+        Ok(Self {
+            config: ConsulConfig::clone(settings),
+            agents: RwLock::new(agents(settings, endpoints)?),
+            token: token::read(settings)?,
+            paths: Paths::default(),
+            reached: false.into(),
+            reply_timeout: REPLY_TIMEOUT,
+        })
     }
 
     fn agents(&self) -> Arc<Pool<Agent>> {
         Arc::clone(&self.agents.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn token(&self) -> Secret {
+        self.token.current()
     }
 
     pub(crate) fn endpoints(&self) -> Vec<String> {
@@ -171,19 +206,57 @@ impl Client {
         Ok(())
     }
 
+    /// Sends a request, and once more if its token is refused and the token's file has another one.
+    pub(crate) async fn send(&self, request: &Request) -> Result<Reply> {
+        let mut reloaded = false;
+        loop {
+            let token = self.token.current();
+            match self.send_with(request, &token).await {
+                Err(error) if is_rerouted(&error) => {}
+                Err(error) if self.reached.load(Relaxed) && has_text(&error, NO_PATH) => {
+                    return Err(datacenter_lost(request.call));
+                }
+                result if !reloaded && lacks_rights(&result) && self.token.reload(&token) => reloaded = true,
+                result => {
+                    self.reached.fetch_or(result.is_ok() && !request.path.starts_with("/v1/agent/"), Relaxed);
+                    return result;
+                }
+            }
+        }
+    }
+
+    /// Repeats a read if the token is replaced meanwhile, or can be after a denial. Consul hides keys without a refusal,
+    /// so the rights of the new token prove nothing about a list of the old one.
+    pub(crate) async fn with_one_token<T, F: Future<Output = Result<T>>>(&self, read: impl Fn() -> F) -> Result<T> {
+        loop {
+            let token = self.token.current();
+            let result = read().await;
+            if result.as_ref().is_err_and(|error| *error.kind() == ErrorKind::PermissionDenied) {
+                self.token.reload(&token);
+            }
+            if self.token.current() == token {
+                return result;
+            }
+        }
+    }
+
     /// Sends a request to the current agent. If that fails and certainly nothing was written, tries the other agents
     /// one by one.
-    pub(crate) async fn send(&self, request: &Request) -> Result<Reply> {
+    async fn send_with(&self, request: &Request, token: &Secret) -> Result<Reply> {
+        let headers = token::headers(token).inspect_err(|_| {
+            self.token.reload(token);
+        })?;
         let agents = self.agents();
         let mut failure = None;
         let mut candidates = agents.candidates().into_iter().peekable();
         while let Some(candidate) = candidates.next() {
             let (agent, next) = (candidate.server, candidates.peek().map(|next| Arc::clone(next.server)));
-            let Some(result) = self.ask(agent, next, request, agents.servers().len() > 1).await else {
+            let Some(result) = self.ask(agent, next, request, &agents, &headers).await else {
                 failure = Some(queued());
                 continue;
             };
             match result {
+                Err(error) if is_rerouted(&error) => return Err(error),
                 Err(error)
                     if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::Timeout) =>
                 {
@@ -197,6 +270,9 @@ impl Client {
                 result => {
                     agent.health.replied();
                     candidate.choose();
+                    if let (LEADER, Ok(reply)) = (request.path.as_str(), &result) {
+                        agent.route.leads_to(reply.json().unwrap_or_default());
+                    }
                     return result;
                 }
             }
@@ -210,30 +286,45 @@ impl Client {
         agent: &Arc<Agent>,
         next: Option<Arc<Agent>>,
         request: &Request,
-        others: bool,
+        agents: &Arc<Pool<Agent>>,
+        headers: &HeaderMap,
     ) -> Option<Result<Reply>> {
-        let mut url = format!("{}{}", agent.base, request.path);
-        if let Some(datacenter) = &self.datacenter {
-            url.push(if request.path.contains('?') { '&' } else { '?' });
-            url.push_str(datacenter);
-        }
         let Request { call, hold, keep_alive, .. } = *request;
-        let prepared = agent.http.request(request.method.clone(), url).body(request.body.clone());
+        let prepared = agent.prepare(request.method.clone(), &request.path, headers).body(request.body.clone());
         let limit = match hold {
             Some(hold) => hold + hold / 2,
-            None if call == Call::Read && others => FAILOVER_TIMEOUT,
+            None if call == Call::Read && agents.servers().len() > 1 => FAILOVER_TIMEOUT,
             None => self.reply_timeout,
         };
+        let (asked, agents, headers) = (Arc::clone(agent), Arc::clone(agents), headers.clone());
+        // Boxed, because every watch has room for its largest future.
+        let exchange = Box::pin(async move {
+            let response = tokio::select! {
+                biased;
+                response = within(call, limit, prepared.send()) => response?,
+                () = asked.until_rerouted(&agents, &headers), if call == Call::Read => return Err(rerouted()),
+            };
+            receive(response, call).await
+        });
         // An agent holds the request of a watch on purpose, so a late reply does not count as a failure.
         if hold.is_some() {
-            return Some(exchange(prepared, call, limit).await);
+            return Some(exchange.await);
         }
-        let sent = agent.in_turn(next, keep_alive, exchange(prepared, call, limit)).await;
+        let sent = agent.in_turn(next, keep_alive, exchange).await;
         sent.unwrap_or_else(|source| Some(Err(interrupted(call, source))))
     }
 }
 
 impl Agent {
+    pub(crate) fn prepare(&self, method: Method, path: &str, headers: &HeaderMap) -> reqwest::RequestBuilder {
+        let mut url = format!("{}{path}", self.base);
+        if let Some(datacenter) = &self.datacenter {
+            url.push(if path.contains('?') { '&' } else { '?' });
+            url.push_str(datacenter);
+        }
+        self.http.request(method, url).headers(headers.clone())
+    }
+
     /// Runs a request when a connection is free. Returns `None` if it was not started.
     ///
     /// It runs in a task, because a caller that stops polling, such as the slow reader of a watch, must not keep a permit.
@@ -294,12 +385,11 @@ async fn until_better(agent: &Agent, next: Option<&Agent>) -> Option<()> {
     Some(())
 }
 
-async fn exchange(request: reqwest::RequestBuilder, call: Call, limit: Duration) -> Result<Reply> {
-    let mut response = within(call, limit, request.send()).await?;
+async fn receive(mut response: reqwest::Response, call: Call) -> Result<Reply> {
     let status = response.status().as_u16();
     // https://developer.hashicorp.com/consul/api-docs/api-structure
     let header = |name: &str| response.headers().get(name)?.to_str().ok();
-    let index = header("X-Consul-Index").and_then(|index| index.parse().ok()).unwrap_or(0);
+    let index = header("X-Consul-Index").and_then(|index| index.parse::<u64>().ok());
     let filtered = header("X-Consul-Results-Filtered-By-ACLs") == Some("true");
     let allows_by_default = header("X-Consul-Default-ACL-Policy").map(|policy| policy == "allow");
     let mut body = Vec::new();
@@ -308,10 +398,10 @@ async fn exchange(request: reqwest::RequestBuilder, call: Call, limit: Duration)
     }
     // Lets the connection return to the pool. Otherwise the next request in the queue opens another one.
     tokio::task::yield_now().await;
-    match status {
-        200 | 404 | 409 => Ok(Reply { status, index, filtered, allows_by_default, body: body.into(), call }),
-        _ => Err(refused(call, status, &body)),
+    if !origin::is_result(response.url().path(), status, index.is_some(), &body) {
+        return Err(refused(call, status, index.is_some() || allows_by_default.is_some(), &body));
     }
+    Ok(Reply { status, index: index.unwrap_or(0), filtered, allows_by_default, body: body.into(), call })
 }
 
 async fn within<T>(call: Call, limit: Duration, reply: impl Future<Output = reqwest::Result<T>>) -> Result<T> {
@@ -334,23 +424,16 @@ fn agents(config: &ConsulConfig, endpoints: &[String]) -> Result<Arc<Pool<Agent>
         let host = name.clone().unwrap_or_else(|| endpoint.host.clone());
         let base = Endpoint { host, ..endpoint.clone() }.to_string();
         let http = http(config, tls.as_ref(), endpoint.host.clone())?;
-        Ok(Arc::new(Agent { endpoint, base, http, health: Health::default(), queue: Queue::new() }))
+        let datacenter = config.datacenter.as_ref().map(|name| format!("dc={}", encoded(name)));
+        let (health, route) = Default::default();
+        Ok(Arc::new(Agent { endpoint, base, datacenter, http, health, route, queue: Queue::new() }))
     });
     Ok(Arc::new(Pool::new(agents.collect::<Result<_>>()?, 0)))
 }
 
 /// Returns an HTTP client that always connects to `host`, whatever host the URL of a request names.
 fn http(config: &ConsulConfig, tls: Option<&ClientConfig>, host: String) -> Result<reqwest::Client> {
-    let mut headers = HeaderMap::new();
-    if let Some(token) = config.acl_token.as_ref().filter(|token| !token.reveal().is_empty()) {
-        // The source of this error could show the token, so it is left out.
-        let mut value = HeaderValue::from_str(token.reveal())
-            .map_err(|_| invalid("`acl_token` has characters that no token can have"))?;
-        value.set_sensitive(true);
-        headers.insert("X-Consul-Token", value);
-    }
     let builder = reqwest::Client::builder()
-        .default_headers(headers)
         .no_proxy()
         .redirect(redirect::Policy::none())
         .referer(false)
@@ -404,7 +487,7 @@ mod tests {
         // The operating system accepts connections, but no program reads from them.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", silent.local_addr().unwrap());
-        let mut client = Client::new(&ConsulConfig::default(), &[endpoint]).unwrap();
+        let mut client = Client::new(&Settings::default(), &[endpoint]).unwrap();
         client.reply_timeout = Duration::from_millis(50);
         for (request, retry) in [(Request::get("/"), Retry::Safe), (Request::put("/", ""), Retry::Ambiguous)] {
             let reply = tokio::time::timeout(Duration::from_secs(30), client.send(&request)).await;

@@ -1,8 +1,9 @@
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use kvdb_core::options::duration;
-use kvdb_core::{Limits, Result, Secret};
+use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{Endpoint, TlsOptions, invalid, parse_endpoints, uses_tls};
 use serde::Deserialize;
 
@@ -21,7 +22,7 @@ pub(crate) const LONGEST: Duration = Duration::from_secs(24 * 3600);
 /// The bounds of a TTL with Consul's default settings.
 pub(crate) const BOUNDS: (Duration, Duration) = (Duration::from_secs(10), LONGEST);
 
-/// The options of a Consul store.
+/// The options of a Consul store. A URI or [`Options`] can also set `acl_token_file`, `session_node` and `lock_delay`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsulConfig {
@@ -137,9 +138,50 @@ impl ConsulConfig {
     }
 }
 
+/// All options. Programs can build a [`ConsulConfig`] field by field, so it cannot get further fields.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(default)]
+pub(crate) struct Settings {
+    #[serde(skip)]
+    config: ConsulConfig,
+    /// A file with the ACL token, which is read again after a refusal.
+    pub(crate) acl_token_file: Option<PathBuf>,
+    /// The node that sessions belong to.
+    pub(crate) session_node: Option<String>,
+    /// Whether a successor waits for a holder whose session has ended early.
+    pub(crate) lock_delay: bool,
+}
+
+impl Settings {
+    pub(crate) fn read(options: &Options) -> Result<Self> {
+        let rest = options.clone().without("acl_token_file").without("session_node").without("lock_delay");
+        Ok(Self { config: rest.backend_config()?, ..options.backend_config()? })
+    }
+}
+
+impl From<&ConsulConfig> for Settings {
+    fn from(config: &ConsulConfig) -> Self {
+        Self { config: config.clone(), acl_token_file: None, session_node: None, lock_delay: true }
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self::from(&ConsulConfig::default())
+    }
+}
+
+impl Deref for Settings {
+    type Target = ConsulConfig;
+
+    fn deref(&self) -> &ConsulConfig {
+        &self.config
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use kvdb_core::{ErrorKind, Options};
+    use kvdb_core::ErrorKind;
 
     use super::*;
 

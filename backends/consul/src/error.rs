@@ -8,7 +8,7 @@ use kvdb_core::{Error, ErrorKind, Retry};
 use kvdb_net::{Call, Effect, Failure, root_cause, tls_problem};
 
 use crate::config::BODY_BYTES;
-use crate::duration;
+use crate::{duration, origin};
 
 /// A refusal of the agent, as the source of an error.
 #[derive(Debug)]
@@ -25,20 +25,69 @@ impl fmt::Display for Refusal {
 
 impl StdError for Refusal {}
 
-/// Returns the error of a reply whose status no caller expects.
-pub(crate) fn refused(call: Call, status: u16, body: &[u8]) -> Error {
+fn refusal(error: &Error) -> Option<&Refusal> {
+    error.source()?.downcast_ref()
+}
+
+/// Whether the agent has refused a request with this text.
+pub(crate) fn has_text(error: &Error, text: &str) -> bool {
+    refusal(error).is_some_and(|refusal| refusal.text.contains(text))
+}
+
+/// Whether the agent may have refused the key in a path. Status and words differ between its versions.
+pub(crate) fn is_about_key(error: &Error) -> bool {
+    refusal(error).is_some_and(|it| matches!(it.status, 400 | 500) && it.text.to_ascii_lowercase().contains("key"))
+}
+
+pub(crate) const NO_PATH: &str = "No path to datacenter";
+
+/// Returns the error of a datacenter that has replied before, so its name is right.
+pub(crate) fn datacenter_lost(call: Call) -> Error {
+    Failure::new(ErrorKind::Unavailable, Effect::NotDone, "the servers have no path to the datacenter").error(call)
+}
+
+/// The source of the error of a read that is given up in order to send it again.
+#[derive(Debug)]
+struct Rerouted;
+
+impl fmt::Display for Rerouted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the way to the leader has changed")
+    }
+}
+
+impl StdError for Rerouted {}
+
+pub(crate) fn rerouted() -> Error {
+    Error::new(ErrorKind::Unavailable, "the read got no reply").with_retry(Retry::Safe).with_source(Rerouted)
+}
+
+pub(crate) fn is_rerouted(error: &Error) -> bool {
+    error.source().is_some_and(<dyn StdError>::is::<Rerouted>)
+}
+
+/// Removes what each server on the way puts in front of the leader's text.
+fn innermost(mut text: &str) -> &str {
+    const WRAPPERS: [&str; 3] = ["rpc error making call: ", "raft apply failed: ", "apply failed: "];
+    while let Some(rest) = WRAPPERS.iter().find_map(|wrapper| text.strip_prefix(wrapper)) {
+        text = rest;
+    }
+    text
+}
+
+/// Returns the error of a reply that is no result. `marked`: it has a header that only Consul sends.
+pub(crate) fn refused(call: Call, status: u16, marked: bool, body: &[u8]) -> Error {
     /// The longest text that is kept; Consul's own are far shorter.
     const SHOWN: usize = 300;
     let text: String = String::from_utf8_lossy(body).chars().take(SHOWN).collect();
     let text = text.trim();
-    failure(status, text).error(call).with_source(Refusal { status, text: text.to_owned() })
+    failure(status, marked, text).error(call).with_source(Refusal { status, text: text.to_owned() })
 }
 
-fn failure(status: u16, text: &str) -> Failure {
+fn failure(status: u16, marked: bool, text: &str) -> Failure {
     use Effect::{NotDone, Refused, Unknown};
     let is = |kind, effect, message: &'static str| Failure::new(kind, effect, message);
-    // Servers put this in front of the leader's error text.
-    let text = text.strip_prefix("rpc error making call: ").unwrap_or(text);
+    let text = innermost(text);
     if let Some((min, max)) = ttl_bounds(text) {
         let kind = ErrorKind::TtlNotSupported { min, max: Some(max) };
         return is(kind, Refused, "the servers' session_ttl_min and Consul's longest session set these limits");
@@ -49,7 +98,14 @@ fn failure(status: u16, text: &str) -> Failure {
     if text.starts_with("failed session lookup") || text.starts_with("invalid session") {
         return is(ErrorKind::LeaseNotFound, Refused, "the session was destroyed, has expired or never existed");
     }
+    // A gateway can replace the reply to a write that it has forwarded.
+    let foreign = || Failure::new(ErrorKind::Unavailable, Unknown, format!("HTTP {status} {FOREIGN}"));
     match status {
+        // https://github.com/hashicorp/consul/blob/014fe548b3f1b282d4b33142940f6650f961eda6/agent/consul/rate/handler.go
+        429 | 500 | 503 if text.starts_with("rate limit exceeded") => {
+            is(ErrorKind::Unavailable, NotDone, "the servers are at their `limits.request_limits`")
+        }
+        _ if !marked && !origin::is_refusal(status, text) => foreign(),
         401 | 403 => is(ErrorKind::PermissionDenied, Refused, DENIED),
         413 => is(
             ErrorKind::TooLarge { limit: BODY_BYTES },
@@ -58,11 +114,15 @@ fn failure(status: u16, text: &str) -> Failure {
         ),
         429 => is(ErrorKind::Unavailable, NotDone, TOO_MANY),
         400 => is(ErrorKind::InvalidArgument, Refused, "the agent does not accept the request"),
-        500 => server_failure(text),
-        502..=504 => is(ErrorKind::Unavailable, Unknown, "a proxy in front of the agent could not reach it"),
-        _ => is(ErrorKind::InvalidConfig, Refused, "the server that replies is not Consul: check the endpoints"),
+        500.. => server_failure(text),
+        _ => foreign(),
     }
 }
+
+const FOREIGN: &str = "from a server that is not Consul: check the endpoints, and any proxy in front of the agent";
+
+const NO_NODE: &str = "the session's node is not in the catalog of the datacenter: wait for the agent to join, or set \
+    `session_node` to a registered node";
 
 const TOO_MANY: &str = "the agent has too many connections or requests from here: see its \
     `limits.http_max_conns_per_client` and `limits.rpc_rate`";
@@ -77,7 +137,7 @@ fn identity(text: &str) -> Option<Failure> {
     let is = |kind, message: &'static str| Some(Failure::new(kind, Effect::Refused, message));
     if text.starts_with("Permission denied") {
         is(ErrorKind::PermissionDenied, DENIED)
-    } else if text.starts_with("ACL not found") {
+    } else if text.starts_with("ACL not found") || text.ends_with(": ACL not found") {
         is(ErrorKind::Unauthenticated, "the servers do not know the acl_token")
     } else {
         None
@@ -85,19 +145,30 @@ fn identity(text: &str) -> Option<Failure> {
 }
 
 /// Returns a failure inside the servers. A write that was refused before it reached the leader's log was certainly not
-/// applied.
+/// applied. Most texts are in [`errors.go`][1].
+///
+/// [1]: https://github.com/hashicorp/consul/blob/03658a093a6e785221f04380a4d86f87e9c0792a/agent/structs/errors.go
 fn server_failure(text: &str) -> Failure {
     use Effect::{NotDone, Refused, Unknown};
     let is = |kind, effect, message: &'static str| Failure::new(kind, effect, message);
     if text.starts_with("No cluster leader") || text.starts_with("Raft leader not found in server lookup mapping") {
         is(ErrorKind::NoQuorum, NotDone, "the servers have no leader")
-    } else if text.starts_with("node is not the leader") || text.starts_with("timed out enqueuing operation") {
+    } else if text.starts_with("node is not the leader")
+        || text.starts_with("timed out enqueuing operation")
+        || text.starts_with("leadership transfer in progress")
+    {
         is(ErrorKind::Unavailable, NotDone, "the leader is changing")
     } else if text.starts_with("leadership lost while committing log") {
         is(ErrorKind::Unavailable, Unknown, "the leader changed")
     } else if text.starts_with("rpc error getting client") {
         is(ErrorKind::Unavailable, NotDone, "the agent cannot reach the leader")
-    } else if text.starts_with("No path to datacenter") {
+    } else if text.starts_with("No known Consul servers") {
+        is(ErrorKind::Unavailable, NotDone, "the agent knows no server that is alive")
+    } else if text.starts_with("Remote DC has no server currently reachable") {
+        is(ErrorKind::Unavailable, NotDone, "no server of the datacenter can be reached")
+    } else if text.contains("Missing node registration") {
+        is(ErrorKind::Unavailable, NotDone, NO_NODE)
+    } else if text.starts_with(NO_PATH) {
         is(ErrorKind::InvalidConfig, Refused, "the servers know no such datacenter")
     } else {
         is(ErrorKind::Unavailable, Unknown, "the servers failed")
@@ -106,7 +177,7 @@ fn server_failure(text: &str) -> Failure {
 
 /// Returns why one operation of a transaction was refused, unless the key's state was the reason.
 pub(crate) fn operation_refused(what: &str) -> Option<Error> {
-    let text = what.strip_prefix("rpc error making call: ").unwrap_or(what);
+    let text = innermost(what);
     let reply = || Refusal { status: 409, text: what.to_owned() };
     if let Some(failure) = identity(text) {
         return Some(failure.error(Call::Write).with_source(reply()));
@@ -202,7 +273,8 @@ mod tests {
             (403, "ACL not found", K::Unauthenticated, NO, NO),
             (403, "rpc error making call: ACL not found", K::Unauthenticated, NO, NO),
             (403, "ACL support disabled", K::PermissionDenied, NO, NO),
-            (401, "", K::PermissionDenied, NO, NO),
+            (401, "", K::Unavailable, YES, MAYBE),
+            (500, "raft apply failed: leadership lost while committing log", K::Unavailable, YES, MAYBE),
             (413, "Request body(524289 bytes) too large", K::TooLarge { limit: 512 << 10 }, NO, NO),
             (429, "Your IP is issuing too many concurrent connections", K::Unavailable, YES, YES),
             (400, "Failed to parse body", K::InvalidArgument, NO, NO),
@@ -222,8 +294,8 @@ mod tests {
             (502, "", K::Unavailable, YES, MAYBE),
             (503, "", K::Unavailable, YES, MAYBE),
             (504, "", K::Unavailable, YES, MAYBE),
-            (301, "Moved", K::InvalidConfig, NO, NO),
-            (404, "404 page not found", K::InvalidConfig, NO, NO),
+            (301, "Moved", K::Unavailable, YES, MAYBE),
+            (404, "404 page not found", K::Unavailable, YES, MAYBE),
             (
                 500,
                 "Invalid Session TTL '1', must be between [1s=24h0m0s]",
@@ -241,7 +313,7 @@ mod tests {
         ];
         for (status, text, kind, read, write) in table {
             for (call, retry) in [(Call::Read, read), (Call::Write, write)] {
-                let error = refused(call, status, text.as_bytes());
+                let error = refused(call, status, false, text.as_bytes());
                 assert_eq!((error.kind(), error.retry()), (&kind, retry), "{status} {text} of a {call:?}");
                 assert!(error.source().is_some_and(|cause| cause.to_string().contains(&status.to_string())));
             }
@@ -269,7 +341,7 @@ mod tests {
 
     #[test]
     fn a_long_reply_is_cut() {
-        let error = refused(Call::Read, 500, "x".repeat(100_000).as_bytes());
+        let error = refused(Call::Read, 500, false, "x".repeat(100_000).as_bytes());
         assert!(format!("{error:?}").len() < 1000);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Write;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use kvdb_core::{Key, KeyRange, key_text};
 
@@ -55,9 +56,38 @@ pub(crate) fn plain_part(text: &str) -> &str {
     plain
 }
 
-/// Whether a key can be in a URL path.
-pub(crate) fn is_plain(key: &str) -> bool {
-    plain_part(key).len() == key.len()
+/// How strict the agents are with keys in a path, as their refusals have shown.
+#[derive(Debug, Default)]
+pub(crate) struct Paths(AtomicU8);
+
+/// No outer blanks and no `..`, as in [Consul 1.22](https://github.com/hashicorp/consul/pull/22939).
+const TRIMMED: u8 = 1;
+/// Also only a few characters, as in [Consul 1.21.5](https://github.com/hashicorp/consul/issues/22835).
+const NARROW: u8 = 2;
+
+impl Paths {
+    /// The longest start of a key or prefix that the agents accept.
+    pub(crate) fn part<'a>(&self, text: &'a str) -> &'a str {
+        accepted(self.0.load(Relaxed), text)
+    }
+
+    /// Notes that an agent has refused a key or prefix. Returns whether its part is shorter from now on.
+    pub(crate) fn refused(&self, text: &str) -> bool {
+        let level = [TRIMMED, NARROW].into_iter().find(|level| accepted(*level, text) != text);
+        level.map(|level| self.0.fetch_max(level, Relaxed)).is_some()
+    }
+}
+
+fn accepted(level: u8, text: &str) -> &str {
+    let mut part = plain_part(text);
+    if level >= NARROW {
+        let refused = |char: char| !char.is_ascii_alphanumeric() && !",_./-?&=".contains(char);
+        part = part.split(refused).next().unwrap_or_default();
+    }
+    if level >= TRIMMED {
+        part = part.split("..").next().filter(|part| !part.starts_with(' ')).unwrap_or_default().trim_end();
+    }
+    plain_part(part)
 }
 
 /// Whether every release of Go considers a character printable: ASCII, and letters that Unicode has had for a long
@@ -114,7 +144,6 @@ mod tests {
             ("a b", "a b"),
         ] {
             assert_eq!(plain_part(text), plain, "{text:?}");
-            assert_eq!(is_plain(text), text == plain, "{text:?}");
         }
     }
 

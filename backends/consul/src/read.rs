@@ -4,15 +4,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Page, Read, Result, Revision, Scan};
-use kvdb_net::{invalid, pages};
+use kvdb_net::pages;
 use serde::de::DeserializeOwned;
 
 use crate::api::{Item, KvOp, TxnOp, TxnReply};
 use crate::backend::Shared;
 use crate::client::{Reply, Request};
 use crate::config::TXN_OPS;
-use crate::error::operation_refused;
-use crate::key_path::{common_prefix, encoded, is_plain, key, name, plain_part};
+use crate::error::{is_about_key, operation_refused};
+use crate::key_path::{common_prefix, encoded, key, name};
 use crate::marker::is_marker;
 use crate::transaction::{State, state_in_refusal};
 
@@ -36,6 +36,8 @@ pub(crate) struct RangeSnapshot {
     pub(crate) revision: Revision,
     /// In key order.
     pub(crate) entries: Vec<Entry>,
+    /// The reply was a list without keys, so `index` may be older than their deletion.
+    pub(crate) empty_list: bool,
 }
 
 /// Makes a query wait for a change above `index`, for at most `wait`.
@@ -45,6 +47,33 @@ pub(crate) struct Hold {
 }
 
 impl Shared {
+    /// Reads a key or prefix by its URL. Returns `None` if the agents accept no such URL.
+    pub(crate) async fn read_key(&self, name: &str, query: &str, hold: Option<&Hold>) -> Result<Option<Reply>> {
+        if self.client.paths.part(name) != name {
+            return Ok(None);
+        }
+        let path = format!("/v1/kv/{}?{query}", encoded(name));
+        let request = match hold {
+            Some(Hold { index, wait }) => {
+                Request::get(format!("{path}&index={index}&wait={}ms", wait.as_millis())).held(*wait)
+            }
+            None => Request::get(path),
+        };
+        match self.client.send(&request).await {
+            Err(error) if is_about_key(&error) && self.client.paths.refused(name) => Ok(None),
+            reply => reply.map(Some),
+        }
+    }
+
+    /// Reads the longest start of `prefix` that the agents accept.
+    pub(crate) async fn read_prefix(&self, prefix: &str, query: &str, hold: Option<&Hold>) -> Result<Reply> {
+        loop {
+            if let Some(reply) = self.read_key(self.client.paths.part(prefix), query, hold).await? {
+                return Ok(reply);
+            }
+        }
+    }
+
     pub(crate) async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
         let (item, revision) = self.item(key, mode(read)).await?;
         let entry = item.map(Item::entry);
@@ -52,17 +81,18 @@ impl Shared {
             Some(entry) => self.keys.note(entry),
             None => self.keys.forget(key),
         }
+        if mode(read) != STALE {
+            self.queries.sightings.note(&KeyRange::single(key.clone()), revision, entry.as_slice());
+        }
         Ok(Fetched { entry, revision })
     }
 
     /// Returns a stored key, and a revision up to which the reply contains all writes.
     pub(crate) async fn item(&self, key: &Key, mode: &str) -> Result<(Option<Item>, Revision)> {
         let name = name(key);
-        if name.is_empty() || !is_plain(&name) {
-            return self.item_by_txn(&name, mode).await;
-        }
         let before = self.last_index.get();
-        let reply = self.client.send(&Request::get(format!("/v1/kv/{}?{mode}", encoded(&name)))).await?;
+        let reply = if name.is_empty() { None } else { self.read_key(&name, mode, None).await? };
+        let Some(reply) = reply else { return self.client.with_one_token(|| self.item_by_txn(&name, mode)).await };
         Ok((items(&reply)?.into_iter().next(), self.revision(mode, before, reply.index)))
     }
 
@@ -77,10 +107,10 @@ impl Shared {
     async fn item_by_txn(&self, name: &str, mode: &str) -> Result<(Option<Item>, Revision)> {
         let mut index = if mode == STALE { 0 } else { self.last_index.get() };
         if index == 0 {
-            let near = plain_part(name);
+            let near = self.client.paths.part(name);
             let near = if near.is_empty() { "_kvdb/deleted" } else { near };
-            index = match self.client.send(&Request::get(format!("/v1/kv/{}?{mode}", encoded(near)))).await {
-                Ok(reply) => reply.index,
+            index = match self.read_key(near, mode, None).await {
+                Ok(reply) => reply.map_or(0, |reply| reply.index),
                 // The token may be allowed to read the key but nothing near it.
                 Err(error) if *error.kind() == ErrorKind::PermissionDenied => 0,
                 Err(error) => return Err(error),
@@ -108,19 +138,15 @@ impl Shared {
 
     /// Returns every entry of a range at one index.
     pub(crate) async fn snapshot(&self, range: &KeyRange, mode: &str, hold: Option<&Hold>) -> Result<RangeSnapshot> {
-        let single = range.as_single().map(name).filter(|name| !name.is_empty() && is_plain(name));
-        let mut path = match single {
-            Some(name) => format!("/v1/kv/{}?{mode}", encoded(&name)),
-            None => format!("/v1/kv/{}?recurse&{mode}", encoded(plain_part(common_prefix(range)))),
-        };
-        if let Some(Hold { index, wait }) = hold {
-            path.push_str(&format!("&index={index}&wait={}ms", wait.as_millis()));
-        }
-        let request = Request::get(path);
         let before = self.last_index.get();
-        let reply = match hold {
-            Some(hold) => self.client.send(&request.held(hold.wait)).await?,
-            None => self.client.send(&request).await?,
+        let single = match range.as_single().map(name).filter(|name| !name.is_empty()) {
+            Some(name) => self.read_key(&name, mode, hold).await?,
+            None => None,
+        };
+        let listed = single.is_none();
+        let reply = match single {
+            Some(reply) => reply,
+            None => self.read_prefix(common_prefix(range), &format!("recurse&{mode}"), hold).await?,
         };
         self.note_filtered(&reply);
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
@@ -129,7 +155,8 @@ impl Shared {
         if !entries.is_sorted_by(|one, other| one.key < other.key) {
             entries.sort_by(|one, other| one.key.cmp(&other.key));
         }
-        Ok(RangeSnapshot { index: reply.index, revision: self.revision(mode, before, reply.index), entries })
+        let revision = self.revision(mode, before, reply.index);
+        Ok(RangeSnapshot { index: reply.index, revision, entries, empty_list: listed && reply.status == 404 })
     }
 
     /// Counts the lists that lack keys because of the token's rights, and warns of the first one.
@@ -151,19 +178,14 @@ impl Shared {
     /// `PermissionDenied` if the token may not read below the range's prefix.
     pub(crate) async fn check_readable(&self, range: &KeyRange) -> Result<()> {
         let prefix = common_prefix(range);
-        if !is_plain(prefix) {
-            return Ok(());
-        }
         let near = if prefix.is_empty() { "_kvdb/deleted" } else { prefix };
-        self.client.send(&Request::get(format!("/v1/kv/{}?stale", encoded(near)))).await.map(drop)
+        self.read_key(near, STALE, None).await.map(drop)
     }
 
     /// Returns the names of a range at one index.
     async fn names(&self, range: &KeyRange, mode: &str) -> Result<(Vec<Key>, Revision)> {
-        let prefix = common_prefix(range);
-        let path = format!("/v1/kv/{}?keys&{mode}", encoded(plain_part(prefix)));
         let before = self.last_index.get();
-        let reply = self.client.send(&Request::get(path)).await?;
+        let reply = self.read_prefix(common_prefix(range), &format!("keys&{mode}"), None).await?;
         self.note_filtered(&reply);
         let names: Vec<String> = found(&reply)?;
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
@@ -174,12 +196,19 @@ impl Shared {
 
     /// Reads the whole range at once and splits it into pages.
     pub(crate) async fn pages(&self, range: &KeyRange, scan: &Scan) -> Result<Vec<Page>> {
+        self.client.with_one_token(|| self.pages_once(range, scan)).await
+    }
+
+    async fn pages_once(&self, range: &KeyRange, scan: &Scan) -> Result<Vec<Page>> {
         let mode = mode(&scan.read);
         let (revision, entries, names) = if scan.keys_only || scan.count_only {
             let (names, revision) = self.names(range, mode).await?;
             (revision, Vec::new(), names)
         } else {
             let snapshot = self.snapshot(range, mode, None).await?;
+            if mode != STALE {
+                self.queries.sightings.note(range, snapshot.revision, &snapshot.entries);
+            }
             (snapshot.revision, snapshot.entries, Vec::new())
         };
         if entries.is_empty() && names.is_empty() {
@@ -191,6 +220,10 @@ impl Shared {
     /// Returns several keys at one revision. Returns `None` if a transaction cannot hold that many, or the keys are
     /// created and deleted all the time.
     pub(crate) async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
+        self.client.with_one_token(|| self.get_by_txn(keys)).await
+    }
+
+    async fn get_by_txn(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
         if keys.len() > TXN_OPS {
             return Ok(None);
         }
@@ -259,12 +292,7 @@ fn items(reply: &Reply) -> Result<Vec<Item>> {
     found(reply)
 }
 
-/// Returns the items of a reply. Consul sends an index with its 404 for "no such key"; another kind of server sends
-/// none.
-fn found<T: DeserializeOwned>(reply: &Reply) -> Result<Vec<T>> {
-    match (reply.status, reply.index) {
-        (404, 0) => Err(invalid("the server that replies is not Consul: check the port")),
-        (404, _) => Ok(Vec::new()),
-        _ => reply.json(),
-    }
+/// Returns the items of a reply.
+pub(crate) fn found<T: DeserializeOwned>(reply: &Reply) -> Result<Vec<T>> {
+    if reply.status == 404 { Ok(Vec::new()) } else { reply.json() }
 }

@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::backend::Shared;
 use crate::budget::{SHARED_QUERIES, Task};
-use crate::client::Request;
-use crate::key_path::{encoded, plain_part};
+use crate::read::Hold;
+use crate::sightings::Sightings;
 
 /// The most prefixes. One connection is left for a query whose prefix was just replaced.
 const PREFIXES: usize = SHARED_QUERIES - 1;
@@ -42,6 +42,7 @@ pub(crate) struct SharedQueries {
     permits: Arc<Semaphore>,
     /// The token may not list a common prefix (`acl.enable_key_list_policy`), so the watches poll.
     denied: AtomicBool,
+    pub(crate) sightings: Sightings,
 }
 
 #[derive(Debug, Default)]
@@ -94,7 +95,12 @@ struct Listed {
 
 impl SharedQueries {
     pub(crate) fn new() -> Self {
-        Self { state: Mutex::default(), permits: Arc::new(Semaphore::new(SHARED_QUERIES)), denied: false.into() }
+        Self {
+            state: Mutex::default(),
+            permits: Arc::new(Semaphore::new(SHARED_QUERIES)),
+            denied: false.into(),
+            sightings: Sightings::default(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -103,6 +109,11 @@ impl SharedQueries {
 
     fn wake_all(&self, prefix: &str) {
         self.state().below(prefix).for_each(|waiter| waiter.wake());
+    }
+
+    /// Whether a watch that still waits has keys below a prefix.
+    fn has_keys(&self, prefix: &str) -> bool {
+        self.state().below(prefix).any(|waiter| !waiter.empty && waiter.seen.load(Relaxed) != u64::MAX)
     }
 
     /// Aborts the query of a prefix if no watch waits for it.
@@ -171,6 +182,10 @@ impl Shared {
             };
             let denied = ended.as_ref().is_err_and(|error| *error.kind() == ErrorKind::PermissionDenied);
             self.queries.denied.fetch_or(denied, Relaxed);
+            // After a restore into a new cluster, the watches must not wait for an index of the old one.
+            if !denied {
+                let _ = timeout(Duration::from_secs(1), self.store_index(&prefix)).await;
+            }
             // Each watch gets the error, or the restored state, by its own read.
             self.queries.wake_all(&prefix);
             if denied {
@@ -181,7 +196,7 @@ impl Shared {
         }
     }
 
-    /// Wakes the waiters whose ranges change. Returns when the store may have been restored.
+    /// Wakes the waiters whose ranges change. Returns when the store may have been restored, or a parent deleted.
     async fn follow(self: &Arc<Self>, prefix: &str, joined: &Notify) -> Result<()> {
         // Watches often start together, and then this prefix is replaced before it takes a connection.
         sleep(PACE).await;
@@ -190,10 +205,12 @@ impl Shared {
             self.search(prefix, last).await?;
             sleep(PACE + self.time_for(last.bytes)).await;
             let mut query = pin!(self.next_listed(prefix, last.index));
+            let mut emptied = pin!(self.until_emptied(prefix, || self.queries.has_keys(prefix)));
             let next = loop {
                 tokio::select! {
                     biased;
                     next = &mut query => break next?,
+                    () = &mut emptied => break None,
                     () = joined.notified() => self.search(prefix, last).await?,
                 }
             };
@@ -242,14 +259,8 @@ impl Shared {
 
     /// Lists a prefix, at once or after a change above an index.
     async fn listed(&self, prefix: &str, above: Option<u64>) -> Result<Listed> {
-        let path = format!("/v1/kv/{}?keys&separator=/&consistent", encoded(plain_part(prefix)));
-        let request = match above {
-            Some(index) => {
-                Request::get(format!("{path}&index={index}&wait={}ms", self.wait.as_millis())).held(self.wait)
-            }
-            None => Request::get(path),
-        };
-        let reply = self.client.send(&request).await?;
+        let hold = above.map(|index| Hold { index, wait: self.wait });
+        let reply = self.read_prefix(prefix, "keys&separator=/&consistent", hold.as_ref()).await?;
         self.last_index.saw(reply.index);
         Ok(Listed { index: reply.index.max(1), empty: reply.status == 404, bytes: reply.body.len() })
     }

@@ -1,10 +1,12 @@
 //! Watches. A range has a blocking query of its own while a connection is free, and otherwise waits for a shared one.
 //! Each read is a snapshot. Its differences from the previous one are delivered as one batch (contract 7.6).
 
+use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use kvdb_core::backend::{Backoff, Gate, Known};
-use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Key, KeyRange, Result, Retry, Revision, WatchSpec};
+use kvdb_core::{Change, Changes, Entry, Error, ErrorKind, Feed, KeyRange, Result, Retry, Revision, WatchSpec};
 use kvdb_net::{Source, backoff, feed, future_revision};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -12,30 +14,30 @@ use tokio::time::Instant;
 use crate::backend::Shared;
 use crate::key_path::{common_prefix, plain_part};
 use crate::read::{Hold, RangeSnapshot};
+use crate::sightings::Inbox;
 
 /// Registers a watch. Reads the present state, and compares every later reply with the previous one.
 ///
 /// # Errors
 /// `Compacted` if the range has changed after `spec.after`, because Consul keeps no history; `FutureRevision` if the
 /// store has not reached `spec.after`. A deletion is not noticed any more after 15 minutes, when Consul has removed its
-/// tombstone.
+/// tombstone. A range without keys counts as changed by any write, which may have deleted its parent.
 pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed> {
     let closed = shared.gate.subscribe();
-    let present = shared.snapshot(&spec.range, "consistent", None).await?;
-    if present.entries.is_empty() {
-        shared.check_readable(&spec.range).await?;
-    }
+    let present = present(shared, &spec.range).await?;
     let mut position = present.revision;
     if let Some(after) = spec.after {
-        let changed = Revision::new(present.index);
+        let unsure = present.empty_list && present.index <= after.get() || after > position;
+        let newest = if unsure { shared.store_index(common_prefix(&spec.range)).await? } else { None };
+        let changed = Revision::new(newest.filter(|_| present.empty_list).unwrap_or(present.index));
         if changed > after {
             return Err(Error::new(
                 ErrorKind::Compacted { oldest: changed },
                 "Consul keeps no history, and the range has changed since; watch from the present state",
             ));
         }
-        if after > position {
-            check_past(shared, &spec.range, after).await?;
+        if let Some(newest) = newest.map(Revision::new).filter(|newest| after > *newest) {
+            return Err(future_revision(newest));
         }
         position = after;
     }
@@ -50,6 +52,8 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
         seen: Some(present.revision),
         empty: present.entries.is_empty(),
         known,
+        values: fingerprints(&present.entries),
+        inbox: shared.queries.sightings.subscribe(&spec.range, position),
         closed,
         ready: Instant::now(),
         caught_up: spec.after.map(|_| position),
@@ -58,16 +62,22 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
     Ok(Feed { revision: position, changes: feed(follower) })
 }
 
-/// Refuses a revision that the store has not reached. The reply for a range has the index of its own last change. The
-/// reply for a key that does not exist has the index of the whole store.
-async fn check_past(shared: &Shared, range: &KeyRange, after: Revision) -> Result<()> {
-    let prefix = common_prefix(range);
-    let absent = format!("{}_kvdb/none/{:016x}", plain_part(prefix), rand::random::<u64>());
-    let (_, present) = shared.item(&Key::from(absent), "consistent").await?;
-    if after > present {
-        return Err(future_revision(present));
-    }
-    Ok(())
+/// Reads a range now, and makes sure that it is not empty for lack of rights.
+async fn present(shared: &Shared, range: &KeyRange) -> Result<RangeSnapshot> {
+    let read = || async {
+        let snapshot = shared.snapshot(range, "consistent", None).await?;
+        if snapshot.entries.is_empty() {
+            shared.check_readable(range).await?;
+        }
+        Ok(snapshot)
+    };
+    shared.client.with_one_token(read).await
+}
+
+/// Returns hashes of the values, by hashes of key and index. A restored cluster can use an index a second time.
+fn fingerprints(entries: &[Entry]) -> HashMap<u64, u64> {
+    let hash = BuildHasherDefault::<DefaultHasher>::new();
+    entries.iter().map(|entry| (hash.hash_one((&entry.key, entry.modified)), hash.hash_one(&entry.value))).collect()
 }
 
 /// Returns about how many bytes the reply with a snapshot has.
@@ -90,6 +100,8 @@ struct Follower {
     /// The revision of the last read. `None` if that failed.
     seen: Option<Revision>,
     known: Known,
+    values: HashMap<u64, u64>,
+    inbox: Arc<Inbox>,
     empty: bool,
     closed: watch::Receiver<bool>,
     /// The earliest time of the next read.
@@ -97,6 +109,12 @@ struct Follower {
     /// The progress to deliver first.
     caught_up: Option<Revision>,
     backoff: Backoff,
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.shared.queries.sightings.unsubscribe(&self.range, &self.inbox);
+    }
 }
 
 impl Source for Follower {
@@ -110,6 +128,13 @@ impl Source for Follower {
             let reply = tokio::select! {
                 biased;
                 _ = closed.wait_for(|closed| *closed) => return Err(Gate::closed_error()),
+                read = self.inbox.next() => {
+                    self.index = 0;
+                    match self.changes_to(read) {
+                        Some(changes) => return Ok(changes),
+                        None => continue,
+                    }
+                }
                 reply = self.ask() => reply,
             };
             self.shared.gate.note(Instant::now(), &reply);
@@ -121,11 +146,9 @@ impl Source for Follower {
                     // When an operator restores the store, Consul ends the query with the state from before the restore
                     // (seen with 1.8.7). The next query would then wait for an index that is far away.
                     let woken = held && snapshot.index == self.index && asked.elapsed() < self.shared.wait;
-                    let changes = self.changes_to(snapshot);
-                    if woken {
-                        self.index = 0;
-                    }
-                    if let Some(changes) = changes {
+                    self.last = snapshot.index.max(1);
+                    self.index = if woken { 0 } else { self.last };
+                    if let Some(changes) = self.changes_to(snapshot) {
                         return Ok(changes);
                     }
                 }
@@ -141,47 +164,64 @@ impl Follower {
     /// Reads the range when it may have changed. Also returns whether that read was a blocking query.
     async fn ask(&self) -> Result<(RangeSnapshot, bool)> {
         tokio::time::sleep_until(self.ready).await;
-        let permit = Arc::clone(&self.shared.own_queries).try_acquire_owned().ok().filter(|_| self.index > 0);
-        let held = permit.is_some();
-        let snapshot = if let Some(permit) = permit {
-            let (range, hold) = (self.range.clone(), Hold { index: self.index, wait: self.shared.wait });
-            let query = |shared: Arc<Shared>| async move { shared.snapshot(&range, "consistent", Some(&hold)).await };
-            self.shared.to_its_end(permit, query).await?
-        } else {
-            if let Some(seen) = self.seen.filter(|_| self.index > 0) {
-                self.shared.until_changed(plain_part(common_prefix(&self.range)), seen.get(), self.empty).await;
+        let (shared, prefix) = (&self.shared, common_prefix(&self.range));
+        // The store may have been restored during an outage.
+        if let Some(seen) = self.seen {
+            let token = shared.client.token();
+            let (snapshot, held) = self.after_change(seen).await?;
+            let emptied = snapshot.entries.is_empty() && !self.empty;
+            if emptied {
+                shared.check_readable(&self.range).await?;
             }
-            self.shared.snapshot(&self.range, "consistent", None).await?
-        };
-        if snapshot.entries.is_empty() && !self.empty {
-            self.shared.check_readable(&self.range).await?;
+            // The index goes back when Consul removes a tombstone, a parent is deleted, or the store is restored.
+            let went_back = snapshot.index < self.last || emptied && snapshot.index <= self.position.get();
+            // `check_readable` proves nothing about the list of another token.
+            if !went_back && shared.client.token() == token {
+                return Ok((snapshot, held));
+            }
         }
-        Ok((snapshot, held))
+        // The next read gets this index as its revision, which is not below that of a deletion.
+        if shared.store_index(prefix).await?.is_none() && self.seen.is_some() {
+            shared.last_index.forget();
+        }
+        Ok((present(shared, &self.range).await?, false))
+    }
+
+    async fn after_change(&self, seen: Revision) -> Result<(RangeSnapshot, bool)> {
+        let (shared, prefix) = (&self.shared, common_prefix(&self.range));
+        let permit = Arc::clone(&shared.own_queries).try_acquire_owned().ok().filter(|_| self.index > 0);
+        if let Some(permit) = permit {
+            let (range, hold) = (self.range.clone(), Hold { index: self.index, wait: shared.wait });
+            let query = |shared: Arc<Shared>| async move { shared.snapshot(&range, "consistent", Some(&hold)).await };
+            let listed = self.range.as_single().is_none_or(|key| shared.client.paths.part(prefix).len() < key.len());
+            tokio::select! {
+                biased;
+                snapshot = shared.to_its_end(permit, query) => return Ok((snapshot?, true)),
+                () = shared.until_emptied(prefix, || true), if listed && !self.empty => {}
+            }
+        } else if self.index > 0 {
+            shared.until_changed(plain_part(prefix), seen.get(), self.empty).await;
+        }
+        Ok((shared.snapshot(&self.range, "consistent", None).await?, false))
     }
 
     /// Returns the differences from the previous snapshot.
     fn changes_to(&mut self, snapshot: RangeSnapshot) -> Option<Changes> {
-        // The index goes back when Consul removes a tombstone or an operator restores the store. Then the present state
-        // is read again.
-        if snapshot.index < self.last {
-            (self.index, self.last) = (0, 0);
-            self.shared.last_index.forget();
-            return None;
-        }
-        self.index = snapshot.index.max(1);
-        self.last = self.index;
         self.empty = snapshot.entries.is_empty();
         let revision = snapshot.revision;
         let changes = self.known.differences(&snapshot.entries, revision);
-        if changes.is_empty() {
+        let before = std::mem::replace(&mut self.values, fingerprints(&snapshot.entries));
+        let rewritten = self.values.iter().any(|(write, value)| before.get(write).is_some_and(|old| old != value));
+        if changes.is_empty() && !rewritten {
             return None;
         }
         let newer = |change: &Change| match change {
             Change::Put { entry, .. } => entry.modified > self.position,
             Change::Delete { .. } => true,
         };
-        let ordered = revision > self.position && changes.iter().all(newer);
+        let ordered = !rewritten && revision > self.position && changes.iter().all(newer);
         self.position = revision;
+        self.inbox.reached(revision);
         Some(match ordered {
             true => Changes::Batch { revision, changes },
             false => Changes::Resync { revision, present: snapshot.entries },

@@ -4,11 +4,17 @@ mod agents;
 mod calls;
 mod counts;
 mod deployments;
+mod gaps;
+mod gateway;
+mod holders;
 mod leases;
+mod members;
 mod reads;
+mod refusals;
 mod rights;
 mod settle;
 mod tenants;
+mod tokens;
 mod watches;
 mod writes;
 

@@ -17,7 +17,10 @@ async fn with_lost_reply(proxy: &Proxy, store: &ConsulBackend, ops: Vec<Op>) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_whose_reply_is_lost_is_known_by_its_number() {
-    let (proxy, address) = proxy();
+    // On the shared server, a deletion of another test can overwrite the marker.
+    let own = Consul::start(ConsulSetup::default()).unwrap();
+    let proxy = Proxy::start(own.member(0).unwrap().port()).unwrap();
+    let address = format!("http://127.0.0.1:{}", proxy.port());
     let store = open_at(&[address], &ConsulConfig::default()).await;
     let prefix = prefix();
     let (a, b) = (Key::from(format!("{prefix}a")), Key::from(format!("{prefix}b")));

@@ -233,7 +233,7 @@ async fn a_snapshot_with_hidden_keys_is_reported() {
 }
 
 /// Starts an agent that replies to a request with these headers and this body, or never. Returns its address.
-fn mock(reply: impl Fn(&str) -> Option<(&'static str, &'static str)> + Send + 'static) -> String {
+pub(super) fn mock(reply: impl Fn(&str) -> Option<(&'static str, &'static str)> + Send + 'static) -> String {
     use std::io::{BufRead, BufReader, Write};
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

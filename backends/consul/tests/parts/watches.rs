@@ -47,24 +47,19 @@ async fn changes_while_the_agent_is_gone_are_delivered_in_one_batch() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_died_unnoticed_is_given_up() {
-    let (proxy, address) = proxy();
-    let config = ConsulConfig { watch_wait: Duration::from_secs(1), ..ConsulConfig::default() };
-    let store = open_at(&[address], &config).await;
+    let gateway = gateway::Gateway::start();
+    let store = gateway.open(&ConsulConfig { watch_wait: Duration::from_secs(1), ..ConsulConfig::default() }).await;
     let prefix = prefix();
     let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
-    proxy.stall();
-    let before = proxy.connections();
-    let write = async {
-        drop(written(&open().await, vec![], put(&Key::from(format!("{prefix}k")), "1")).await);
-        // A new connection shows that the client has given up the stalled one.
-        while proxy.connections() == before {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+    // Only blocking queries get no reply.
+    gateway.reply(|path| {
+        if path.contains("index=") {
+            std::thread::sleep(2 * SOON);
         }
-        proxy.heal().unwrap();
-    };
-    let delivered = async { next_batch(&mut feed).await.1 };
-    let (delivered, ()) = tokio::time::timeout(SOON, futures_util::future::join(delivered, write)).await.unwrap();
-    assert_eq!(delivered, [format!("+{prefix}k=1")]);
+        None
+    });
+    drop(written(&store, vec![], put(&Key::from(format!("{prefix}k")), "1")).await);
+    assert_eq!(next_batch(&mut feed).await.1, [format!("+{prefix}k=1")]);
 }
 
 #[tokio::test]

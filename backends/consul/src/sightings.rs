@@ -1,0 +1,74 @@
+//! Passes reads on to the feeds of the same range.
+//!
+//! A watch starts with a read beside its feed. If that read has a key that is created and deleted between two reads of
+//! the feed, the feed would find no difference, and the watch would keep the key.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use kvdb_core::{Entry, KeyRange, Revision};
+use tokio::sync::Notify;
+
+use crate::read::RangeSnapshot;
+
+/// The inboxes of a handle's feeds. This lock is taken before that of an inbox.
+#[derive(Debug, Default)]
+pub(crate) struct Sightings(Mutex<HashMap<KeyRange, Vec<Weak<Inbox>>>>);
+
+#[derive(Default)]
+pub(crate) struct Inbox {
+    /// The position of the feed, and the newest read with a key that was created after it.
+    state: Mutex<(Revision, Option<RangeSnapshot>)>,
+    filled: Notify,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Sightings {
+    pub(crate) fn subscribe(&self, range: &KeyRange, position: Revision) -> Arc<Inbox> {
+        let inbox = Arc::new(Inbox::default());
+        inbox.reached(position);
+        lock(&self.0).entry(range.clone()).or_default().push(Arc::downgrade(&inbox));
+        inbox
+    }
+
+    pub(crate) fn unsubscribe(&self, range: &KeyRange, inbox: &Arc<Inbox>) {
+        let mut ranges = lock(&self.0);
+        let Some(inboxes) = ranges.get_mut(range) else { return };
+        inboxes.retain(|other| other.as_ptr() != Arc::as_ptr(inbox));
+        if inboxes.is_empty() {
+            ranges.remove(range);
+        }
+    }
+
+    /// Notes a consistent read of a whole range.
+    pub(crate) fn note(&self, range: &KeyRange, revision: Revision, entries: &[Entry]) {
+        for inbox in lock(&self.0).get(range).into_iter().flatten().filter_map(Weak::upgrade) {
+            let (position, read) = &mut *lock(&inbox.state);
+            let newest = read.as_ref().is_none_or(|read| read.revision < revision);
+            if newest && entries.iter().any(|entry| entry.created > *position) {
+                *read = Some(RangeSnapshot { index: 0, revision, entries: entries.to_vec(), empty_list: false });
+                inbox.filled.notify_one();
+            }
+        }
+    }
+}
+
+impl Inbox {
+    pub(crate) fn reached(&self, position: Revision) {
+        lock(&self.state).0 = position;
+    }
+
+    /// Waits for a read after the position of the feed.
+    pub(crate) async fn next(&self) -> RangeSnapshot {
+        loop {
+            self.filled.notified().await;
+            let (position, read) = &mut *lock(&self.state);
+            if let Some(read) = read.take().filter(|read| read.revision > *position) {
+                return read;
+            }
+        }
+    }
+}

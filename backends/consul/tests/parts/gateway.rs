@@ -1,0 +1,64 @@
+//! A gateway in front of the shared server, which sends some replies itself.
+
+use std::io::{BufRead, BufReader, Read as _, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+
+use super::*;
+
+/// Returns the gateway's own status and body for a path with its query, or `None` to forward the request.
+type Rule = Arc<dyn Fn(&str) -> Option<(u16, &'static str)> + Send + Sync>;
+
+pub(super) struct Gateway {
+    address: String,
+    rule: Mutex<Rule>,
+    replies: AtomicUsize,
+}
+
+impl Gateway {
+    pub(super) fn start() -> Arc<Self> {
+        let target = server().member(0).unwrap().port();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let gateway = Arc::new(Self { address, rule: Mutex::new(Arc::new(|_| None)), replies: 0.into() });
+        let shared = Arc::clone(&gateway);
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let shared = Arc::clone(&shared);
+                std::thread::spawn(move || shared.serve(&stream, target));
+            }
+        });
+        gateway
+    }
+
+    pub(super) async fn open(&self, config: &ConsulConfig) -> ConsulBackend {
+        open_at(std::slice::from_ref(&self.address), config).await
+    }
+
+    pub(super) fn reply(&self, rule: impl Fn(&str) -> Option<(u16, &'static str)> + Send + Sync + 'static) {
+        *self.rule.lock().unwrap() = Arc::new(rule);
+    }
+
+    /// How many replies it has sent itself.
+    pub(super) fn replies(&self) -> usize {
+        self.replies.load(SeqCst)
+    }
+
+    fn serve(&self, mut stream: &TcpStream, target: u16) -> std::io::Result<()> {
+        let mut reader = BufReader::new(stream);
+        let head: Vec<_> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+        let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else { return Ok(()) };
+        let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let mut body = vec![0; length.unwrap_or(0)];
+        reader.read_exact(&mut body)?;
+        let rule = Arc::clone(&self.rule.lock().unwrap());
+        if let Some((status, text)) = rule(path) {
+            self.replies.fetch_add(1, SeqCst);
+            return write!(stream, "HTTP/1.1 {status} X\r\nConnection: close\r\n\r\n{text}");
+        }
+        let mut agent = TcpStream::connect(("127.0.0.1", target))?;
+        agent.write_all(&[head.join("\r\n").as_bytes(), b"\r\nConnection: close\r\n\r\n", &body].concat())?;
+        std::io::copy(&mut agent, &mut stream).map(drop)
+    }
+}
