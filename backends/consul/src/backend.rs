@@ -1,5 +1,5 @@
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,13 +16,13 @@ use tokio::sync::Semaphore;
 use crate::api::Item;
 use crate::budget::OWN_QUERIES;
 use crate::client::Client;
-use crate::config::ConsulConfig;
+use crate::config::{ConsulConfig, Settings};
 use crate::key_cache::KeyCache;
 use crate::last_index::LastIndex;
-use crate::lease::OwnSessions;
+use crate::lease::{OwnSessions, SessionNode};
 use crate::marker::Depth;
 use crate::shared_query::SharedQueries;
-use crate::{admin, ttl_bounds, watch};
+use crate::{admin, lock_delay, ttl_bounds, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::SHARED_LEASES)
@@ -53,14 +53,14 @@ pub static FACTORY: BackendFactory = BackendFactory {
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let config: ConsulConfig = options.backend_config()?;
-    let backend = ConsulBackend::open(&endpoints, &config).await?;
+    let config = Settings::read(&options)?;
+    let backend = ConsulBackend::open_with(&endpoints, &config).await?;
     backend.0.gate.observe(&options);
     Ok(Arc::new(backend))
 }
 
 async fn version(endpoint: String, options: Options) -> Result<String> {
-    let config: ConsulConfig = options.backend_config()?;
+    let config = Settings::read(&options)?;
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
     admin::version(&Client::new(&config, &endpoints)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
 }
@@ -90,15 +90,10 @@ pub(crate) struct Shared {
     pub(crate) wait: Duration,
     /// The most bytes that a watch reads per second; 0 means no limit.
     pub(crate) watch_rate: u32,
-    /// The shortest and the longest TTL; `None` until a server has returned them.
-    bounds: Mutex<Option<(Duration, Duration)>>,
-}
-
-impl Shared {
-    /// The shortest and the longest TTL, if a server has returned them.
-    pub(crate) fn bounds(&self) -> MutexGuard<'_, Option<(Duration, Duration)>> {
-        self.bounds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    pub(crate) bounds: ttl_bounds::Bounds,
+    pub(crate) node: SessionNode,
+    /// The longest lock delay that this handle asks for.
+    lock_delay: Duration,
 }
 
 impl ConsulBackend {
@@ -108,6 +103,10 @@ impl ConsulBackend {
     /// # Errors
     /// `InvalidConfig` for invalid options and endpoints, before anything is connected.
     pub async fn open(endpoints: &[String], config: &ConsulConfig) -> Result<Self> {
+        Self::open_with(endpoints, &Settings::from(config)).await
+    }
+
+    async fn open_with(endpoints: &[String], config: &Settings) -> Result<Self> {
         let client = Client::new(config, endpoints)?;
         // Without them, the first refused grant shows the bounds.
         let bounds =
@@ -124,7 +123,9 @@ impl ConsulBackend {
             own_queries: Arc::new(Semaphore::new(OWN_QUERIES)),
             queries: SharedQueries::new(),
             filtered_lists: AtomicU64::new(0),
-            bounds: Mutex::new(bounds.ok().flatten()),
+            bounds: ttl_bounds::Bounds::new(bounds.ok().flatten()),
+            node: SessionNode::new(config),
+            lock_delay: if config.lock_delay { lock_delay::LONGEST } else { Duration::ZERO },
         };
         Ok(Self(Arc::new(shared)))
     }
@@ -147,7 +148,7 @@ impl Backend for ConsulBackend {
     }
 
     fn limits(&self) -> Limits {
-        ConsulConfig::limits(*self.0.bounds())
+        self.0.bounds.limits()
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -178,7 +179,19 @@ impl Backend for ConsulBackend {
     }
 
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.open_shared()?.grant(ttl).await
+        self.open_shared()?.grant(ttl, Duration::ZERO).await
+    }
+
+    fn lock_delay(&self) -> Option<Duration> {
+        Some(self.0.lock_delay)
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.open_shared()?.grant(ttl, ttl.min(self.0.lock_delay)).await
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        lock_delay::is_delayed(&self.open_shared()?.client, key).await
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {

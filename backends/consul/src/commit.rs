@@ -356,7 +356,7 @@ fn held_by_others() -> Error {
     Error::new(ErrorKind::PermissionDenied, message)
 }
 
-fn unknown_refusal(what: &str) -> Error {
+pub(crate) fn unknown_refusal(what: &str) -> Error {
     Error::new(ErrorKind::Internal, format!("a transaction was refused for an unknown reason: {}", what.escape_debug()))
 }
 

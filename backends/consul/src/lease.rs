@@ -9,9 +9,9 @@ use kvdb_core::{Error, ErrorKind, LeaseId, Result};
 use crate::api::{NewSession, Session};
 use crate::backend::Shared;
 use crate::client::Request;
-use crate::config::LONGEST;
+use crate::config::{LONGEST, Settings};
 use crate::duration;
-use crate::error::lease_gone;
+use crate::error::{has_text, lease_gone};
 
 /// The name of each session that this library creates.
 const NAME: &str = "kvdb";
@@ -47,22 +47,34 @@ impl OwnSessions {
     }
 }
 
+/// The node that new sessions belong to. They end when it is deregistered.
+#[derive(Debug)]
+pub(crate) struct SessionNode {
+    /// `None` is the node of the agent that gets the request.
+    name: Mutex<Option<String>>,
+    /// The user has chosen a datacenter, but no node.
+    may_change: bool,
+}
+
+impl SessionNode {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let name = settings.session_node.clone().filter(|name| !name.is_empty());
+        Self { may_change: name.is_none() && settings.datacenter.is_some(), name: Mutex::new(name) }
+    }
+
+    fn name(&self) -> MutexGuard<'_, Option<String>> {
+        self.name.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Shared {
-    pub(crate) async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        let known = *self.bounds();
-        if let Some((min, max)) = known.filter(|(min, max)| !(min..=max).contains(&&ttl)) {
-            let message = format!("{ttl:?} is not granted; the servers take TTLs from {min:?} to {max:?}");
-            return Err(Error::new(ErrorKind::TtlNotSupported { min, max: Some(max) }, message));
-        }
+    pub(crate) async fn grant(&self, ttl: Duration, lock_delay: Duration) -> Result<(LeaseId, Duration)> {
         // The refusal names the bounds only if Go can parse the duration.
-        let asked = duration::milliseconds(ttl.min(2 * LONGEST));
-        let granted = duration::parse(&asked).unwrap_or(ttl);
-        let made: Created = match self.create(asked).await {
-            Ok(reply) => reply.json()?,
-            Err(error) => {
-                self.note_bounds(&error);
-                return Err(error);
-            }
+        let granted = duration::parse(&duration::milliseconds(ttl.min(2 * LONGEST))).unwrap_or(ttl);
+        let asked = self.bounds.session_ttl(ttl)?.min(2 * LONGEST);
+        let made = match self.create(asked, lock_delay).await {
+            Err(error) if self.bounds.learn(&error) => self.create(self.bounds.session_ttl(ttl)?, lock_delay).await?,
+            made => made?,
         };
         self.sessions.note(&made.id);
         Ok((LeaseId::Text(made.id.into()), granted))
@@ -89,17 +101,33 @@ impl Shared {
         }
     }
 
-    async fn create(&self, ttl: String) -> Result<crate::client::Reply> {
-        let session = NewSession { name: NAME, ttl, behavior: "delete", lock_delay: "0s", node_checks: [] };
-        let body = serde_json::to_vec(&session)
-            .map_err(|source| Error::new(ErrorKind::Internal, "a session has no JSON form").with_source(source))?;
-        self.client.send(&Request::put("/v1/session/create", body)).await
+    /// Creates a session. Another datacenter does not know the agent's node, so one of its servers is taken there.
+    async fn create(&self, ttl: Duration, lock_delay: Duration) -> Result<Created> {
+        let node = self.node.name().clone();
+        match self.create_on(node.as_deref(), ttl, lock_delay).await {
+            Err(error) if self.node.may_change && has_text(&error, "Missing node registration") => {
+                let server = self.healthy_server().await?.ok_or(error)?;
+                let made = self.create_on(Some(&server), ttl, lock_delay).await?;
+                *self.node.name() = Some(server);
+                Ok(made)
+            }
+            made => made,
+        }
     }
 
-    fn note_bounds(&self, error: &Error) {
-        if let ErrorKind::TtlNotSupported { min, max: Some(max) } = *error.kind() {
-            *self.bounds() = Some((min, max));
-        }
+    /// Returns the node of a server of the datacenter, if the token may see one.
+    async fn healthy_server(&self) -> Result<Option<String>> {
+        let servers: serde_json::Value =
+            self.client.send(&Request::get("/v1/health/service/consul?passing")).await?.json()?;
+        Ok(servers.pointer("/0/Node/Node").and_then(|node| node.as_str()).map(str::to_owned))
+    }
+
+    async fn create_on(&self, node: Option<&str>, ttl: Duration, lock_delay: Duration) -> Result<Created> {
+        let (ttl, lock_delay) = (duration::milliseconds(ttl), &duration::milliseconds(lock_delay));
+        let session = NewSession { name: NAME, ttl, behavior: "delete", lock_delay, node, node_checks: [] };
+        let body = serde_json::to_vec(&session)
+            .map_err(|source| Error::new(ErrorKind::Internal, "a session has no JSON form").with_source(source))?;
+        self.client.send(&Request::put("/v1/session/create", body)).await?.json()
     }
 
     pub(crate) async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {

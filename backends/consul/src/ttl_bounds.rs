@@ -1,14 +1,63 @@
 //! The servers' bounds of a TTL. An agent logs each refused request as an error, so only requests that it is known to
 //! allow are sent to find them.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kvdb_core::ErrorKind;
+use kvdb_core::{Error, ErrorKind, Limits, Result};
 use serde_json::Value;
 
 use crate::client::{Client, Request};
-use crate::config::BOUNDS;
+use crate::config::{BOUNDS, ConsulConfig};
 use crate::duration;
+
+/// What a handle knows of the bounds.
+///
+/// If it could not read them when it was opened, it reports Consul's default, and programs choose their TTLs by that. So
+/// it goes on accepting those TTLs if the servers' minimum is higher. Their sessions get that minimum, which `ttl_slack`
+/// covers.
+#[derive(Debug)]
+pub(crate) struct Bounds {
+    /// The servers' shortest and longest TTL; `None` until one has returned them.
+    known: Mutex<Option<(Duration, Duration)>>,
+    /// The shortest TTL that the handle reported at first.
+    promised: Duration,
+}
+
+impl Bounds {
+    pub(crate) fn new(known: Option<(Duration, Duration)>) -> Self {
+        Self { known: Mutex::new(known), promised: known.unwrap_or(BOUNDS).0 }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Option<(Duration, Duration)>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        let limits = ConsulConfig::limits(*self.known());
+        Limits { ttl_min: limits.ttl_min.min(self.promised), ..limits }
+    }
+
+    /// Returns the TTL of the session for a lease.
+    pub(crate) fn session_ttl(&self, ttl: Duration) -> Result<Duration> {
+        let Some((min, max)) = *self.known() else { return Ok(ttl) };
+        if ttl < min.min(self.promised) || ttl > max {
+            let message = format!("{ttl:?} is not granted; the servers take TTLs from {min:?} to {max:?}");
+            return Err(Error::new(ErrorKind::TtlNotSupported { min, max: Some(max) }, message));
+        }
+        Ok(ttl.max(min))
+    }
+
+    /// Notes the bounds that a refusal names. Returns false for any other error.
+    pub(crate) fn learn(&self, error: &Error) -> bool {
+        let ErrorKind::TtlNotSupported { min, max: Some(max) } = *error.kind() else { return false };
+        let is_new = self.known().replace((min, max)) != Some((min, max));
+        if is_new && min > self.promised {
+            tracing::warn!("the servers' session_ttl_min is {min:?}; keys and locks with a shorter TTL last that long");
+        }
+        true
+    }
+}
 
 /// Reads the bounds from the settings of the agent, if that is a server of the datacenter and shows them to everybody.
 pub(crate) async fn read(client: &Client, datacenter: Option<&str>) -> Option<(Duration, Duration)> {

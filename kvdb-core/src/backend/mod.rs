@@ -155,6 +155,23 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         Ok(false)
     }
 
+    /// The longest lock delay, on a store whose leases can end before their TTL (Consul). Zero means that this client
+    /// asks for no delay, but respects those of others. A wrapper forwards this and the next two methods together.
+    fn lock_delay(&self) -> Option<Duration> {
+        None
+    }
+
+    /// As [`Backend::grant`]. When this lease ends, the keys that it still has are *delayed* for `ttl`, at most for
+    /// [`Backend::lock_delay`].
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.grant(ttl).await
+    }
+
+    /// Returns whether the lock delay of a deleted key still runs.
+    async fn is_delayed(&self, _key: &Key) -> Result<bool> {
+        Ok(false)
+    }
+
     /// The calls that this store can finish without waiting, if there are any.
     fn at_once(&self) -> Option<&dyn AtOnce> {
         None

@@ -285,6 +285,8 @@ impl Mirror {
         let wait = self.wait.unwrap_or(ttl.saturating_mul(2).saturating_add(limits.ttl_slack));
         let name = Target::lock_name(&self.prefix);
         let options = |wait| LockOptions {
+            // Every write of a mirror carries the fence.
+            skips_delay: true,
             id: self.id.clone(),
             wait: Some(wait),
             ttl: Some(ttl),

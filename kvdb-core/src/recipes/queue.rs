@@ -25,8 +25,8 @@ use super::KeptLease;
 use crate::backend::Backoff;
 use crate::types::reads_value;
 use crate::{
-    Error, ErrorKind, Fence, Handle, IntoValue, KvPair, Kvdb, KvdbExt, LockLayout, Result, Revision, TxnOp, TxnResult,
-    builders::TxnBuilder, txn,
+    Error, ErrorKind, Fence, Handle, IntoValue, KvPair, Kvdb, KvdbExt, LockLayout, LockOptions, Result, Revision,
+    TxnOp, TxnResult, builders::TxnBuilder, txn,
 };
 
 /// How often a job is claimed before it is put aside.
@@ -265,13 +265,20 @@ impl Queue {
     async fn hold_watch_lock(self, first: oneshot::Sender<()>, mut polls: watch::Receiver<()>) -> Error {
         let (name, ttl) = (self.watch_lock_name(), self.kv.limits().nearest_ttl(WATCH_LOCK_TTL));
         // It may be held for as long as there are no jobs, whatever `lock_hold` is.
-        let lock = self.kv.lock(&name).layout(WATCH_LOCK_LAYOUT).ttl(ttl).hold(Duration::ZERO).wait(Duration::MAX);
+        let options = LockOptions {
+            layout: Some(WATCH_LOCK_LAYOUT),
+            ttl: Some(ttl),
+            hold: Some(Duration::ZERO),
+            wait: Some(Duration::MAX),
+            skips_delay: true,
+            ..LockOptions::default()
+        };
         let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, polls.changed()).await {} };
         tokio::pin!(unpolled);
         let idle = || Error::new(ErrorKind::LockLost, "the worker does not poll its call");
         // A worker that is not polled also stops waiting for the lock. Otherwise it would delay the others.
         let lock = tokio::select! {
-            lock = lock.into_future() => match lock {
+            lock = self.kv.lock_opts(&name, options) => match lock {
                 Ok(lock) => lock,
                 Err(error) => return error,
             },

@@ -181,4 +181,6 @@ pub struct LockOptions {
     pub value: Bytes,
     /// Cancels the wait. For recipes.
     pub cancellation: Cancellation,
+    /// Passes the lock on without a lock delay. For recipes in which two holders do no harm.
+    pub skips_delay: bool,
 }

@@ -24,7 +24,7 @@ pub(crate) fn rounds(name: &'static str, _seed: u64) -> Result<(), Failed> {
     let servers = network::start(name)?;
     runtime().block_on(async {
         let kv = kvdb::connect(&servers.uri()).await?;
-        let promised = TTL + kv.limits().ttl_slack;
+        let promised = crate::failover(name, &kv, TTL);
         let mut holders = JoinSet::new();
         for n in 0..HOLDERS {
             let (kv, uri, lock) = (kv.clone(), servers.uri(), format!("job{n}"));

@@ -33,7 +33,7 @@ pub(crate) fn rounds(name: &'static str, seed: u64) -> Result<(), Failed> {
     let servers = network::start(name)?;
     runtime().block_on(async {
         let kv = kvdb::connect(&servers.uri()).await?;
-        let promised = TTL + kv.limits().ttl_slack;
+        let promised = crate::failover(name, &kv, TTL);
         let mut locks = JoinSet::new();
         for n in 0..LOCKS {
             let (kv, uri) = (kv.clone(), servers.uri());

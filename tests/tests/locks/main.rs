@@ -15,6 +15,9 @@ mod queue;
 
 use std::process::ExitCode;
 
+use std::time::Duration;
+
+use kvdb::prelude::*;
 use kvdb_tests::network::NETWORKS;
 use kvdb_tests::{runtime, seed};
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -44,4 +47,10 @@ fn main() -> ExitCode {
         tests.push(Trial::test(what, move || election::paused(&store)));
     }
     libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
+}
+
+/// The time within which contract 8.2 passes on the lock of a dead holder.
+fn failover(store: &str, kv: &kvdb::Handle, ttl: Duration) -> Duration {
+    let lock_delay = if store == "consul" { ttl + Duration::from_secs(1) } else { Duration::ZERO };
+    ttl + kv.limits().ttl_slack + lock_delay
 }

@@ -42,6 +42,6 @@ impl Backend for BreakLists {
 
     forward! {
         capabilities limits get commit watch grant keep_alive revoke lease_info compact native_txn get_together pin at_once
-        admin portworx_lock delete_abandoned_lock details close
+        admin portworx_lock lock_delay grant_with_delay is_delayed delete_abandoned_lock details close
     }
 }

@@ -77,15 +77,23 @@ macro_rules! forward {
             self.inner.get_together(keys)
         }
     };
-    (@ grant) => {
-        fn grant<'s, 'f>(
+    (@ lock_delay) => {
+        fn lock_delay(&self) -> Option<std::time::Duration> {
+            self.inner.lock_delay()
+        }
+    };
+    (@ is_delayed) => { forward! { @@ is_delayed(kvdb_core::Key) -> bool } };
+    (@ grant) => { forward! { @ granting grant } };
+    (@ grant_with_delay) => { forward! { @ granting grant_with_delay } };
+    (@ granting $method:ident) => {
+        fn $method<'s, 'f>(
             &'s self,
             ttl: std::time::Duration,
         ) -> futures_util::future::BoxFuture<'f, kvdb_core::Result<(kvdb_core::LeaseId, std::time::Duration)>>
         where
             's: 'f,
         {
-            self.inner.grant(ttl)
+            self.inner.$method(ttl)
         }
     };
     (@ compact) => {

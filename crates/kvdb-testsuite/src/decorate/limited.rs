@@ -26,6 +26,6 @@ impl Backend for Limited {
 
     forward! {
         capabilities get list commit watch grant keep_alive revoke lease_info compact native_txn get_together pin at_once
-        admin portworx_lock delete_abandoned_lock details close
+        admin portworx_lock lock_delay grant_with_delay is_delayed delete_abandoned_lock details close
     }
 }

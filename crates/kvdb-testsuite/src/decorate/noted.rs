@@ -92,6 +92,6 @@ impl Backend for Noted {
 
     forward! {
         capabilities limits list grant keep_alive revoke lease_info compact get_together pin admin portworx_lock
-        delete_abandoned_lock details close
+        lock_delay grant_with_delay is_delayed delete_abandoned_lock details close
     }
 }

@@ -121,6 +121,18 @@ impl Backend for Shared {
         self.inner.portworx_lock(domain, name, id)
     }
 
+    fn lock_delay(&self) -> Option<Duration> {
+        self.inner.lock_delay()
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.open()?.grant_with_delay(ttl).await
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        self.open()?.is_delayed(key).await
+    }
+
     async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
         self.open()?.delete_abandoned_lock(key).await
     }

@@ -38,6 +38,6 @@ impl Backend for Without {
 
     forward! {
         limits get list commit watch grant keep_alive revoke lease_info compact native_txn get_together at_once admin
-        portworx_lock delete_abandoned_lock details close
+        portworx_lock lock_delay grant_with_delay is_delayed delete_abandoned_lock details close
     }
 }

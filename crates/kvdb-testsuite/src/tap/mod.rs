@@ -168,6 +168,23 @@ impl Backend for Tap {
         self.store.portworx_lock(domain, name, id)
     }
 
+    fn lock_delay(&self) -> Option<Duration> {
+        self.store.lock_delay()
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.faults.pass(Call::Grant).await?;
+        let granted = self.store.grant_with_delay(ttl).await?;
+        self.record.granted(&granted.0, granted.1);
+        self.faults.pass(Call::GrantReply).await?;
+        Ok(granted)
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        self.faults.pass(Call::Get).await?;
+        self.store.is_delayed(key).await
+    }
+
     async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
         self.store.delete_abandoned_lock(key).await
     }

@@ -8,9 +8,10 @@ use futures_util::stream::FuturesUnordered;
 use tokio::runtime;
 use tokio::sync::mpsc;
 
+use super::claims::Claims;
 use crate::backend::Backoff;
 use crate::engine::deadline::Deadline;
-use crate::{Backend, Batch, ErrorKind, LeaseId};
+use crate::{Backend, Batch, ErrorKind, Key, LeaseId};
 
 /// The time limit of one attempt.
 const ATTEMPT: Duration = Duration::from_secs(10);
@@ -20,6 +21,7 @@ const ATTEMPT: Duration = Duration::from_secs(10);
 enum Job {
     Commit(Batch),
     Revoke(LeaseId),
+    DeleteClaim(Key),
 }
 
 /// Sends jobs to the clean-up task. That never blocks and never fails, also from a thread without a runtime. If the runtime
@@ -29,9 +31,9 @@ pub(crate) struct Cleanup(mpsc::UnboundedSender<Job>);
 
 impl Cleanup {
     /// Starts the task. It ends when `self` is dropped and every job is done or had its last attempt.
-    pub(super) fn start(runtime: &runtime::Handle, backend: Arc<dyn Backend>) -> Self {
+    pub(super) fn start(runtime: &runtime::Handle, backend: Arc<dyn Backend>, claims: Arc<Claims>) -> Self {
         let (jobs, queue) = mpsc::unbounded_channel();
-        runtime.spawn(work(backend, queue));
+        runtime.spawn(work(backend, claims, queue));
         Self(jobs)
     }
 
@@ -41,18 +43,23 @@ impl Cleanup {
         let _ = self.0.send(Job::Commit(batch));
     }
 
+    /// Deletes a waiter and its claim, if it has one.
+    pub(crate) fn delete_claim(&self, waiter: Key) {
+        let _ = self.0.send(Job::DeleteClaim(waiter));
+    }
+
     /// Ends a lease and deletes its keys.
     pub(crate) fn revoke(&self, lease: LeaseId) {
         let _ = self.0.send(Job::Revoke(lease));
     }
 }
 
-async fn work(backend: Arc<dyn Backend>, mut queue: mpsc::UnboundedReceiver<Job>) {
+async fn work(backend: Arc<dyn Backend>, claims: Arc<Claims>, mut queue: mpsc::UnboundedReceiver<Job>) {
     let mut jobs = FuturesUnordered::new();
     loop {
         tokio::select! {
             job = queue.recv() => match job {
-                Some(job) => jobs.push(until_done(Arc::clone(&backend), job)),
+                Some(job) => jobs.push(until_done(Arc::clone(&backend), &claims, job)),
                 None => break,
             },
             Some(()) = jobs.next() => {}
@@ -62,13 +69,14 @@ async fn work(backend: Arc<dyn Backend>, mut queue: mpsc::UnboundedReceiver<Job>
     let _ = tokio::time::timeout(ATTEMPT, jobs.collect::<()>()).await;
 }
 
-async fn until_done(backend: Arc<dyn Backend>, job: Job) {
+async fn until_done(backend: Arc<dyn Backend>, claims: &Claims, job: Job) {
     let mut backoff = Backoff::new();
     loop {
         let mut deadline = Deadline::new(ATTEMPT);
         let result = match &job {
             Job::Commit(batch) => deadline.write(|| backend.commit(batch)).await.map(drop),
-            Job::Revoke(lease) => deadline.write(|| backend.revoke(lease)).await,
+            Job::Revoke(lease) => deadline.write(|| claims.revoke(&*backend, lease)).await,
+            Job::DeleteClaim(waiter) => deadline.write(|| claims.delete(&*backend, waiter)).await,
         };
         let Err(error) = result else { return };
         match error.kind() {

@@ -13,19 +13,25 @@ use super::core::{Core, closed_error};
 use super::deadline::{Deadline, later};
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Key, Lease, LeaseId, LeaseInfo, Limits, Result, key_text};
 
+mod claims;
 mod cleanup;
 mod session;
 mod ttl;
 
+use claims::Claims;
 use cleanup::Cleanup;
 pub(crate) use session::{LeaseSession, SessionUse};
 use session::{Sessions, renew, until_due};
+
+/// How long a call tries to delete the claim of a lost lock. The store is often out of reach then.
+pub(crate) const AFTER_LOSS: Duration = Duration::from_secs(1);
 
 /// The leases of a handle.
 #[derive(Debug)]
 pub(crate) struct Leases {
     pub(crate) core: Arc<Core>,
     pub(crate) cleanup: Cleanup,
+    pub(crate) claims: Arc<Claims>,
     sessions: Sessions,
     granted: Granted,
 }
@@ -72,8 +78,9 @@ impl Granted {
 
 impl Leases {
     pub(crate) fn new(core: Arc<Core>) -> Self {
-        let cleanup = Cleanup::start(&core.runtime, Arc::clone(&core.backend));
-        Self { core, cleanup, sessions: Sessions::default(), granted: Granted::default() }
+        let claims = Arc::default();
+        let cleanup = Cleanup::start(&core.runtime, Arc::clone(&core.backend), Arc::clone(&claims));
+        Self { core, cleanup, claims, sessions: Sessions::default(), granted: Granted::default() }
     }
 
     pub(crate) async fn lease_grant(&self, ttl: Duration, options: CallOptions) -> Result<Lease> {
@@ -108,7 +115,10 @@ impl Leases {
         deadline.write(|| self.core.backend.revoke(lease)).await?;
         self.granted.remove(lease);
         // A session that is being granted at this moment has another lease, so a timeout here loses nothing.
-        let _ = deadline.one(self.sessions.lose(lease).map(Ok)).await;
+        if deadline.one(self.sessions.lose(lease).map(Ok)).await.is_ok() {
+            // What is left ends with its lock delay.
+            let _ = deadline.harmless(|| self.claims.delete_all(&*self.core.backend, lease)).await;
+        }
         Ok(())
     }
 
@@ -127,10 +137,19 @@ impl Leases {
     /// Grants a lease with the TTL that was asked for, up to rounding. One that the store shortened or prolonged is revoked
     /// again (contract 6.2). Also returns when the successful attempt was sent: the TTL does not begin before that.
     async fn grant(&self, ttl: Duration, deadline: &mut Deadline) -> Result<(LeaseId, Duration, Instant)> {
+        self.grant_by(ttl, deadline, || self.core.backend.grant(ttl)).await
+    }
+
+    async fn grant_by<F: Future<Output = Result<(LeaseId, Duration)>>>(
+        &self,
+        ttl: Duration,
+        deadline: &mut Deadline,
+        grant: impl Fn() -> F,
+    ) -> Result<(LeaseId, Duration, Instant)> {
         let mut sent = Instant::now();
         let attempt = || {
             sent = Instant::now();
-            self.core.backend.grant(ttl)
+            grant()
         };
         // If a reply is lost, nobody knows its lease: it expires.
         let (lease, granted) = deadline.harmless(attempt).await?;
@@ -167,13 +186,15 @@ impl Leases {
 
     /// Revokes the leases of the handle, all at the same time. Those that cannot be revoked in time expire.
     pub(crate) async fn close(&self) -> Result<()> {
-        let revoke =
-            async |lease: LeaseId| match self.core.deadline(None).write(|| self.core.backend.revoke(&lease)).await {
-                Err(error) if *error.kind() != ErrorKind::LeaseNotFound => Err(error),
-                _ => Ok(()),
-            };
-        let leases = self.sessions.drain().into_iter().chain(self.granted.drain());
-        join_all(leases.map(revoke)).await.into_iter().collect()
+        let revoke = async |lease: LeaseId, limit: Option<Duration>| {
+            self.core.deadline(limit).write(|| self.claims.revoke(&*self.core.backend, &lease)).await
+        };
+        let leases = [self.sessions.drain(), self.granted.drain()].concat();
+        let mut lost = self.claims.leases();
+        lost.retain(|lease| !leases.contains(lease));
+        let lost = join_all(lost.into_iter().map(|lease| revoke(lease, Some(AFTER_LOSS))));
+        let (revoked, _) = tokio::join!(join_all(leases.into_iter().map(|lease| revoke(lease, None))), lost);
+        revoked.into_iter().collect()
     }
 }
 

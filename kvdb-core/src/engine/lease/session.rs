@@ -26,7 +26,10 @@ use crate::{Backend, Error, ErrorKind, LeaseId, Result};
 /// store may have given the lock to another waiter by then.
 pub(crate) struct LeaseSession {
     pub(crate) lease: LeaseId,
+    /// How long a keep-alive protects the locks: the TTL, or the lock delay if that is shorter.
     ttl: Duration,
+    /// Whether the lease has a lock delay. Its waiters write claims then.
+    pub(crate) has_delay: bool,
     /// Whether the session belongs to a single lock.
     pub(crate) is_dedicated: bool,
     expires: Mutex<Instant>,
@@ -34,8 +37,9 @@ pub(crate) struct LeaseSession {
     users: AtomicUsize,
 }
 
-/// The sessions of a handle by TTL and number: number 0 is shared, any other is dedicated. The map is never locked across
-/// an await. A slot is locked while its lease is being granted, so that two locks share one grant.
+/// The sessions of a handle by TTL and number: 0 is shared, 1 is shared and has a lock delay, any other is dedicated.
+/// The map is never locked across an await.
+/// A slot is locked while its lease is being granted, so that two locks share one grant.
 #[derive(Debug, Default)]
 pub(super) struct Sessions(Mutex<HashMap<(Duration, u64), Slot>>);
 
@@ -124,6 +128,7 @@ impl LeaseSession {
                 let mut slot = slot.lock().await;
                 if self.users.load(Ordering::Acquire) == 0 {
                     slot.take_if(|session| Arc::ptr_eq(session, &self));
+                    self.lose();
                     leases.cleanup.revoke(self.lease.clone());
                     return;
                 }
@@ -164,7 +169,9 @@ pub(super) async fn renew(backend: &dyn Backend, lease: &LeaseId, ttl: Duration,
             return None;
         }
         if now >= next {
-            attempts.push(backend.keep_alive(lease).map(move |reply| reply.map(|ttl| later_than(now, ttl))));
+            attempts.push(
+                backend.keep_alive(lease).map(move |reply| reply.map(|granted| later_than(now, granted.min(ttl)))),
+            );
             next = later_than(now, late);
         }
         let reply = tokio::select! {
@@ -207,18 +214,25 @@ impl Sessions {
 }
 
 impl Leases {
-    /// The shared session of this TTL; its lease is granted now if there is none.
-    pub(crate) async fn session(self: &Arc<Self>, ttl: Duration, deadline: &mut Deadline) -> Result<SessionUse> {
-        self.session_in(self.sessions.slot(ttl, 0), false, ttl, deadline).await
+    /// The shared session of this TTL; its lease is granted now if there is none. `delay` is the longest lock delay, if
+    /// the lease is to have one.
+    pub(crate) async fn session(
+        self: &Arc<Self>,
+        ttl: Duration,
+        delay: Option<Duration>,
+        deadline: &mut Deadline,
+    ) -> Result<SessionUse> {
+        self.session_in(self.sessions.slot(ttl, u64::from(delay.is_some())), false, ttl, delay, deadline).await
     }
 
     /// A new session for one lock alone.
     pub(crate) async fn dedicated_session(
         self: &Arc<Self>,
         ttl: Duration,
+        delay: Option<Duration>,
         deadline: &mut Deadline,
     ) -> Result<SessionUse> {
-        self.session_in(self.sessions.slot(ttl, rand::random_range(1..=u64::MAX)), true, ttl, deadline).await
+        self.session_in(self.sessions.slot(ttl, rand::random_range(2..=u64::MAX)), true, ttl, delay, deadline).await
     }
 
     async fn session_in(
@@ -226,6 +240,7 @@ impl Leases {
         slot: Slot,
         is_dedicated: bool,
         ttl: Duration,
+        delay: Option<Duration>,
         deadline: &mut Deadline,
     ) -> Result<SessionUse> {
         // The call that grants has its own deadline; waiting for it must not add up with this one.
@@ -235,10 +250,15 @@ impl Leases {
             session.users.fetch_add(1, Ordering::AcqRel);
             return Ok(SessionUse::counted(Arc::clone(session)));
         }
-        let (lease, granted, sent) = self.grant(ttl, deadline).await?;
+        let (lease, granted, sent) = match delay {
+            Some(_) => self.grant_by(ttl, deadline, || self.core.backend.grant_with_delay(ttl)).await?,
+            None => self.grant(ttl, deadline).await?,
+        };
+        let granted = delay.map_or(granted, |longest| granted.min(longest));
         let session = Arc::new(LeaseSession {
             lease,
             ttl: granted,
+            has_delay: delay.is_some(),
             is_dedicated,
             expires: Mutex::new(later_than(sent, granted)),
             lost: watch::Sender::new(false),

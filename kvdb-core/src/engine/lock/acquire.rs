@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::Locks;
 use super::cancel::{Dropped, ToTheEnd};
+use super::delay::claim_of;
 use super::guard::{Held, LockGuard};
 use super::queue::{Directory, Position, Queue, WaiterKeys, lease_lost};
 use super::wait::Cleared;
@@ -49,6 +50,8 @@ pub(crate) struct Request {
     layout: LockLayout,
     id: String,
     ttl: Duration,
+    /// The longest lock delay, if the lock has one.
+    delay: Option<Duration>,
     hold: Option<Duration>,
     timeout: Duration,
     until: Instant,
@@ -91,6 +94,11 @@ impl Locks {
             layout,
             id,
             ttl,
+            delay: self
+                .core
+                .backend
+                .lock_delay()
+                .filter(|delay| !delay.is_zero() && !options.skips_delay && layout != LockLayout::Etcd),
             hold,
             timeout: options.timeout.unwrap_or(self.core.timeout),
             until: later(wait),
@@ -109,14 +117,20 @@ impl Locks {
         directory: &Directory,
         keys: &WaiterKeys,
         record: &Bytes,
+        claim: Option<&Bytes>,
         lease: &LeaseId,
         deadline: &mut Deadline,
     ) -> Result<(Entry, Option<Queue>)> {
-        let (key, value, lease) = (keys.waiter.clone(), record.clone(), Some(lease.clone()));
-        let batch = Batch {
+        let (key, value) = (keys.waiter.clone(), record.clone());
+        let mut batch = Batch {
             guards: vec![Guard::Absent(key.clone()), Guard::Absent(keys.cancel.clone())],
-            ops: vec![Op::Put { key, value, lease, previous: false }],
+            ops: vec![Op::Put { key, value, lease: Some(lease.clone()), previous: false }],
         };
+        if let Some(value) = claim {
+            let key = claim_of(&keys.waiter);
+            self.leases.claims.note(keys.waiter.clone(), key.clone(), lease.clone());
+            batch.ops.push(Op::Put { key, value: value.clone(), lease: None, previous: false });
+        }
         if !self.core.has(Capabilities::NATIVE_TXN) {
             return match deadline.write(|| self.core.backend.commit(&batch)).await? {
                 Outcome::Committed { results, .. } => match results.into_iter().next() {
@@ -134,7 +148,7 @@ impl Locks {
         let reply = deadline.write(|| self.core.backend.native_txn(&txn)).await?;
         self.core.saw(reply.revision);
         let mut results = reply.results.into_iter();
-        match (results.next(), results.next()) {
+        match (results.next(), results.next_back()) {
             (Some(NativeResult::Written(OpResult::Put { entry, .. })), Some(NativeResult::List(page))) => {
                 Ok((entry, Some(Queue::new(directory, page.entries, reply.revision))))
             }
@@ -173,16 +187,20 @@ impl Request {
         let Locks { core, leases, waiter_ids, .. } = &*self.locks;
         let mut deadline = Deadline::new(self.timeout);
         let mut expired = 0;
+        let claim = self.delay.map(|_| self.directory.record(&self.id, self.mode, &Bytes::new())).transpose()?;
         loop {
             let (session, keys) = if self.layout == LockLayout::Kvdb {
-                let session = leases.session(self.ttl, &mut deadline).await?;
+                let session = leases.session(self.ttl, self.delay, &mut deadline).await?;
                 (session, WaiterKeys::new(self.directory.prefix(), &waiter_ids.take()))
             } else {
-                let session = leases.dedicated_session(self.ttl, &mut deadline).await?;
+                let session = leases.dedicated_session(self.ttl, self.delay, &mut deadline).await?;
                 let keys = self.directory.keys_of(&session.lease);
                 (session, keys)
             };
-            let entered = self.locks.enter(&self.directory, &keys, &self.record, &session.lease, &mut deadline).await;
+            let entered = self
+                .locks
+                .enter(&self.directory, &keys, &self.record, claim.as_ref(), &session.lease, &mut deadline)
+                .await;
             let error = match entered {
                 Ok((entry, queue)) => return Ok((Waiter { entry, session }, queue)),
                 Err(error) => error,
@@ -190,6 +208,9 @@ impl Request {
             let has_expired = *error.kind() == ErrorKind::LeaseNotFound;
             let in_time = *error.kind() != ErrorKind::Timeout;
             let is_unknown = error.retry() == Retry::Ambiguous;
+            if !is_unknown {
+                leases.claims.forget(&keys.waiter);
+            }
             if session.is_dedicated {
                 // Without its lease the attempt fails, also if it is still on its way.
                 self.locks.end_later(&session);
@@ -208,7 +229,9 @@ impl Request {
                     return Ok((Waiter { entry, session }, None));
                 }
                 // The attempt may still be on its way. Its cancel key makes it fail; the next one has other keys.
-                leases.cleanup.commit(cancel(keys, session.lease.clone()));
+                leases.cleanup.commit(cancel(keys.clone(), &session));
+                // That fails if the lease has ended, which leaves the claim.
+                leases.cleanup.delete_claim(keys.waiter);
             }
             let can_repeat = has_expired || (is_unknown && in_time);
             if !can_repeat {
@@ -234,12 +257,19 @@ impl Request {
                 Some(queue) => queue,
                 None => self.locks.queue(&self.directory, Deadline::new(self.timeout)).await?,
             };
+            let queue = self.locks.settle_orphans(&self.directory, queue, &waiter.entry, self.timeout).await?;
             let position = queue.position(&self.directory, &waiter.entry.key, self.mode)?;
             let Position::Behind { blockers, then_holder } = position else { return Ok(Acquired::Read) };
             if self.wait.is_zero() {
                 return Err(self.taken(&queue));
             }
-            let cleared = self.locks.until_cleared(blockers, queue.revision).await;
+            // A blocker may leave its claim behind.
+            let then_holder = then_holder && queue.claims.is_empty();
+            let delayed = blockers.keys().filter_map(|key| self.directory.waiter_of(key)).collect();
+            let cleared = tokio::select! {
+                cleared = self.locks.until_cleared(blockers, queue.revision) => cleared,
+                () = self.locks.until_delay_ends(delayed) => Cleared::Unclear,
+            };
             self.locks.core.ensure_open()?;
             if cleared == Cleared::Deleted && then_holder && waiter.session.is_alive() {
                 return Ok(Acquired::Deduced);
@@ -249,6 +279,8 @@ impl Request {
 
     async fn create_portworx_key(&self, waiter: &Waiter, wait: bool) -> Result<Acquired> {
         let lease = &waiter.session.lease;
+        let (key, _) = self.locks.portworx_lock(&self.name, &self.id)?;
+        self.locks.leases.claims.note_portworx_key(&waiter.entry.key, key);
         match self.locks.create_portworx_key(&self.name, &self.id, lease, self.timeout, wait).await {
             Ok(entry) => Ok(Acquired::WithPortworxKey(entry)),
             Err(error) if *error.kind() == ErrorKind::LeaseNotFound => Err(lease_lost()),
@@ -267,6 +299,7 @@ impl Request {
             }
             error
         })?;
+        let queue = self.locks.settle_orphans(&self.directory, queue, &waiter.entry, limit).await?;
         match queue.position(&self.directory, &waiter.entry.key, self.mode)? {
             Position::Holder if self.layout == LockLayout::Portworx => self.create_portworx_key(waiter, false).await,
             Position::Holder => Ok(Acquired::Read),
@@ -311,13 +344,17 @@ impl Request {
         let wait = self.wait;
         let waited =
             if wait.is_zero() { "not waited for".to_owned() } else { format!("not free within {:?}", rounded(wait)) };
-        Error::new(ErrorKind::LockTimeout { holder }, format!("{who} holds it; {waited}"))
+        let is_orphan = queue.waiters.first().is_some_and(|first| self.directory.waiter_of(&first.key).is_some());
+        let until = if is_orphan { " until the lock delay of its ended lease is over" } else { "" };
+        Error::new(ErrorKind::LockTimeout { holder }, format!("{who} holds it{until}; {waited}"))
     }
 }
 
 /// Creates the cancel key of an attempt to enter, and deletes the waiter's key if the attempt was applied. The cancel key
 /// ends with the waiter's lease: without that lease, the attempt fails anyway.
-fn cancel(keys: WaiterKeys, lease: LeaseId) -> Batch {
-    let put = Op::Put { key: keys.cancel, value: Bytes::new(), lease: Some(lease), previous: false };
-    Batch { guards: Vec::new(), ops: vec![put, Op::Delete { key: keys.waiter, previous: false }] }
+fn cancel(keys: WaiterKeys, session: &SessionUse) -> Batch {
+    let put = Op::Put { key: keys.cancel, value: Bytes::new(), lease: Some(session.lease.clone()), previous: false };
+    let claim = session.has_delay.then(|| claim_of(&keys.waiter));
+    let deletions = [keys.waiter].into_iter().chain(claim).map(|key| Op::Delete { key, previous: false });
+    Batch { guards: Vec::new(), ops: [put].into_iter().chain(deletions).collect() }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Locks;
 use crate::engine::deadline::{Deadline, later_than};
-use crate::engine::lease::SessionUse;
+use crate::engine::lease::{AFTER_LOSS, SessionUse};
 use crate::types::Attachment;
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Fence, Key, KvPair, Kvdb, Operation, Result, Revision};
 
@@ -64,6 +64,8 @@ pub(super) struct Held {
     is_deduced: bool,
     /// A task runs [`Held::detect_loss`].
     is_watched: AtomicBool,
+    /// The lock has a claim, and its deletion has not begun. A claim outlasts the loss of the lock.
+    has_claim: AtomicBool,
     state: watch::Sender<State>,
     /// What wrappers attached. Empty once the lock is no longer held.
     attached: Mutex<Vec<Attachment>>,
@@ -90,8 +92,8 @@ impl Held {
         is_deduced: bool,
     ) -> Self {
         let (since, is_watched, state) = (Instant::now(), AtomicBool::new(false), watch::Sender::new(State::Held));
-        let attached = Mutex::default();
-        Self { locks, key, queue_key, session, pair, hold, since, is_deduced, is_watched, state, attached }
+        let (attached, has_claim) = (Mutex::default(), AtomicBool::new(session.has_delay));
+        Self { locks, key, queue_key, session, pair, hold, since, is_deduced, is_watched, has_claim, state, attached }
     }
 
     fn attached(&self) -> MutexGuard<'_, Vec<Attachment>> {
@@ -100,6 +102,26 @@ impl Held {
 
     fn written(&self) -> (&Key, Revision) {
         (&self.key.0, self.key.1)
+    }
+
+    /// Returns whether the caller has to delete a claim.
+    fn take_claim(&self) -> bool {
+        self.has_claim.swap(false, Ordering::AcqRel)
+    }
+
+    /// Returns whether a release has to delete keys. That is true for one release at most.
+    fn must_leave(&self, was_held: bool) -> bool {
+        let is_lost = *self.state.borrow() == State::Lost;
+        let has_claim = (was_held || is_lost) && self.take_claim();
+        (was_held || has_claim) && !self.locks.core.is_closed()
+    }
+
+    /// Returns whether the key of a lock with a claim was deleted while its lease lives. Nothing is delayed then.
+    async fn is_broken(&self) -> bool {
+        if !self.has_claim.load(Ordering::Acquire) {
+            return false;
+        }
+        Deadline::new(AFTER_LOSS).one(self.locks.core.backend.keep_alive(&self.session.lease)).await.is_ok()
     }
 
     /// Starts the task that detects the loss, unless it runs already or the lock is no longer held.
@@ -151,9 +173,12 @@ impl Held {
     pub(super) async fn detect_loss(self: Arc<Self>) {
         let (core, name) = (&self.locks.core, &self.pair.key);
         let mut too_long = self.hold.map(|hold| (hold, later_than(self.since, hold)));
-        let key_gone = self.until_key_gone();
+        let key_gone = async {
+            self.until_key_gone().await;
+            self.is_broken().await && self.take_claim()
+        };
         tokio::pin!(key_gone);
-        loop {
+        let is_broken = loop {
             let timer = async {
                 match too_long {
                     Some((_, at)) => tokio::time::sleep_until(at).await,
@@ -167,8 +192,8 @@ impl Held {
                     self.end(State::Closed);
                     return;
                 }
-                () = self.session.until_lost() => break,
-                () = &mut key_gone => break,
+                () = self.session.until_lost() => break false,
+                is_broken = &mut key_gone => break is_broken,
                 () = timer => {
                     if let Some((hold, _)) = too_long.take() {
                         let message = format!("held for longer than {hold:?}; it stays held");
@@ -179,9 +204,9 @@ impl Held {
                     }
                 }
             }
-        }
+        };
         if !core.is_closed() && self.end(State::Lost) {
-            if self.session.is_dedicated {
+            if is_broken || (self.session.is_dedicated && !self.session.has_delay) {
                 // The keys that are left would block others.
                 self.locks.leave_later(self.written(), &self.session);
             }
@@ -323,7 +348,8 @@ impl LockGuard {
     ///
     /// Three keep-alives are sent per TTL, and each successful one moves this moment forward; while the store does not
     /// reply it stands still. [`LockGuard::lost`] resolves only when it has passed, so work that needs time to stop
-    /// watches this instead.
+    /// watches this instead. On Consul it is at most 60 s ahead. [Contract 8.5](crate::contract#8.5) lists the faults in
+    /// which only the fence protects.
     ///
     /// ```
     /// use std::time::{Duration, Instant};
@@ -338,6 +364,19 @@ impl LockGuard {
     #[must_use]
     pub fn valid_until(&self) -> Option<std::time::Instant> {
         self.is_held().then(|| self.held.session.valid_until().into_std())
+    }
+
+    /// After a loss, returns until when Consul's lock delay keeps the next holder out: the last
+    /// [`valid_until`](Self::valid_until). Keep the guard while the work stops; a release or a drop ends the delay.
+    ///
+    /// `None` while the lock is held, after a release, without a lock delay, and if somebody deleted the lock's key.
+    #[must_use]
+    pub fn reserved_until(&self) -> Option<std::time::Instant> {
+        let Held { locks, key, queue_key, session, has_claim, .. } = &*self.held;
+        let (waiter, _) = queue_key.as_ref().unwrap_or(key);
+        let is_lost = !self.is_held() && !locks.core.is_closed();
+        (is_lost && has_claim.load(Ordering::Acquire) && locks.leases.claims.contains(waiter))
+            .then(|| session.valid_until().into_std())
     }
 
     /// Resolves with `LockLost` when the store reports that the lock is lost, when its TTL has passed since the last
@@ -362,8 +401,8 @@ impl LockGuard {
         core.explain(Operation::Lock, self.name(), error)
     }
 
-    /// Releases the lock. A second release, or one after a loss, is Ok and affects nobody else. Passes the wrappers of the
-    /// handle through which the lock was taken.
+    /// Releases the lock. A second release, or one after a loss, is Ok and never affects the next holder. Passes the
+    /// wrappers of the handle through which the lock was taken.
     ///
     /// # Errors
     /// When the store cannot be reached; the lock is then released in the background once it can, or by its lease.
@@ -394,11 +433,14 @@ impl Locks {
             ));
         }
         // The task that detects the loss is notified last: it has a watch to end, which must not delay the release.
-        let mut release = Release { held, has_left: !held.end_silently(State::Released) || self.core.is_closed() };
-        if !release.has_left {
+        let was_held = held.end_silently(State::Released);
+        let mut release = Release { held, has_left: !held.must_leave(was_held) };
+        if !release.has_left && !was_held {
+            release.has_left = self.leave(held.written(), &held.session, &mut Deadline::new(AFTER_LOSS)).await.is_ok();
+        } else if !release.has_left {
             self.leave(held.written(), &held.session, &mut self.core.deadline(options.timeout)).await?;
             release.has_left = true;
-            if !held.session.is_dedicated {
+            if !held.session.is_dedicated && !held.session.has_delay {
                 self.waiter_ids.give_back(&held.key.0);
             }
         }
@@ -430,7 +472,7 @@ impl From<&LockGuard> for Fence {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        if self.held.end(State::Released) && !self.held.locks.core.is_closed() {
+        if self.held.must_leave(self.held.end(State::Released)) {
             self.held.locks.leave_later(self.held.written(), &self.held.session);
         }
     }

@@ -5,6 +5,7 @@
 //! - [`wait`]: waiting for earlier waiters to leave.
 //! - [`guard`]: a held lock. **The loss of a lock is detected in [`guard::Held::detect_loss`]**, which also waits for
 //!   the loss of the lock's lease ([`crate::engine::lease`], `session.rs`).
+//! - [`delay`]: the protection of a holder whose lease ends early.
 //! - [`observe`]: following who holds a lock.
 //! - [`portworx`]: the additional key of the Go library portworx/kvdb.
 //!
@@ -21,12 +22,11 @@ use super::core::Core;
 use super::deadline::Deadline;
 use super::lease::{LeaseSession, Leases};
 use crate::aside::aside;
-use crate::{
-    Batch, CallOptions, Error, ErrorKind, FatalCallback, Guard, Key, LockHolder, LockLayout, Op, Result, Revision,
-};
+use crate::{Batch, CallOptions, Error, FatalCallback, Guard, Key, LockHolder, LockLayout, Op, Result, Revision};
 
 mod acquire;
 mod cancel;
+mod delay;
 mod guard;
 mod ids;
 mod observe;
@@ -73,7 +73,7 @@ impl Locks {
             return self.portworx_holder(name, deadline).await;
         }
         let queue = self.queue(&directory, deadline).await?;
-        queue.waiters.first().map(|first| directory.holder(first)).transpose()
+        queue.holder(&directory).map(|first| directory.holder(first)).transpose()
     }
 
     /// Returns how many clients hold a lock or wait for it.
@@ -106,24 +106,25 @@ impl Locks {
         session: &LeaseSession,
         deadline: &mut Deadline,
     ) -> Result<()> {
+        if session.has_delay && !session.is_dedicated {
+            return self.leave_with_claim((key, written), session, deadline).await;
+        }
         let backend = &self.core.backend;
         if !session.is_dedicated {
             let batch = delete_if_ours(key, written);
             return deadline.harmless(|| backend.commit(&batch)).await.map(drop);
         }
-        match deadline.harmless(|| backend.revoke(&session.lease)).await {
-            Err(error) if *error.kind() != ErrorKind::LeaseNotFound => Err(error),
-            _ => {
-                session.lose();
-                Ok(())
-            }
-        }
+        deadline.harmless(|| self.leases.claims.revoke(&**backend, &session.lease)).await?;
+        session.lose();
+        Ok(())
     }
 
     /// As [`Locks::leave`], but in the background, however long the store cannot be reached.
     fn leave_later(&self, (key, written): (&Key, Revision), session: &LeaseSession) {
         if session.is_dedicated {
             self.end_later(session);
+        } else if session.has_delay {
+            self.leases.cleanup.delete_claim(key.clone());
         } else {
             self.leases.cleanup.commit(delete_if_ours(key, written));
         }

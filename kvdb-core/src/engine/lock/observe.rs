@@ -7,7 +7,7 @@ use futures_core::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 
 use super::Locks;
-use super::queue::Directory;
+use super::queue::{Directory, Queue};
 use crate::backend::Backoff;
 use crate::engine::core::closed_error;
 use crate::engine::deadline::{Deadline, is_safe_to_repeat};
@@ -24,7 +24,7 @@ struct Holders {
     directory: Directory,
     /// Changes of the queue, and of the Go library's key in the layout `portworx`.
     changes: stream::SelectAll<BoxStream<'static, Result<Step>>>,
-    /// The waiters, by the changes so far.
+    /// The waiters and their claims, by the changes so far.
     waiters: BTreeMap<Key, Entry>,
     /// The revision of the holder that was returned last: `Some(None)` if that was nobody.
     returned: Option<Option<Revision>>,
@@ -80,7 +80,8 @@ impl Holders {
             let holder = match self.locks.layout {
                 LockLayout::Portworx => portworx_holder(&self.locks, &self.name).await?,
                 _ => {
-                    let first = self.waiters.values().min_by_key(|waiter| waiter.created);
+                    let queue = Queue::new(&self.directory, self.waiters.values().cloned().collect(), Revision::new(0));
+                    let first = queue.holder(&self.directory);
                     // A candidate of the Go package may change its value while it leads.
                     let revision = first.map(|first| first.modified);
                     if self.returned.replace(revision) == Some(revision) {
@@ -121,7 +122,7 @@ impl Holders {
     }
 
     fn put(&mut self, entry: Entry) {
-        if self.directory.is_waiter(&entry.key) {
+        if self.directory.is_waiter(&entry.key) || self.directory.waiter_of(&entry.key).is_some() {
             self.waiters.insert(entry.key.clone(), entry);
         }
     }

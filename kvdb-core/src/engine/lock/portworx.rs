@@ -82,7 +82,7 @@ impl Locks {
         let directory = self.directory(name, LockLayout::Portworx)?;
         let now = self.core.fetch(&key, &mut deadline).await?;
         let queue = self.queue(&directory, deadline.renewed()).await?;
-        let first = queue.waiters.first();
+        let first = queue.holder(&directory);
         match now.entry {
             Some(entry) if first.is_none_or(|first| entry.lease.is_none() || first.lease != entry.lease) => {
                 Ok(Some(LockHolder {

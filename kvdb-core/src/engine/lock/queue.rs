@@ -17,6 +17,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::delay::CLAIMS;
 use super::wait::Blockers;
 use crate::engine::core::unique_id;
 use crate::key_text::short;
@@ -136,6 +137,12 @@ impl Directory {
         self.is_foreign || key.as_bytes().get(self.prefix.len()..).is_some_and(|rest| !rest.contains(&b'/'))
     }
 
+    /// If a key in the directory is a claim, the key of its waiter.
+    pub(super) fn waiter_of(&self, claim: &Key) -> Option<Key> {
+        let id = claim.as_bytes().get(self.prefix.len()..)?.strip_prefix(CLAIMS.as_bytes())?;
+        (!self.is_foreign).then(|| Key::new([self.prefix.as_bytes(), id].concat()))
+    }
+
     /// The value of a new waiter's key.
     pub(super) fn record(&self, id: &str, mode: LockMode, value: &Bytes) -> Result<Bytes> {
         if self.is_foreign && !value.is_empty() { Ok(value.clone()) } else { WaiterRecord::encode(id, mode, value) }
@@ -186,6 +193,8 @@ impl Directory {
 #[derive(Debug)]
 pub(super) struct Queue {
     pub(super) waiters: Vec<Entry>,
+    /// Each was created at the same revision as its waiter, see [`super::delay`].
+    pub(super) claims: Vec<Entry>,
     pub(super) revision: Revision,
 }
 
@@ -201,9 +210,34 @@ pub(super) enum Position {
 impl Queue {
     /// The queue by the entries of its directory.
     pub(super) fn new(directory: &Directory, mut entries: Vec<Entry>, revision: Revision) -> Self {
+        let claims = entries.extract_if(.., |entry| directory.waiter_of(&entry.key).is_some()).collect();
         entries.retain(|entry| directory.is_waiter(&entry.key));
         entries.sort_by_key(|waiter| waiter.created);
-        Self { waiters: entries, revision }
+        Self { waiters: entries, claims, revision }
+    }
+
+    /// The claims before a waiter whose own waiters are gone.
+    pub(super) fn orphans_before(&self, waiter: &Entry) -> Vec<Entry> {
+        let is_orphan =
+            |claim: &Entry| self.waiters.binary_search_by_key(&claim.created, |other| other.created).is_err();
+        self.claims.iter().filter(|claim| claim.created < waiter.created && is_orphan(claim)).cloned().collect()
+    }
+
+    /// Lets an orphan stand in for its waiter.
+    pub(super) fn insert(&mut self, orphan: Entry) {
+        self.waiters.insert(self.waiters.partition_point(|other| other.created < orphan.created), orphan);
+    }
+
+    /// The first waiter, unless it waits for an orphan. One without a claim may not know of claims, and counts as holder.
+    pub(super) fn holder(&self, directory: &Directory) -> Option<&Entry> {
+        let first = self.waiters.first()?;
+        if !self.claims.iter().any(|claim| claim.created == first.created) {
+            return Some(first);
+        }
+        let mut waiters = self.orphans_before(first);
+        waiters.push(first.clone());
+        let front = Self { waiters, claims: Vec::new(), revision: self.revision };
+        matches!(front.position(directory, &first.key, directory.mode(first)), Ok(Position::Holder)).then_some(first)
     }
 
     /// The position of a waiter that takes the lock in this mode.
@@ -332,7 +366,11 @@ mod tests {
             let value = WaiterRecord::encode(&format!("w{n}"), *mode, &Bytes::new()).unwrap();
             waiter(&format!("q/{n}"), value, None, n as u64 + 1)
         };
-        let queue = Queue { waiters: modes.iter().enumerate().map(entry).collect(), revision: Revision::new(99) };
+        let queue = Queue {
+            waiters: modes.iter().enumerate().map(entry).collect(),
+            claims: Vec::new(),
+            revision: Revision::new(99),
+        };
         let last = queue.waiters.last().unwrap();
         Ok(match queue.position(&Directory::kvdb("q/".into()), &last.key, *modes.last().unwrap())? {
             Position::Holder => None,
@@ -382,7 +420,7 @@ mod tests {
 
     #[test]
     fn a_waiter_that_is_not_in_the_queue_has_lost_its_lease() {
-        let queue = Queue { waiters: Vec::new(), revision: Revision::new(1) };
+        let queue = Queue { waiters: Vec::new(), claims: Vec::new(), revision: Revision::new(1) };
         let position = queue.position(&Directory::kvdb("q/".into()), &Key::from("q/1"), Exclusive);
         assert_eq!(*position.unwrap_err().kind(), ErrorKind::LockLost);
     }

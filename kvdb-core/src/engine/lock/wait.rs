@@ -37,6 +37,10 @@ impl Blockers {
         Self { range: KeyRange::prefix(directory.as_bytes()), present, allowed, is_unclear: false }
     }
 
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.present.iter().map(|(key, _)| key)
+    }
+
     fn cleared(&self) -> Option<Cleared> {
         let cleared = if self.is_unclear { Cleared::Unclear } else { Cleared::Deleted };
         (self.present.len() <= self.allowed).then_some(cleared)

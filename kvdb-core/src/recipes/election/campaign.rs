@@ -68,6 +68,8 @@ pub struct Campaign {
     events: mpsc::Receiver<Result<ElectionEvent>>,
     /// The last event that was read is `Leader`.
     is_elected: bool,
+    /// The last event that was read is `Lost`.
+    has_lost: bool,
     /// Set to `true` to resign.
     resigned: watch::Sender<bool>,
     /// Its sender is dropped when the task ends.
@@ -79,6 +81,8 @@ pub struct Campaign {
 #[derive(Debug, Default)]
 struct Common {
     leads: Mutex<Option<Arc<LockGuard>>>,
+    /// A lost lock that keeps the next leader out while the app stops its work.
+    lost: Mutex<Option<Arc<LockGuard>>>,
     /// The error of the last resignation.
     left: Mutex<Option<Error>>,
 }
@@ -86,6 +90,10 @@ struct Common {
 impl Common {
     fn leads(&self) -> MutexGuard<'_, Option<Arc<LockGuard>>> {
         self.leads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lost(&self) -> MutexGuard<'_, Option<Arc<LockGuard>>> {
+        self.lost.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn left(&self) -> MutexGuard<'_, Option<Error>> {
@@ -106,7 +114,7 @@ impl Campaign {
             candidate.run().await;
             drop(running);
         });
-        Self { common, events, is_elected: false, resigned, ended, task: task.abort_handle() }
+        Self { common, events, is_elected: false, has_lost: false, resigned, ended, task: task.abort_handle() }
     }
 
     /// Waits for the next event. Returns `None` after it has resigned. An error is one that waiting does not solve, such as
@@ -119,8 +127,12 @@ impl Campaign {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ElectionEvent>>> {
+        if std::mem::take(&mut self.has_lost) {
+            *self.common.lost() = None;
+        }
         let event = self.events.poll_recv(context);
         if let Poll::Ready(event) = &event {
+            self.has_lost = matches!(event, Some(Ok(ElectionEvent::Lost)));
             self.is_elected = matches!(event, Some(Ok(ElectionEvent::Leader { .. })));
         }
         event
@@ -159,6 +171,14 @@ impl Campaign {
         self.common.leads().as_ref().and_then(|lock| lock.valid_until())
     }
 
+    /// After a loss, returns until when no other one can lead. See [`LockGuard::reserved_until`]. That ends earlier when
+    /// the campaign resigns, is dropped, or is asked for the event after `Lost`.
+    #[must_use]
+    pub fn reserved_until(&self) -> Option<Instant> {
+        let leads = self.common.leads().clone();
+        leads.or_else(|| self.common.lost().clone())?.reserved_until()
+    }
+
     /// While it leads, returns its fence. A write with it fails with `LockLost` if it no longer leads.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
@@ -177,6 +197,10 @@ impl Campaign {
         self.resigned.send_replace(true);
         let mut ended = self.ended.clone();
         while ended.changed().await.is_ok() {}
+        let lost = self.common.lost().take();
+        if let Some(lost) = lost {
+            lost.release().await?;
+        }
         self.common.left().take().map_or(Ok(()), Err)
     }
 }
@@ -253,6 +277,7 @@ impl Candidate {
                     return;
                 }
                 _ = lock.lost() => {
+                    *self.common.lost() = lock.reserved_until().map(|_| Arc::clone(&lock));
                     *self.common.leads() = None;
                     send(Ok(ElectionEvent::Lost));
                 }

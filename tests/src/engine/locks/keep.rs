@@ -30,7 +30,7 @@ pub(super) async fn frees_itself(ctx: Ctx) -> Proof {
         next.fencing_token(),
         lock.fencing_token()
     );
-    let bound = ttl + ctx.limits().ttl_slack + DELAY;
+    let bound = ttl + ctx.limits().ttl_slack + crate::engine::locks::delay(&ctx, ttl).await? + DELAY;
     ensure!(died.elapsed() <= bound, "free after {:?}, promised {bound:?}", died.elapsed());
     Ok(())
 }
@@ -94,6 +94,7 @@ pub(super) async fn lost_by_the_store(ctx: Ctx) -> Proof {
         // Another call returns the same.
         soon("the loss is reported again", lock.lost()).await?;
     }
+    lock.release().await?;
     // The handle takes locks again, with a new lease.
     let again = soon("the lock can be taken again", kv.lock("job").ttl(ttl).into_future()).await??;
     ensure!(again.fencing_token() > lock.fencing_token(), "token {}", again.fencing_token());

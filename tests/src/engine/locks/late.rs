@@ -13,7 +13,7 @@ use super::{is_cancel_key, kept, queued};
 fn enqueues(call: &Call) -> bool {
     match call {
         Call::NativeTxn(NativeTxn { then, .. }) => matches!(then.first(), Some(NativeOp::Write(Op::Put { .. }))),
-        Call::Commit(Batch { ops, .. }) => matches!(&ops[..], [Op::Put { .. }]),
+        Call::Commit(Batch { ops, .. }) => matches!(&ops[..], [Op::Put { .. }] | [Op::Put { .. }, Op::Put { .. }]),
         _ => false,
     }
 }

@@ -12,6 +12,8 @@ mod queue;
 mod release;
 mod wait;
 
+use std::time::Duration;
+
 use kvdb_core::{Key, Scan};
 use kvdb_testsuite::{Ctx, Proof};
 
@@ -54,7 +56,16 @@ kvdb_testsuite::tests! {
 
 /// Returns how many waiters are in a lock's queue in the store, the holder included.
 pub(crate) async fn queued(ctx: &Ctx, name: &str) -> Proof<usize> {
-    Ok(kept(ctx, name).await?.iter().filter(|key| !is_cancel_key(key)).count())
+    Ok(kept(ctx, name)
+        .await?
+        .iter()
+        .filter(|key| !is_cancel_key(key) && !key.to_string().contains("/_kvdb/hold/"))
+        .count())
+}
+
+/// Returns the lock delay of a lock with this TTL.
+pub(crate) async fn delay(ctx: &Ctx, ttl: Duration) -> Proof<Duration> {
+    Ok(ctx.backend().await?.lock_delay().unwrap_or_default().min(ttl))
 }
 
 /// Returns the keys of a lock in the store.

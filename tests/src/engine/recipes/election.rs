@@ -211,7 +211,7 @@ pub(super) async fn dead_leader(ctx: Ctx) -> Proof {
     tap.faults.die();
     let died = Instant::now();
     let after = leads(&mut next_one).await?;
-    let bound = ttl + ctx.limits().ttl_slack + DELAY;
+    let bound = ttl + ctx.limits().ttl_slack + crate::engine::locks::delay(&ctx, ttl).await? + DELAY;
     ensure!(died.elapsed() <= bound, "leads after {:?}, promised {bound:?}", died.elapsed());
     ensure!(after > token && !dying.is_leader(), "two lead, {after} and {token}");
     ensure_eq!(next(&mut dying).await?, ElectionEvent::Lost);

@@ -188,7 +188,7 @@ pub(super) async fn frees_itself(ctx: Ctx) -> Proof {
         tap.faults.die();
         let died = Instant::now();
         let next = soon("the lock of a dead holder is free", waiter).await???;
-        let bound = ttl + ctx.limits().ttl_slack + DELAY;
+        let bound = ttl + ctx.limits().ttl_slack + crate::engine::locks::delay(&ctx, ttl).await? + DELAY;
         ensure!(died.elapsed() <= bound, "free after {:?}, promised {bound:?}", died.elapsed());
         ensure_eq!(*soon("the loss is reported", guard.lost()).await?.kind(), ErrorKind::LockLost);
         next.release().await?;

@@ -188,7 +188,7 @@ pub(super) async fn frees_itself(ctx: Ctx) -> Proof {
     tap.faults.die();
     let died = Instant::now();
     let next = soon("the permit of a dead holder", semaphore.acquire()).await??;
-    let bound = ttl + ctx.limits().ttl_slack + DELAY;
+    let bound = ttl + ctx.limits().ttl_slack + crate::engine::locks::delay(&ctx, ttl).await? + DELAY;
     ensure!(died.elapsed() <= bound, "free after {:?}, promised {bound:?}", died.elapsed());
     ensure!(next.fencing_token() > lost.fencing_token() && stays.is_held(), "the wrong one died");
     ensure_eq!(*soon("the loss is reported", lost.lost()).await?.kind(), ErrorKind::LockLost);

@@ -1,0 +1,40 @@
+//! The lock delay: [when a session ends][1], its keys cannot be locked for a while.
+//!
+//! [1]: https://github.com/hashicorp/consul/blob/05d5ec480497a0b0952eba2de5305e611cfb6d73/agent/consul/state/session.go
+
+use std::time::Duration;
+
+use kvdb_core::{ErrorKind, Key, Result};
+
+use crate::api::{KvOp, TxnReply};
+use crate::client::{Client, Request};
+use crate::commit::{encode, unknown_refusal};
+use crate::error::operation_refused;
+use crate::key_path::name;
+use crate::transaction::{Role, Step};
+
+/// The servers shorten a longer delay to this.
+pub(crate) const LONGEST: Duration = Duration::from_secs(60);
+
+const NO_SESSION: &str = "00000000-0000-0000-0000-000000000000";
+
+/// Returns whether the delay of a key still runs. Changes no key.
+pub(crate) async fn is_delayed(client: &Client, key: &Key) -> Result<bool> {
+    // A new leader may not have applied the end of the session yet. It has once the first probe went through its log.
+    Ok(probe(client, key).await? || probe(client, key).await?)
+}
+
+/// Locks a key for a session that does not exist. The leader [checks the delay first][1], outside of its log.
+///
+/// [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
+async fn probe(client: &Client, key: &Key) -> Result<bool> {
+    let op = KvOp { verb: "lock", key: name(key), session: Some(NO_SESSION), ..KvOp::default() };
+    let request = Request::put("/v1/txn", encode(vec![Step { op, role: Role::Guard }])?).repeatable();
+    let reply: TxnReply = client.send(&request).await?.json()?;
+    let what = reply.errors.iter().flatten().next().map_or("no reason", |refusal| &refusal.what);
+    match operation_refused(what) {
+        _ if what.ends_with("due to lock delay") => Ok(true),
+        Some(error) if *error.kind() == ErrorKind::LeaseNotFound => Ok(false),
+        error => Err(error.unwrap_or_else(|| unknown_refusal(what))),
+    }
+}

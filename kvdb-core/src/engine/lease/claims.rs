@@ -1,0 +1,91 @@
+//! The claims that a handle has written and not yet deleted; `lock/delay.rs` says what they are for.
+//!
+//! No lease deletes a claim. So a handle that ends a lease on purpose deletes the claims of that lease, too.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::try_join_all;
+
+use crate::{Backend, Batch, ErrorKind, Guard, Key, LeaseId, Op, Read, Result};
+
+#[derive(Clone, Debug)]
+struct Claim {
+    key: Key,
+    lease: LeaseId,
+    /// The key of the Go library, once the waiter may have created it.
+    portworx_key: Option<Key>,
+}
+
+/// The claims by the keys of their waiters. The lock is never held across an await.
+#[derive(Debug, Default)]
+pub(crate) struct Claims(Mutex<HashMap<Key, Claim>>);
+
+impl Claims {
+    fn all(&self) -> MutexGuard<'_, HashMap<Key, Claim>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn of(&self, lease: &LeaseId) -> Vec<(Key, Claim)> {
+        let all = self.all();
+        let found = all.iter().filter(|(_, claim)| claim.lease == *lease);
+        found.map(|(waiter, claim)| (waiter.clone(), claim.clone())).collect()
+    }
+
+    /// Notes a claim before it is written.
+    pub(crate) fn note(&self, waiter: Key, key: Key, lease: LeaseId) {
+        self.all().insert(waiter, Claim { key, lease, portworx_key: None });
+    }
+
+    pub(crate) fn note_portworx_key(&self, waiter: &Key, key: Key) {
+        if let Some(claim) = self.all().get_mut(waiter) {
+            claim.portworx_key = Some(key);
+        }
+    }
+
+    pub(crate) fn contains(&self, waiter: &Key) -> bool {
+        self.all().contains_key(waiter)
+    }
+
+    pub(crate) fn forget(&self, waiter: &Key) {
+        self.all().remove(waiter);
+    }
+
+    pub(super) fn leases(&self) -> BTreeSet<LeaseId> {
+        self.all().values().map(|claim| claim.lease.clone()).collect()
+    }
+
+    /// Deletes a waiter and its claim without a condition, so its id must not be used again.
+    pub(crate) async fn delete(&self, backend: &dyn Backend, waiter: &Key) -> Result<()> {
+        let Some(claim) = self.all().get(waiter).cloned() else { return Ok(()) };
+        let ops = [waiter.clone(), claim.key].map(|key| Op::Delete { key, previous: false }).into();
+        backend.commit(&Batch { guards: Vec::new(), ops }).await?;
+        self.forget(waiter);
+        Ok(())
+    }
+
+    /// Deletes the claims of a lease that has ended.
+    pub(super) async fn delete_all(&self, backend: &dyn Backend, lease: &LeaseId) -> Result<()> {
+        let claims = self.of(lease);
+        try_join_all(claims.iter().map(|(waiter, _)| self.delete(backend, waiter))).await.map(drop)
+    }
+
+    /// Ends a lease so that no lock stays delayed. It is fine if it has ended before.
+    pub(crate) async fn revoke(&self, backend: &dyn Backend, lease: &LeaseId) -> Result<()> {
+        for (waiter, claim) in self.of(lease) {
+            // The next holder needs this very key, so it must be gone before the lease ends.
+            let Some(key) = claim.portworx_key else { continue };
+            let found = backend.get(&key, &Read::default()).await?.entry;
+            if let Some(ours) = found.filter(|entry| entry.lease.as_ref() == Some(lease)) {
+                let guards = vec![Guard::Unchanged(key.clone(), ours.modified)];
+                backend.commit(&Batch { guards, ops: vec![Op::Delete { key, previous: false }] }).await?;
+            }
+            self.delete(backend, &waiter).await?;
+        }
+        match backend.revoke(lease).await {
+            Err(error) if *error.kind() != ErrorKind::LeaseNotFound => Err(error),
+            // Only now can no further claim of the lease be written.
+            _ => self.delete_all(backend, lease).await,
+        }
+    }
+}
