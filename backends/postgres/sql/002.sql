@@ -41,7 +41,63 @@ BEGIN
     RETURN last;
 END $$;
 
--- As in level 1, but the entries before the changes count for `bytes`, too.
+-- A dump has no rows of a materialized view, so each restore draws a new id. That also works between servers that were made
+-- from one disk image, where all other numbers can be equal.
+CREATE MATERIALIZED VIEW kvdb_copy AS SELECT gen_random_uuid() AS id;
+
+-- Names this copy of the store. A part that the server lacks or refuses is left out.
+CREATE FUNCTION kvdb_identity() RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    parts text := 'log'::regclass::oid;
+    query text;
+    part text;
+BEGIN
+    FOREACH query IN ARRAY ARRAY[
+        'SELECT left(pg_walfile_name(pg_current_wal_insert_lsn()), 8)',
+        'SELECT system_identifier FROM pg_control_system()',
+        'SELECT oid FROM pg_database WHERE datname = current_database()',
+        'SELECT id FROM kvdb_copy'
+    ] LOOP
+        BEGIN
+            EXECUTE query INTO part;
+        EXCEPTION WHEN OTHERS THEN
+            part := '-';
+        END;
+        parts := concat(parts, ' ', part);
+    END LOOP;
+    RETURN parts;
+END $$;
+REVOKE ALL ON FUNCTION kvdb_identity() FROM PUBLIC;
+
+-- Revisions go on without a jump, unless the store was ever moved: then level 1 may have missed a second restore.
+DO $$
+BEGIN
+    PERFORM pg_advisory_xact_lock(1802921058, 'log'::regclass::oid::int);
+    PERFORM follow_timeline(coalesce(max(revision), 1)) FROM log;
+    UPDATE meta SET timeline = kvdb_identity() WHERE NOT EXISTS (SELECT FROM lost);
+    PERFORM set_config('kvdb.timeline', '', false);
+END $$;
+
+-- As in level 1, with `kvdb_identity`.
+CREATE OR REPLACE FUNCTION follow_timeline(newest bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    present text := kvdb_identity();
+    ahead bigint := greatest(newest + 1000000, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint);
+BEGIN
+    IF pg_is_in_recovery() THEN
+        RETURN newest;
+    END IF;
+    PERFORM set_config('kvdb.timeline', 'log'::regclass::oid::text, false);
+    IF present = (SELECT timeline FROM meta) THEN
+        RETURN newest;
+    END IF;
+    UPDATE meta SET timeline = present;
+    INSERT INTO lost VALUES (newest + 1, ahead - 1);
+    INSERT INTO log VALUES (ahead, 0, 1, ahead, 0, NULL, NULL, decode(repeat('ff', 2561), 'hex'), NULL);
+    RETURN ahead;
+END $$;
+
+-- As in level 1, but the entries before the changes count for `bytes`, too, and a restore is noticed before the first write.
 CREATE OR REPLACE FUNCTION changes(
     after bigint, after_sub int, first bytea, until bytea, most bigint, bytes bigint, previous bool
 ) RETURNS SETOF answer LANGUAGE plpgsql AS $$
@@ -52,6 +108,11 @@ DECLARE
     l log;
     was log;
 BEGIN
+    IF after > now.number THEN
+        PERFORM begin_write();
+        PERFORM publish();
+        now := horizon(after);
+    END IF;
     RETURN NEXT now;
     IF after < now.created OR after > now.number THEN
         RETURN;
@@ -90,8 +151,20 @@ CREATE SEQUENCE kvdb_marked_oldest;
 -- Reads below this revision have been refused for at least a minute.
 CREATE SEQUENCE kvdb_prunable;
 
+-- The most revisions that a client has asked to keep. Clients without a value of their own keep as many.
+CREATE SEQUENCE kvdb_kept START 10000;
+
+CREATE FUNCTION kvdb_keep(kept bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := set_config('synchronous_commit', 'off', true);
+    wanted bigint := coalesce(nullif(kept, 0), 1e18);
+BEGIN
+    PERFORM pg_advisory_xact_lock(1802921058, 'kvdb_kept'::regclass::oid::int);
+    PERFORM setval('kvdb_kept', wanted) FROM kvdb_kept WHERE last_value < wanted;
+END $$;
+
 -- Deletes history for about 100 ms. The last `kept` revisions and the last minute stay; 0 keeps all until `compact`. The
--- server remembers the age of revisions, so no client has to live for a minute.
+-- server remembers the age of revisions, so no client has to live for a minute. NULL stands for `kvdb_kept`.
 --
 -- `passing`: the caller is not on duty, and leaves the work to a client that is.
 CREATE FUNCTION kvdb_trim(kept bigint, passing bool) RETURNS void LANGUAGE plpgsql AS $$
@@ -118,6 +191,7 @@ BEGIN
     IF abs(seconds - (SELECT last_value FROM kvdb_marked_at)) <= 60 THEN
         RETURN;
     END IF;
+    kept := coalesce(kept, (SELECT last_value FROM kvdb_kept));
     before := least((SELECT last_value FROM kvdb_marked_newest), now.number - kept);
     -- Revisions that a failover has skipped do not count as history. `compact` keeps writers out, so it comes last.
     IF kept > 0 AND before > now.modified + kept / 10
@@ -134,9 +208,11 @@ DO $$
 DECLARE
     called text;
     allowed text;
-    added text := 'kvdb_level(), shrink(bigint), kvdb_trim(bigint, bool)';
+    added text := 'kvdb_level(), shrink(bigint), kvdb_keep(bigint), kvdb_trim(bigint, bool)';
 BEGIN
-    FOREACH called IN ARRAY ARRAY['kvdb_trim(bigint, bool)', 'changes(bigint, int, bytea, bytea, bigint, bigint, bool)'] LOOP
+    FOREACH called IN ARRAY ARRAY[
+        'kvdb_keep(bigint)', 'kvdb_trim(bigint, bool)', 'changes(bigint, int, bytea, bytea, bigint, bigint, bool)'
+    ] LOOP
         EXECUTE format(
             'ALTER FUNCTION %s SECURITY DEFINER SET search_path FROM CURRENT SET plan_cache_mode = force_generic_plan '
             'SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off '

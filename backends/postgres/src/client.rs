@@ -1,13 +1,14 @@
 //! The connections of a handle.
 
+use std::error::Error as _;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvdb_core::backend::Gate;
-use kvdb_core::{Error, ErrorKind, Operation, Result, Retry};
-use kvdb_net::{Attempts, Call as Kind, Connector, Endpoint, Health, Pool, Server, State, within};
+use kvdb_core::{Error, ErrorKind, Operation, Result, Retry, Secret};
+use kvdb_net::{Attempts, Call as Kind, Connector, Credential, Endpoint, Health, Pool, Server, State, within};
 use rustls::ClientConfig;
 
 use crate::call::{Call, ReplyRow};
@@ -37,7 +38,7 @@ pub(crate) struct Client {
     pub(crate) config: PostgresConfig,
     pub(crate) extras: Extras,
     pub(crate) store: Store,
-    login: tokio_postgres::Config,
+    password: Credential,
     tls: Option<(Arc<ClientConfig>, SslMode)>,
     hosts: Pool<Host>,
     links: Mutex<Vec<Arc<Link>>>,
@@ -83,8 +84,10 @@ impl Client {
         let hosts = hosts
             .into_iter()
             .map(|endpoint| Arc::new(Host { endpoint, health: Health::default(), sessions: Sessions::default() }));
+        // With an empty password, the server's refusal names the password as the reason.
+        let password = config.password.clone().unwrap_or_else(|| Secret::new(""));
         Ok(Self {
-            login: config.login(),
+            password: Credential::new(password, extras.password_file.clone()),
             tls: config.tls()?.map(|(tls, mode)| (Arc::new(tls), mode)),
             hosts: Pool::new(hosts.collect(), 0),
             links: Mutex::default(),
@@ -271,6 +274,26 @@ impl Client {
     }
 
     async fn log_in(&self, endpoint: &Endpoint) -> Result<Link> {
+        let password = self.password.current();
+        let link = match self.log_in_with(endpoint, &password).await {
+            Err(error) if error == ErrorKind::Unauthenticated && self.password.reload(&password) => {
+                self.log_in_with(endpoint, &self.password.current()).await
+            }
+            link => link,
+        };
+        link.map_err(|error| match error.kind() {
+            // These options have worked, so a gateway replies in place of the server. A server's error has no source.
+            ErrorKind::InvalidConfig | ErrorKind::Internal
+                if self.maintained.load(Relaxed) && error.source().is_some() =>
+            {
+                Error::new(ErrorKind::Unavailable, "the endpoint no longer replies as PostgreSQL did")
+                    .with_source(error)
+            }
+            _ => error,
+        })
+    }
+
+    async fn log_in_with(&self, endpoint: &Endpoint, password: &Secret) -> Result<Link> {
         let connector = Connector { tls: None, server_name: None, timeout: self.config.dial_timeout };
         let stream = connector.connect(endpoint).await?;
         let tls = match &self.tls {
@@ -279,7 +302,7 @@ impl Client {
             }
             None => None,
         };
-        Link::open(stream, tls, &self.login, &self.config.schema, &self.signal).await
+        Link::open(stream, tls, &self.config.login(password), &self.config.schema, &self.signal).await
     }
 
     /// Returns the version of the first server. It does not need a store on that server.

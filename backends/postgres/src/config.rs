@@ -16,6 +16,9 @@ pub(crate) const TTLS: (Duration, Duration) = (Duration::from_millis(1), Duratio
 /// The client that ends expired leases looks for them every 250 ms. After its death another one takes over within 2.5 s.
 const TTL_SLACK: Duration = Duration::from_secs(3);
 
+/// The default of `history_revisions`, and the start of `kvdb_kept` in the SQL.
+const HISTORY: u32 = 10_000;
+
 /// Options that have other names in a URL for libpq, and ours.
 const LIBPQ: &[(&str, &str)] = &[
     ("user", "username"),
@@ -86,7 +89,7 @@ pub struct PostgresConfig {
     #[serde(with = "duration")]
     pub poll_interval: Duration,
     /// How many revisions of history are kept at least. The last minute is always kept, so that a watch that was cut off can go
-    /// on. 0 keeps all until `compact`. Default: 10,000.
+    /// on. 0 keeps all until `compact`. Default: 10,000, which gives way to a larger value of another client.
     pub history_revisions: u32,
     /// Has no effect. It is accepted because URLs for libpq can have it. The store always uses the server that accepts
     /// writes.
@@ -94,8 +97,10 @@ pub struct PostgresConfig {
 }
 
 /// Options that only a URI or [`Options`] can set, because programs list all fields of [`PostgresConfig`].
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Extras {
+    /// Where the password was read.
+    pub(crate) password_file: Option<PathBuf>,
     /// `create=on-write`: a missing store reads as empty, and the first write creates or migrates it.
     pub(crate) create_on_write: bool,
     /// `rewrite_tables`: whether upkeep truncates and refills tables that vacuum cannot clean.
@@ -110,7 +115,8 @@ impl Extras {
         let rewrite_tables = rewrite_tables.map_err(|_| invalid("`rewrite_tables` is true or false"))?;
         let rest = options.clone().without("rewrite_tables");
         let rest = if create_on_write { rest.without("create") } else { rest };
-        Ok((PostgresConfig::read(&rest)?, Self { create_on_write, rewrite_tables }))
+        let password_file = options.password_file().map(PathBuf::from);
+        Ok((PostgresConfig::read(&rest)?, Self { password_file, create_on_write, rewrite_tables }))
     }
 }
 
@@ -146,7 +152,7 @@ impl Default for PostgresConfig {
             dial_timeout: Duration::from_secs(5),
             connections: 4,
             poll_interval: Duration::from_millis(250),
-            history_revisions: 10_000,
+            history_revisions: HISTORY,
             target_session_attrs: None,
         }
     }
@@ -208,6 +214,11 @@ impl PostgresConfig {
         Ok(())
     }
 
+    /// Returns `history_revisions`, unless it is the default.
+    pub(crate) fn own_history(&self) -> Option<i64> {
+        (self.history_revisions != HISTORY).then_some(self.history_revisions.into())
+    }
+
     fn tls_options(&self) -> TlsOptions<'_> {
         TlsOptions {
             ca_file: self.ca_file.as_deref(),
@@ -267,7 +278,7 @@ impl PostgresConfig {
     }
 
     /// Returns what PostgreSQL's client needs to log in.
-    pub(crate) fn login(&self) -> tokio_postgres::Config {
+    pub(crate) fn login(&self, password: &Secret) -> tokio_postgres::Config {
         use tokio_postgres::config;
         let mut login = tokio_postgres::Config::new();
         if let Some(name) = self.username.as_deref().filter(|name| !name.is_empty()) {
@@ -276,8 +287,7 @@ impl PostgresConfig {
         if let Some(name) = self.database.as_deref().filter(|name| !name.is_empty()) {
             login.dbname(name);
         }
-        // With an empty password, the server's refusal names the password as the reason.
-        login.password(self.password.as_ref().map_or("", Secret::reveal));
+        login.password(password.reveal());
         login.application_name(&self.application_name);
         login.channel_binding(match self.channel_binding {
             ChannelBinding::Disable => config::ChannelBinding::Disable,

@@ -61,13 +61,20 @@ fn by_state(refused: &DbError) -> Failure {
         }
         _ => {}
     }
-    let undone = refused.parsed_severity() == Some(Severity::Error);
+    // PostgreSQL names the routine that raised an error. A pooler does not, and its code says little: see `send_pooler_error`
+    // in <https://github.com/pgbouncer/pgbouncer/blob/master/src/proto.c>, and
+    // <https://github.com/pgflow-dev/pgflow/issues/5> for Supavisor's XX000.
+    let is_pooler = refused.routine().is_none();
+    let undone = !is_pooler && refused.parsed_severity() == Some(Severity::Error);
     let later = if undone { NotDone } else { Unknown };
     let state = refused.code();
     // Never the detail, which can contain values.
     let text = refused.message().escape_debug().to_string();
     let (kind, effect, advice) = match state.code() {
         "28P01" => (ErrorKind::Unauthenticated, Refused, ": check `username` and `password`"),
+        "08P01" if matches!(text.split_once(' '), Some((_, "authentication failed"))) => {
+            (ErrorKind::Unauthenticated, Refused, ": check `username`, `password` and the users of the pooler")
+        }
         "28000" => (ErrorKind::Unauthenticated, Refused, ": check `username`, `sslmode` and the server's pg_hba.conf"),
         "3D000" => (ErrorKind::InvalidConfig, Refused, ": create it, or name another one in the path of the URI"),
         "42501" => (
@@ -92,6 +99,7 @@ fn by_state(refused: &DbError) -> Failure {
         "54000" => (ErrorKind::InvalidArgument, Refused, ""),
         code => match code.get(..2).unwrap_or_default() {
             "28" => (ErrorKind::Unauthenticated, Refused, ""),
+            _ if is_pooler => (ErrorKind::Unavailable, Unknown, ""),
             "40" | "55" => (ErrorKind::Contention, later, ""),
             "08" | "53" | "57" | "58" => (ErrorKind::Unavailable, later, ""),
             "XX" => (ErrorKind::Corrupt, if undone { Refused } else { Unknown }, ": see the server's log"),

@@ -119,6 +119,8 @@ async fn run_steps(link: &Link) -> Result<()> {
             SET LOCAL search_path = \"{schema}\", pg_temp;
             SET LOCAL lock_timeout = '1500ms';
             {steps}
+            -- The steps switch it off, and a crash must not take the store from a client behind a pooler.
+            SET LOCAL synchronous_commit = local;
         END $steps$"
     );
     link.execute(&sql).await

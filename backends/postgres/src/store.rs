@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use kvdb_core::Result;
 use kvdb_core::backend::Gate;
-use kvdb_net::Attempts;
+use kvdb_net::{Attempts, Call as Kind};
 
+use crate::call::Call;
 use crate::client::Client;
+use crate::error::error;
 use crate::link::Link;
 use crate::{schema, upkeep};
 
@@ -40,7 +42,13 @@ pub(crate) async fn open(client: &Client, link: &Link) -> Result<()> {
     if level > 0 {
         store.level.store(level, Relaxed);
     }
-    Ok(())
+    claim_history(client, link, level).await
+}
+
+/// Tells the store how much history this client wants, so that clients with the default leave it.
+async fn claim_history(client: &Client, link: &Link, level: usize) -> Result<()> {
+    let Some(kept) = client.config.own_history().filter(|_| level >= 2) else { return Ok(()) };
+    link.run(Call::new("kvdb_keep").number(kept)).await.map(drop).map_err(|source| error(Kind::Read, source))
 }
 
 /// Returns whether nobody has created the store yet. Only `create=on-write` allows that.
@@ -71,6 +79,7 @@ async fn prepare(client: Arc<Client>) -> Result<()> {
     if client.extras.create_on_write {
         let level = link.promptly(async { schema::provide(&link, schema::inspect(&link).await?).await }).await?;
         client.store.level.store(level, Relaxed);
+        link.promptly(claim_history(&client, &link, level)).await?;
     }
     client.store.is_prepared.store(true, Relaxed);
     if let Some(trim) = upkeep::trim_on_server(&client, true) {

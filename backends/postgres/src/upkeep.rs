@@ -180,7 +180,7 @@ impl Upkeep {
 
 /// Returns the call that deletes old history. A store of level 1 has none: there the client remembers the age of revisions.
 pub(crate) fn trim_on_server(client: &Client, passing: bool) -> Option<Call> {
-    let kept = i64::from(client.config.history_revisions);
+    let kept = client.config.own_history();
     (client.store.level() >= 2).then(|| Call::new("kvdb_trim").number(kept).flag(passing))
 }
 

@@ -155,3 +155,19 @@ async fn thousands_of_calls_share_four_sessions() {
     assert_eq!(join_all(feeds.iter_mut().map(changes)).await.concat().len(), 1_000);
     assert!(sessions(&app, "application_name = 'kvdb'").await <= 4);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn a_watch_behind_a_pooler_outlasts_a_restart() {
+    let (server, config) = (Postgres::start(PostgresSetup::default()).unwrap(), owner());
+    let pooler = server.pgbouncer().unwrap();
+    let store = PostgresBackend::open(&[pooler.endpoint()], &config).await.unwrap();
+    let kv = kvdb_core::Handle::open("postgres", std::sync::Arc::new(store), "", &Options::new()).unwrap();
+    let mut watch = kv.watch_tree("").await.unwrap();
+    server.member(0).unwrap().kill().unwrap();
+    assert_eq!(kv.get("a").await.unwrap_err().retry(), kvdb_core::Retry::Safe);
+    server.restart().unwrap();
+    write(&open(&server, &config).await, "a", "1").await;
+    let arrived = async { while !matches!(watch.next().await.unwrap().unwrap(), kvdb_core::Event::Put(_)) {} };
+    timeout(SOON, arrived).await.unwrap();
+}

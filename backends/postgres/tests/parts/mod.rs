@@ -1,12 +1,15 @@
 //! Helpers: one shared server, a new schema for each test, and short functions for calls.
 
 mod crashes;
+mod credentials;
 mod deployments;
 mod errors;
+mod gateways;
 mod leases;
 mod neighbours;
 mod pooler;
 mod races;
+mod restores;
 mod tenants;
 mod tls;
 

@@ -162,3 +162,18 @@ fn the_damage_of_the_release_is_found() {
     let found: Vec<_> = found.lines().filter_map(|line| line.strip_prefix(&config.schema)?.split('|').next()).collect();
     assert_eq!(found, [".total()", "_app.meta"]);
 }
+
+#[tokio::test]
+async fn a_client_with_the_default_keeps_the_history_that_another_has_asked_for() {
+    for (history_revisions, oldest) in [(0, "1"), (30_000, "20001"), (10_000, "40001"), (5, "40001")] {
+        let config = owner();
+        let run = |text: &str| sql(server(), &config, text);
+        get(&open(server(), &PostgresConfig { history_revisions, ..config.clone() }).await, "a").await;
+        run("INSERT INTO @.log VALUES (50000, 0, 1, 1, 0, NULL, NULL, 'a', NULL)");
+        write(&open(server(), &config).await, "a", "1").await;
+        // A minute passes.
+        run("SELECT setval('@.kvdb_marked_at', 1), setval('@.kvdb_marked_newest', 50000), setval('@.duty', 0)");
+        write(&open(server(), &config).await, "a", "1").await;
+        assert_eq!(run("SELECT last_value FROM @.compacted"), oldest);
+    }
+}

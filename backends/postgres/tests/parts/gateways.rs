@@ -1,0 +1,61 @@
+//! Poolers and gateways that reply in place of the server.
+
+use kvdb_core::{ErrorKind, Retry};
+use kvdb_postgres::SslMode;
+use kvdb_servers::{Proxy, Tls};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpListener;
+
+use super::*;
+
+/// Starts a gateway that has no server behind it.
+async fn gateway(reply: Vec<u8>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let _ = stream.write_all(&reply).await;
+            let _ = stream.shutdown().await;
+            let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+        }
+    });
+    address
+}
+
+async fn kind_of(fields: &str) -> ErrorKind {
+    let fields = format!("SFATAL|{fields}||").replace('|', "\0");
+    let reply = [b"NE", &u32::try_from(fields.len() + 4).unwrap().to_be_bytes()[..], fields.as_bytes()].concat();
+    refused(&[gateway(reply).await], &owner()).await.kind().clone()
+}
+
+#[tokio::test]
+async fn an_error_of_a_pooler_is_an_outage() {
+    for fields in ["C08P01|Mserver conn crashed?", "CXX000|MDbHandler exited", "CP0001|Mno server"] {
+        assert_eq!(kind_of(fields).await, ErrorKind::Unavailable, "{fields}");
+    }
+    assert_eq!(kind_of("CXX001|Minvalid page|RReadBuffer_common").await, ErrorKind::Corrupt);
+}
+
+#[tokio::test]
+async fn a_password_that_a_pooler_refuses_is_no_outage() {
+    for fields in ["C08P01|Mpassword authentication failed", "C08P01|MSASL authentication failed", "C28P01|Mno"] {
+        assert_eq!(kind_of(fields).await, ErrorKind::Unauthenticated, "{fields}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_protocol_is_an_outage_for_an_open_handle() {
+    let server = Postgres::start(PostgresSetup::default().tls(Tls::Server)).unwrap();
+    let config = PostgresConfig { sslmode: Some(SslMode::Require), ..owner() };
+    for reply in ["", "HTTP/1.1 502 Bad Gateway\r\n\r\n", "Service Unavailable\n"] {
+        let proxy = Proxy::start(server.member(0).unwrap().port()).unwrap();
+        let endpoints = [format!("127.0.0.1:{}", proxy.port()), gateway(reply.into()).await];
+        let store = PostgresBackend::open(&endpoints, &config).await.unwrap();
+        write(&store, "a", "1").await;
+        proxy.cut().unwrap();
+        for _ in 0..5 {
+            let error = store.get(&"a".into(), &Read::default()).await.unwrap_err();
+            assert_eq!(error.retry(), Retry::Safe, "{error:?}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Dumps and copies of a store.
+
+use super::tenants::{create_released, sql};
+use super::*;
+
+/// Restores a dump into a new server. All test servers are copies of one image, so they share a system identifier.
+fn restored(from: &Cluster) -> Postgres {
+    let to = Postgres::start(PostgresSetup::default()).unwrap();
+    let bin = from.psql(0, "postgres", "SELECT setting FROM pg_config WHERE name = 'BINDIR'").unwrap();
+    let uri = |server: &Cluster| format!("postgres://{}@{}/postgres", Postgres::OWNER.0, server.endpoints()[0]);
+    let copy = format!("'{bin}/pg_dump' -Fc {} | '{bin}/pg_restore' -d {}", uri(from), uri(&to));
+    assert_eq!(from.psql(0, "postgres", &format!("\\! ({copy}) 2>&1")).unwrap(), "");
+    to
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revisions_rise_over_repeated_restores() {
+    let (mut server, config) = (Postgres::start(PostgresSetup::default()).unwrap(), owner());
+    write(&open(&server, &config).await, "kept", "1").await;
+    for round in 0..2 {
+        let next = restored(&server);
+        let lost = write(&open(&server, &config).await, "a", "1").await;
+        server = next;
+        let store = open(&server, &config).await;
+        assert!(get(&store, "kept").await.is_some());
+        assert!(write(&store, "a", "1").await > lost, "round {round}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revisions_rise_in_a_copy_of_the_database_for_an_owner_with_few_rights() {
+    let name = owner().schema;
+    let run = |database: &str, text: &str| server().psql(0, database, &text.replace('@', &name)).unwrap();
+    run("postgres", "CREATE ROLE @ LOGIN");
+    run("postgres", "CREATE DATABASE @ OWNER @");
+    run(&name, "REVOKE ALL ON FUNCTION pg_control_system, pg_walfile_name FROM PUBLIC");
+    let written = async |database: &str| {
+        let (username, database) = (Some(name.clone()), Some(database.to_owned()));
+        write(&open(server(), &PostgresConfig { username, database, ..PostgresConfig::default() }).await, "a", "1")
+            .await
+    };
+    written(&name).await;
+    run("postgres", "CREATE DATABASE @_copy TEMPLATE @");
+    let lost = written(&name).await;
+    assert_eq!(lost.get(), 3);
+    assert!(written(&format!("{name}_copy")).await > lost);
+}
+
+#[tokio::test]
+async fn the_migration_skips_revisions_only_in_a_store_that_was_restored() {
+    for was_restored in [false, true] {
+        let config = owner();
+        create_released(server(), &config);
+        sql(server(), &config, &format!("UPDATE @.meta SET timeline = 'restored' WHERE {was_restored}"));
+        let last = write(&open(server(), &PostgresConfig { create: false, ..config.clone() }).await, "a", "1").await;
+        assert_eq!(write(&open(server(), &config).await, "a", "1").await.get() > last.get() + 1, was_restored);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_behind_a_pooler_notices_a_restore_without_a_write() {
+    let (old, config) = (Postgres::start(PostgresSetup::default()).unwrap(), owner());
+    write(&open(&old, &config).await, "a", "1").await;
+    let new = restored(&old);
+    let pooler = new.pgbouncer().unwrap();
+    let store = PostgresBackend::open(&[old.endpoints().remove(0), pooler.endpoint()], &config).await.unwrap();
+    write(&store, "a", "lost").await;
+    let mut feed = watch(&store, KeyRange::all(), None).await;
+    old.member(0).unwrap().kill().unwrap();
+    eventually("the other server replies", async || {
+        store.get(&"a".into(), &Read::default()).await.is_ok_and(|found| found.entry.unwrap().value == "1")
+    })
+    .await;
+    let error = tokio::time::timeout(SOON, feed.changes.next()).await.unwrap().unwrap().unwrap_err();
+    assert!(matches!(error.kind(), kvdb_core::ErrorKind::Compacted { .. }), "{error:?}");
+}
