@@ -8,12 +8,13 @@ use std::pin::Pin;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use kvdb::{Error, ErrorKind, LockGuard, Operation};
+use kvdb::{Error, ErrorKind, Handle, LockGuard, Operation};
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 use tokio::time::MissedTickBehavior;
 
 use crate::failure::Failure;
+use crate::output::note;
 use crate::signals::Signals;
 
 mod processes;
@@ -30,6 +31,11 @@ pub(crate) trait Held {
     /// The earliest time at which another process can get it; `None` if that cannot happen, or it is lost.
     fn valid_until(&self) -> Option<Instant>;
 
+    /// After a loss, until when the store keeps other processes out.
+    fn reserved_until(&self) -> Option<Instant> {
+        None
+    }
+
     /// Waits until it is lost. Cancel safe.
     async fn lost(&mut self) -> Failure;
 }
@@ -41,6 +47,10 @@ impl Held for &LockGuard {
 
     fn valid_until(&self) -> Option<Instant> {
         LockGuard::valid_until(self)
+    }
+
+    fn reserved_until(&self) -> Option<Instant> {
+        LockGuard::reserved_until(self)
     }
 
     async fn lost(&mut self) -> Failure {
@@ -101,9 +111,26 @@ impl Grace {
         }
     }
 
+    /// For a lock of this handle. The grace shrinks if a keep-alive protects the lock for less than its TTL.
+    pub(crate) fn of_lock(kv: &Handle, ttl: Option<Duration>, time: Option<Duration>) -> Result<Self, Failure> {
+        let ttl = ttl.unwrap_or_else(|| kv.lock_ttl());
+        Self::within(ttl, time)?;
+        let valid = kv.engine().lock_validity(ttl);
+        Self::within(valid, time).or_else(|_| {
+            let longest = valid / 8 * 3;
+            note(&format!("the store protects a lock for {valid:?} after a keep-alive, so the grace is {longest:?}"));
+            Self::within(valid, Some(longest))
+        })
+    }
+
     fn deadlines(self, valid_until: Instant) -> Deadlines {
         let before = |time| valid_until.checked_sub(time).unwrap_or_else(Instant::now);
         Deadlines { term: before(self.time + self.margin), kill: before(self.margin) }
+    }
+
+    fn starting_now(self, valid_until: Instant) -> Deadlines {
+        let term = Instant::now();
+        Deadlines { term, kill: self.deadlines(valid_until).kill.min(term + self.time) }
     }
 }
 
@@ -123,6 +150,10 @@ impl Deadlines {
 
 /// How often to check whether processes have ended.
 const POLL: Duration = Duration::from_millis(20);
+
+/// How often the deadlines of the last keep-alive are passed to the supervisor. A keep-alive that succeeds less than this
+/// before TERM can come too late.
+const REFRESH: Duration = Duration::from_millis(50);
 
 /// How long the ids of processes are remembered after a signal. Later they may belong to other programs.
 const REMEMBERED: Duration = Duration::from_secs(60);
@@ -197,7 +228,7 @@ impl Job {
         let mut supervised = true;
         let mut deadlines: Option<Deadlines> = None;
         let mut failure: Option<Failure> = None;
-        let mut refresh = tokio::time::interval(self.grace.margin.max(Duration::from_millis(1)));
+        let mut refresh = tokio::time::interval(self.grace.margin.clamp(Duration::from_millis(1), REFRESH));
         refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -221,9 +252,16 @@ impl Job {
                     return failure.map_or(Ok(status), Err);
                 }
                 lost = held.lost(), if failure.is_none() => {
-                    // Another process may have it already.
                     failure = Some(if Deadlines::have_passed(deadlines) { not_refreshed(&held) } else { lost });
-                    self.send(Signal::KILL);
+                    match held.reserved_until() {
+                        // Another process may have it already.
+                        None => self.send(Signal::KILL),
+                        Some(_) if Deadlines::have_passed(deadlines) => {}
+                        Some(end) => {
+                            deadlines = Some(self.grace.starting_now(end));
+                            self.supervisor.order(self.pid, deadlines).await;
+                        }
+                    }
                 }
                 _ = self.supervisor.process.wait(), if supervised => {
                     supervised = false;

@@ -71,6 +71,13 @@ impl Engine {
         self.chosen_lock_layout
     }
 
+    /// Returns how long a keep-alive protects a lock with this TTL: the TTL, or the store's longest lock delay if that is
+    /// shorter.
+    #[must_use]
+    pub fn lock_validity(&self, ttl: Duration) -> Duration {
+        self.core.backend.lock_delay().filter(|delay| !delay.is_zero()).map_or(ttl, |delay| ttl.min(delay))
+    }
+
     /// Checks a lock call without asking the store.
     ///
     /// # Errors

@@ -96,7 +96,7 @@ impl Elect {
         options.id = Some(self.id.clone().unwrap_or_else(this_process));
         options.ttl = self.ttl;
         let value = Bytes::copy_from_slice(self.value.as_bytes());
-        let grace = Grace::within(self.ttl.unwrap_or_else(|| kv.lock_ttl()), self.grace)?;
+        let grace = Grace::of_lock(kv, self.ttl, self.grace)?;
         loop {
             let mut campaign = Election::new(kv, &self.name).campaign(value.clone(), options.clone()).await?;
             let ended = match signals.interrupt(async { Ok(campaign.elected().await?) }).await {
@@ -150,6 +150,10 @@ impl Held for Leadership<'_> {
 
     fn valid_until(&self) -> Option<Instant> {
         self.campaign.valid_until()
+    }
+
+    fn reserved_until(&self) -> Option<Instant> {
+        self.campaign.reserved_until()
     }
 
     async fn lost(&mut self) -> Failure {

@@ -100,7 +100,7 @@ impl Lock {
     }
 
     async fn run_command(&self, kv: &Handle, started: Instant, signals: &mut Signals) -> Result<(), Failure> {
-        let grace = Grace::within(self.ttl.unwrap_or_else(|| kv.lock_ttl()), self.grace)?;
+        let grace = Grace::of_lock(kv, self.ttl, self.grace)?;
         let lock = signals.interrupt(self.acquire(kv, started)).await?;
         let token = lock.fencing_token().to_string();
         let ended = job::run(&self.command, ("KVDB_FENCING_TOKEN", &token), grace, &lock, signals).await;

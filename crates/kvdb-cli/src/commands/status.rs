@@ -56,7 +56,9 @@ impl Run for Status {
                     }
                     members => members?,
                 };
-                let health = Health::of(&members);
+                let mut health = Health::of(&members);
+                // A member votes also if it has an alarm, or cannot be reached from here.
+                health.quorum = health.quorum || serves_reads(kv, self.within).await;
                 out.print(
                     || {
                         json!({
@@ -72,6 +74,11 @@ impl Run for Status {
             })
             .await
     }
+}
+
+/// Returns whether a linearizable read gets a reply, which takes a quorum. Rights are checked only after the quorum.
+async fn serves_reads(kv: &Handle, within: Duration) -> bool {
+    kv.get("ready").timeout(within).await.err().is_none_or(|error| error == ErrorKind::PermissionDenied)
 }
 
 /// Prints the status for a user who may not list the members. A linearizable read succeeds only with a quorum.
@@ -104,7 +111,7 @@ impl<'m> Health<'m> {
     fn text(&self) -> &'static str {
         match self {
             Self { healthy: true, .. } => "healthy",
-            Self { quorum: true, .. } => "UNHEALTHY: a member is down; there is a quorum",
+            Self { quorum: true, .. } => "UNHEALTHY: a member is down or has an alarm; there is a quorum",
             _ => NO_QUORUM,
         }
     }

@@ -14,6 +14,11 @@ pub(super) async fn check(kv: &Handle, base: &str) -> Checked {
     let name = format!("{base}/lock");
     let first = kv.lock(&name).id("first").wait(WAIT).await?;
     let token = first.fencing_token();
+    // A proxy can pass every other call and still break keep-alives. The first one of a lease may differ from later ones.
+    let lease = first.lease.as_ref().ok_or("the lock has no lease")?;
+    for _ in 0..2 {
+        kv.lease_keep_alive(lease, CallOptions::default()).await?;
+    }
     match kv.try_lock(&name).id("second").await {
         Ok(second) => {
             let other = second.fencing_token();
@@ -42,6 +47,6 @@ pub(super) async fn check(kv: &Handle, base: &str) -> Checked {
     second.release().await?;
     ensure!(token < next, "the tokens do not rise: {token}, then {next}");
     Ok(Proof::Held(format!(
-        "\"second\" waited while \"first\" had the lock with token {token}, then got it with token {next}"
+        "\"second\" waited while \"first\" held and renewed the lock with token {token}, then got it with token {next}"
     )))
 }

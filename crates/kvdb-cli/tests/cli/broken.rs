@@ -21,6 +21,8 @@ pub(crate) enum Fault {
     GrantsTwice,
     /// Keys with a lease do not expire.
     IgnoresTtl,
+    /// Keep-alives fail.
+    NeverRenews,
     /// A write succeeds although the key has changed.
     LosesACas,
     /// A durable store loses its keys when it is closed.
@@ -109,6 +111,9 @@ impl<B: Backend> Backend for Broken<B> {
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
+        if self.fault == Fault::NeverRenews {
+            return Err(Error::new(kvdb::ErrorKind::Internal, "a proxy drops keep-alives"));
+        }
         self.inner.keep_alive(lease).await
     }
 
@@ -142,6 +147,18 @@ impl<B: Backend> Backend for Broken<B> {
 
     async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
         self.inner.delete_abandoned_lock(key).await
+    }
+
+    fn lock_delay(&self) -> Option<Duration> {
+        self.inner.lock_delay()
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.inner.grant_with_delay(ttl).await
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        self.inner.is_delayed(key).await
     }
 
     fn at_once(&self) -> Option<&dyn AtOnce> {

@@ -63,6 +63,11 @@ async fn a_lock_that_two_holders_get_is_found() {
 }
 
 #[tokio::test]
+async fn a_lock_that_cannot_be_renewed_is_found() {
+    only_broken(Fault::NeverRenews, "lock").await;
+}
+
+#[tokio::test]
 async fn an_ignored_ttl_is_found() {
     only_broken(Fault::IgnoresTtl, "time to live").await;
 }

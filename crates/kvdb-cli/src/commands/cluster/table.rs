@@ -32,7 +32,7 @@ pub(crate) fn health_table(members: &BTreeMap<u64, MemberInfo>) -> String {
                 member.id.clone(),
                 name(member).to_owned(),
                 state(member),
-                if member.healthy { "healthy" } else { "UNHEALTHY" }.to_owned(),
+                health(member),
                 known(size(member.db_size)),
                 known(member.revision.to_string()),
                 known(inline(member.version.as_bytes()).into_owned()),
@@ -54,6 +54,7 @@ pub(crate) fn member_json(member: &MemberInfo) -> Value {
         "learner": member.learner,
         "leader": member.leader,
         "healthy": member.healthy,
+        "alarms": member.alarms,
         "db_size": replied.then_some(member.db_size),
         "revision": replied.then_some(member.revision),
         "version": replied.then_some(&member.version),
@@ -74,6 +75,13 @@ pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = 
 
 fn name(member: &MemberInfo) -> &str {
     if member.name.is_empty() { "-" } else { &member.name }
+}
+
+fn health(member: &MemberInfo) -> String {
+    if !member.alarms.is_empty() {
+        return format!("UNHEALTHY: {}", inline(member.alarms.join(", ").as_bytes()));
+    }
+    if member.healthy { "healthy" } else { "UNHEALTHY" }.to_owned()
 }
 
 fn state(member: &MemberInfo) -> String {

@@ -1,0 +1,56 @@
+//! Commands on servers with narrow rights or alarms.
+
+use std::io::{BufRead, BufReader, Write};
+
+use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup};
+
+use crate::command::Kvdb;
+
+#[test]
+#[ignore = "needs a server, and a command with all stores as `--workspace` builds it"]
+fn status_checks_the_quorum_if_the_members_may_not_be_listed() {
+    let server = Consul::start(ConsulSetup::default().acl()).unwrap();
+    let (port, token) = (server.member(0).unwrap().port(), server.token_for_prefix("app/").unwrap());
+    let store = format!("consul://127.0.0.1:{port}/app?acl_token={token}");
+    let status: serde_json::Value = Kvdb::new().run(&["--store", &store, "status", "--json"]).json();
+    assert_eq!(status, serde_json::json!({"healthy": null, "leader": null, "members": [], "quorum": true}));
+}
+
+/// A mock replies as Consul does from 1.11 on.
+#[test]
+#[ignore = "needs a server, and a command with all stores as `--workspace` builds it"]
+fn snapshot_warns_of_hidden_keys() {
+    let mock = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let store = format!("consul://{}/app", mock.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in mock.incoming().flatten() {
+            let _ = BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let headers = "X-Consul-Index: 5\r\nX-Consul-Results-Filtered-By-ACLs: true\r\nConnection: close";
+            let _ = write!(stream, "HTTP/1.1 200 OK\r\n{headers}\r\n\r\n[]");
+        }
+    });
+    let ran = Kvdb::new().run(&["--store", &store, "snapshot"]);
+    assert!(ran.err.contains("may be incomplete"), "{ran:?}");
+}
+
+#[test]
+#[ignore = "needs a server, and a command with all stores as `--workspace` builds it"]
+fn status_shows_the_alarm_of_a_full_etcd_that_has_its_quorum() {
+    let etcd = Etcd::start(EtcdSetup::default().extra_args(["--quota-backend-bytes=65536"])).unwrap();
+    let (kvdb, store) = (Kvdb::new(), etcd.uri());
+    assert_ne!(kvdb.run(&["--store", &store, "put", "k", &"x".repeat(100_000)]).code, 0);
+    let ran = kvdb.run(&["--store", &store, "status", "--within", "30s"]);
+    assert!(ran.code == 1 && ran.out.contains("NOSPACE") && !ran.out.contains("no quorum"), "{ran:?}");
+    let status = kvdb.run(&["--store", &store, "status", "--within", "30s", "--json"]).json();
+    assert_eq!((&status["quorum"], &status["members"][0]["alarms"][0]), (&true.into(), &"NOSPACE".into()));
+}
+
+#[test]
+#[ignore = "needs a server, and a command with all stores as `--workspace` builds it"]
+fn a_command_runs_under_a_ttl_above_consuls_longest_lock_delay() {
+    let (consul, kvdb) = (Consul::start(ConsulSetup::default()).unwrap(), Kvdb::new());
+    kvdb.ok(&["--store", &consul.uri(), "elect", "job", "--ttl", "1h", "--", "sleep", "0.5"]);
+    let ran =
+        kvdb.run(&["--store", &consul.uri(), "lock", "job", "--ttl", "1h", "--grace", "5m", "--", "sleep", "0.5"]);
+    assert!(ran.code == 0 && ran.err.contains("the grace is 22.5s"), "{ran:?}");
+}
