@@ -1,6 +1,6 @@
 //! The servers of an ensemble and the status of each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, select_ok};
@@ -20,6 +20,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, PartialEq, Eq)]
 struct Server {
     id: u64,
+    host: String,
     peer: String,
     observer: bool,
     client: Option<Endpoint>,
@@ -76,7 +77,7 @@ pub(crate) async fn admin(shared: &Shared, request: &AdminRequest) -> Result<Adm
 /// configuration has no TLS ports), asks the endpoints.
 async fn members(shared: &Shared, within: Duration) -> Result<BTreeMap<u64, MemberInfo>> {
     let settings = &shared.sessions.settings;
-    let configured = match settings.connector.tls {
+    let mut configured = match settings.connector.tls {
         Some(_) => Vec::new(),
         None => {
             let client = shared.sessions.client().await?;
@@ -96,6 +97,7 @@ async fn members(shared: &Shared, within: Duration) -> Result<BTreeMap<u64, Memb
         });
         return Ok(join_all(asked).await.into_iter().collect());
     }
+    locate(settings, &mut configured, within).await;
     let asked = configured.iter().map(|server| async move {
         let mut info = ask(settings, server.client.as_ref(), within).await;
         info.id = server.id.to_string();
@@ -106,6 +108,28 @@ async fn members(shared: &Shared, within: Duration) -> Result<BTreeMap<u64, Memb
         (server.id, info)
     });
     Ok(join_all(asked).await.into_iter().collect())
+}
+
+/// Finds the servers whose port is set by `clientPort=`, which the configuration does not show. Asks their hosts at the
+/// ports of the endpoints, and the endpoints themselves, which server they are.
+async fn locate(settings: &Settings, servers: &mut [Server], within: Duration) {
+    let (endpoints, mut candidates) = (settings.endpoints(), Vec::new());
+    let missing: Vec<_> = servers.iter_mut().filter(|server| server.client.is_none()).collect();
+    if missing.is_empty() {
+        return;
+    }
+    for server in &missing {
+        candidates.extend(endpoints.iter().map(|endpoint| Endpoint { host: server.host.clone(), ..endpoint.clone() }));
+    }
+    // These come last, because one may be a load balancer.
+    candidates.extend(endpoints);
+    let mut seen = BTreeSet::new();
+    candidates.retain(|candidate| seen.insert(candidate.authority()));
+    let ids = join_all(candidates.iter().map(|at| connection::server_id(&settings.connector, at, within))).await;
+    for server in missing {
+        server.client =
+            candidates.iter().zip(&ids).find(|(_, id)| **id == Some(server.id & 0xff)).map(|(at, _)| at.clone());
+    }
 }
 
 async fn ask(settings: &Settings, endpoint: Option<&Endpoint>, within: Duration) -> MemberInfo {
@@ -144,7 +168,8 @@ fn servers(config: &str) -> Vec<Server> {
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
             Some(Endpoint { host, port: port.parse().ok()?, tls: false })
         });
-        Some(Server { id: id.parse().ok()?, peer: peer.to_owned(), observer: role == "observer", client })
+        let host = own_host.trim_matches(['[', ']']).to_owned();
+        Some(Server { id: id.parse().ok()?, host, peer: peer.to_owned(), observer: role == "observer", client })
     };
     config.lines().filter_map(|line| server(line.trim())).collect()
 }

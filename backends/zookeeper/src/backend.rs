@@ -47,7 +47,8 @@ kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
     let config: ZooKeeperConfig = options.backend_config()?;
-    let backend = ZooKeeperBackend::open(&endpoints, &config).await?;
+    let settings = Settings::new(&endpoints, &config, options.password_file().map(Into::into))?;
+    let backend = ZooKeeperBackend::start(settings).await?;
     backend.shared.gate.observe(&options);
     Ok(Arc::new(backend))
 }
@@ -55,7 +56,7 @@ async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Bac
 async fn version(endpoint: String, options: Options) -> Result<String> {
     let config: ZooKeeperConfig = options.backend_config()?;
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
-    admin::version(&Settings::new(&endpoints, &config)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
+    admin::version(&Settings::new(&endpoints, &config, None)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
 }
 
 /// A handle of a ZooKeeper ensemble's keys.
@@ -122,8 +123,12 @@ impl ZooKeeperBackend {
     /// `InvalidConfig` for invalid options and endpoints, before anything is connected, and for a server older than
     /// ZooKeeper 3.6; `Unauthenticated` if the server or this client does not accept the other's certificate.
     pub async fn open(endpoints: &[String], config: &ZooKeeperConfig) -> Result<Self> {
+        Self::start(Settings::new(endpoints, config, None)?).await
+    }
+
+    async fn start(settings: Settings) -> Result<Self> {
         let shared = Arc::new(Shared {
-            sessions: Sessions::new(Settings::new(endpoints, config)?),
+            sessions: Sessions::new(settings),
             gate: Gate::default(),
             leases: Arc::default(),
             asking: tokio::sync::Mutex::default(),
@@ -186,29 +191,32 @@ impl Backend for ZooKeeperBackend {
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        self.open_shared()?.get(key, read).await
+        let shared = self.open_shared()?;
+        shared.sessions.settings.authorized(|| shared.get(key, read)).await
     }
 
     async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        self.open_shared()?.get_together(keys).await
+        let shared = self.open_shared()?;
+        shared.sessions.settings.authorized(|| shared.get_together(keys)).await
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
         let (shared, range, scan) = (Arc::clone(&self.shared), range.clone(), scan.clone());
         kvdb_net::list(async move {
             shared.gate.check()?;
-            shared.list(&range, &scan).await
+            shared.sessions.settings.authorized(|| shared.list(&range, &scan)).await
         })
     }
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         let shared = self.open_shared()?;
         check_batch(batch, &self.limits())?;
-        shared.commit(batch).await
+        shared.sessions.settings.authorized(|| shared.commit(batch)).await
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
-        watch::open(self.open_shared()?, spec).await
+        let shared = self.open_shared()?;
+        shared.sessions.settings.authorized(|| watch::open(shared, spec)).await
     }
 
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {

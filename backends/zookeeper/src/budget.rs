@@ -17,7 +17,7 @@ const WRITERS: u32 = 64;
 /// A session with its budget. Keep-alives and other small requests do not wait for the budget.
 #[derive(Debug)]
 pub(crate) struct Client {
-    inner: zookeeper::Client,
+    inner: Arc<zookeeper::Client>,
     bytes: Arc<Semaphore>,
     writers: Semaphore,
 }
@@ -31,7 +31,7 @@ impl Deref for Client {
 }
 
 impl Client {
-    pub(crate) fn new(inner: zookeeper::Client) -> Self {
+    pub(crate) fn new(inner: Arc<zookeeper::Client>) -> Self {
         Self { inner, bytes: Arc::new(Semaphore::new(BYTES as usize)), writers: Semaphore::new(WRITERS as usize) }
     }
 

@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::select_ok;
-use kvdb_core::{Error, Result, Retry};
+use kvdb_core::{Error, ErrorKind, Result, Retry};
 use kvdb_net::{Attempts, Call, Connector, Endpoint, parse_endpoints, uses_tls};
 use tokio::time::timeout;
 use zookeeper::{Acl, Error as Cause, SessionState};
@@ -19,10 +20,11 @@ use crate::config::ZooKeeperConfig;
 use crate::connection;
 use crate::error::{disconnected, explain, silent};
 use crate::layout::Layout;
+use crate::login::{Attempt, Login};
 use crate::tls::{self, TlsOptions};
 
 /// A znode that never exists, so the servers refuse every write to it.
-const NOWHERE: &str = "/zookeeper/kvdb-read-barrier";
+pub(crate) const NOWHERE: &str = "/zookeeper/kvdb-read-barrier";
 
 /// How to reach the servers and authenticate.
 pub(crate) struct Settings {
@@ -35,9 +37,9 @@ pub(crate) struct Settings {
     pub(crate) dial_timeout: Duration,
     pub(crate) session_timeout: Duration,
     pub(crate) layout: Layout,
-    /// The ACL of every node that this client creates.
-    pub(crate) acl: Vec<Acl>,
-    credentials: Option<Vec<u8>>,
+    pub(crate) login: Option<Login>,
+    /// A server has accepted a session, so the options are right.
+    has_connected: AtomicBool,
 }
 
 impl Settings {
@@ -45,7 +47,7 @@ impl Settings {
     ///
     /// # Errors
     /// `InvalidConfig`.
-    pub(crate) fn new(endpoints: &[String], config: &ZooKeeperConfig) -> Result<Self> {
+    pub(crate) fn new(endpoints: &[String], config: &ZooKeeperConfig, password_file: Option<PathBuf>) -> Result<Self> {
         config.check_durations()?;
         let user = config.user()?;
         let secure = uses_tls(endpoints, config.transport_scheme.as_deref(), config.tls_options().given())?;
@@ -57,9 +59,28 @@ impl Settings {
             dial_timeout: config.dial_timeout,
             session_timeout: config.session_timeout,
             layout: config.layout,
-            acl: acl::of(user),
-            credentials: user.map(|(name, password)| acl::credentials(name, password)),
+            login: user.map(|(name, password)| Login::new(name, password, password_file)),
+            has_connected: AtomicBool::new(false),
         })
+    }
+
+    /// The ACL of every node that this client creates.
+    pub(crate) fn acl(&self) -> Vec<Acl> {
+        self.login.as_ref().map_or_else(|| acl::of(None), Login::acl)
+    }
+
+    /// Makes a call, and repeats it if it is denied and the password has changed.
+    pub(crate) async fn authorized<T, F: Future<Output = Result<T>>>(&self, call: impl Fn() -> F) -> Result<T> {
+        loop {
+            let attempt = Attempt::begin(self.login.as_ref());
+            let error = match call().await {
+                Ok(done) => return Ok(done),
+                Err(error) => error,
+            };
+            if !attempt.had_old_password(&error).await? {
+                return Err(error);
+            }
+        }
     }
 
     pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
@@ -87,9 +108,6 @@ impl Settings {
             .with_fail_eagerly()
             .with_session_timeout(session_timeout)
             .with_connection_timeout(self.dial_timeout);
-        if let Some(credentials) = &self.credentials {
-            connector = connector.with_auth(acl::SCHEME, credentials);
-        }
         if let Some(tls) = &self.tls {
             connector = tls::add(connector, tls);
         }
@@ -97,8 +115,17 @@ impl Settings {
         let tries = u32::try_from(endpoints.len()).unwrap_or(u32::MAX).saturating_mul(2);
         let limit = self.dial_timeout.saturating_mul(tries);
         let cluster = addresses(&endpoints);
-        let cause = match timeout(limit, connector.connect(&cluster)).await {
-            Ok(Ok(client)) => return Ok(Client::new(client)),
+        let connecting = async {
+            match &self.login {
+                Some(login) => login.connect(connector, &cluster).await,
+                None => connector.connect(&cluster).await.map(Arc::new),
+            }
+        };
+        let cause = match timeout(limit, connecting).await {
+            Ok(Ok(client)) => {
+                self.has_connected.store(true, Ordering::Relaxed);
+                return Ok(Client::new(client));
+            }
             Ok(Err(cause)) => cause,
             Err(_) => return Err(silent(limit)),
         };
@@ -114,7 +141,19 @@ impl Settings {
     async fn ask_timeout(&self, wanted: Duration) -> Result<Duration> {
         let endpoints = self.endpoints();
         let ask = |endpoint| connection::granted_timeout(&self.connector, endpoint, wanted).boxed();
-        select_ok(endpoints.iter().map(ask)).await.map(|(granted, _)| granted)
+        select_ok(endpoints.iter().map(ask)).await.map(|(granted, _)| granted).map_err(|error| {
+            if error != ErrorKind::InvalidConfig || !self.has_connected.load(Ordering::Relaxed) {
+                return error;
+            }
+            Error::new(ErrorKind::Unavailable, "the endpoint no longer replies as ZooKeeper did").with_source(error)
+        })
+    }
+
+    /// Returns a zxid that no acknowledged write is above, if a server reports one.
+    async fn ask_zxid(&self) -> Option<i64> {
+        let endpoints = self.endpoints();
+        let ask = |endpoint| connection::present_zxid(&self.connector, endpoint).boxed();
+        select_ok(endpoints.iter().map(ask)).await.ok().map(|(zxid, _)| zxid)
     }
 
     /// The shortest and the longest timeout that the servers grant.
@@ -150,7 +189,8 @@ pub(crate) struct Sessions {
     attempts: Attempts,
     /// Counts calls of `close`. A session that was being opened at that time is dropped.
     closed: Arc<AtomicUsize>,
-    seen: AtomicI64,
+    seen: Arc<AtomicI64>,
+    restores: Arc<AtomicUsize>,
     undated_events: AtomicBool,
     /// The server has reported that it is not part of an ensemble.
     standalone: AtomicBool,
@@ -163,7 +203,8 @@ impl Sessions {
             current: Arc::default(),
             attempts: Attempts::default(),
             closed: Arc::default(),
-            seen: AtomicI64::new(1),
+            seen: Arc::new(AtomicI64::new(1)),
+            restores: Arc::default(),
             undated_events: AtomicBool::new(false),
             standalone: AtomicBool::new(false),
         }
@@ -194,9 +235,18 @@ impl Sessions {
         let present = || self.current().as_ref().filter(|client| !client.state().is_terminated()).map(|_| ());
         let (settings, current, closed) =
             (Arc::clone(&self.settings), Arc::clone(&self.current), Arc::clone(&self.closed));
+        let (seen, restores) = (Arc::clone(&self.seen), Arc::clone(&self.restores));
         let attempt = async move {
             let before = closed.load(Ordering::Relaxed);
             let client = settings.connect(settings.session_timeout).await?;
+            // A server resumes no session that has seen a later zxid than its own, so a restore always leads here.
+            let known = seen.load(Ordering::Relaxed);
+            if known > 1
+                && let Some(zxid) = settings.ask_zxid().await.filter(|zxid| *zxid < known)
+            {
+                seen.store(zxid, Ordering::Relaxed);
+                restores.fetch_add(1, Ordering::Relaxed);
+            }
             let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
             if closed.load(Ordering::Relaxed) == before {
                 *current = Some(Arc::new(client));
@@ -211,6 +261,11 @@ impl Sessions {
         let mut current = self.current();
         self.closed.fetch_add(1, Ordering::Relaxed);
         current.take();
+    }
+
+    /// Returns how often the servers were found at an older state than this handle had seen.
+    pub(crate) fn restores(&self) -> usize {
+        self.restores.load(Ordering::Relaxed)
     }
 
     /// Notes a zxid that a reply contained.
@@ -303,7 +358,7 @@ mod tests {
             password: Some(Secret::new("hunter2")),
             ..ZooKeeperConfig::default()
         };
-        let sessions = Sessions::new(Settings::new(&["h:1".to_owned()], &config).unwrap());
+        let sessions = Sessions::new(Settings::new(&["h:1".to_owned()], &config, None).unwrap());
         let shown = format!("{sessions:?}");
         assert!(shown.contains("h:1") && !shown.contains("hunter2"), "{shown}");
     }

@@ -144,7 +144,7 @@ impl Shared {
                 // Probes in one directory fail each other.
                 writer = client.only_writer(writer).await?;
                 for directory in loose {
-                    anchors.add(directory, &self.sessions.settings.acl).await?;
+                    anchors.add(directory, &self.sessions.settings.acl()).await?;
                 }
                 continue;
             }
@@ -208,7 +208,8 @@ impl Shared {
     }
 
     fn multi<'a>(&self, client: &'a Client, steps: &[Step]) -> Result<(MultiWriter<'a>, usize)> {
-        let acl = Acls::new(&self.sessions.settings.acl);
+        let acl = self.sessions.settings.acl();
+        let acl = Acls::new(&acl);
         let acl_bytes: usize = acl.iter().map(|acl| acl.scheme().len() + acl.id().len() + 16).sum();
         let mut writer = client.new_multi_writer();
         let mut bytes = STEP_BYTES;

@@ -1,11 +1,14 @@
 //! This crate's own connections. They find out what the client does not report: the bounds of a session's timeout, why
 //! no server accepts a session, and the status of one server.
 
+use std::io;
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Result};
-use kvdb_net::{ConnectError, Connector, Endpoint, within};
+use kvdb_net::{ConnectError, Connection, Connector, Endpoint, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::client::NOWHERE;
 
 /// The most bytes that are read of the reply to a command.
 const REPLY_BYTES: u64 = 64 << 10;
@@ -13,41 +16,81 @@ const REPLY_BYTES: u64 = 64 << 10;
 /// The length of a session's password.
 const PASSWORD: [u8; 16] = [0; 16];
 
+/// A session that is opened for one question.
+struct Probe {
+    stream: Connection,
+    timeout: Duration,
+    id: u64,
+}
+
+impl Probe {
+    async fn open(connector: &Connector, endpoint: &Endpoint, wanted: Duration) -> Result<Self, ConnectError> {
+        let mut stream = connector.connect(endpoint).await?;
+        let wanted = i32::try_from(wanted.as_millis()).unwrap_or(i32::MAX);
+        // Version and last zxid, timeout, session id, password, read only.
+        stream.write_all(&sized(&[&[0; 12], &wanted.to_be_bytes(), &[0; 8], &sized(&[&PASSWORD]), &[0]])).await?;
+        let (length, version, granted) = (stream.read_u32().await?, stream.read_u32().await?, stream.read_u32().await?);
+        if !(20..=256).contains(&length) || version != 0 {
+            return Err(io::Error::other("the reply is not from ZooKeeper: check the endpoints and any gateway").into());
+        }
+        if granted == 0 {
+            // The session has expired before a busy server replied.
+            return Err(ConnectError::Closed("the server ended the new session at once"));
+        }
+        let id = stream.read_u64().await?;
+        stream.read_exact(&mut vec![0; length as usize - 16]).await?;
+        Ok(Self { stream, timeout: Duration::from_millis(granted.into()), id })
+    }
+
+    /// Sends closeSession, with the transaction id 2. If it gets lost, the session times out.
+    async fn close(&mut self) {
+        if self.stream.write_all(&[8_i32, 2, -11].map(i32::to_be_bytes).concat()).await.is_ok() {
+            let _ = self.stream.flush().await;
+        }
+    }
+}
+
+/// Joins bytes, and puts their length in front.
+fn sized(parts: &[&[u8]]) -> Vec<u8> {
+    let bytes = parts.concat();
+    [&i32::try_from(bytes.len()).unwrap_or_default().to_be_bytes()[..], &bytes].concat()
+}
+
 /// Opens a session with this timeout and closes it. Returns the timeout that the server grants.
 ///
 /// # Errors
 /// `Timeout` if the server does not reply in time, `Unauthenticated` if one side does not accept the other's
 /// certificate.
 pub(crate) async fn granted_timeout(connector: &Connector, endpoint: &Endpoint, wanted: Duration) -> Result<Duration> {
-    let opening = async {
-        let mut stream = connector.connect(endpoint).await?;
-        let wanted = i32::try_from(wanted.as_millis()).unwrap_or(i32::MAX);
-        let mut request = Vec::with_capacity(49);
-        // Version, last zxid, timeout, session id, password, read only.
-        request.extend([0; 12]);
-        request.extend(wanted.to_be_bytes());
-        request.extend([0; 8]);
-        request.extend(16_i32.to_be_bytes());
-        request.extend(PASSWORD);
-        request.push(0);
-        let length = i32::try_from(request.len()).unwrap_or_default();
-        stream.write_all(&length.to_be_bytes()).await?;
+    let mut probe = within(connector.timeout, Probe::open(connector, endpoint, wanted)).await.map_err(explain)?;
+    probe.close().await;
+    Ok(probe.timeout)
+}
+
+/// Returns the lowest byte of a server's id, with which the ids of its sessions begin. `srvr` does not report the id.
+pub(crate) async fn server_id(connector: &Connector, endpoint: &Endpoint, limit: Duration) -> Option<u64> {
+    let mut probe = within(limit, Probe::open(connector, endpoint, limit)).await.ok()?;
+    probe.close().await;
+    Some(probe.id >> 56)
+}
+
+/// Returns a server's zxid after the refused write of [`crate::client::Sessions::catch_up`].
+pub(crate) async fn present_zxid(connector: &Connector, endpoint: &Endpoint) -> Result<i64, ConnectError> {
+    const NO_NODE: i32 = -101;
+    let asking = async {
+        let mut probe = Probe::open(connector, endpoint, connector.timeout).await?;
+        // setData with the transaction id 1: path, data, version.
+        let header = [1, 5].map(i32::to_be_bytes).concat();
+        let request = sized(&[&header, &sized(&[NOWHERE.as_bytes()]), &sized(&[]), &i32::MAX.to_be_bytes()]);
+        let stream = &mut probe.stream;
         stream.write_all(&request).await?;
-        // Length, version, timeout.
-        let (_, _, granted) = (stream.read_i32().await?, stream.read_i32().await?, stream.read_i32().await?);
-        // closeSession, with the transaction id 1. If it gets lost, the session times out.
-        let close = [8_i32, 1, -11].map(i32::to_be_bytes).concat();
-        if stream.write_all(&close).await.is_ok() {
-            let _ = stream.flush().await;
-        }
-        match u64::try_from(granted) {
-            // The session has expired before a busy server replied.
-            Ok(0) => Err(ConnectError::Closed("the server ended the new session at once")),
-            Ok(granted) => Ok(Duration::from_millis(granted)),
-            Err(_) => Err(ConnectError::Protocol("the server that replies is not ZooKeeper: check the endpoints")),
-        }
+        // Length and transaction id, zxid, error.
+        let (_, zxid, error) = (stream.read_i64().await?, stream.read_i64().await?, stream.read_i32().await?);
+        probe.close().await;
+        let _ = probe.stream.read_i32().await;
+        if error == NO_NODE { Ok(zxid) } else { Err(ConnectError::Closed("the server reports no zxid")) }
     };
-    within(connector.timeout, opening).await.map_err(explain)
+    within(connector.timeout, asking).await
 }
 
 /// A server gives no reason when it closes a connection that is above its limit.

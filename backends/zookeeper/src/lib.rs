@@ -14,6 +14,7 @@ mod error;
 mod layout;
 mod lease;
 mod list;
+mod login;
 mod look;
 mod parents;
 mod path;

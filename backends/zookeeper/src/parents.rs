@@ -33,7 +33,8 @@ pub(crate) async fn create(
             directory = path::parent(directory);
         }
     }
-    let acls = Acls::new(&settings.acl);
+    let acl = settings.acl();
+    let acls = Acls::new(&acl);
     let (container, stays) = (CreateMode::Container.with_acls(acls), CreateMode::Persistent.with_acls(acls));
     // A directory sorts before everything below it. In the plain layout a directory can get a value, so it must stay
     // when its last child is deleted.

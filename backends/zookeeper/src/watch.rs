@@ -2,6 +2,7 @@
 //! last batch, and delivers them as the next batch (contract 7.6).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use crate::budget::Client;
 use crate::client::reply;
 use crate::error::{contention, is_lost};
 use crate::list::{self, Known};
+use crate::login::Attempt;
 use crate::look::{Found, Look, look};
 use crate::pending::{Node, Pending};
 use crate::{admin, path};
@@ -106,8 +108,10 @@ struct Follower {
     values: bool,
     registration: Option<Registration>,
     pending: Pending,
-    /// The entries that were delivered, with values if the watch returns previous entries.
-    known: BTreeMap<Key, Entry>,
+    /// The entries that were delivered, with values if the watch returns previous entries, and their fingerprints.
+    known: BTreeMap<Key, (Entry, u64)>,
+    /// How many restores the handle had noticed when the range was last read.
+    restores: usize,
     /// All changes up to this zxid are delivered.
     position: i64,
     closed: watch::Receiver<bool>,
@@ -125,6 +129,13 @@ struct Snapshot {
 pub(crate) async fn whole(shared: &Arc<Shared>, range: &KeyRange) -> Result<(HashMap<String, Node>, i64)> {
     let (snapshot, _) = Follower::new(shared, range, false)?.read_whole().await?;
     Ok((snapshot.nodes, snapshot.last))
+}
+
+/// Tells two writes of a key apart. The zxid alone does not, because a restored server gives it again.
+fn fingerprint(entry: &Entry) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (entry.modified, &entry.value).hash(&mut hasher);
+    hasher.finish()
 }
 
 fn broken() -> Error {
@@ -147,6 +158,7 @@ impl Follower {
             registration: None,
             pending: Pending::default(),
             known: BTreeMap::new(),
+            restores: 0,
             position: 0,
             closed: shared.gate.subscribe(),
             backoff: backoff(),
@@ -164,6 +176,9 @@ impl Follower {
 
     /// Registers the watch and reads the range. Returns the newest zxid that can have changed it.
     async fn begin(&mut self) -> Result<i64> {
+        // A new session can find that the server was restored, which lowers `seen`.
+        self.shared.sessions.client().await?;
+        self.restores = self.shared.sessions.restores();
         let seen = self.shared.sessions.seen();
         let (snapshot, changed) = self.read_whole().await?;
         self.position = seen.max(snapshot.last);
@@ -183,15 +198,18 @@ impl Follower {
     }
 
     fn remember(&mut self, mut entry: Entry) {
+        let fingerprint = fingerprint(&entry);
         if !self.values {
             entry.value = Bytes::new();
         }
-        self.known.insert(entry.key.clone(), entry);
+        self.known.insert(entry.key.clone(), (entry, fingerprint));
     }
 
     /// Delivers batches until the handle is closed, the reader is gone or the user may no longer read the range.
     async fn run(mut self, sender: mpsc::Sender<Result<Changes>>) {
+        let settings = Arc::clone(&self.shared.sessions.settings);
         loop {
+            let attempt = Attempt::begin(settings.login.as_ref());
             let mut closed = self.closed.clone();
             let step = tokio::select! {
                 biased;
@@ -200,7 +218,9 @@ impl Follower {
             };
             match step {
                 Ok(()) => self.backoff.reset(),
-                Err(error) if error.retry() == Retry::Safe => {
+                Err(error)
+                    if error.retry() == Retry::Safe || attempt.had_old_password(&error).await.unwrap_or(true) =>
+                {
                     self.registration = None;
                     self.backoff.pause_until_closed(&mut self.closed).await;
                 }
@@ -466,7 +486,10 @@ impl Follower {
         let mut now: BTreeMap<Key, Option<Entry>> = self.known.keys().map(|key| (key.clone(), None)).collect();
         now.extend(present.iter().map(|entry| (entry.key.clone(), Some(entry.clone()))));
         let changed = self.changed(now);
-        if changed.iter().all(|(_, entry)| entry.as_ref().is_none_or(|entry| entry.modified > self.position())) {
+        let before = std::mem::replace(&mut self.restores, self.shared.sessions.restores());
+        if before == self.restores
+            && changed.iter().all(|(_, entry)| entry.as_ref().is_none_or(|entry| entry.modified > self.position()))
+        {
             return self.batch(changed, snapshot.last);
         }
         self.known.clear();
@@ -478,7 +501,7 @@ impl Follower {
     /// Returns the keys whose present state was not delivered yet.
     fn changed(&self, now: BTreeMap<Key, Option<Entry>>) -> Vec<(Key, Option<Entry>)> {
         let differs = |key: &Key, entry: &Option<Entry>| {
-            self.known.get(key).map(|known| known.modified) != entry.as_ref().map(|entry| entry.modified)
+            self.known.get(key).map(|(_, known)| *known) != entry.as_ref().map(fingerprint)
         };
         now.into_iter().filter(|(key, entry)| differs(key, entry)).collect()
     }
@@ -496,7 +519,7 @@ impl Follower {
         let revision = self.position();
         let changes = changed.into_iter().map(|(key, entry)| {
             // A deletion always has the entry that was deleted.
-            let previous = self.known.remove(&key);
+            let previous = self.known.remove(&key).map(|(entry, _)| entry);
             match entry {
                 Some(entry) => {
                     self.remember(entry.clone());

@@ -1,6 +1,11 @@
-//! Loads that can stop a server with stock limits.
+//! Slow scenarios: loads that can stop a server with stock limits, other configurations, and restores.
+
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
+use kvdb_core::{Event, Handle, KvdbExt, Options};
+use kvdb_servers::Member;
 
 use super::tenants::Neighbour;
 use super::*;
@@ -77,4 +82,85 @@ async fn watches_with_two_megabytes_of_paths_continue_on_a_new_connection() {
     }
     assert_eq!(proxy.open(), 1);
     neighbour.assert_served().await;
+}
+
+/// The directory with a server's snapshots and logs.
+fn data(member: &Member) -> PathBuf {
+    member.word("conf").unwrap().lines().find_map(|line| line.strip_prefix("dataDir=")).unwrap().into()
+}
+
+fn replace(directory: &Path, by: &Path) {
+    fs::remove_dir_all(directory).unwrap();
+    assert!(std::process::Command::new("cp").arg("-a").args([by, directory]).status().unwrap().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn members_with_a_static_client_port_and_the_stock_whitelist_are_found() {
+    let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3).config("syncLimit=20")).unwrap();
+    for member in own.members() {
+        let file = data(&member).parent().unwrap().with_extension("cfg");
+        let text = fs::read_to_string(&file).unwrap();
+        let lines = text.lines().filter(|line| !line.starts_with("4lw")).filter_map(|line| line.split(';').next());
+        let text = lines.collect::<Vec<_>>().join("\n");
+        fs::write(file, format!("{text}\nclientPortAddress=127.0.0.1\nclientPort={}\n", member.port())).unwrap();
+    }
+    own.restart().unwrap();
+    let store = open_at(&own.endpoints().into_iter().rev().collect::<Vec<_>>(), &patient()).await;
+    let (leader, found) = (own.leader().unwrap(), servers::members(&store).await);
+    assert!(found.iter().all(|member| member.healthy) && found[leader].leader, "{found:?}");
+    assert_eq!(found.into_iter().flat_map(|member| member.client_urls).collect::<Vec<_>>(), own.endpoints());
+    let down = (leader + 1) % 3;
+    own.member(down).unwrap().kill().unwrap();
+    get(&store, &key(0)).await;
+    let healthy: Vec<_> = servers::members(&store).await.iter().map(|member| member.healthy).collect();
+    assert_eq!(healthy, [0, 1, 2].map(|index| index != down));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn a_restored_server_gives_a_gap_and_then_every_change() {
+    let own = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
+    let (member, backup) = (own.member(0).unwrap(), tempfile::tempdir().unwrap());
+    let store = std::sync::Arc::new(open_at(&own.endpoints(), &ZooKeeperConfig::default()).await);
+    let kv = Handle::open("zookeeper", store.clone(), "", &Options::new()).unwrap();
+    kv.put("d/k", "old").await.unwrap();
+    let data = data(&member);
+    replace(backup.path(), &data);
+    for key in ["d/k", "e/k"].repeat(50) {
+        kv.put(key, "lost").await.unwrap();
+    }
+    let mut events = kv.watch_tree("d").await.unwrap();
+    let mut feed = watch(&*store, KeyRange::prefix(b"e/"), None).await;
+    member.kill().unwrap();
+    replace(&data, backup.path());
+    member.restart().unwrap();
+    for (seen, written) in [("old", "1"), ("1", "2"), ("2", "3")] {
+        let arrived =
+            async { while !matches!(events.next().await.unwrap().unwrap(), Event::Put(pair) if pair.value == seen) {} };
+        tokio::time::timeout(SOON, arrived).await.unwrap_or_else(|_| panic!("the watch misses {seen}"));
+        kv.put("d/k", written).await.unwrap();
+    }
+    assert!(matches!(next(&mut feed).await.unwrap(), Changes::Resync { present, .. } if present.is_empty()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn a_restored_server_that_repeats_a_zxid_with_another_value_gives_a_gap() {
+    let [own, other] = [(); 2].map(|()| ZooKeeper::start(ZooKeeperSetup::default()).unwrap());
+    for (server, value, later) in [(&own, b"1", 0), (&other, b"2", 100)] {
+        let client = Client::connect(&server.endpoints()[0]).await.unwrap();
+        while client.set_data("/", b"", None).await.unwrap().mzxid < 20 {}
+        let open = zookeeper::CreateMode::Persistent.with_acls(zookeeper::Acls::anyone_all());
+        client.create("/k=", value, &open).await.unwrap();
+        join_all((0..later).map(|_| client.set_data("/", b"", None))).await;
+    }
+    let store = open_at(&own.endpoints(), &ZooKeeperConfig::default()).await;
+    let mut feed = watch(&store, KeyRange::single("k".into()), None).await;
+    let member = own.member(0).unwrap();
+    let directory = data(&member);
+    member.kill().unwrap();
+    replace(&directory, &data(&other.member(0).unwrap()));
+    member.restart().unwrap();
+    assert!(matches!(next(&mut feed).await.unwrap(), Changes::Resync { present, .. } if present[0].value == "2"));
 }

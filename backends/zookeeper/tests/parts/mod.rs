@@ -2,6 +2,7 @@
 
 #[path = "../../../consul/tests/parts/calls.rs"]
 mod calls;
+mod changes;
 mod deployments;
 mod foreign;
 mod leases;
@@ -109,4 +110,10 @@ async fn until<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut()
         }
     };
     tokio::time::timeout(SOON, asking).await.unwrap_or_else(|_| panic!("never: {what}"));
+}
+
+/// Options for a new server with TLS. On a busy machine its first handshake takes longer than the default
+/// `dial_timeout`, and opening succeeds without a reply.
+fn patient() -> ZooKeeperConfig {
+    ZooKeeperConfig { dial_timeout: SOON, session_timeout: 2 * SOON, ..ZooKeeperConfig::default() }
 }

@@ -9,7 +9,9 @@ fn read(consistency: Consistency) -> Read {
 
 #[tokio::test]
 async fn any_bytes_are_a_key_and_come_back_in_byte_order() {
-    let store = open().await;
+    // It lists the root, where other tests create private znodes.
+    let own = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
+    let store = open_at(&own.endpoints(), &ZooKeeperConfig::default()).await;
     let prefix = prefix();
     let names = [
         "a",

@@ -77,7 +77,7 @@ async fn certificates_are_asked_for_and_shown() {
         ca_file: Some(ca),
         cert_file: files.as_ref().map(|files| files.cert.clone()),
         cert_key_file: files.map(|files| files.key),
-        ..ZooKeeperConfig::default()
+        ..patient()
     };
     let store = open_at(&endpoints, &with(certs.ca(), Some(client.clone()))).await;
     let key = Key::from("d/k");
@@ -104,7 +104,7 @@ async fn certificates_are_asked_for_and_shown() {
 #[tokio::test]
 async fn a_server_whose_certificate_has_expired_is_refused() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Server).expired_server()).unwrap();
-    let config = ZooKeeperConfig { ca_file: Some(own.certs().unwrap().ca()), ..ZooKeeperConfig::default() };
+    let config = ZooKeeperConfig { ca_file: Some(own.certs().unwrap().ca()), ..patient() };
     let error = ZooKeeperBackend::open(&own.endpoints(), &config).await.unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::Unauthenticated, "{error:?}");
 }
@@ -115,12 +115,12 @@ const ADDRESS: &str = "KVDB_TEST_ZOOKEEPER_WITH_TLS";
 #[tokio::test]
 async fn without_ca_file_the_authorities_of_the_system_are_trusted() {
     if let Ok(address) = std::env::var(ADDRESS) {
-        let store = open_at(&[address], &ZooKeeperConfig::default()).await;
+        let store = open_at(&[address], &patient()).await;
         drop(written(&store, vec![], put(&Key::from("d/k"), "1")).await);
         return;
     }
     let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Server)).unwrap();
-    let error = ZooKeeperBackend::open(&own.endpoints(), &ZooKeeperConfig::default()).await.unwrap_err();
+    let error = ZooKeeperBackend::open(&own.endpoints(), &patient()).await.unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::Unauthenticated, "{error:?}");
     // The environment of a process decides which authorities it trusts, so this needs another process.
     let trusting = std::process::Command::new(std::env::current_exe().unwrap())

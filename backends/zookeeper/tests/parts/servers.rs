@@ -3,7 +3,7 @@
 use super::*;
 use kvdb_core::{AdminReply, AdminRequest, Options};
 
-async fn members(store: &ZooKeeperBackend) -> Vec<kvdb_core::MemberInfo> {
+pub(super) async fn members(store: &ZooKeeperBackend) -> Vec<kvdb_core::MemberInfo> {
     let request = AdminRequest::ListMembers { within: Some(SOON) };
     match store.admin(&request).await.unwrap() {
         AdminReply::Members(members) => members.into_values().collect(),
