@@ -158,6 +158,9 @@ struct Follower {
     shared: Arc<Shared>,
     stream: WatchStream,
     peer: Peer,
+    /// The store has not reached the first revision of the watch. Until it does, etcd ignores requests for progress
+    /// (`progressIfSync` in its `mvcc/watchable_store.go`).
+    is_ahead: bool,
     range: KeyRange,
     span: Span,
     /// Every change up to this revision is delivered.
@@ -185,6 +188,7 @@ impl Follower {
             shared,
             stream,
             peer: Peer::Unknown,
+            is_ahead: false,
             range: spec.range.clone(),
             span,
             position: floor,
@@ -200,6 +204,7 @@ impl Follower {
 
     /// Notes that there is no history up to `revision`.
     fn caught_up(&mut self, revision: Revision) {
+        self.is_ahead = true;
         self.batches.promise(revision);
         self.batches.advance(revision);
     }
@@ -248,7 +253,7 @@ impl Follower {
             }
             _ => error,
         })?;
-        self.last_reply = Instant::now();
+        (self.last_reply, self.is_ahead) = (Instant::now(), false);
         if !self.batches.owes_progress() {
             self.pause = self.shared.interval();
         } else if is_complete {
@@ -288,6 +293,9 @@ impl Follower {
             // Boxed, because it is large and seldom needed.
             return Box::pin(self.tick_behind_proxy(settled)).await;
         }
+        if self.is_ahead && Box::pin(self.is_still_ahead()).await? {
+            return Ok(());
+        }
         let (now, interval) = (Instant::now(), self.shared.interval());
         if now.duration_since(self.last_reply) >= interval.saturating_mul(2) {
             // If the feed was not read for a while, it could not receive anything.
@@ -309,6 +317,18 @@ impl Follower {
         // help.
         self.pause = self.pause.saturating_mul(2).min(interval);
         Ok(())
+    }
+
+    /// Reads the store's revision. While that is the feed's position, the read stands in for a report of progress.
+    async fn is_still_ahead(&mut self) -> Result<bool> {
+        let (client, interval) = (self.shared.client()?, self.shared.interval());
+        let current = tokio::time::timeout(interval, self.lineage.check(&client, &self.span.key, self.position));
+        self.is_ahead = current.await.map_err(|_| silent(interval))?? == self.position;
+        if self.is_ahead {
+            self.last_reply = Instant::now();
+            self.ask_at = self.last_reply + interval;
+        }
+        Ok(self.is_ahead)
     }
 
     /// Requests progress. The client sends the request at once unless a hundred are queued already.

@@ -1,4 +1,5 @@
 //! Slow scenarios, run by `./test deployments`.
 
 mod grpc_proxy;
+mod idle;
 mod restores;
