@@ -158,7 +158,7 @@ fn znodes() -> Proof {
 
 fn not_consul() -> Proof {
     let etcd = Etcd::start(EtcdSetup::default())?;
-    let uri = Other::uri(&etcd).replace("etcd://", "consul://");
+    let uri = Other::uri(&etcd).replace("etcd://", "consul://") + "?timeout=2s";
     for arguments in [&["ls"][..], &["ls", "--keys"], &["get", "k"], &["snapshot"]] {
         let output = command(&[&["--store", &uri], arguments].concat())?.output()?;
         let delivered = String::from_utf8_lossy(&output.stderr);

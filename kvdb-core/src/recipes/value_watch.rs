@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use super::follow::{Follow, Keys, Step};
-use crate::{ErrorKind, Event, Handle, KvPair, KvdbExt, Operation, Result, Revision};
+use crate::{Bytes, ErrorKind, Event, Handle, KvPair, KvdbExt, Operation, Result, Revision};
 
 /// The decoded value of a key, now and after each change. Returned by [`Handle::watch_value`].
 #[must_use = "the watch must be read with `next`"]
@@ -17,8 +17,8 @@ pub struct ValueWatch<T> {
     follow: Follow,
     /// The current state, while it is received.
     current: Option<Option<KvPair>>,
-    /// The revision of the value that was returned last. The inner `None` is an absent key.
-    last: Option<Option<Revision>>,
+    /// The value that was returned last: after a restore, its revision can have another one. The inner `None` is an absent key.
+    last: Option<Option<(Revision, Bytes)>>,
     decodes: PhantomData<fn() -> T>,
 }
 
@@ -188,8 +188,8 @@ impl<T: DeserializeOwned> ValueWatch<T> {
                 *current = found;
                 continue;
             }
-            let revision = found.as_ref().map(|pair| pair.modified_index);
-            if self.last.replace(revision) != Some(revision) {
+            let seen = found.as_ref().map(|pair| (pair.modified_index, pair.value.clone()));
+            if self.last.replace(seen.clone()) != Some(seen) {
                 return found
                     .map(|pair| pair.json())
                     .transpose()
@@ -201,6 +201,6 @@ impl<T: DeserializeOwned> ValueWatch<T> {
 
 impl<T> fmt::Debug for ValueWatch<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ValueWatch").field("last", &self.last).finish_non_exhaustive()
+        f.debug_struct("ValueWatch").finish_non_exhaustive()
     }
 }
