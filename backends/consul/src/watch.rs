@@ -1,12 +1,10 @@
 //! Watches. A range has a blocking query of its own while a connection is free, and otherwise waits for a shared one.
 //! Each read is a snapshot. Its differences from the previous one are delivered as one batch (contract 7.6).
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use kvdb_core::backend::{Backoff, Gate, Known};
-use kvdb_core::{Change, Changes, Entry, Error, ErrorKind, Feed, KeyRange, Result, Retry, Revision, WatchSpec};
+use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, KeyRange, Result, Retry, Revision, WatchSpec};
 use kvdb_net::{Source, backoff, feed, future_revision};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -52,7 +50,6 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
         seen: Some(present.revision),
         empty: present.entries.is_empty(),
         known,
-        values: fingerprints(&present.entries),
         inbox: shared.queries.sightings.subscribe(&spec.range, position),
         closed,
         ready: Instant::now(),
@@ -72,12 +69,6 @@ async fn present(shared: &Shared, range: &KeyRange) -> Result<RangeSnapshot> {
         Ok(snapshot)
     };
     shared.client.with_one_token(read).await
-}
-
-/// Returns hashes of the values, by hashes of key and index. A restored cluster can use an index a second time.
-fn fingerprints(entries: &[Entry]) -> HashMap<u64, u64> {
-    let hash = BuildHasherDefault::<DefaultHasher>::new();
-    entries.iter().map(|entry| (hash.hash_one((&entry.key, entry.modified)), hash.hash_one(&entry.value))).collect()
 }
 
 /// Returns about how many bytes the reply with a snapshot has.
@@ -100,7 +91,6 @@ struct Follower {
     /// The revision of the last read. `None` if that failed.
     seen: Option<Revision>,
     known: Known,
-    values: HashMap<u64, u64>,
     inbox: Arc<Inbox>,
     empty: bool,
     closed: watch::Receiver<bool>,
@@ -210,16 +200,14 @@ impl Follower {
         self.empty = snapshot.entries.is_empty();
         let revision = snapshot.revision;
         let changes = self.known.differences(&snapshot.entries, revision);
-        let before = std::mem::replace(&mut self.values, fingerprints(&snapshot.entries));
-        let rewritten = self.values.iter().any(|(write, value)| before.get(write).is_some_and(|old| old != value));
-        if changes.is_empty() && !rewritten {
+        if changes.is_empty() {
             return None;
         }
         let newer = |change: &Change| match change {
             Change::Put { entry, .. } => entry.modified > self.position,
             Change::Delete { .. } => true,
         };
-        let ordered = !rewritten && revision > self.position && changes.iter().all(newer);
+        let ordered = revision > self.position && changes.iter().all(newer);
         self.position = revision;
         self.inbox.reached(revision);
         Some(match ordered {

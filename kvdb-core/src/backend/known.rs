@@ -1,4 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher};
 
 use bytes::Bytes;
 
@@ -8,7 +9,8 @@ use crate::{Change, Changes, Entry, Key, Revision};
 /// what has changed. Values are kept only if the watch wants previous entries.
 #[derive(Debug)]
 pub struct Known {
-    entries: BTreeMap<Key, Entry>,
+    /// Each with a hash of its value: after a restore, the same revision can have another one.
+    entries: BTreeMap<Key, (Entry, u64)>,
     values: bool,
 }
 
@@ -21,11 +23,19 @@ impl Known {
 
     /// Adds or replaces an entry.
     pub fn put(&mut self, entry: &Entry) {
-        let mut entry = entry.clone();
+        self.insert(entry);
+    }
+
+    /// Returns the hash of the value.
+    fn insert(&mut self, entry: &Entry) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&entry.value);
+        let (mut entry, hash) = (entry.clone(), hasher.finish());
         if !self.values {
             entry.value = Bytes::new();
         }
-        self.entries.insert(entry.key.clone(), entry);
+        self.entries.insert(entry.key.clone(), (entry, hash));
+        hash
     }
 
     /// Applies an item of a feed.
@@ -54,14 +64,15 @@ impl Known {
         revision: Revision,
     ) -> Vec<Change> {
         let is_newer = |entry: &&Entry| entry.modified > from;
-        let mut gone: BTreeSet<Key> = self.entries.values().filter(is_newer).map(|entry| entry.key.clone()).collect();
+        let mut gone: BTreeSet<Key> =
+            self.entries.values().map(|(entry, _)| entry).filter(is_newer).map(|entry| entry.key.clone()).collect();
         let mut rest = Vec::new();
         for change in differences {
             match change {
                 Change::Put { entry, .. } => {
                     gone.remove(&entry.key);
                     if entry.modified > at {
-                        let previous = self.entries.get(&entry.key).filter(|_| self.values).cloned();
+                        let previous = self.entries.get(&entry.key).filter(|_| self.values).map(|(old, _)| old.clone());
                         rest.push(Change::Put { entry: entry.clone(), previous });
                         self.put(entry);
                     }
@@ -70,7 +81,7 @@ impl Known {
             }
         }
         let deleted = gone.into_iter().filter_map(|key| {
-            let previous = Some(self.entries.remove(&key)?);
+            let previous = Some(self.entries.remove(&key)?.0);
             Some(Change::Delete { key, revision, expired: false, previous })
         });
         rest.extend(deleted);
@@ -85,16 +96,17 @@ impl Known {
         let mut changes = Vec::new();
         for entry in present {
             let old = before.remove(&entry.key);
-            self.put(entry);
-            if old.as_ref().is_none_or(|old| old.modified != entry.modified) {
-                changes.push(Change::Put { entry: entry.clone(), previous: old.filter(|_| self.values) });
+            let hash = self.insert(entry);
+            if old.as_ref().is_none_or(|(old, old_hash)| old.modified != entry.modified || *old_hash != hash) {
+                let previous = old.filter(|_| self.values).map(|(old, _)| old);
+                changes.push(Change::Put { entry: entry.clone(), previous });
             }
         }
         changes.sort_by_key(|change| match change {
             Change::Put { entry, .. } => entry.modified,
             Change::Delete { revision, .. } => *revision,
         });
-        changes.extend(before.into_iter().map(|(key, old)| Change::Delete {
+        changes.extend(before.into_iter().map(|(key, (old, _))| Change::Delete {
             key,
             revision,
             expired: false,
@@ -134,6 +146,15 @@ mod tests {
         assert!(matches!(&changes[2], Change::Delete { revision, previous: Some(old), .. }
             if *revision == 10 && old.modified == 2));
         assert!(known.differences(&present, Revision::new(11)).is_empty());
+    }
+
+    #[test]
+    fn another_value_at_a_known_revision_is_a_difference() {
+        let mut known = Known::new(false);
+        known.put(&entry("a", 2));
+        let restored = [Entry { value: Bytes::from_static(b"w"), ..entry("a", 2) }];
+        assert_eq!(known.differences(&restored, Revision::new(3)).len(), 1);
+        assert!(known.differences(&restored, Revision::new(3)).is_empty());
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! exists exactly as long as it leads.
 //!
 //! Timing: each candidate watches only the one before it, and sends nothing meanwhile. If a leader resigns or is dropped,
-//! the next one leads at once. If it crashes, the next one leads within the TTL (16 s unless set) plus the slack of the
+//! the next one leads at once. If it crashes, the next one leads within the TTL (16 s unless set) plus the slack and lock delay of the
 //! store. A leader considers itself lost when the store reports it, or when one TTL has passed since it sent its last
 //! successful keep-alive. That is before the next one can lead.
 //!

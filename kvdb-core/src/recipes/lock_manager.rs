@@ -4,7 +4,7 @@
 //! has one. It contains the value of its manager. All locks of a handle with the same TTL share one lease. After a loss, the
 //! next lock gets a new one.
 //!
-//! Timing: that of a lock. After a crash of its holder it becomes free within the TTL plus the slack of the store.
+//! Timing: that of a lock. After a crash of its holder it becomes free within the TTL plus the slack and lock delay of the store.
 //!
 //! Loss: [`LockLoss`] reports it before anything is cleaned up: when the store reports it, when one TTL has passed since the
 //! last successful keep-alive was sent, and on `unlock` or drop before the key is deleted. If the handle is closed, it is

@@ -7,7 +7,7 @@
 //!
 //! Timing: taking a free one costs the same as a free lock. A waiter watches one key and sends nothing meanwhile: a reader
 //! watches the last writer before it, a writer the last waiter before it. When that one leaves, it reads the queue again,
-//! unless nobody else was before it. If a holder crashes, its lock is released within the TTL plus the slack of the
+//! unless nobody else was before it. If a holder crashes, its lock is released within the TTL plus the slack and lock delay of the
 //! store.
 //!
 //! Loss: as for any lock. [`crate::LockGuard::lost`] reports it, and writes with the fence of a lost lock are refused.

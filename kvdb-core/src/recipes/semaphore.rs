@@ -6,7 +6,7 @@
 //!
 //! Timing: taking a free permit costs the same as a free lock. A waiter watches the queue and counts how many before it
 //! leave. It sends nothing meanwhile, but the store sends every arrival and departure to every waiter. After a crash of a
-//! holder, its permit is free within the TTL plus the slack of the store.
+//! holder, its permit is free within the TTL plus the slack and lock delay of the store.
 //!
 //! Loss: as for any lock. [`crate::LockGuard::lost`] reports it, and writes with the fence of a lost permit are refused.
 
