@@ -39,7 +39,7 @@ fn main() -> ExitCode {
     let tables = kvdb_testsuite::tests().chain(engine::tests()).map(|test| test.name);
     let tables = tables.chain(portworx::names()).chain(compat::names()).map(str::to_owned);
     let names: Vec<String> = tests.iter().map(|test| test.name().to_owned()).chain(tables).collect();
-    tests.push(statements::test(names.clone()));
-    tests.push(guide::test(names));
+    tests.push(statements::test(names));
+    tests.push(guide::test());
     kvdb_testsuite::main(Vec::new(), tests)
 }

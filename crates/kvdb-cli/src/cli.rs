@@ -33,7 +33,7 @@ Stores (--store URI, or the variable KVDB_URL):
                            with TLS and a user; also consul+https and zk+https
 
 Other users can see arguments by `ps`: pass secrets by password_file, by KVDB_PASSWORD, or the whole URI by KVDB_URL. \
-The guide has all options: crates/kvdb/guide/stores.md in the repository.
+The guide has all options: docs/stores.md in the repository.
 
 Keys:
 A key is exactly what you type: `/a`, `a` and `a/` are three keys. Every key that is printed can be copied as an \

@@ -1,24 +1,37 @@
 //! How to do things with kvdb, page by page. All examples are compiled.
 
+// Only rustdoc reads the pages, so that the library builds in a checkout without symbolic links.
+#![allow(missing_docs)]
+// A link that rustdoc could resolve by its text still needs its label on a forge.
+#![allow(rustdoc::redundant_explicit_links)]
+
 // The pages are also read outside of rustdoc, where links to items do not work. So these links are here.
 
 // The names that the pages link to.
 #[allow(unused_imports)]
 use crate::{prelude::*, recipes::*, *};
 
-#[doc = include_str!("../guide/service.md")]
+/// The text of a page of `docs/`. The first definition of a label wins, so its links lead to modules and not to files.
+#[cfg(any(doc, doctest))]
+macro_rules! page {
+    ($file:literal) => {
+        concat!(include_str!("guide_links.txt"), "\n", include_str!(concat!("../guide/", $file)))
+    };
+}
+
+#[cfg_attr(any(doc, doctest), doc = page!("service.md"))]
 ///
 /// In the reference: [`live_value`](crate::Handle::live_value), [`Membership`], [`Election::lead`], [`Queue`], [`Job`],
 /// [`KvdbExt::check`], [`Kvdb::close`].
 pub mod service {}
 
-#[doc = include_str!("../guide/stores.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("stores.md"))]
 ///
 /// In the reference: [`connect`], [`connect_with`], [`new`], [`Options`], [`Kvdb::capabilities`], [`KvdbExt::backup`],
 /// [`key_text`].
 pub mod stores {}
 
-#[doc = include_str!("../guide/recipes.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("recipes.md"))]
 ///
 /// In the reference: [`Election`], [`Membership`], [`Queue`], [`Job`], [`live_value`](crate::Handle::live_value),
 /// [`watch_value`](crate::Handle::watch_value), [`watch_prefix`], [`KeptLease`], [`PersistentLease`], [`TempKey`], [`RwLock`],
@@ -26,42 +39,78 @@ pub mod stores {}
 /// [`UpdatesCollector`], [`Handle`], [`Engine`].
 pub mod recipes {}
 
-#[doc = include_str!("../guide/locks.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("locks.md"))]
 ///
 /// In the reference: [`KvdbExt::lock`], [`LockGuard`], [`Fence`], [`Election`], [`RwLock`], [`Semaphore`], [`Queue`].
 pub mod locks {}
 
-#[doc = include_str!("../guide/outages.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("outages.md"))]
 ///
 /// In the reference: [`Error`], [`Retry`], [`OnGap`], [`Options::on_outage`], [`LockGuard::lost`], [`Kvdb::close`].
 pub mod outages {}
 
-#[doc = include_str!("../guide/kubernetes.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("kubernetes.md"))]
 ///
 /// In the reference: [`KvdbExt::check`], [`Kvdb::close`], [`Election::lead`].
 pub mod kubernetes {}
 
-#[doc = include_str!("../guide/security.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("security.md"))]
 ///
 /// In the reference: [`Options`], [`Secret`], [`AdminRequest`].
 pub mod security {}
 
-#[doc = include_str!("../guide/testing.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("testing.md"))]
 pub mod testing {}
 
-#[doc = include_str!("../guide/command_line.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("command_line.md"))]
 pub mod command_line {}
 
-#[doc = include_str!("../guide/from_etcd_client.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("from_etcd_client.md"))]
 pub mod from_etcd_client {}
 
-#[doc = include_str!("../guide/from_portworx.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("from_portworx.md"))]
 ///
 /// In the reference: [`portworx`].
 pub mod from_portworx {}
 
-#[doc = include_str!("../guide/from_other_go_libraries.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("from_other_go_libraries.md"))]
 pub mod from_other_go_libraries {}
 
-#[doc = include_str!("../guide/crates.md")]
+#[cfg_attr(any(doc, doctest), doc = page!("crates.md"))]
 pub mod crates {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("installing.md"))]
+pub mod installing {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("architecture.md"))]
+pub mod architecture {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("wrappers.md"))]
+pub mod wrappers {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("performance.md"))]
+pub mod performance {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("shared_servers.md"))]
+pub mod shared_servers {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("upgrading.md"))]
+pub mod upgrading {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("stores/etcd.md"))]
+pub mod etcd {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("stores/consul.md"))]
+pub mod consul {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("stores/zookeeper.md"))]
+pub mod zookeeper {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("stores/postgres.md"))]
+pub mod postgres {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("stores/redb.md"))]
+pub mod redb {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("stores/memory.md"))]
+pub mod memory {}

@@ -5,7 +5,7 @@
 //!    [`Run`] for it. `get.rs` is a short example.
 //! 2. Add it here twice: as a module, and to its group in `commands!`. The parser, the help and the dispatch are made
 //!    from that list.
-//! 3. Test it in `tests/cli/` (and add the file to its `main.rs`), and add a row to `crates/kvdb/guide/command_line.md`.
+//! 3. Test it in `tests/cli/` (and add the file to its `main.rs`), and add a row to `docs/command_line.md`.
 
 use clap::Subcommand;
 

@@ -2,8 +2,8 @@
 
 use crate::command::Kvdb;
 
-const STORES: &str = include_str!("../../../kvdb/guide/stores.md");
-const COMMANDS: &str = include_str!("../../../kvdb/guide/command_line.md");
+const STORES: &str = include_str!("../../../../docs/stores.md");
+const COMMANDS: &str = include_str!("../../../../docs/command_line.md");
 
 /// The heading of the section with the table.
 const SECTION: &str = "# What each store can do";
