@@ -1,0 +1,56 @@
+//! Runs the examples as programs.
+
+use std::path::Path;
+use std::process::Command;
+
+/// Returns the sorted lines that an example prints.
+fn run(directory: &Path, name: &str, arguments: &[&str]) -> Vec<String> {
+    let program = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples").join(name);
+    assert!(
+        program.exists(),
+        "{program:?} is not built: add `--example {name}` to `cargo build`, or test without `--test`"
+    );
+    let output = Command::new(program).args(arguments).current_dir(directory).output().unwrap();
+    assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
+    let mut lines: Vec<_> = String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+fn run_all_twice(endpoint: &[&str], uri: &[&str]) {
+    let directory = tempfile::tempdir().unwrap();
+    let at = directory.path();
+    for count in ["run 1", "run 2"] {
+        assert_eq!(run(at, "quick_start", endpoint), [count, r#"snapshot: Some("red")"#, r#"watch: Some("blue")"#]);
+        assert_eq!(run(at, "leader", uri), ["a late write is refused", "a leads", "b leads"]);
+        assert_eq!(run(at, "live_config", uri), ["2 workers", "8 workers"]);
+        assert_eq!(run(at, "queue", uri), ["2 sent", "welcome, ann", "welcome, bob"]);
+        assert_eq!(
+            run(at, "wrappers", uri),
+            ["the calls are in calls.log", "with no-quorum: NoQuorum", r#"without it: Some("hello")"#]
+        );
+    }
+    assert!(std::fs::read_to_string(at.join("calls.log")).unwrap().contains("greeting"));
+    assert_eq!(at.join("kvdb.redb").exists(), uri.is_empty());
+}
+
+#[test]
+fn on_the_default_file() {
+    run_all_twice(&[], &[]);
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn on_etcd() {
+    let wanted = std::env::var("KVDB_TEST_STORES").unwrap_or_default();
+    if wanted.is_empty() || wanted.split([',', ' ']).any(|name| name == "etcd") {
+        let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
+        run_all_twice(&[&server.endpoints().remove(0)], &[&server.uri()]);
+    }
+}
+
+#[test]
+fn the_readme_shows_the_quick_start() {
+    let (_header, program) = include_str!("../../examples/quick_start.rs").split_once("\n\n").unwrap();
+    assert!(include_str!("../../../../README.md").contains(&format!("```rust\n{program}```\n")));
+}

@@ -1,0 +1,6 @@
+//! The examples run, and the links of the manual resolve. These tests read the repository, so they are not packaged.
+#![allow(clippy::unwrap_used)]
+
+#[cfg(all(feature = "redb", feature = "log", feature = "no-quorum"))]
+mod examples;
+mod links;
