@@ -20,6 +20,7 @@ mod tx;
 use builders::{Delete, DeleteTree, Get, Grant, Keys, List, Lock, Put, Transact, TxnBuilder, WatchBuilder};
 
 pub use dump::deserialize;
+pub(crate) use dump::serialize_for_go;
 pub use kept_lease::KeptLease;
 pub use tx::{Tx, TxPut};
 
@@ -206,6 +207,19 @@ pub trait KvdbExt: Kvdb {
     /// The same as [`KvdbExt::list`]. The name is that of portworx/kvdb.
     fn enumerate<'a>(&'a self, prefix: &'a str) -> List<'a, Self> {
         self.list(prefix)
+    }
+
+    /// Lists all pairs whose keys begin with a text, sorted by key.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// # for key in ["vol-1", "vol-2", "volume"] { kv.put(key, "").await?; }
+    /// assert_eq!(kv.list_text_prefix("vol-").names().await?, ["vol-1", "vol-2"]);
+    /// # Ok(()) }
+    /// ```
+    fn list_text_prefix<'a>(&'a self, text: &'a str) -> List<'a, Self> {
+        List::new(self, Target::TextPrefix(text))
     }
 
     /// Lists all pairs between two keys, sorted by key.
@@ -431,6 +445,18 @@ pub trait KvdbExt: Kvdb {
     /// ```
     fn watch_tree<'a>(&'a self, prefix: &'a str) -> WatchBuilder<'a, Self> {
         WatchBuilder::new(self, Target::Tree(prefix))
+    }
+
+    /// Watches all keys that begin with a text.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// let watch = kv.watch_text_prefix("vol-").await?;
+    /// # drop(watch); Ok(()) }
+    /// ```
+    fn watch_text_prefix<'a>(&'a self, text: &'a str) -> WatchBuilder<'a, Self> {
+        WatchBuilder::new(self, Target::TextPrefix(text))
     }
 
     /// Watches all keys between two bounds.

@@ -1,6 +1,6 @@
 //! Options of a store: names with text values, read into the config of each backend.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use crate::outage::Outages;
 pub use crate::types::Secret;
 use crate::{Capabilities, Error, ErrorKind, LockLayout, Outage, OutageCallback, Result};
 
+mod go_map;
 mod parse;
 
 /// Called when something breaks that no call can report: a lock was lost, or was held too long.
@@ -35,6 +36,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("InsecureSkipVerify", "insecure_skip_verify"),
     ("TransportScheme", "transport_scheme"),
     ("LogPathOption", "log_path"),
+    ("KvUseInterface", "KvUseInterface"),
 ];
 
 /// Options with credentials. A store without users refuses them as `Unsupported`.
@@ -45,7 +47,7 @@ const SECRETS: &[&str] = &["password", "acl_token"];
 
 /// Options of every store.
 const COMMON: &[&str] =
-    &["timeout", "connect_wait", "lock_ttl", "lock_wait", "lock_hold", "lock_layout", "trim_slashes"];
+    &["timeout", "connect_wait", "lock_ttl", "lock_wait", "lock_hold", "lock_layout", "trim_slashes", "compat"];
 
 /// Options of a store. Names are in `snake_case`; the names of portworx/kvdb work, too.
 ///
@@ -63,6 +65,10 @@ const COMMON: &[&str] =
 #[derive(Clone, Default)]
 pub struct Options {
     map: BTreeMap<String, String>,
+    /// Our names of the options that were set by their names in portworx/kvdb.
+    from_go: BTreeSet<String>,
+    /// The reader of these options makes no connection.
+    is_local: bool,
     /// The file from which the password was read.
     password_file: Option<PathBuf>,
     on_fatal: Option<FatalCallback>,
@@ -84,7 +90,13 @@ impl Options {
     /// Sets an option by name. An earlier value is replaced.
     #[must_use]
     pub fn set(mut self, name: &str, value: impl fmt::Display) -> Self {
-        let name = ALIASES.iter().find(|(theirs, _)| *theirs == name).map_or(name, |(_, ours)| ours);
+        let alias = ALIASES.iter().find(|(theirs, _)| *theirs == name).map(|(_, ours)| *ours);
+        let name = alias.unwrap_or(name);
+        if alias.is_some() {
+            self.from_go.insert(name.to_owned());
+        } else {
+            self.from_go.remove(name);
+        }
         self.map.insert(name.to_owned(), value.to_string());
         self
     }
@@ -274,12 +286,25 @@ impl Options {
 
     /// Reads all options except the common ones into the config of a backend or wrapper.
     ///
+    /// An option with a name of portworx/kvdb that the config lacks is ignored, unless it has credentials or asks for TLS.
+    ///
     /// # Errors
     /// `InvalidConfig` for a value that cannot be read, or for an unknown name; the message suggests the closest known
     /// name. `Unsupported` for credentials that the config does not have.
     pub fn backend_config<T: DeserializeOwned>(&self) -> Result<T> {
+        let fields = parse::fields::<T>();
         let own = self.map.iter().filter(|(name, _)| !COMMON.contains(&name.as_str()));
-        parse::read(own, COMMON)
+        let own: BTreeMap<_, _> = own
+            .filter_map(|(name, value)| Some((go_map::field(self, name, value, fields)?.to_owned(), value)))
+            .collect();
+        parse::read(own.iter().map(|(name, value)| (name, *value)), COMMON)
+    }
+
+    /// Returns the options for a backend that makes no connection. [`Options::backend_config`] then also ignores the
+    /// credentials and TLS options that have the names of portworx/kvdb.
+    #[must_use]
+    pub fn for_local_use(&self) -> Self {
+        Self { is_local: true, ..self.clone() }
     }
 
     /// Reads the options that every store has.
@@ -321,6 +346,15 @@ pub(crate) struct Common {
     pub(crate) lock_hold: Option<Duration>,
     pub(crate) lock_layout: LockLayout,
     pub(crate) trim_slashes: bool,
+    pub(crate) compat: Compat,
+}
+
+/// The option `compat`: the library whose behaviour a handle follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Compat {
+    None,
+    Portworx,
 }
 
 impl Default for Common {
@@ -335,6 +369,7 @@ impl Default for Common {
             lock_hold: None,
             lock_layout: LockLayout::Kvdb,
             trim_slashes: false,
+            compat: Compat::None,
         }
     }
 }
@@ -386,10 +421,12 @@ pub mod duration {
 
 fn unknown_option(name: &str, known: &[&str]) -> Error {
     if CREDENTIALS.contains(&name) {
-        return Error::new(
-            ErrorKind::Unsupported(Capabilities::USERS),
-            format!("the store has no users; remove the option `{name}`"),
-        );
+        let message = match known.iter().find(|field| CREDENTIALS.contains(field)) {
+            Some(other) => format!("the store logs in with `{other}`; remove the option `{name}`"),
+            None => format!("the store has no users; remove the option `{name}`"),
+        };
+        return Error::new(ErrorKind::Unsupported(Capabilities::USERS), message)
+            .with_detail(crate::portworx::DetailedError::AuthNotSupported);
     }
     let meant = known
         .iter()

@@ -8,12 +8,16 @@
 //! Keys are stored as the Go library stores them. On Consul, repeated slashes become one, and slashes at the start are
 //! removed. On ZooKeeper, slashes at both ends are removed. On other stores, every name is a key of its own.
 //!
-//! **On ZooKeeper, open the store with the option `layout=plain` if the Go library has written data there.** The default
-//! layout uses other znodes, so the data would seem to be missing.
+//! **Open the store with the option `compat=portworx`** to get the behaviour of the Go library
+//! ([contract 13.19](crate::contract#13.19)):
 //!
-//! Lists differ from the Go library. There, a prefix is the beginning of a text: `Enumerate("a")` also returns the keys `a`
-//! and `ab/c`. Here it is a directory. The Go library also leaves out keys whose last segment begins with `_` from
-//! `Enumerate` and `Serialize`. Here they are listed.
+//! | | with the option | without it |
+//! |---|---|---|
+//! | a prefix in `enumerate`, `watch_tree`, `snapshot` and a collector | a text: `a` covers `a` and `ab/c`. On ZooKeeper a directory | a directory |
+//! | hidden keys, such as `a/_b` | left out of `enumerate` and `serialize`, except on ZooKeeper | listed |
+//! | `serialize` | the array that Go's `Deserialize` reads | the dump of kvdb |
+//! | locks on etcd and Consul | exclude Go processes | do not exclude them |
+//! | znodes | those of the Go library (`layout=plain`) | others, so Go's data seems to be missing |
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -45,7 +49,8 @@
 //!
 //! By default, locks of this library do not exclude those of the Go library: they use other keys. While Go processes run,
 //! open the store with `lock_layout=portworx` ([`crate::LockLayout::Portworx`]), on etcd or Consul, with the same domain and
-//! lock names. Then a lock also holds the key of the Go library.
+//! lock names. Then a lock also holds the key of the Go library. `compat=portworx` sets this option, and `lock_layout=kvdb`
+//! beside it takes it back.
 //!
 //! 1. Replace the Go processes one by one. Start each new one with the option.
 //! 2. When no Go process is left, restart the new ones one by one without the option.
@@ -66,13 +71,16 @@ use crate::{
 
 mod admin;
 mod collector;
+mod dialect;
 mod handle;
 mod key;
 mod names;
 mod tx;
 mod value;
 
-use key::{covers, stored};
+use dialect::Dialect;
+use key::stored;
+pub(crate) use key::stored_at;
 
 pub use crate::recipes::CallbackWatch;
 pub use crate::registry::register;
@@ -82,7 +90,7 @@ pub use crate::{
 };
 pub use admin::{Controller, Users};
 pub use collector::{ReplayCb, UpdatesCollector, WatchCB, new_updates_collector};
-pub use handle::{Settings, add_wrapper, remove_wrapper};
+pub use handle::{LogFatalErrorCB, Settings, add_wrapper, remove_wrapper, wrapped_kvdb};
 pub use names::*;
 pub use tx::Tx;
 pub use value::Value;
@@ -229,6 +237,7 @@ pub trait Portworx: Kvdb {
     }
 
     /// Returns all pairs below a prefix, sorted by key. `""` means the whole domain.
+    /// With `compat=portworx` the prefix is a text, and hidden keys are left out.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -238,7 +247,13 @@ pub trait Portworx: Kvdb {
     /// # Ok(()) }
     /// ```
     fn enumerate(&self, prefix: &str) -> impl Future<Output = Result<KVPairs>> + Send {
-        async move { KvdbExt::list(self, &stored(self, prefix)).await }
+        async move {
+            let dialect = Dialect::of(self);
+            let pages = self.list_opts(dialect.target(&dialect.prefix(self, prefix)), ListOptions::default()).await?;
+            let mut pairs = pages.collect().await?.pairs;
+            pairs.retain(|pair| !dialect.hides(&pair.key));
+            Ok(pairs)
+        }
     }
 
     /// Returns the result of `copy` for every value below a prefix that `select` accepts, in the order of the keys.
@@ -376,6 +391,7 @@ pub trait Portworx: Kvdb {
 
     /// Calls `callback` for every change of a key below a prefix, and of the key with this name, like
     /// [`Portworx::watch_key`]. Its first argument is the prefix. A prefix that ends with a slash means only the keys below.
+    /// With `compat=portworx` the prefix is a text.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -471,7 +487,7 @@ pub trait Portworx: Kvdb {
 
     /// Takes a snapshot of these directories, and of the keys with the same names, and returns it with its index. An empty
     /// list means the whole domain. If `consistent` is false, the snapshot may be cheaper and may show several indexes. Only
-    /// a snapshot has [`Snapshot::snap_put`].
+    /// a snapshot has [`Snapshot::snap_put`]. With `compat=portworx` the prefixes are texts.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -491,8 +507,10 @@ pub trait Portworx: Kvdb {
         consistent: bool,
     ) -> impl Future<Output = Result<(Snapshot, Revision)>> + Send {
         async move {
-            let options = SnapshotOptions { consistent, with_keys: true, ..SnapshotOptions::default() };
-            let prefixes: Vec<_> = prefixes.iter().map(|prefix| stored(self, prefix)).collect();
+            let dialect = Dialect::of(self);
+            let text_prefixes = dialect.has_text_prefixes();
+            let options = SnapshotOptions { consistent, with_keys: true, text_prefixes, ..SnapshotOptions::default() };
+            let prefixes: Vec<_> = prefixes.iter().map(|prefix| dialect.prefix(self, prefix)).collect();
             let snapshot = self.snapshot_opts(&prefixes.iter().map(AsRef::as_ref).collect::<Vec<_>>(), options).await?;
             let index = snapshot.revision();
             Ok((snapshot, index))
@@ -508,11 +526,18 @@ pub trait Portworx: Kvdb {
     }
 
     /// Returns the whole domain as JSON. It shows one index if the store has ATOMIC_LIST.
+    /// With `compat=portworx` it is the array that the Go library reads, without hidden keys.
     ///
     /// # Errors
     /// The errors of a list. A failed read never returns an empty dump.
     fn serialize(&self) -> impl Future<Output = Result<Vec<u8>>> + Send {
-        KvdbExt::serialize(self)
+        async move {
+            if Dialect::of(self).is_go() {
+                crate::ext::serialize_for_go(Portworx::enumerate(self, "").await?)
+            } else {
+                KvdbExt::serialize(self).await
+            }
+        }
     }
 
     /// Reads the output of [`Portworx::serialize`], or that of the Go library. Writes nothing to the store.
@@ -546,10 +571,11 @@ async fn select_pairs<K: Kvdb + ?Sized, T>(
     prefix: &str,
     mut pick: impl FnMut(&KvPair) -> Option<T>,
 ) -> Result<Vec<T>> {
-    let mut pages = kv.list_opts(Target::Tree(&stored(kv, prefix)), ListOptions::default()).await?;
+    let dialect = Dialect::of(kv);
+    let mut pages = kv.list_opts(dialect.target(&dialect.prefix(kv, prefix)), ListOptions::default()).await?;
     let mut picked = Vec::new();
     while let Some(page) = pages.next().await {
-        picked.extend(page?.pairs.iter().filter_map(&mut pick));
+        picked.extend(page?.pairs.iter().filter(|pair| !dialect.hides(&pair.key)).filter_map(&mut pick));
     }
     Ok(picked)
 }
@@ -562,12 +588,17 @@ async fn watch<K: Kvdb + ?Sized, O: Send + 'static>(
     mut callback: impl FnMut(&str, &O, Result<KvPair>) -> Result<()> + Send + 'static,
 ) -> Result<CallbackWatch> {
     let start = if wait_index == Revision::ZERO { WatchStart::Now } else { WatchStart::After(wait_index) };
-    let watched = target.name().to_owned();
-    let name = stored(kv, &watched).into_owned();
+    let dialect = Dialect::of(kv);
+    let watched = dialect.watched(target.name());
+    let name = match target {
+        Target::Key(key) => stored(kv, key).into_owned(),
+        _ => dialect.prefix(kv, target.name()).into_owned(),
+    };
     // The first text after all keys below it: in byte order, `0` follows `/`.
     let end = format!("{name}0");
     let target = match target {
         Target::Key(_) => Target::Key(&name),
+        _ if dialect.has_text_prefixes() => Target::TextPrefix(&name),
         _ if name.is_empty() || name.ends_with('/') => Target::Tree(&name),
         _ => Target::Range(Bound::Included(&name), Bound::Excluded(&end)),
     };
@@ -575,7 +606,7 @@ async fn watch<K: Kvdb + ?Sized, O: Send + 'static>(
     call_back(watch, move |change| {
         // The range also has keys such as `a-b`, which is between `a` and `a/b`. A store without history delivers its whole
         // state if anything has changed since `wait_index`.
-        if change.as_ref().is_ok_and(|pair| pair.modified_index <= wait_index || !covers(&name, &pair.key)) {
+        if change.as_ref().is_ok_and(|pair| pair.modified_index <= wait_index || !dialect.covers(&name, &pair.key)) {
             return Ok(());
         }
         callback(&watched, &opaque, change)

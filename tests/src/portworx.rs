@@ -1,6 +1,7 @@
 //! The API of the Go library as its users write it, through the facade and on every store.
 
 mod open;
+mod switch;
 mod verbs;
 
 use std::future::Future;
@@ -81,6 +82,10 @@ on_every_store! {
     "portworx: serialize and deserialize" => verbs::dump;
     "portworx: lock, lock_with_id, lock_with_timeout, is_key_locked, unlock" => verbs::locks;
     "portworx: users and members are Unsupported, naming what is lacking" => verbs::administration;
+    "13.19 compat=portworx: lists, snapshots and dumps are those of the Go library" => switch::lists;
+    "13.19 compat=portworx: watches and collectors take a text" => switch::watches;
+    "13.19 compat=portworx: the layouts are those of the Go library, unless they are set" => switch::layouts;
+    "13.20 a Go options map opens every store, and no server drops credentials" => switch::options_map;
 }
 
 /// Tests that only run on the stores in this process. These have no users, members or connection options, and what is
@@ -96,7 +101,12 @@ const EMBEDDED: &[&str] = &[
 pub fn tests(stores: &[&'static str]) -> Vec<Trial> {
     let on_one = |store: &'static str| {
         let runs = move |name: &str| ["mem", "redb"].contains(&store) || !EMBEDDED.contains(&name);
-        let tests = of_table(store, TESTS).into_iter().filter(move |(name, _)| runs(name));
+        let chosen: Vec<_> = of_table(store, TESTS).into_iter().map(|(name, _)| name).collect();
+        // `compat=portworx` has other rules on each store.
+        let tests = TESTS
+            .iter()
+            .filter(move |(name, _)| chosen.contains(&name) || name.starts_with("13.19"))
+            .filter(move |(name, _)| runs(name));
         tests.map(move |(name, run)| {
             test(format!("{name} [{store}]"), move || async move { run(Fixture::new(store)?).await })
         })

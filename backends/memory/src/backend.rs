@@ -28,7 +28,7 @@ pub static FACTORY: BackendFactory = BackendFactory {
 inventory::submit! { Registration(&FACTORY) }
 
 fn connect(endpoints: &[String], options: &Options) -> Result<Arc<dyn Backend>> {
-    let config: MemoryConfig = options.backend_config()?;
+    let config: MemoryConfig = options.for_local_use().backend_config()?;
     match endpoints {
         [] => Ok(Arc::new(MemoryBackend::new(&config))),
         [name] if name.is_empty() => Ok(Arc::new(MemoryBackend::new(&config))),

@@ -173,6 +173,13 @@ impl PostgresConfig {
                 options = options.without(theirs).set(ours, value);
             }
         }
+        if options.get("transport_scheme").is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")) {
+            let mode = options.get("sslmode").unwrap_or("verify-full").to_owned();
+            if !["require", "verify-ca", "verify-full"].contains(&mode.as_str()) {
+                return Err(invalid("`transport_scheme` is https, but `sslmode` does not require TLS: remove one"));
+            }
+            options = options.without("transport_scheme").set("sslmode", mode);
+        }
         let config: Self = options.backend_config()?;
         config.check()?;
         Ok(config)
@@ -332,6 +339,14 @@ mod tests {
         assert_eq!((config.username.as_deref(), config.database.as_deref()), (Some("me"), Some("shop")));
         assert_eq!((config.dial_timeout, config.sslmode), (Duration::from_secs(3), Some(SslMode::VerifyFull)));
         assert_eq!(config.channel_binding, ChannelBinding::Require);
+    }
+
+    #[test]
+    fn a_go_map_that_asks_for_https_never_connects_in_plain_text() {
+        let map = Options::new().set("TransportScheme", "https").set("RetryCount", 3).set("TrustedCAFile", "ca.pem");
+        let config = PostgresConfig::read(&map).unwrap();
+        assert_eq!((config.sslmode, config.ca_file), (Some(SslMode::VerifyFull), Some("ca.pem".into())));
+        assert_eq!(PostgresConfig::read(&map.set("sslmode", "prefer")).unwrap_err(), ErrorKind::InvalidConfig);
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub static FACTORY: BackendFactory = BackendFactory {
 inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let config: RedbConfig = options.backend_config()?;
+    let config: RedbConfig = options.for_local_use().backend_config()?;
     let path = match endpoints.as_slice() {
         [] => DEFAULT_PATH,
         [path] if path.is_empty() => DEFAULT_PATH,

@@ -46,7 +46,10 @@ pub static FACTORY: BackendFactory = BackendFactory {
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let config: ZooKeeperConfig = options.backend_config()?;
+    let mut config: ZooKeeperConfig = options.backend_config()?;
+    if options.get("compat") == Some("portworx") && options.get("layout").is_none() {
+        config.layout = crate::Layout::Plain;
+    }
     let settings = Settings::new(&endpoints, &config, options.password_file().map(Into::into))?;
     let backend = ZooKeeperBackend::start(settings).await?;
     backend.shared.gate.observe(&options);

@@ -15,7 +15,7 @@
 //! |---|---|---|
 //! | `NewPersistentLease(client, key, val, ttl)` | [`new_persistent_lease`] | `PersistentLease::new`, with options |
 //! | `PersistentLease`: `Key`, `SetValue`, `Close` | [`PersistentLease`]: `key`, `set_value`, `close` | also `ready`, `state`, `states` |
-//! | `WatchPrefix(ctx, client, prefix, transform)` | [`watch_prefix`] | `watch_prefix`, which decodes whole pairs |
+//! | `WatchPrefix(ctx, client, prefix, transform)` | [`watch_text_prefix`]; for a directory [`watch_prefix`] | the same names, which decode whole pairs |
 //! | `KVTransform` | [`KVTransform`], or any closure with this signature | |
 //! | `Snapshot.Tree` | [`Snapshot`]`.tree` | `PrefixState`, also `invalid`, `revision`, `resynced` |
 //! | `WaitFor(ctx, client, key, exists)` | [`wait_for`] | `wait_for` with a `Condition`, `wait_for_within` |
@@ -29,7 +29,7 @@
 //! - Any TTL that the store grants is possible (see `limits()`), not only 1 to 60 s. It is not rounded to seconds.
 //! - [`PersistentLease::set_value`] never blocks, and is an error after a close. Values that others write are overwritten.
 //!   `close` returns when the key is gone.
-//! - A prefix is a directory: `my/tree` does not cover `my/treehouse`.
+//! - In [`watch_prefix`], `my/tree` does not cover `my/treehouse`. In [`watch_text_prefix`] it does, as in Go.
 //! - A record that `transform` refuses is not in the tree, not even with its earlier value. It is listed in `invalid`.
 //! - A slow reader of snapshots gets only the newest one and blocks nobody. The watch ends when it is dropped, or with one
 //!   error.
@@ -87,6 +87,23 @@ where
     E: fmt::Display + 'static,
 {
     recipes::watch_prefix(client, prefix, move |pair: &KvPair| transform(pair.key.as_bytes(), &pair.value))
+}
+
+/// Watches the records whose keys begin with the text `prefix`, as Go's `WatchPrefix` does. The first snapshot always comes.
+///
+/// # Errors
+/// The errors of [`recipes::watch_text_prefix`].
+pub fn watch_text_prefix<K, V, E>(
+    client: &Handle,
+    prefix: &str,
+    transform: impl Fn(&[u8], &[u8]) -> Result<(K, V), E> + Send + 'static,
+) -> Result<PrefixWatch<K, V>>
+where
+    K: Ord + Clone + Send + Sync + 'static,
+    V: Clone + Send + Sync + 'static,
+    E: fmt::Display + 'static,
+{
+    recipes::watch_text_prefix(client, prefix, move |pair: &KvPair| transform(pair.key.as_bytes(), &pair.value))
 }
 
 /// Waits until `key` exists, or until it does not exist if `exists` is false.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use kvdb_core::options::duration;
+use kvdb_core::portworx::DetailedError;
 use kvdb_core::{Error, ErrorKind, Options, Result, Secret};
 
 /// Returns the error of an option or endpoint that is wrong.
@@ -25,7 +26,8 @@ pub fn user<'a>(username: Option<&'a str>, password: Option<&'a Secret>) -> Resu
         (None, None) => Ok(None),
         (Some(name), Some(password)) if !password.reveal().is_empty() => Ok(Some((name, password))),
         (Some(_), _) => {
-            Err(invalid("`username` needs a password: set `password`, `password_file` or the variable KVDB_PASSWORD"))
+            Err(invalid("`username` needs a password: set `password`, `password_file` or the variable KVDB_PASSWORD")
+                .with_detail(DetailedError::NoPassword))
         }
         (None, Some(_)) => Err(invalid("`password` needs a user: set `username`, or remove it")),
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use kvdb_core::portworx::DetailedError::NoCertificate;
 use kvdb_core::{Error, ErrorKind, Result};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
@@ -84,8 +85,12 @@ impl<'a> TlsOptions<'a> {
         let identity = match (certificate, key) {
             (None, None) => None,
             (Some(certificate), Some(key)) => Some((certificate, key)),
-            (Some(_), None) => return Err(invalid("`cert_file` needs its private key: set `cert_key_file`")),
-            (None, Some(_)) => return Err(invalid("`cert_key_file` needs its certificate: set `cert_file`")),
+            (Some(_), None) => {
+                return Err(invalid("`cert_file` needs its private key: set `cert_key_file`").with_detail(NoCertificate));
+            }
+            (None, Some(_)) => {
+                return Err(invalid("`cert_key_file` needs its certificate: set `cert_file`").with_detail(NoCertificate));
+            }
         };
         let provider = provider()?;
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))

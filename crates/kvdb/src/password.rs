@@ -15,7 +15,7 @@ pub(crate) fn fill(options: Options) -> Result<Options> {
 
 fn fill_from(options: Options, variable: impl FnOnce() -> Option<String>) -> Result<Options> {
     let options = options.read_password_file()?;
-    if options.get("password").is_some() || options.get("username").is_none() {
+    if options.get("password").is_some() || options.get("username").is_none_or(str::is_empty) {
         return Ok(options);
     }
     Ok(match variable() {

@@ -4,13 +4,15 @@
 //!
 //! # Open a store
 //!
+//! With the option `compat=portworx`, prefixes, dumps, locks and znodes are those of the Go library.
+//!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
 //! use kvdb::portworx::*;
 //! use std::sync::Arc;
 //!
 //! let fatal: FatalErrorCB = Arc::new(|error| eprintln!("{error}"));
-//! set_instance(new("kv-mem", "app", &[], Options::new(), Some(fatal)).await?);
+//! set_instance(new("kv-mem", "app", &[], Options::new().set("compat", "portworx"), Some(fatal)).await?);
 //!
 //! let Some(kv) = instance() else { unreachable!() };
 //! assert_eq!(kv.string(), "kv-mem");

@@ -15,6 +15,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::deadline::Deadline;
 use super::domain::Domain;
+use crate::options::Compat;
 use crate::{
     Backend, Bytes, Capabilities, Error, ErrorKind, Feed, Info, Key, KeyRange, Operation, Read, Result, Retry,
     Revision, Target, WatchSpec,
@@ -25,6 +26,7 @@ pub(crate) struct Core {
     pub(crate) name: &'static str,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) domain: Domain,
+    pub(crate) compat: Compat,
     /// The time limit of calls without a timeout of their own.
     pub(crate) timeout: Duration,
     /// The runtime in which the store was opened. Timers, tasks and connections belong to it.
@@ -75,7 +77,17 @@ impl Core {
             let _end = end;
             let _: Result<Infallible, _> = dropped.await;
         });
-        Self { name, backend, domain, timeout, runtime, lifecycle, _alive: Some(alive), seen: AtomicU64::default() }
+        Self {
+            name,
+            backend,
+            domain,
+            compat: Compat::None,
+            timeout,
+            runtime,
+            lifecycle,
+            _alive: Some(alive),
+            seen: AtomicU64::default(),
+        }
     }
 
     /// The same domain over a backend that needs no runtime and outlives a close.
@@ -84,6 +96,7 @@ impl Core {
             name: self.name,
             backend,
             domain: self.domain.clone(),
+            compat: self.compat,
             timeout: self.timeout,
             runtime: self.runtime.clone(),
             lifecycle: Arc::default(),
@@ -94,7 +107,7 @@ impl Core {
 
     pub(crate) fn info(&self) -> Info {
         let info = Info::new(self.name, self.domain.name().to_owned(), self.backend.details());
-        Info { slashes: self.domain.slashes, ..info }
+        Info { slashes: self.domain.slashes, compat: self.compat, ..info }
     }
 
     pub(crate) fn is_closed(&self) -> bool {

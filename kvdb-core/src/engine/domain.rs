@@ -51,7 +51,16 @@ impl Domain {
             Target::Key(key) => self.key(key).map(KeyRange::single),
             Target::Tree(prefix) => self.directory(prefix),
             Target::Range(start, end) => self.bounds(start, end),
+            Target::TextPrefix(text) => self.text_prefix(text),
         }
+    }
+
+    fn text_prefix(&self, text: &str) -> Result<KeyRange> {
+        let name = &*self.slashes.name(text);
+        if name.is_empty() || text.ends_with('/') {
+            return self.directory(text);
+        }
+        Ok(KeyRange::prefix(self.join(&[&stored(name)?]).as_bytes()))
     }
 
     fn directory(&self, prefix: &str) -> Result<KeyRange> {

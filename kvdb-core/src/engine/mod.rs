@@ -87,14 +87,28 @@ impl Engine {
     /// # Errors
     /// `InvalidConfig` for invalid options or an invalid domain, or outside a tokio runtime; `Unsupported` for a lock
     /// layout that the store does not have.
-    pub(crate) fn open(name: &'static str, backend: Arc<dyn Backend>, domain: &str, options: &Options) -> Result<Self> {
+    pub(crate) fn open(
+        name: &'static str,
+        backend: Arc<dyn Backend>,
+        domain_name: &str,
+        options: &Options,
+    ) -> Result<Self> {
         let invalid = |error: Error| error.with_operation(Operation::Connect).with_backend(name);
-        let common: Common = options.common().map_err(invalid)?;
+        let mut common: Common = options.common().map_err(invalid)?;
+        let mut domain = domain_name.into();
+        if common.compat == crate::options::Compat::Portworx {
+            domain = crate::portworx::stored_at(name, domain_name);
+            if options.get("lock_layout").is_none() && LockLayout::Portworx.check(backend.capabilities()).is_ok() {
+                common.lock_layout = LockLayout::Portworx;
+            }
+        }
         common.lock_layout.check(backend.capabilities()).map_err(invalid)?;
-        let domain = if common.trim_slashes { Domain::trimmed(domain) } else { Domain::new(domain) };
+        let domain = if common.trim_slashes { Domain::trimmed(&domain) } else { Domain::new(&domain) };
         let domain = domain.map_err(invalid)?;
         let runtime = Self::present_runtime().map_err(invalid)?;
-        let core = Arc::new(Core::new(name, backend, domain, common.timeout, runtime));
+        let mut core = Core::new(name, backend, domain, common.timeout, runtime);
+        core.compat = common.compat;
+        let core = Arc::new(core);
         let leases = Arc::new(Leases::new(Arc::clone(&core)));
         let settings =
             LockSettings { on_fatal: options.fatal_callback(), wait: common.lock_wait, hold: common.lock_hold };

@@ -56,11 +56,11 @@ struct Pair {
 }
 
 /// A pair as portworx/kvdb writes it. Its dump is an array of them.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct PortworxPair {
     key: String,
-    #[serde(deserialize_with = "from_base64_or_null", default)]
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64_or_null", default)]
     value: Bytes,
     #[serde(default)]
     action: u32,
@@ -94,6 +94,22 @@ pub(crate) async fn serialize<K: Kvdb + ?Sized>(kv: &K) -> Result<Vec<u8>> {
     });
     let dump = Dump { format: FORMAT.to_owned(), version: VERSION, revision: listing.revision, pairs: pairs.collect() };
     serde_json::to_vec(&dump).map_err(|source| invalid_dump("the dump cannot be written as JSON").with_source(source))
+}
+
+/// Returns the pairs as the array that `Deserialize` of portworx/kvdb reads.
+pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
+    let pairs = pairs.into_iter().map(|pair| PortworxPair {
+        key: pair.key,
+        value: pair.value,
+        action: pair.action.number(),
+        // Rounded up, because 0 means no TTL.
+        ttl: pair.ttl.map_or(0, |ttl| i64::try_from(ttl.as_millis().div_ceil(1_000)).unwrap_or(i64::MAX)),
+        kvdb_index: pair.kvdb_index,
+        created_index: pair.created_index,
+        modified_index: pair.modified_index,
+    });
+    serde_json::to_vec(&pairs.collect::<Vec<_>>())
+        .map_err(|source| invalid_dump("the dump cannot be written as JSON").with_source(source))
 }
 
 /// Reads the output of [`KvdbExt::serialize`](crate::KvdbExt::serialize), or that of portworx/kvdb. It needs no store.

@@ -15,13 +15,13 @@ pub(super) fn read<'a, T: DeserializeOwned>(
     pairs: impl Iterator<Item = (&'a String, &'a String)>,
     more: &[&str],
 ) -> Result<T> {
-    let fields = Cell::new(&[] as &[&str]);
+    let fields = Cell::new(None);
     let current = Cell::new("");
     let entries = pairs.map(|(name, value)| (Name { name, current: &current }, Text { name, text: value }));
     T::deserialize(Struct { entries: MapDeserializer::new(entries), fields: &fields }).map_err(
         |problem| match problem {
             Problem::Unknown(name) => {
-                let known: Vec<&str> = fields.get().iter().chain(more).copied().collect();
+                let known: Vec<&str> = fields.get().unwrap_or_default().iter().chain(more).copied().collect();
                 unknown_option(&name, &known)
             }
             Problem::Value(message) => {
@@ -29,6 +29,15 @@ pub(super) fn read<'a, T: DeserializeOwned>(
             }
         },
     )
+}
+
+/// Returns the names of the fields of `T`; `None` if it does not name them, as a map does not.
+pub(super) fn fields<T: DeserializeOwned>() -> Option<&'static [&'static str]> {
+    let fields = Cell::new(None);
+    let entries = MapDeserializer::<_, Problem>::new(std::iter::empty::<(&str, &str)>());
+    // The names are known before a missing field fails.
+    drop(T::deserialize(Struct { entries, fields: &fields }));
+    fields.get()
 }
 
 #[derive(Debug)]
@@ -60,7 +69,7 @@ impl de::Error for Problem {
 /// The whole map. It stores the field names of the struct for error messages.
 struct Struct<'f, D> {
     entries: D,
-    fields: &'f Cell<&'static [&'static str]>,
+    fields: &'f Cell<Option<&'static [&'static str]>>,
 }
 
 impl<'de, D: de::MapAccess<'de, Error = Problem>> Deserializer<'de> for Struct<'_, D> {
@@ -76,7 +85,7 @@ impl<'de, D: de::MapAccess<'de, Error = Problem>> Deserializer<'de> for Struct<'
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Problem> {
-        self.fields.set(fields);
+        self.fields.set(Some(fields));
         visitor.visit_map(self.entries)
     }
 

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use super::key::{covers, stored, stored_at};
+use super::dialect::Dialect;
+use super::key::stored_at;
 use crate::recipes::{self, Replay};
 use crate::{KvPair, Kvdb, Result, Revision};
 
@@ -13,6 +14,7 @@ pub type WatchCB<'a, O> = Box<dyn FnMut(&str, &O, Result<KvPair>) -> Result<()> 
 /// One receiver of a replay.
 pub struct ReplayCb<'a, O = ()> {
     /// The directory whose updates it receives, and those of the key with this name. `""` means all collected ones.
+    /// With `compat=portworx` it is the beginning of a text.
     pub prefix: String,
     /// Receives only updates after this index. 0 means all.
     pub wait_index: Revision,
@@ -48,6 +50,7 @@ impl<O: fmt::Debug> fmt::Debug for ReplayCb<'_, O> {
 pub struct UpdatesCollector {
     collector: recipes::UpdatesCollector,
     backend: &'static str,
+    dialect: Dialect,
     prefix: String,
 }
 
@@ -62,8 +65,9 @@ pub async fn new_updates_collector<K: Kvdb + ?Sized>(
     start_index: impl Into<Revision> + Send,
 ) -> Result<UpdatesCollector> {
     let after = Some(start_index.into()).filter(|index| *index > Revision::ZERO);
-    let collector = recipes::UpdatesCollector::new(kv, &stored(kv, prefix), after).await?;
-    Ok(UpdatesCollector { collector, backend: kv.info().backend, prefix: prefix.to_owned() })
+    let dialect = Dialect::of(kv);
+    let collector = recipes::UpdatesCollector::of(kv, dialect.target(&dialect.prefix(kv, prefix)), after).await?;
+    Ok(UpdatesCollector { collector, backend: kv.info().backend, prefix: dialect.watched(prefix), dialect })
 }
 
 impl UpdatesCollector {
@@ -90,7 +94,11 @@ impl UpdatesCollector {
                     prefix: String::new(),
                     after: entry.wait_index,
                     callback: Box::new(move |pair| {
-                        if covers(&tree, &pair.key) { watch_cb(watched, opaque, Ok(pair.clone())) } else { Ok(()) }
+                        if self.dialect.covers(&tree, &pair.key) {
+                            watch_cb(watched, opaque, Ok(pair.clone()))
+                        } else {
+                            Ok(())
+                        }
                     }),
                 }
             })

@@ -1,9 +1,10 @@
 //! The settings and wrappers of a store, as in the Go library.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use super::{FatalErrorCB, WrapperName};
-use crate::{Handle, Options, Result};
+use crate::{Error, Handle, Options, Result};
 
 /// The settings of the Go library. `set_lock_hold_duration` is a method of the handle itself.
 ///
@@ -53,7 +54,7 @@ impl Settings for Handle {
 /// # Errors
 /// `UnknownWrapper` with the known names; `InvalidArgument` if the handle has it already.
 pub fn add_wrapper(wrapper: WrapperName, kvdb: &Handle, options: &Options) -> Result<Handle> {
-    kvdb.add_wrapper(wrapper, options)?;
+    kvdb.add_wrapper(wrapper, &options.for_local_use())?;
     Ok(kvdb.clone())
 }
 
@@ -64,4 +65,28 @@ pub fn add_wrapper(wrapper: WrapperName, kvdb: &Handle, options: &Options) -> Re
 pub fn remove_wrapper(wrapper: WrapperName, kvdb: &Handle) -> Result<Handle> {
     kvdb.remove_wrapper(wrapper)?;
     Ok(kvdb.clone())
+}
+
+/// Returns the store below the outermost wrapper, or `None` if there is no wrapper.
+///
+/// The result shares its connection, locks and other wrappers with `kvdb`, and closing one closes both. Add and remove
+/// wrappers on `kvdb` only; the result does not follow such changes.
+#[must_use]
+pub fn wrapped_kvdb(kvdb: &Handle) -> Option<Handle> {
+    kvdb.below_outermost()
+}
+
+/// Logs the error and **ends the process** with exit code 2, as the panic in the Go function does. No destructor runs.
+///
+/// ```
+/// use kvdb::portworx::*;
+///
+/// let fatal: FatalErrorCB = std::sync::Arc::new(LogFatalErrorCB);
+/// ```
+#[allow(non_snake_case, reason = "this is the name in the Go library")]
+pub fn LogFatalErrorCB(error: &Error) {
+    tracing::error!(%error, "fatal error");
+    // The program may have no subscriber. A closed stderr must not prevent the exit.
+    let _ = writeln!(std::io::stderr(), "kvdb: fatal error: {error}");
+    std::process::exit(2);
 }

@@ -22,7 +22,7 @@ pub(super) fn stored<'k, K: Kvdb + ?Sized>(kv: &K, key: &'k str) -> Cow<'k, str>
 }
 
 /// The same as [`stored`] for a backend name.
-pub(super) fn stored_at<'k>(backend: &str, key: &'k str) -> Cow<'k, str> {
+pub(crate) fn stored_at<'k>(backend: &str, key: &'k str) -> Cow<'k, str> {
     match backend {
         "zookeeper" => Cow::Borrowed(key.trim_matches('/')),
         "consul" => {

@@ -143,20 +143,20 @@ names! {
     /// The key has another value than the given one.
     ErrValueMismatch: ErrorKind = ErrorKind::ValueMismatch;
     /// The value is empty. No call returns this, because every store takes empty values.
-    ErrEmptyValue: ErrorKind = ErrorKind::InvalidArgument;
+    ErrEmptyValue: ErrorKind = ErrorKind::Detailed(DetailedError::EmptyValue);
     /// The key was written after the given index.
     ErrModified: ErrorKind = ErrorKind::Modified;
     /// The lease for the TTL has ended.
     ErrSetTTLFailed: ErrorKind = ErrorKind::LeaseNotFound;
     /// The guard belongs to another store or handle.
     ErrInvalidLock: ErrorKind = ErrorKind::InvalidLock;
-    /// There is a user name without a password.
+    /// There is a user name without a password. It equals every wrong option; [`DetailedError::NoPassword`] only this one.
     ErrNoPassword: ErrorKind = ErrorKind::InvalidConfig;
-    /// There is a user name or password, but the store has no users.
-    ErrAuthNotSupported: ErrorKind = ErrorKind::InvalidConfig;
-    /// One half of a certificate pair is missing.
+    /// The store does not take these credentials.
+    ErrAuthNotSupported: ErrorKind = ErrorKind::Detailed(DetailedError::AuthNotSupported);
+    /// One half of a certificate pair is missing. It equals every wrong option; [`DetailedError::NoCertificate`] only this one.
     ErrNoCertificate: ErrorKind = ErrorKind::InvalidConfig;
-    /// There is no such permission.
+    /// There is no such permission. It equals every wrong argument; [`DetailedError::UnknownPermission`] only this one.
     ErrUnknownPermission: ErrorKind = ErrorKind::InvalidArgument;
     /// The cluster has no such member.
     ErrMemberDoesNotExist: ErrorKind = ErrorKind::MemberNotFound;
@@ -170,10 +170,10 @@ names! {
     ErrNoQuorum: ErrorKind = ErrorKind::NoQuorum;
     /// A snapshot can only be written with `snap_put`.
     ErrSnap: ErrorKind = ErrorKind::ReadOnly;
-    /// The options cannot be combined.
-    ErrSnapWithInterfaceNotSupported: ErrorKind = ErrorKind::InvalidConfig;
+    /// The options cannot be combined. No call returns this, because every store has snapshots.
+    ErrSnapWithInterfaceNotSupported: ErrorKind = ErrorKind::Detailed(DetailedError::SnapWithInterfaceNotSupported);
     /// A select or copy function is missing. No call returns this, because the compiler requires both.
-    ErrIllegalSelect: ErrorKind = ErrorKind::InvalidArgument;
+    ErrIllegalSelect: ErrorKind = ErrorKind::Detailed(DetailedError::IllegalSelect);
 }
 
 names! {
@@ -202,6 +202,20 @@ pub enum DetailedError {
     TtlNotSupported,
     /// [`ErrWatchRevisionCompacted`].
     WatchRevisionCompacted,
+    /// [`ErrEmptyValue`].
+    EmptyValue,
+    /// There is no such permission.
+    UnknownPermission,
+    /// [`ErrIllegalSelect`].
+    IllegalSelect,
+    /// [`ErrAuthNotSupported`].
+    AuthNotSupported,
+    /// [`ErrSnapWithInterfaceNotSupported`].
+    SnapWithInterfaceNotSupported,
+    /// There is a user name without a password.
+    NoPassword,
+    /// One half of a certificate pair is missing.
+    NoCertificate,
 }
 
 impl PartialEq<DetailedError> for ErrorKind {
@@ -211,6 +225,7 @@ impl PartialEq<DetailedError> for ErrorKind {
             Self::Unsupported(lacking) if lacking.contains(Capabilities::TTL) => DetailedError::TtlNotSupported,
             Self::Unsupported(_) | Self::UnknownBackend => DetailedError::NotSupported,
             Self::Compacted { .. } => DetailedError::WatchRevisionCompacted,
+            Self::Detailed(named) => *named,
             _ => return false,
         };
         named == *name
@@ -219,7 +234,7 @@ impl PartialEq<DetailedError> for ErrorKind {
 
 impl PartialEq<DetailedError> for Error {
     fn eq(&self, name: &DetailedError) -> bool {
-        self.kind() == name
+        self.kind() == name || self.detail() == Some(*name)
     }
 }
 

@@ -9,6 +9,18 @@ pub(super) enum Keys {
     Key(String),
     /// The keys below a directory.
     Tree(String),
+    /// The keys that begin with a text.
+    TextPrefix(String),
+}
+
+impl Keys {
+    pub(super) fn target(&self) -> Target<'_> {
+        match self {
+            Self::Key(key) => Target::Key(key),
+            Self::Tree(prefix) => Target::Tree(prefix),
+            Self::TextPrefix(text) => Target::TextPrefix(text),
+        }
+    }
 }
 
 /// Watches a key or a directory, and starts again after failures.
@@ -75,13 +87,9 @@ impl Follow {
 }
 
 async fn open(kv: &Handle, keys: &Keys) -> Result<Watch> {
-    let target = match keys {
-        Keys::Key(key) => Target::Key(key),
-        Keys::Tree(prefix) => Target::Tree(prefix),
-    };
     // After a gap the watch restarts, too: the current state replaces the missing changes.
     let options = WatchOptions { start: WatchStart::Current, on_gap: Some(OnGap::Fail), ..WatchOptions::default() };
-    kv.watch_opts(target, options).await
+    kv.watch_opts(keys.target(), options).await
 }
 
 /// Returns whether the same call may succeed later without any change by the user.

@@ -32,7 +32,7 @@ pub use lock_manager::{LockLoss, LockManager, ManagedLock};
 pub use membership::{Member, MemberRecord, Membership, MembershipWatch};
 pub use mirror::{Mirror, MirrorAction, MirrorChange, MirrorPreview, MirrorProgress, MirrorReason, MirrorStage};
 pub use persistent_lease::{OnConflict, PersistentLease, PersistentLeaseOptions, PersistentState, PersistentStates};
-pub use prefix_state::{PrefixState, PrefixWatch, watch_prefix};
+pub use prefix_state::{PrefixState, PrefixWatch, watch_prefix, watch_text_prefix};
 pub use queue::{Job, Queue};
 pub use rw_lock::RwLock;
 pub use semaphore::Semaphore;

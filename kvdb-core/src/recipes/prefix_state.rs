@@ -20,7 +20,8 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::{Error, Handle, KvPair, Result, Revision, Target};
+use super::follow::Keys;
+use crate::{Error, Handle, KvPair, Result, Revision};
 
 mod records;
 mod task;
@@ -94,13 +95,37 @@ where
     E: fmt::Display + 'static,
     F: Fn(&KvPair) -> Result<(K, V), E> + Send + 'static,
 {
-    kv.engine().check_target(Target::Tree(prefix))?;
+    start(kv, Keys::Tree(prefix.to_owned()), decode)
+}
+
+/// Watches the keys that begin with `text`, as [`watch_prefix`] watches a directory.
+///
+/// # Errors
+/// As [`watch_prefix`].
+pub fn watch_text_prefix<K, V, E, F>(kv: &Handle, text: &str, decode: F) -> Result<PrefixWatch<K, V>>
+where
+    K: Ord + Clone + Send + Sync + 'static,
+    V: Clone + Send + Sync + 'static,
+    E: fmt::Display + 'static,
+    F: Fn(&KvPair) -> Result<(K, V), E> + Send + 'static,
+{
+    start(kv, Keys::TextPrefix(text.to_owned()), decode)
+}
+
+fn start<K, V, E, F>(kv: &Handle, keys: Keys, decode: F) -> Result<PrefixWatch<K, V>>
+where
+    K: Ord + Clone + Send + Sync + 'static,
+    V: Clone + Send + Sync + 'static,
+    E: fmt::Display + 'static,
+    F: Fn(&KvPair) -> Result<(K, V), E> + Send + 'static,
+{
+    kv.engine().check_target(keys.target())?;
     let common = Arc::new(Common {
         stage: Mutex::new(Stage { records: Records::default(), resynced: false, ended: None }),
         updates: watch::Sender::new(0),
     });
     let updates = common.updates.subscribe();
-    let follow = task::run(kv.clone(), prefix.to_owned(), decode, Arc::clone(&common));
+    let follow = task::run(kv.clone(), keys, decode, Arc::clone(&common));
     let task = kv.engine().runtime().spawn(follow).abort_handle();
     Ok(PrefixWatch { states: states(common, updates).fuse().boxed(), task })
 }

@@ -38,7 +38,8 @@ impl PermissionType {
             0 => Ok(Self::Read),
             1 => Ok(Self::Write),
             2 => Ok(Self::ReadWrite),
-            _ => Err(Error::invalid(format!("{number} is not a permission; use 0 (read), 1 (write) or 2 (both)"))),
+            _ => Err(Error::invalid(format!("{number} is not a permission; use 0 (read), 1 (write) or 2 (both)"))
+                .with_detail(crate::portworx::DetailedError::UnknownPermission)),
         }
     }
 }

@@ -9,6 +9,7 @@ use super::Slashes;
 use super::{
     Cancellation, Consistency, Fence, KvPair, LeaseId, LockLayout, LockMode, Operation, Precondition, Revision,
 };
+use crate::options::Compat;
 
 /// Which store a handle talks to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,11 +24,12 @@ pub struct Info {
     /// The names of the active wrappers. The first one is the nearest to the store.
     pub wrappers: Vec<&'static str>,
     pub(crate) slashes: Slashes,
+    pub(crate) compat: Compat,
 }
 
 impl Info {
     pub(crate) const fn new(backend: &'static str, domain: String, details: Vec<(&'static str, String)>) -> Self {
-        Self { backend, domain, details, wrappers: Vec::new(), slashes: Slashes::Keep }
+        Self { backend, domain, details, wrappers: Vec::new(), slashes: Slashes::Keep, compat: Compat::None }
     }
 
     /// Returns the name under which the handle stores and lists a key. It differs from `name` only with the option
@@ -149,13 +151,15 @@ pub struct SnapshotOptions {
     pub consistent: bool,
     /// Also shows the keys that have the names of the directories. A name that ends with a slash means the directory alone.
     pub with_keys: bool,
+    /// Takes each prefix as the beginning of a text, like [`Target::TextPrefix`](crate::Target::TextPrefix).
+    pub text_prefixes: bool,
     /// How long each page may take. `None`: the handle's timeout.
     pub timeout: Option<Duration>,
 }
 
 impl Default for SnapshotOptions {
     fn default() -> Self {
-        Self { consistent: true, with_keys: false, timeout: None }
+        Self { consistent: true, with_keys: false, text_prefixes: false, timeout: None }
     }
 }
 

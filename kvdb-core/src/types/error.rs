@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::key_text::{escape, short};
 use super::{Capabilities, Operation, Revision};
+use crate::portworx::DetailedError;
 
 /// The result of every call that can fail.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -42,6 +43,7 @@ pub struct Error(Box<Inner>);
 
 struct Inner {
     kind: ErrorKind,
+    detail: Option<DetailedError>,
     retry: Retry,
     message: Cow<'static, str>,
     operation: Option<Operation>,
@@ -168,6 +170,9 @@ pub enum ErrorKind {
     Closed,
     /// A bug in this library, or a failure inside a callback.
     Internal,
+    /// An error name of portworx/kvdb that is narrower than a kind. Compare the [`Error`] itself with it: no call fails
+    /// with this kind.
+    Detailed(DetailedError),
 }
 
 impl ErrorKind {
@@ -216,6 +221,7 @@ impl ErrorKind {
             Self::ReadOnly => "read only",
             Self::Closed => "handle is closed",
             Self::Internal => "internal error",
+            Self::Detailed(_) => "error of portworx/kvdb",
         }
     }
 }
@@ -230,6 +236,7 @@ impl Error {
         };
         Self(Box::new(Inner {
             kind,
+            detail: None,
             retry,
             message: message.into(),
             operation: None,
@@ -268,6 +275,17 @@ impl Error {
     pub fn with_retry(mut self, retry: Retry) -> Self {
         self.0.retry = retry;
         self
+    }
+
+    /// Sets the error name of portworx/kvdb that this error equals, beside its kind.
+    #[must_use]
+    pub fn with_detail(mut self, detail: DetailedError) -> Self {
+        self.0.detail = Some(detail);
+        self
+    }
+
+    pub(crate) fn detail(&self) -> Option<DetailedError> {
+        self.0.detail
     }
 
     /// Sets the operation, unless there is one already.
@@ -372,6 +390,7 @@ impl Error {
         let inner = &self.0;
         Self(Box::new(Inner {
             kind: inner.kind.clone(),
+            detail: inner.detail,
             retry: inner.retry,
             message: match &inner.source {
                 Some(source) => format!("{} ({source})", inner.message).into(),
@@ -431,7 +450,10 @@ impl fmt::Debug for Error {
 /// `error == ErrorKind::NotFound` is short for `*error.kind() == ErrorKind::NotFound`.
 impl PartialEq<ErrorKind> for Error {
     fn eq(&self, kind: &ErrorKind) -> bool {
-        self.kind() == kind
+        match kind {
+            ErrorKind::Detailed(name) => self == name,
+            _ => self.kind() == kind,
+        }
     }
 }
 

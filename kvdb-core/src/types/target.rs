@@ -10,6 +10,8 @@ pub enum Target<'a> {
     Tree(&'a str),
     /// All keys between two bounds, in the order of their bytes.
     Range(Bound<&'a str>, Bound<&'a str>),
+    /// All keys that begin with this text: `vol` covers `vol`, `vol-1` and `vol/a`. `""` means the whole domain.
+    TextPrefix(&'a str),
 }
 
 impl Target<'_> {
@@ -17,7 +19,7 @@ impl Target<'_> {
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
-            Self::Key(name) | Self::Tree(name) => name,
+            Self::Key(name) | Self::Tree(name) | Self::TextPrefix(name) => name,
             Self::Range(Bound::Included(start) | Bound::Excluded(start), _) => start,
             Self::Range(Bound::Unbounded, _) => "",
         }

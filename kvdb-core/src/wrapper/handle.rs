@@ -284,6 +284,16 @@ impl Handle {
         &self.inner.base
     }
 
+    /// Returns a handle of the same engine without the outermost wrapper; `None` if there is no wrapper.
+    pub(crate) fn below_outermost(&self) -> Option<Self> {
+        let mut wrappers = self.top().wrappers.clone();
+        wrappers.sort_by_key(|wrapper| wrapper.placement());
+        wrappers.pop()?;
+        let base = Arc::clone(&self.inner.base);
+        let stack = ArcSwap::from_pointee(Stack::fold(&base, wrappers));
+        Some(Self { inner: Arc::new(Inner { base, stack, changing: Mutex::new(()) }) })
+    }
+
     /// Returns the engine if there are no wrappers.
     pub(super) fn bare(&self) -> Option<&Engine> {
         self.inner.stack.load().wrappers.is_empty().then_some(&*self.inner.base)

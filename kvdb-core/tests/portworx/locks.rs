@@ -35,3 +35,17 @@ async fn a_lock_held_too_long_is_reported_once_and_stays() {
     assert!(received.try_recv().is_err());
     kv.unlock(&lock).await.unwrap();
 }
+
+#[tokio::test]
+async fn log_fatal_error_cb_ends_the_process() {
+    const CHILD: &str = "KVDB_TEST_FATAL_CHILD";
+    if std::env::var_os(CHILD).is_some() {
+        let kv = open(backend(), &Options::new().on_fatal(LogFatalErrorCB).lock_hold(Duration::from_millis(1)));
+        let _lock = kv.lock("job").await.unwrap();
+        return tokio::time::sleep(crate::common::PATIENCE).await;
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    let ended = child.arg("log_fatal_error_cb_ends_the_process").env(CHILD, "1").output().unwrap();
+    assert_eq!(ended.status.code(), Some(2), "{ended:?}");
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("lock held too long"), "{ended:?}");
+}

@@ -69,6 +69,9 @@ pub(super) async fn transform(on: On) -> Proof {
         let (key, value) = text(key, value).map_err(|error| error.to_string())?;
         value.parse::<u32>().map(|value| (key, value)).map_err(|error| error.to_string())
     };
+    let mut as_in_go = code_server::watch_text_prefix(&client, "numbers", number)?;
+    let both = until(&mut as_in_go, |_| true).await?;
+    ensure_eq!(both.tree.keys().collect::<Vec<_>>(), ["numbers-beside", "numbers/a"]);
     let mut snapshots = code_server::watch_prefix(&client, "numbers", number)?;
     let first = until(&mut snapshots, |_| true).await?;
     ensure_eq!(Arc::unwrap_or_clone(first.tree).into_iter().collect::<Vec<_>>(), [("numbers/a".to_owned(), 1)]);

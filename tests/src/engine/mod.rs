@@ -5,6 +5,7 @@ mod dumps;
 mod locks;
 mod recipes;
 mod slashes;
+mod text_prefixes;
 mod transactions;
 mod watches;
 
@@ -12,7 +13,16 @@ use kvdb_testsuite::Test;
 
 /// All tests of the engine, in the order of the contract.
 pub fn tests() -> impl Iterator<Item = &'static Test> {
-    [slashes::TESTS, transactions::TESTS, watches::TESTS, locks::TESTS, dumps::TESTS, calls::TESTS, recipes::TESTS]
-        .into_iter()
-        .flatten()
+    [
+        slashes::TESTS,
+        text_prefixes::TESTS,
+        transactions::TESTS,
+        watches::TESTS,
+        locks::TESTS,
+        dumps::TESTS,
+        calls::TESTS,
+        recipes::TESTS,
+    ]
+    .into_iter()
+    .flatten()
 }

@@ -59,7 +59,7 @@ pub(super) async fn wrappers(fixture: Fixture) -> Proof {
     let kv = fixture.open(Options::new()).await?;
     let clone = kv.clone();
     let log = fixture.path("audit.log");
-    let options: Options = [(LogPathOption, &log)].into_iter().collect();
+    let options: Options = [(LogPathOption, log.as_str()), (UsernameKey, "me")].into_iter().collect();
     let kv = add_wrapper(Wrapper_Log, &kv, &options)?;
     kv.put("logged", "secret", 0).await?;
     let lines = std::fs::read_to_string(&log)?;
@@ -69,6 +69,11 @@ pub(super) async fn wrappers(fixture: Fixture) -> Proof {
     let lock = kv.lock("job").await?;
     let kv = add_wrapper(Wrapper_NoQuorum, &kv, &Options::new())?;
     ensure_eq!(kv.wrappers(), [Wrapper_NoQuorum, Wrapper_Log], "log stays outermost");
+    let chain: Vec<_> = std::iter::successors(wrapped_kvdb(&kv), wrapped_kvdb).collect();
+    ensure_eq!(chain.iter().map(Portworx::wrappers).collect::<Vec<_>>(), [vec![Wrapper_NoQuorum], vec![]]);
+    expect_kind(chain[0].get("logged").await, &ErrNoQuorum)?;
+    ensure_eq!(chain[1].get("logged").await?.value, "secret");
+    drop(chain);
     for refused in [
         clone.get("logged").await.map(drop),
         clone.put("b", "2", 0).await.map(drop),
@@ -217,10 +222,10 @@ pub(super) async fn options(fixture: Fixture) -> Proof {
         (LogPathOption, "log_path"),
     ] {
         ensure_eq!(Options::new().set(theirs, "canary").get(ours), Some("canary"), "the option {theirs}");
-        // These stores have none of the options. The error names the option and the missing feature, but never the
-        // value.
-        let refused = new(fixture.name, "app", &fixture.machines(), Options::new().set(theirs, "canary"), None).await;
-        let Err(error) = refused else { return Err(Failure::new(format_args!("{theirs} is taken without effect"))) };
+        fixture.open(Options::new().set(theirs, "canary")).await?.close().await?;
+        // These stores have none of the options, and refuse them by our names. The error never shows the value.
+        let refused = new(fixture.name, "app", &fixture.machines(), Options::new().set(ours, "canary"), None).await;
+        let Err(error) = refused else { return Err(Failure::new(format_args!("{ours} is taken without effect"))) };
         ensure!(!format!("{error} {error:?}").contains("canary"), "{error} shows the value of {theirs}");
         ensure!(error.to_string().contains(ours), "{error} does not name {ours}");
     }

@@ -32,17 +32,14 @@ pub(super) async fn errors(_fixture: Fixture) -> Proof {
         (ErrorKind::NotFound, &["ErrNotFound"]),
         (ErrorKind::AlreadyExists, &["ErrExist"]),
         (ErrorKind::Serialization, &["ErrUnmarshal"]),
-        (ErrorKind::InvalidArgument, &["ErrIllegal", "ErrEmptyValue", "ErrUnknownPermission", "ErrIllegalSelect"]),
+        (ErrorKind::InvalidArgument, &["ErrIllegal", "ErrUnknownPermission"]),
         (ErrorKind::ValueMismatch, &["ErrValueMismatch"]),
         (ErrorKind::Modified, &["ErrModified"]),
         (ErrorKind::LeaseNotFound, &["ErrSetTTLFailed"]),
         (ErrorKind::TtlNotSupported { min, max }, &["ErrTTLNotSupported"]),
         (ErrorKind::Unsupported(Capabilities::TTL), &["ErrTTLNotSupported"]),
         (ErrorKind::InvalidLock, &["ErrInvalidLock"]),
-        (
-            ErrorKind::InvalidConfig,
-            &["ErrNoPassword", "ErrAuthNotSupported", "ErrNoCertificate", "ErrSnapWithInterfaceNotSupported"],
-        ),
+        (ErrorKind::InvalidConfig, &["ErrNoPassword", "ErrNoCertificate"]),
         (ErrorKind::MemberNotFound, &["ErrMemberDoesNotExist"]),
         (ErrorKind::Compacted { oldest: 7.into() }, &["ErrWatchRevisionCompacted"]),
         (ErrorKind::LockLost, &["ErrLockRefreshFailed"]),
@@ -66,6 +63,9 @@ pub(super) async fn errors(_fixture: Fixture) -> Proof {
         ensure_eq!(equal, expected, "names of {kind:?}");
         ensure!(names.iter().all(|(_, error, kind)| error == kind), "an error and its kind differ: {names:?}");
     }
+    let error = expect_kind(PermissionType::from_number(3), &ErrUnknownPermission)?;
+    ensure!(error == DetailedError::UnknownPermission, "{error} lacks its name");
+    ensure!(Error::invalid("") != DetailedError::UnknownPermission, "any argument is a permission");
     Ok(())
 }
 

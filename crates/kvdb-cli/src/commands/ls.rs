@@ -15,15 +15,19 @@ use crate::store::{Context, PlainLayout, USE_PLAIN_LAYOUT};
 #[command(after_help = "\
 Examples:
   kvdb ls                  all keys, each with a tab and its value
+  kvdb ls --prefix vol-    the keys that begin with `vol-`
   kvdb ls config --keys    only the keys
   kvdb ls config --long    also revision, version, size and lease
   kvdb ls config --json    one document per line
 
 A directory without keys is no error.")]
 pub(crate) struct Ls {
-    /// The directory [default: all keys]
+    /// The directory; with --prefix, the text [default: all keys]
     #[arg(default_value = "", hide_default_value = true, value_parser = key::parse)]
     directory: String,
+    /// List the keys that begin with the text, not those below a directory
+    #[arg(long)]
+    prefix: bool,
     /// Print only the keys
     #[arg(long, conflicts_with = "long")]
     keys: bool,
@@ -37,7 +41,7 @@ pub(crate) struct Ls {
 
 impl Run for Ls {
     fn subject(&self) -> Option<Subject> {
-        Some(Subject::Directory(self.directory.clone()))
+        (!self.prefix).then(|| Subject::Directory(self.directory.clone()))
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
@@ -47,7 +51,7 @@ impl Run for Ls {
                 let mut options = ListOptions::default();
                 options.keys_only = self.keys;
                 options.limit = self.limit;
-                let mut pages = kv.list_opts(Target::Tree(&self.directory), options).await?;
+                let mut pages = kv.list_opts(self.target(), options).await?;
                 if self.long && !out.is_json() {
                     out.line(&format!("{:>9} {:>7} {:>9} {:<16} KEY", "REVISION", "VERSION", "BYTES", "LEASE"))?;
                 }
@@ -57,7 +61,7 @@ impl Run for Ls {
                     count += page.count;
                     self.print(&page, out)?;
                 }
-                if count == 0 && plain.has_data(kv, Target::Tree(&self.directory)).await {
+                if count == 0 && plain.has_data(kv, self.target()).await {
                     note(USE_PLAIN_LAYOUT);
                 }
                 Ok(())
@@ -67,6 +71,10 @@ impl Run for Ls {
 }
 
 impl Ls {
+    fn target(&self) -> Target<'_> {
+        if self.prefix { Target::TextPrefix(&self.directory) } else { Target::Tree(&self.directory) }
+    }
+
     fn print(&self, page: &ListPage, out: Output) -> Result<(), Failure> {
         for name in &page.names {
             out.print(|| json!({ "key": key::shown(name) }), || out.key(name))?;

@@ -22,6 +22,7 @@ Examples:
   kvdb watch config/greeting
   kvdb watch --tree config --current     all keys, `synced`, then every change
   kvdb watch --tree config --after 12    every change since revision 12
+  kvdb watch --prefix vol-               the keys that begin with `vol-`
   kvdb watch --tree --exec 'echo $KVDB_EVENT $KVDB_KEY at $KVDB_REVISION'
 
 Runs until Ctrl-C. A line has the event (put, delete, expire), the key, the revision and the value, separated by tabs. \
@@ -37,12 +38,15 @@ KVDB_VALUE. The value is also on its stdin, because a variable cannot hold binar
 Only one process at a time can open a file store. While a watch runs on one, other commands fail, also those that --exec \
 runs.")]
 pub(crate) struct Watch {
-    /// The key; with --tree, the directory [default: all keys]
-    #[arg(required_unless_present = "tree", value_parser = key::parse)]
+    /// The key; with --tree, the directory; with --prefix, the text [default: all keys]
+    #[arg(required_unless_present_any = ["tree", "prefix"], value_parser = key::parse)]
     key: Option<String>,
     /// Watch all keys below the directory
     #[arg(long)]
     tree: bool,
+    /// Watch all keys that begin with the text
+    #[arg(long, conflicts_with = "tree")]
+    prefix: bool,
     /// Begin with the first change after this revision
     #[arg(long, value_name = "REVISION", value_parser = arguments::revision, conflicts_with = "current")]
     after: Option<u64>,
@@ -62,7 +66,7 @@ impl Run for Watch {
 
     fn subject(&self) -> Option<Subject> {
         let name = self.key.clone().unwrap_or_default();
-        Some(if self.tree { Subject::Directory(name) } else { Subject::Key(name) })
+        (!self.prefix).then_some(if self.tree { Subject::Directory(name) } else { Subject::Key(name) })
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
@@ -73,7 +77,13 @@ impl Run for Watch {
 impl Watch {
     async fn watch(&self, kv: &Handle, out: Output) -> Result<(), Failure> {
         let key = self.key.as_deref().unwrap_or_default();
-        let target = if self.tree { Target::Tree(key) } else { Target::Key(key) };
+        let target = if self.prefix {
+            Target::TextPrefix(key)
+        } else if self.tree {
+            Target::Tree(key)
+        } else {
+            Target::Key(key)
+        };
         let mut options = WatchOptions::default();
         options.start = match self.after {
             _ if self.current => WatchStart::Current,

@@ -88,3 +88,17 @@ fn a_watch_after_a_compacted_revision_is_an_error() {
     let ran = kvdb.run(&[store[0], store[1], "--json", "watch", "a", "--after", "2"]);
     assert_eq!((ran.code, &ran.error()["kind"]), (1, &json!("Compacted")), "{ran:?}");
 }
+
+#[test]
+fn with_prefix_ls_and_watch_take_a_text() {
+    let kvdb = Kvdb::new();
+    for key in ["vol-1", "volume"] {
+        kvdb.ok(&["put", key, "x"]);
+    }
+    assert_eq!(kvdb.ok(&["ls", "--prefix", "vol-", "--keys"]), "vol-1\n");
+    assert_eq!(kvdb.ok(&["ls", "vol-"]), "");
+    let mut watch = kvdb.start(&["watch", "--prefix", "vol-", "--current"]);
+    assert_eq!([watch.line(), watch.line()], ["put\tvol-1\t2\tx", "synced\t\t3"]);
+    watch.signal(Signal::INT);
+    assert_eq!(watch.end().code, 0);
+}

@@ -99,11 +99,12 @@ impl fmt::Debug for Snapshot {
 impl Core {
     pub(crate) async fn snapshot(self: &Arc<Self>, prefixes: &[&str], options: SnapshotOptions) -> Result<Snapshot> {
         self.ensure_open()?;
+        let target = if options.text_prefixes { Target::TextPrefix } else { Target::Tree };
         let mut ranges = prefixes
             .iter()
-            .map(|prefix| self.target_range(Target::Tree(prefix)).map_err(|error| error.with_key(*prefix)))
+            .map(|prefix| self.target_range(target(prefix)).map_err(|error| error.with_key(*prefix)))
             .collect::<Result<Vec<_>>>()?;
-        if options.with_keys {
+        if options.with_keys && !options.text_prefixes {
             for name in prefixes.iter().filter(|name| !name.is_empty() && !name.ends_with('/')) {
                 ranges.push(self.target_range(Target::Key(name))?);
             }

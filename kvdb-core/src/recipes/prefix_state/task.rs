@@ -22,7 +22,7 @@ struct Pending<K, V> {
     reached: Revision,
 }
 
-pub(super) async fn run<K, V, E, F>(kv: Handle, prefix: String, decode: F, common: Arc<Common<K, V>>)
+pub(super) async fn run<K, V, E, F>(kv: Handle, keys: Keys, decode: F, common: Arc<Common<K, V>>)
 where
     K: Ord + Clone + Send + Sync + 'static,
     V: Clone + Send + Sync + 'static,
@@ -30,7 +30,7 @@ where
     F: Fn(&KvPair) -> Result<(K, V), E> + Send + 'static,
 {
     let grouped = !kv.capabilities().contains(Capabilities::ORDERED_UPDATES);
-    let mut follow = Follow::new(&kv, Keys::Tree(prefix));
+    let mut follow = Follow::new(&kv, keys);
     let mut pending = Pending { fresh: Some(Records::default()), changes: Vec::new(), reached: Revision::ZERO };
     let error = loop {
         let step = match follow.next().now_or_never() {

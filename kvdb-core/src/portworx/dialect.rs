@@ -1,0 +1,63 @@
+//! What the option `compat=portworx` changes in lists and watches. The Go library differs from store to store.
+
+use std::borrow::Cow;
+
+use super::key::{covers, stored};
+use crate::options::Compat;
+use crate::{Info, Kvdb, Target};
+
+/// The rules of one handle.
+#[derive(Debug)]
+pub(super) struct Dialect(Info);
+
+impl Dialect {
+    pub(super) fn of<K: Kvdb + ?Sized>(kv: &K) -> Self {
+        Self(kv.info())
+    }
+
+    pub(super) fn is_go(&self) -> bool {
+        self.0.compat == Compat::Portworx
+    }
+
+    /// On ZooKeeper, a prefix of the Go library names a znode.
+    pub(super) fn has_text_prefixes(&self) -> bool {
+        self.is_go() && self.0.backend != "zookeeper"
+    }
+
+    /// Returns a prefix as it is stored. A text keeps its last slash also with `trim_slashes`, or it would cover more.
+    pub(super) fn prefix<'p, K: Kvdb + ?Sized>(&self, kv: &K, prefix: &'p str) -> Cow<'p, str> {
+        let mut name = stored(kv, prefix);
+        if self.has_text_prefixes() && prefix.ends_with('/') && !name.is_empty() && !name.ends_with('/') {
+            name.to_mut().push('/');
+        }
+        name
+    }
+
+    pub(super) fn target<'p>(&self, prefix: &'p str) -> Target<'p> {
+        if self.has_text_prefixes() { Target::TextPrefix(prefix) } else { Target::Tree(prefix) }
+    }
+
+    pub(super) fn covers(&self, prefix: &str, key: &str) -> bool {
+        if self.has_text_prefixes() { key.starts_with(prefix) } else { covers(prefix, key) }
+    }
+
+    /// Whether `Enumerate` leaves out a key. For etcd, see `isHidden` in
+    /// <https://github.com/portworx/kvdb/blob/049fe07ffef64f8442df40f2a94e759f39af65d4/etcd/v3/kv_etcd.go>.
+    pub(super) fn hides(&self, key: &str) -> bool {
+        self.is_go()
+            && match self.0.backend {
+                "zookeeper" => false,
+                "mem" | "redb" => key.contains("/_") || (key.starts_with('_') && !self.0.domain.is_empty()),
+                _ => key.rsplit('/').next().is_some_and(|last| last.starts_with('_')),
+            }
+    }
+
+    /// Returns the first argument of a watch's callback. On etcd and Consul, that of the Go library includes the domain.
+    pub(super) fn watched(&self, name: &str) -> String {
+        let domain = &self.0.domain;
+        if !self.is_go() || domain.is_empty() || !["etcdv3", "consul"].contains(&self.0.backend) {
+            return name.to_owned();
+        }
+        format!("{}/{name}", domain.strip_suffix('/').unwrap_or(domain))
+    }
+}
