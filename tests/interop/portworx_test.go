@@ -92,7 +92,7 @@ func TestRollingUpgradeFromPortworx(t *testing.T) {
 		w.until(t, 1)
 	}
 	taken := 0
-	for _, options := range []string{"/app?lock_layout=portworx", "/app"} {
+	for _, options := range []string{"/app?compat=portworx", "/app"} {
 		for n := range running {
 			w := work(fmt.Sprintf("kvdb node %d with %s", n+1, options), pause, func() error { return kvdbTurn(options, name) })
 			taken += running[n].leave(t)
