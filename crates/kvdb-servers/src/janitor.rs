@@ -5,6 +5,7 @@
 
 use crate::wait::lock;
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use tempfile::TempDir;
@@ -19,6 +20,11 @@ const SCRIPT: &str = "trap '' HUP INT TERM; while IFS= read -r dir; do set -- \"
 /// `KVDB_SERVERS_DATA` if that variable is set.
 pub(crate) fn directory(prefix: &str) -> io::Result<TempDir> {
     let parent = std::env::var_os("KVDB_SERVERS_DATA").map_or_else(std::env::temp_dir, Into::into);
+    directory_in(&parent, prefix)
+}
+
+/// Like [`directory`], in this parent.
+pub(crate) fn directory_in(parent: &Path, prefix: &str) -> io::Result<TempDir> {
     let dir = tempfile::Builder::new().prefix(prefix).tempdir_in(parent)?;
     let mut helper = lock(&HELPER);
     if helper.is_none() {

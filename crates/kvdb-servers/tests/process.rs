@@ -4,8 +4,10 @@
 
 use kvdb_servers::{Etcd, EtcdSetup, Process, ports};
 use std::collections::HashSet;
+use std::fs::Permissions;
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::thread;
@@ -139,4 +141,21 @@ fn the_binary_has_help_and_names_what_is_missing() {
         let wanted = format!("run crates/kvdb-servers/fetch.sh {what}");
         assert!(text(&missing).contains(&wanted), "{}", text(&missing));
     }
+}
+
+/// Root runs PostgreSQL as another user, who cannot enter such a home.
+#[test]
+fn postgres_starts_from_a_home_that_only_its_owner_can_enter() {
+    let home = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir().unwrap();
+    let servers = std::env::var("KVDB_SERVERS_DIR").unwrap_or_else(|_| "../../target/servers".to_owned());
+    assert!(
+        Command::new("cp").args(["-a", &format!("{servers}/postgres")]).arg(home.path()).status().unwrap().success()
+    );
+    let mut command = binary(&std::env::temp_dir());
+    let mut child = command.arg("postgres").env("KVDB_SERVERS_DIR", home.path()).current_dir(&home).spawn().unwrap();
+    let uri = first_line(&mut child);
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(uri.starts_with("postgres://"), "{uri}");
+    assert_eq!(home.path().metadata().unwrap().permissions().mode() & 0o777, 0o700);
 }

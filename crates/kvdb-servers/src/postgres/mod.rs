@@ -1,6 +1,7 @@
 //! PostgreSQL: one server, or one with replicas; and the pooler pgbouncer.
 
 mod setup;
+mod user;
 
 pub use setup::PostgresSetup;
 
@@ -16,14 +17,12 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::ops::Deref;
-use std::os::unix::fs::{PermissionsExt, chown};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use tempfile::TempDir;
-
-/// The user and the group `nobody`. PostgreSQL refuses to run as root, and then runs as this one.
-const NOBODY: u32 = 65534;
+use user::{as_user, own};
 
 /// A running PostgreSQL server, with its replicas.
 #[derive(Debug)]
@@ -128,7 +127,7 @@ impl Cluster {
             users.display()
         );
         fs::write(&config, text)?;
-        let (program, arguments) = as_user(binary::find("pgbouncer", "pgbouncer")?, [config.display().to_string()]);
+        let (program, arguments) = as_user("pgbouncer", "pgbouncer", [config.display().to_string()])?;
         let process = Process::spawn(&program, arguments, &dir.path().join("log"))?;
         let ready = wait::until(READY, || {
             Ok((process.listens_on(port) && accepts_logins(port, Postgres::OWNER.0)).then_some(()))
@@ -189,7 +188,7 @@ fn member(setup: &PostgresSetup, name: String, data: &Path, certs: Option<&Certs
     }
     config.extend(setup.config.iter().cloned());
     configure(data, &config)?;
-    let (binary, args) = as_user(binary::find("postgres", "postgres")?, ["-D".to_owned(), data.display().to_string()]);
+    let (binary, args) = as_user("postgres", "postgres", ["-D".to_owned(), data.display().to_string()])?;
     let (client_proxy, shown) = setup.common.client_port(port)?;
     Ok(Member {
         log: data.with_extension("log"),
@@ -252,30 +251,9 @@ fn configure(data: &Path, lines: &[String]) -> io::Result<()> {
     writeln!(file, "{}", lines.join("\n"))
 }
 
-fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
-/// Gives a file to the user that the server runs as.
-fn own(path: &Path) -> io::Result<()> {
-    if is_root() { chown(path, Some(NOBODY), Some(NOBODY)) } else { Ok(()) }
-}
-
-/// A command for the user that the server runs as. Changing the user clears the signal for the parent's death, so it is set
-/// again.
-fn as_user(binary: PathBuf, arguments: impl IntoIterator<Item = String>) -> (PathBuf, Vec<String>) {
-    if !is_root() {
-        return (binary, arguments.into_iter().collect());
-    }
-    let user = [format!("--reuid={NOBODY}"), format!("--regid={NOBODY}")];
-    let rest = ["--clear-groups", "--pdeathsig", "KILL", "--"].map(str::to_owned);
-    let command = user.into_iter().chain(rest).chain([binary.display().to_string()]).chain(arguments);
-    (PathBuf::from("setpriv"), command.collect())
-}
-
 /// Runs a tool of the server to its end.
 fn run(tool: &str, arguments: impl IntoIterator<Item = String>) -> io::Result<String> {
-    let (program, arguments) = as_user(binary::find("postgres", tool)?, arguments);
+    let (program, arguments) = as_user("postgres", tool, arguments)?;
     let mut command = Command::new(program);
     command.args(arguments).current_dir("/").stdin(Stdio::null()).env("PGPASSWORD", Postgres::OWNER.1);
     let output = command.output()?;
