@@ -11,9 +11,9 @@ const PROBE: &str = "syntax = \"proto3\";\nimport \"google/protobuf/descriptor.p
 
 const WAYS_OUT: &str = "\
 The etcd backend is built with protoc, the protocol compiler, and the files it comes with. Do one of these:
-  - in a clone of kvdb, without installing anything:
-        crates/kvdb-servers/fetch.sh protoc
-        export PROTOC=\"$PWD/target/servers/bin/protoc\"
+  - with cargo alone, a compiler that takes its place:
+        cargo install protox --locked --features bin
+        export PROTOC=protox
   - on Debian or Ubuntu, both packages:
         apt-get install protobuf-compiler libprotobuf-dev
   - or build without the cargo feature `etcd`.";
