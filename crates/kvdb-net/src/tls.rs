@@ -86,10 +86,14 @@ impl<'a> TlsOptions<'a> {
             (None, None) => None,
             (Some(certificate), Some(key)) => Some((certificate, key)),
             (Some(_), None) => {
-                return Err(invalid("`cert_file` needs its private key: set `cert_key_file`").with_detail(NoCertificate));
+                return Err(
+                    invalid("`cert_file` needs its private key: set `cert_key_file`").with_detail(NoCertificate)
+                );
             }
             (None, Some(_)) => {
-                return Err(invalid("`cert_key_file` needs its certificate: set `cert_file`").with_detail(NoCertificate));
+                return Err(
+                    invalid("`cert_key_file` needs its certificate: set `cert_file`").with_detail(NoCertificate)
+                );
             }
         };
         let provider = provider()?;
