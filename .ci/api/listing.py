@@ -5,18 +5,25 @@ required items of a trait. Items are listed by their public paths, also through 
 signatures name a type without its module, so that code may move.
 """
 
+from __future__ import annotations
+
 import json
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any, TypeAlias
+
+Json: TypeAlias = Any
 
 # Stable Rust cannot name the first four. The others come and go with every private `dyn` field.
 UNPROMISED = {"Freeze", "StructuralPartialEq", "UnsafeUnpin", "TrivialClone", "UnwindSafe", "RefUnwindSafe"}
 
 
-def tagged(value):
+def tagged(value: Json) -> tuple[str, Json]:
     """Splits an enum of the JSON into its variant and its content."""
     return (value, None) if isinstance(value, str) else next(iter(value.items()))
 
 
-def enclosed(before, parts, after="", between=", "):
+def enclosed(before: str, parts: Iterable[str], after: str = "", between: str = ", ") -> str:
     text = between.join(parts)
     return before + text + after if text else ""
 
@@ -24,7 +31,7 @@ def enclosed(before, parts, after="", between=", "):
 class Crate:
     """The JSON of one crate. `workspace` has all crates by name."""
 
-    def __init__(self, file, workspace):
+    def __init__(self, file: Path, workspace: dict[str, Crate]) -> None:
         doc = json.loads(file.read_bytes())
         self.index = {int(id): item for id, item in doc["index"].items()}
         self.paths = {int(id): (item["kind"], *item["path"]) for id, item in doc["paths"].items()}
@@ -32,7 +39,7 @@ class Crate:
         self.root = self.index[doc["root"]]
         self.workspace = workspace
 
-    def path(self, path):
+    def path(self, path: Json) -> str:
         name = self.paths.get(path["id"], path["path"].split("::"))[-1]
         if not path["args"]:
             return name
@@ -42,16 +49,16 @@ class Crate:
         constraints = [f"{each['name']} = {self.type(each['binding'])}" for each in args["constraints"]]
         return name + enclosed("<", [*map(self.type, args["args"]), *constraints], ">")
 
-    def call(self, inputs, output):
+    def call(self, inputs: list[Json], output: Json) -> str:
         return f"({', '.join(map(self.type, inputs))})" + (f" -> {self.type(output)}" if output else "")
 
-    def signature(self, sig):
+    def signature(self, sig: Json) -> str:
         return self.call([type for _, type in sig["inputs"]], sig["output"])
 
-    def bounds(self, bounds, before=": "):
+    def bounds(self, bounds: list[Json], before: str = ": ") -> str:
         return enclosed(before, sorted(map(self.type, bounds)), between=" + ")
 
-    def type(self, value):
+    def type(self, value: Json) -> str:
         """Spells a type, a bound or a generic argument."""
         kind, it = tagged(value)
         match kind:
@@ -91,7 +98,7 @@ class Crate:
                 return it["lifetime"] + enclosed(": ", it["outlives"], between=" + ")
         raise SystemExit(f"{__file__} cannot spell {value}: add a case for it")
 
-    def generics(self, generics):
+    def generics(self, generics: Json) -> str:
         """Spells the parameters and the `where` clause as one list."""
         parts = []
         for param in generics["params"]:
@@ -100,17 +107,18 @@ class Crate:
                 parts.append(param["name"] + self.bounds(it.get("bounds", [])) + " = _" * bool(it.get("default")))
         return enclosed("<", parts + sorted(map(self.type, generics["where_predicates"])), ">")
 
-    def resolve(self, id):
+    def resolve(self, id: int) -> tuple[Crate, Json]:
         """Finds the crate and the item that a `use` names; no item if it is from outside of the workspace."""
         if id in self.index:
             return self, self.index[id]
         path = self.paths.get(id)
-        crate = path and self.workspace.get(path[1])
-        return crate, crate and crate.index.get(crate.ids.get(path))
+        if path and (crate := self.workspace.get(path[1])) and path in crate.ids:
+            return crate, crate.index[crate.ids[path]]
+        return self, None
 
-    def exports(self, module):
+    def exports(self, module: Json) -> Iterator[tuple[str, Crate, Json]]:
         """Yields the name, the crate and the item of everything in a module."""
-        for item in map(self.index.get, module["items"]):
+        for item in (self.index[id] for id in module["items"]):
             kind, it = tagged(item["inner"])
             if kind != "use":
                 yield item["name"], self, item
@@ -121,18 +129,18 @@ class Crate:
             elif target and "module" in target["inner"]:
                 yield from crate.exports(target["inner"]["module"])
             else:
-                yield f"{it['name']}::*", None, None
+                yield f"{it['name']}::*", self, None
 
-    def members(self, path, ids):
+    def members(self, path: str, ids: list[int]) -> Iterator[str]:
         for item in filter(None, map(self.index.get, ids)):
             yield from self.lines(f"{path}::{item['name']}", item)
 
-    def shape(self, path, item, form, ids, has_private):
+    def shape(self, path: str, item: Json, form: str, ids: list[int], has_private: bool) -> Iterator[str]:
         yield from self.members(path, ids)
         if not has_private and "non_exhaustive" not in item["attrs"]:
             yield f"{path} is exhaustive: {form}({', '.join(sorted(self.index[id]['name'] for id in ids))})"
 
-    def implementation(self, path, it):
+    def implementation(self, path: str, it: Json) -> Iterator[str]:
         if it["blanket_impl"] or it["is_negative"]:
             return
         generics, target = self.generics(it["generics"]), self.type(it["for"])
@@ -144,7 +152,7 @@ class Crate:
             types = sorted(f"{item['name']} = {self.type(item['inner']['assoc_type']['type'])}" for item in items)
             yield f"{path} impl{'' if it['is_synthetic'] else generics} {trait} for {target}{enclosed(' with ', types)}"
 
-    def lines(self, path, item):
+    def lines(self, path: str, item: Json) -> Iterator[str]:
         """Yields the lines of an item and of everything in it."""
         kind, it = tagged(item["inner"])
         generics = self.generics(it["generics"]) if isinstance(it, dict) and "generics" in it else ""
@@ -184,6 +192,6 @@ class Crate:
                 yield from self.implementation(path, each["inner"]["impl"])
 
 
-def is_required(item):
+def is_required(item: Json) -> bool:
     kind, it = tagged(item["inner"])
     return not it[{"function": "has_body", "assoc_const": "value", "assoc_type": "type"}[kind]]
