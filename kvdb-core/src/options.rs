@@ -42,8 +42,12 @@ const ALIASES: &[(&str, &str)] = &[
 /// Options with credentials. A store without users refuses them as `Unsupported`.
 const CREDENTIALS: &[&str] = &["username", "password", "password_file", "acl_token", "acl_token_file"];
 
-/// Options with values that are never shown.
-const SECRETS: &[&str] = &["password", "acl_token"];
+/// Returns whether the value of an option is a secret: its name ends with `password` or `token`, in any case.
+#[must_use]
+pub fn is_secret(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.ends_with("password") || name.ends_with("token")
+}
 
 /// Options of every store.
 const COMMON: &[&str] =
@@ -317,9 +321,9 @@ impl Options {
 impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map()
-            .entries(self.map.iter().map(|(name, value)| {
-                (name, if SECRETS.contains(&name.as_str()) { "(hidden)" } else { value.as_str() })
-            }))
+            .entries(
+                self.map.iter().map(|(name, value)| (name, if is_secret(name) { "(hidden)" } else { value.as_str() })),
+            )
             .finish()
     }
 }

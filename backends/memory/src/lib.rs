@@ -2,8 +2,10 @@
 
 mod backend;
 mod config;
+mod conventions;
 mod store;
 
 pub use backend::{FACTORY, MemoryBackend};
 pub use config::MemoryConfig;
+pub use conventions::CONVENTIONS;
 pub use kvdb_mvcc::{Clock, ManualClock, SystemClock};

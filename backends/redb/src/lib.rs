@@ -3,6 +3,7 @@
 mod backend;
 mod backup;
 mod config;
+mod conventions;
 mod disk_space;
 mod error;
 mod file;
@@ -19,5 +20,6 @@ mod writer;
 
 pub use backend::{FACTORY, RedbBackend};
 pub use config::{Durability, RedbConfig};
+pub use conventions::CONVENTIONS;
 pub use journal::Storage;
 pub use kvdb_mvcc::{Clock, ManualClock, SystemClock};

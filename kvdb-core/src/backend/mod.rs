@@ -3,6 +3,7 @@
 
 mod backoff;
 mod check;
+mod conventions;
 mod gate;
 mod known;
 mod observed;

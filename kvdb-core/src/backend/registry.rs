@@ -5,6 +5,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, RwLock};
 
+pub use super::conventions::{Conventions, Environment, ReadEnvironment, UriPath};
 use crate::{Backend, Capabilities, Error, ErrorKind, Limits, Options, Result};
 
 /// The future of a [`BackendFactory`].

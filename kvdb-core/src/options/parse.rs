@@ -137,7 +137,7 @@ macro_rules! parsed {
 
 impl Text<'_> {
     fn shown(&self) -> String {
-        if super::SECRETS.contains(&self.name) { "(hidden)".to_owned() } else { self.text.escape_debug().to_string() }
+        if super::is_secret(self.name) { "(hidden)".to_owned() } else { self.text.escape_debug().to_string() }
     }
 }
 
