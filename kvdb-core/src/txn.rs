@@ -45,7 +45,7 @@
 
 use bytes::Bytes;
 
-pub use crate::types::Comparison;
+pub use crate::types::{Comparison, Span};
 use crate::{Compare, IntoValue, LeaseId, Revision, TxnOp};
 
 /// The first half of a condition. Complete it with a comparison: `value("a").eq("1")`.
@@ -157,4 +157,24 @@ pub fn delete(key: impl Into<String>) -> TxnOp {
 #[must_use]
 pub fn get(key: impl Into<String>) -> TxnOp {
     TxnOp::Get { key: key.into() }
+}
+
+/// Reads all keys of a span (NATIVE_TXN).
+#[must_use]
+pub const fn list(span: Span) -> TxnOp {
+    TxnOp::List(span)
+}
+
+/// Deletes all keys of a span (NATIVE_TXN).
+///
+/// ```
+/// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+/// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+/// let old = txn::Span::TextPrefix("config/v1/".to_owned());
+/// kv.txn().then(txn::delete_all(old)).then(txn::put("config/current", "v2")).await?.or_err()?;
+/// # Ok(()) }
+/// ```
+#[must_use]
+pub const fn delete_all(span: Span) -> TxnOp {
+    TxnOp::DeleteAll(span)
 }

@@ -174,7 +174,7 @@ impl Kvdb for Snapshot {
     }
 
     async fn txn_opts(&self, txn: Txn, options: CallOptions) -> Result<TxnReply> {
-        let writes = txn.then.iter().chain(&txn.otherwise).any(|op| !matches!(op, TxnOp::Get { .. }));
+        let writes = txn.then.iter().chain(&txn.otherwise).any(TxnOp::writes);
         if writes {
             return self.refuse(Operation::Txn, "");
         }

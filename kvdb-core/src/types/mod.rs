@@ -47,6 +47,6 @@ pub use revision::Revision;
 pub use secret::Secret;
 pub(crate) use slashes::Slashes;
 pub use target::Target;
-pub use txn::{Compare, Comparison, Note, Txn, TxnOp, TxnReply, TxnResult};
+pub use txn::{Compare, Comparison, Note, Span, Txn, TxnOp, TxnReply, TxnResult};
 pub use value::IntoValue;
 pub use watch::{Change, Changes, Event, Feed, OnGap, WatchSpec};

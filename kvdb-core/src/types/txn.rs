@@ -1,10 +1,11 @@
 //! Transactions as apps write them (contract 4.1).
 
+use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Fence, Key, KvPair, LeaseId, Revision};
+use super::{Fence, Key, KvPair, LeaseId, Revision, Target};
 use crate::{Error, ErrorKind, Operation, Result};
 
 /// How two things are compared. Values are compared by their bytes.
@@ -91,15 +92,48 @@ pub enum TxnOp {
         /// The key.
         key: String,
     },
+    /// Reads all keys of a span in one reply (NATIVE_TXN).
+    List(Span),
+    /// Deletes all keys of a span (NATIVE_TXN). The branch must not write one of them, too.
+    DeleteAll(Span),
+}
+
+/// Several keys in a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Span {
+    /// All keys that begin with this text. End it with a slash for a directory.
+    TextPrefix(String),
+    /// All keys from the first one up to the second one, which is not included. `None` means up to the end of the domain.
+    Range(String, Option<String>),
+}
+
+impl Span {
+    pub(crate) fn target(&self) -> Target<'_> {
+        match self {
+            Self::TextPrefix(text) => Target::TextPrefix(text),
+            Self::Range(start, end) => {
+                Target::Range(Bound::Included(start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
+            }
+        }
+    }
 }
 
 impl TxnOp {
-    /// Returns the key of the operation.
+    /// Returns the key of the operation, or the start of its span.
     #[must_use]
     pub fn key(&self) -> &str {
         match self {
             Self::Put { key, .. } | Self::Delete { key } | Self::Get { key } => key,
+            Self::List(span) | Self::DeleteAll(span) => {
+                let (Span::TextPrefix(start) | Span::Range(start, _)) = span;
+                start
+            }
         }
+    }
+
+    pub(crate) const fn writes(&self) -> bool {
+        !matches!(self, Self::Get { .. } | Self::List(_))
     }
 
     /// Deletes the key of a put after this time. Has no effect on other operations.
@@ -203,6 +237,10 @@ pub enum TxnResult {
     Deleted(Option<KvPair>),
     /// The pair, if the key exists.
     Get(Option<KvPair>),
+    /// The pairs of a span, sorted by key.
+    List(Vec<KvPair>),
+    /// The number of keys that were deleted in a span.
+    DeletedAll(u64),
 }
 
 impl TxnResult {
@@ -211,7 +249,7 @@ impl TxnResult {
     pub const fn pair(&self) -> Option<&KvPair> {
         match self {
             Self::Put(pair) | Self::Deleted(Some(pair)) | Self::Get(Some(pair)) => Some(pair),
-            Self::Deleted(None) | Self::Get(None) => None,
+            Self::Deleted(None) | Self::Get(None) | Self::List(_) | Self::DeletedAll(_) => None,
         }
     }
 }

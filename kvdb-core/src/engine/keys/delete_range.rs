@@ -33,29 +33,10 @@ impl Core {
 
     async fn delete_ranges(self: &Arc<Self>, range: KeyRange, options: &DeleteOptions) -> Result<Deleted> {
         let mut ranges = vec![range.clone()];
-        let mut last_reserved: Option<Vec<u8>> = None;
         let scan = Scan { keys_only: true, ..Scan::default() };
         let mut pages = self.raw_pages(&range, &scan, self.deadline(options.timeout));
         while let Some(page) = pages.next().await.transpose()? {
-            for key in &page.names {
-                let Some(reserved) = self.domain.hiding_directory(key) else {
-                    if self.domain.relative(key).is_none()
-                        && let Some(last) = ranges.pop()
-                    {
-                        // Users do not see it although no reserved directory contains it: this single key stays.
-                        let sides = [last.beyond(key.clone(), true), last.beyond(key.clone(), false)];
-                        ranges.extend(sides.into_iter().filter(|side| !side.is_empty()));
-                    }
-                    continue;
-                };
-                if last_reserved.as_deref() != Some(reserved) {
-                    // Names are sorted, so the reserved directory lies in the last range.
-                    if let Some(last) = ranges.pop() {
-                        ranges.extend(last.without_prefix(reserved));
-                    }
-                    last_reserved = Some(reserved.to_vec());
-                }
-            }
+            self.cut_out_hidden(&mut ranges, &page.names);
         }
         // Each operation deletes what lies between two reserved directories.
         let guards = usize::from(options.fence.is_some());
@@ -69,6 +50,22 @@ impl Core {
             total.revision = page.revision;
             if ranges.peek().is_none() {
                 return Ok(total);
+            }
+        }
+    }
+
+    /// Removes the keys that users do not see from the last of `ranges`. `names` are its next keys, in order.
+    pub(super) fn cut_out_hidden(&self, ranges: &mut Vec<KeyRange>, names: &[Key]) {
+        for key in names.iter().filter(|key| self.domain.relative(key).is_none()) {
+            // The key is gone from the last range if its directory was cut out before.
+            let Some(last) = ranges.pop_if(|last| last.contains(key.as_bytes())) else { continue };
+            match self.domain.hiding_directory(key) {
+                Some(reserved) => ranges.extend(last.without_prefix(reserved)),
+                // No reserved directory contains it: this single key stays.
+                None => {
+                    let sides = [last.beyond(key.clone(), true), last.beyond(key.clone(), false)];
+                    ranges.extend(sides.into_iter().filter(|side| !side.is_empty()));
+                }
             }
         }
     }

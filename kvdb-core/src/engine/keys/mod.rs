@@ -9,6 +9,7 @@ mod read;
 mod settle;
 mod txn;
 mod txn_emulated;
+mod txn_spans;
 mod write;
 
 pub(crate) use at_once::{GetCall, PutCall};

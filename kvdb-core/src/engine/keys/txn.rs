@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::native::{compare_bytes, equal};
 use super::read::action_of;
+use super::txn_spans::{check_deleted_spans, count_deleted};
 use super::write::{fence_holds, mismatched_reply};
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
@@ -88,10 +89,14 @@ impl Core {
         let mut lowered = Vec::with_capacity(branch.len());
         for op in branch {
             let name = op.key().to_owned();
+            if let TxnOp::List(span) | TxnOp::DeleteAll(span) = &op {
+                lowered.push(self.lower_span(span, op.writes()).map_err(|error| error.with_key(name))?);
+                continue;
+            }
             let key = self.domain.key(&name).map_err(|error| error.with_key(&name))?;
             self.check_key_size(&key).map_err(|error| error.with_key(&name))?;
             bytes += key.len();
-            if !matches!(op, TxnOp::Get { .. }) && !written.insert(key.clone()) {
+            if op.writes() && !written.insert(key.clone()) {
                 return Err(Error::invalid("a transaction's branch writes a key only once").with_key(name));
             }
             lowered.push(match op {
@@ -107,8 +112,10 @@ impl Core {
                 }
                 TxnOp::Delete { .. } => NativeOp::Write(Op::Delete { key, previous: true }),
                 TxnOp::Get { .. } => NativeOp::Get { key },
+                TxnOp::List(_) | TxnOp::DeleteAll(_) => return Err(mismatched_reply()),
             });
         }
+        check_deleted_spans(&lowered, &written)?;
         if let Some(Note { key, value }) = note {
             bytes += key.len() + value.len();
             lowered.push(NativeOp::Write(Op::Put { key, value, lease: None, previous: false }));
@@ -141,10 +148,11 @@ impl Core {
     /// `LockLost` if it is not; then neither branch ran.
     pub(crate) async fn run_txn(
         &self,
-        txn: NativeTxn,
+        mut txn: NativeTxn,
         fence: Option<&Fence>,
         deadline: &mut Deadline,
     ) -> Result<TxnReply> {
+        self.spare_hidden_keys(&mut txn, deadline).await?;
         let reply = match fence {
             _ if !self.has(Capabilities::NATIVE_TXN) => self.emulate(&txn, fence, deadline).await?,
             None => self.run_natively(&txn, deadline).await?,
@@ -200,6 +208,11 @@ impl Core {
             (_, NativeResult::Get(entry)) => {
                 Ok(TxnResult::Get(entry.and_then(|entry| self.pair(entry, KvAction::Get, revision))))
             }
+            (_, NativeResult::List(page)) => {
+                let pairs = page.entries.into_iter().filter_map(|entry| self.pair(entry, KvAction::Get, revision));
+                Ok(TxnResult::List(pairs.collect()))
+            }
+            (_, NativeResult::Txn(parts)) => count_deleted(&parts).map(TxnResult::DeletedAll),
             _ => Err(mismatched_reply()),
         });
         Ok(TxnReply { succeeded: reply.succeeded, revision, results: results.collect::<Result<_>>()? })

@@ -2,6 +2,7 @@
 
 mod emulated;
 mod fence;
+mod spans;
 mod transact;
 mod tx;
 
@@ -30,6 +31,9 @@ kvdb_testsuite::tests! {
     "4.7 a closure may end its transaction itself" => transact::ends_itself;
     "4.9 a transaction under the fence of a lost lock is LockLost, and nothing runs", needs(LEASES) => fence::refuses;
     "4.9 without NATIVE_TXN a transaction under the fence of a lost lock is LockLost", needs(LEASES), lacks(NATIVE_TXN) => fence::refuses;
+    "4.10 a transaction reads and deletes prefixes and ranges", needs(NATIVE_TXN) => spans::read_and_deleted;
+    "4.10 a deleted prefix keeps the locks in it", needs(NATIVE_TXN|LEASES) => spans::spare_locks;
+    "4.10 without NATIVE_TXN a prefix in a transaction is Unsupported", lacks(NATIVE_TXN) => spans::unsupported;
     "8.6 the fence of a lock decides a transaction", needs(LEASES) => fence::decides;
     "8.6 without NATIVE_TXN the fence of a lock decides a transaction", needs(LEASES), lacks(NATIVE_TXN) => fence::decides;
 }
