@@ -15,7 +15,7 @@ use kvdb_net::{Call, future_revision};
 use tokio::sync::watch as signal;
 
 use crate::client::Client;
-use crate::config::{EtcdConfig, limits};
+use crate::config::EtcdConfig;
 use crate::convert::number;
 use crate::error::error;
 use crate::lease::{self, Leases};
@@ -48,7 +48,7 @@ pub static FACTORY: BackendFactory = BackendFactory {
     api: "etcdv3",
     package: concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION")),
     capabilities: CAPABILITIES,
-    limits: || limits(1),
+    limits: || EtcdConfig::default().limits(),
     connect: |endpoints, options| Box::pin(connect(endpoints, options)),
     version: |endpoint, options| Box::pin(admin::version(endpoint, options)),
 };
@@ -77,6 +77,7 @@ pub(crate) struct Shared {
     client: RwLock<Option<Arc<Client>>>,
     closed: signal::Sender<bool>,
     leases: Leases,
+    limits: Limits,
     pub(crate) broken: watch::Broken,
     interval: Duration,
 }
@@ -118,6 +119,7 @@ impl EtcdBackend {
             client: RwLock::new(Some(Arc::new(client))),
             closed: signal::Sender::new(false),
             leases: Leases::default(),
+            limits: config.limits(),
             broken: watch::Broken::default(),
             interval: config.watch_progress_interval.min(INTERVAL_MAX),
         };
@@ -132,7 +134,7 @@ impl Backend for EtcdBackend {
     }
 
     fn limits(&self) -> Limits {
-        limits(self.shared.leases.shortest())
+        Limits { ttl_min: Duration::from_secs(self.shared.leases.shortest()), ..self.shared.limits.clone() }
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {

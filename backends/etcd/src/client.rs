@@ -140,6 +140,7 @@ impl std::fmt::Debug for Client {
 impl Access {
     fn new(endpoints: &[String], config: &EtcdConfig) -> Result<(Self, Vec<Endpoint>)> {
         config.check_durations()?;
+        config.check_sizes()?;
         let tls = uses_tls(endpoints, config.transport_scheme.as_deref(), config.tls_option())?;
         let parsed = parse_endpoints(endpoints, tls, PORT)?;
         let connector = Connector {

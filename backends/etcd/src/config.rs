@@ -50,6 +50,10 @@ pub struct EtcdConfig {
     /// How often a quiet watch requests its progress. Default 5 s.
     #[serde(with = "duration")]
     pub watch_progress_interval: Duration,
+    /// The servers' `--max-request-bytes`, from which the limits of values and transactions follow. Default 1.5 MiB.
+    pub max_request_bytes: usize,
+    /// The servers' `--max-txn-ops`. Each operation reserves 64 bytes of a request. Default 128.
+    pub max_txn_ops: usize,
     /// The option `timeout`, which every store has. It limits authenticating and asking for the version.
     #[serde(skip)]
     pub(crate) timeout: Duration,
@@ -76,6 +80,8 @@ impl Default for EtcdConfig {
             keep_alive_time: Duration::from_secs(6),
             keep_alive_timeout: Duration::from_secs(2),
             watch_progress_interval: Duration::from_secs(5),
+            max_request_bytes: REQUEST_BYTES,
+            max_txn_ops: BATCH_OPS,
             timeout: Duration::from_secs(10),
             password_file: None,
         }
@@ -141,13 +147,53 @@ impl EtcdConfig {
             false => Ok(()),
         })
     }
+
+    /// Returns the store's limits, with the shortest TTL that etcd accepts.
+    pub(crate) fn limits(&self) -> Limits {
+        let batch_bytes = self.max_request_bytes.saturating_sub(self.overhead_bytes());
+        Limits {
+            key_bytes: KEY_BYTES,
+            value_bytes: batch_bytes.saturating_sub(KEY_BYTES),
+            batch_ops: self.max_txn_ops,
+            batch_bytes,
+            leases_per_batch: self.max_txn_ops,
+            ttl_known: true,
+            ttl_min: Duration::from_secs(1),
+            ttl_max: Some(Duration::from_secs(TTL_MAX)),
+            ttl_granularity: Duration::from_secs(1),
+            ttl_slack: TTL_SLACK,
+        }
+    }
+
+    /// The bytes of a request besides its keys and values.
+    fn overhead_bytes(&self) -> usize {
+        self.max_txn_ops.saturating_mul(OP_BYTES).saturating_add(HEAD_BYTES)
+    }
+
+    /// Refuses sizes that leave no room for the longest key with a value, or for the writes of a lock.
+    ///
+    /// # Errors
+    /// `InvalidConfig` naming the option.
+    pub(crate) fn check_sizes(&self) -> Result<()> {
+        let (ops, least) = (self.max_txn_ops, self.overhead_bytes().saturating_add(2 * KEY_BYTES));
+        if !(16..=1 << 20).contains(&ops) {
+            return Err(invalid("`max_txn_ops` is from 16 to 1048576"));
+        }
+        if !(least..=1 << 30).contains(&self.max_request_bytes) {
+            return Err(invalid(format!(
+                "`max_request_bytes` is from {least} to 1073741824 if `max_txn_ops` is {ops}"
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// The most bytes of a request, as encoded in etcd's log: its `--max-request-bytes`, 1.5 MiB unless set.
 const REQUEST_BYTES: usize = 1536 << 10;
-/// The bytes of a request besides its keys and values: at most about 50 for each of its [`BATCH_OPS`] ops, and the
-/// user's name.
-const OVERHEAD_BYTES: usize = 16 << 10;
+/// The bytes of an op besides its key and value: at most about 50.
+const OP_BYTES: usize = 64;
+/// The bytes of a request besides its ops, such as the user's name.
+const HEAD_BYTES: usize = 8 << 10;
 /// The most bytes of a key. etcd has no limit for keys alone. With this one, the longest key and the longest value fit
 /// in one request.
 const KEY_BYTES: usize = 64 << 10;
@@ -158,20 +204,3 @@ const TTL_MAX: u64 = 9_000_000_000;
 /// The leader looks for expired leases every 500 ms. No lease ends during an election, which takes one to two election
 /// timeouts (1 s by default). A new leader restarts the time of every lease.
 const TTL_SLACK: Duration = Duration::from_secs(3);
-
-/// Returns the store's limits. `ttl_min` is the shortest TTL that it is known to grant, in seconds.
-pub(crate) const fn limits(ttl_min: u64) -> Limits {
-    let batch_bytes = REQUEST_BYTES - OVERHEAD_BYTES;
-    Limits {
-        key_bytes: KEY_BYTES,
-        value_bytes: batch_bytes - KEY_BYTES,
-        batch_ops: BATCH_OPS,
-        batch_bytes,
-        leases_per_batch: BATCH_OPS,
-        ttl_known: true,
-        ttl_min: Duration::from_secs(ttl_min),
-        ttl_max: Some(Duration::from_secs(TTL_MAX)),
-        ttl_granularity: Duration::from_secs(1),
-        ttl_slack: TTL_SLACK,
-    }
-}

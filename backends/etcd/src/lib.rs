@@ -7,7 +7,9 @@ mod coalesce;
 mod commit;
 mod config;
 mod connection;
+mod conventions;
 mod convert;
+mod environment;
 mod error;
 mod executor;
 mod lease;
@@ -22,3 +24,4 @@ mod watch;
 
 pub use backend::{EtcdBackend, FACTORY};
 pub use config::EtcdConfig;
+pub use conventions::CONVENTIONS;

@@ -36,3 +36,9 @@ mod deployments;
 
 #[cfg(test)]
 mod gateways;
+
+#[cfg(test)]
+mod environment;
+
+#[cfg(test)]
+mod sizes;

@@ -140,11 +140,12 @@ fn data(message: &str) -> Option<Failure> {
     let (kind, advice) = match message {
         "request is too large" => (
             ErrorKind::TooLarge { limit: REQUEST_BYTES },
-            "more bytes than the server's --max-request-bytes, 1.5 MiB unless set",
+            "more bytes than the server's --max-request-bytes, 1.5 MiB unless set: set `max_request_bytes` to it",
         ),
-        "too many operations in txn request" => {
-            (ErrorKind::TooLarge { limit: TXN_OPS }, "more operations than the server's --max-txn-ops, 128 unless set")
-        }
+        "too many operations in txn request" => (
+            ErrorKind::TooLarge { limit: TXN_OPS },
+            "more operations than the server's --max-txn-ops, 128 unless set: set `max_txn_ops` to it",
+        ),
         "duplicate key given in txn request" => {
             (ErrorKind::InvalidArgument, "a transaction writes each key at most once")
         }
@@ -205,7 +206,10 @@ fn too_long(message: &str) -> Option<Failure> {
 
 fn users(message: &str) -> Option<Failure> {
     let (kind, advice) = match message {
-        WRONG_PASSWORD => (ErrorKind::Unauthenticated, "wrong user or password: check `username` and `password`"),
+        WRONG_PASSWORD => (
+            ErrorKind::Unauthenticated,
+            "wrong user or password: check `username` and `password` (the command also takes them from ETCDCTL_USER)",
+        ),
         NO_TOKEN => {
             (ErrorKind::Unauthenticated, "the store has users and none was given: set `username` and `password`")
         }

@@ -1,0 +1,14 @@
+//! How URIs and the environment of this store are read, and its help.
+
+use kvdb_core::registry::Conventions;
+
+use crate::backend::FACTORY;
+use crate::environment;
+
+/// The conventions of this store in the registry.
+pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY).with_environment(environment::read).with_examples(&[
+    ("etcd://h1:2379,h2/app", "an etcd cluster; all keys begin with `app/`"),
+    ("etcd+https://USER@h1/app?ca_file=ca.pem&password_file=app.pw", "etcd with TLS and a user"),
+]);
+
+kvdb_core::inventory::submit! { CONVENTIONS }

@@ -1,0 +1,81 @@
+//! The variables of `etcdctl`. Those that choose the endpoints are not read: only the URI says where the keys are.
+
+use kvdb_core::registry::Environment;
+use kvdb_core::{Options, Result};
+use kvdb_net::{invalid, uses_tls};
+
+use crate::config::EtcdConfig;
+
+const AUTHORITY: (&str, &str) = ("ca_file", "ETCDCTL_CACERT");
+const IDENTITY: [(&str, &str); 2] = [("cert_file", "ETCDCTL_CERT"), ("cert_key_file", "ETCDCTL_KEY")];
+
+pub(crate) fn read(endpoints: &[String], mut options: Options, environment: &Environment) -> Result<Options> {
+    // Opening the store reports invalid options and endpoints.
+    let Ok(own) = EtcdConfig::read(&options) else { return Ok(options) };
+    let Ok(mut tls) = uses_tls(endpoints, own.transport_scheme.as_deref(), own.tls_option()) else {
+        return Ok(options);
+    };
+    if !tls && options.get("transport_scheme").is_none() && uses_tls(endpoints, Some("https"), None).is_ok() {
+        if flag(environment, "ETCDCTL_INSECURE_TRANSPORT")? == Some(false) {
+            (options, tls) = (options.set("transport_scheme", "https"), true);
+        } else if IDENTITY.iter().chain([&AUTHORITY]).any(|(_, variable)| environment.get(variable).is_some()) {
+            // etcdctl would use TLS now. This URI does not, so the password must not be sent.
+            return Ok(options);
+        }
+    }
+    let options = if tls { with_tls(&own, options, environment)? } else { options };
+    Ok(with_user(options, environment))
+}
+
+fn with_tls(own: &EtcdConfig, mut options: Options, environment: &Environment) -> Result<Options> {
+    let has_authority = own.ca_file.is_some() || own.trusted_ca_file.is_some();
+    let decides = has_authority || own.server_name.is_some() || options.get("insecure_skip_verify").is_some();
+    let unverified = !decides && flag(environment, "ETCDCTL_INSECURE_SKIP_TLS_VERIFY")? == Some(true);
+    if unverified {
+        options = options.set("insecure_skip_verify", true);
+    }
+    let authority = (!unverified && !own.insecure_skip_verify && !has_authority).then_some(AUTHORITY);
+    for (option, variable) in authority.into_iter().chain(IDENTITY) {
+        if let (None, Some(path)) = (options.get(option), environment.get(variable)) {
+            // The error leaves out the path, which may be the text of a private key.
+            std::fs::metadata(path).map_err(|error| {
+                invalid(format!("cannot read the file in the variable {variable}: {error}; correct or unset it"))
+            })?;
+            options = options.set(option, path);
+        }
+    }
+    Ok(options)
+}
+
+/// As in etcdctl, a colon separates the name from the password only without `ETCDCTL_PASSWORD`. The password of one user
+/// is never sent for another.
+fn with_user(options: Options, environment: &Environment) -> Options {
+    let (user, password) = (environment.get("ETCDCTL_USER"), environment.get("ETCDCTL_PASSWORD"));
+    let (name, password) = match user.and_then(|user| user.split_once(':')) {
+        Some((name, own)) if password.is_none() => (Some(name), Some(own).filter(|own| !own.is_empty())),
+        _ => (user, password),
+    };
+    let name = match (options.get("username"), name) {
+        (Some(own), Some(name)) if own != name => return options,
+        (Some(""), _) | (None, None | Some("")) => return options,
+        (Some(name), _) | (None, Some(name)) => name.to_owned(),
+    };
+    match (options.get("password"), password) {
+        (None, Some(password)) => options.username(&name).set("password", password),
+        // etcdctl would ask for the password. The store may need no user at all.
+        (None, None) if options.get("username").is_none() && environment.get("KVDB_PASSWORD").is_none() => {
+            tracing::warn!(target: "kvdb::notice", "ETCDCTL_USER is not used, because it has no password: set ETCDCTL_PASSWORD");
+            options
+        }
+        _ => options.username(&name),
+    }
+}
+
+fn flag(environment: &Environment, variable: &str) -> Result<Option<bool>> {
+    match environment.get(variable).map(|text| text.trim().to_ascii_lowercase()).as_deref() {
+        None => Ok(None),
+        Some("true" | "t" | "1") => Ok(Some(true)),
+        Some("false" | "f" | "0") => Ok(Some(false)),
+        Some(_) => Err(invalid(format!("the variable {variable} must be true or false"))),
+    }
+}
