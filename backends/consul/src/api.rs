@@ -7,11 +7,12 @@ use base64::Engine as _;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kvdb_core::{Entry, LeaseId, Revision};
+use kvdb_core::{Entry, Error, ErrorKind, LeaseId, Revision};
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::key_path;
+use crate::scope::Scope;
 
 /// A stored key.
 #[derive(Clone, Debug, Deserialize)]
@@ -85,9 +86,24 @@ fn from_base64<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Bytes>, D::E
 
 /// One operation of a transaction.
 #[derive(Debug, Serialize)]
-pub(crate) struct TxnOp<'a> {
+struct TxnOp<'a> {
     #[serde(rename = "KV")]
-    pub(crate) kv: KvOp<'a>,
+    kv: Scoped<'a>,
+}
+
+#[derive(Debug, Serialize)]
+struct Scoped<'a> {
+    #[serde(flatten)]
+    op: KvOp<'a>,
+    #[serde(flatten)]
+    scope: &'a Scope,
+}
+
+/// Returns the body of a transaction.
+pub(crate) fn txn_body<'a>(ops: impl IntoIterator<Item = KvOp<'a>>, scope: &'a Scope) -> kvdb_core::Result<Vec<u8>> {
+    let ops: Vec<_> = ops.into_iter().map(|op| TxnOp { kv: Scoped { op, scope } }).collect();
+    serde_json::to_vec(&ops)
+        .map_err(|source| Error::new(ErrorKind::Internal, "a transaction has no JSON form").with_source(source))
 }
 
 /// An operation on a key. Fields that the verb does not use are left out.
@@ -202,7 +218,7 @@ mod tests {
     fn an_operation_contains_only_the_fields_of_its_verb() {
         let op =
             KvOp { verb: "cas", key: "a\"b".into(), value: Some(Base64(b"v1")), index: Some(0), ..KvOp::default() };
-        let text = serde_json::to_string(&TxnOp { kv: op }).unwrap();
-        assert_eq!(text, r#"{"KV":{"Verb":"cas","Key":"a\"b","Value":"djE=","Index":0}}"#);
+        let text = String::from_utf8(txn_body([op], &Scope::default()).unwrap()).unwrap();
+        assert_eq!(text, r#"[{"KV":{"Verb":"cas","Key":"a\"b","Value":"djE=","Index":0}}]"#);
     }
 }

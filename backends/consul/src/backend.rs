@@ -22,6 +22,7 @@ use crate::last_index::LastIndex;
 use crate::lease::{OwnSessions, SessionNode};
 use crate::marker::Depth;
 use crate::shared_query::SharedQueries;
+use crate::sizes::Sizes;
 use crate::{admin, lock_delay, ttl_bounds, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
@@ -45,7 +46,7 @@ pub static FACTORY: BackendFactory = BackendFactory {
     api: "consulv1",
     package: concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION")),
     capabilities: CAPABILITIES,
-    limits: || ConsulConfig::limits(None),
+    limits: || ConsulConfig::limits(None, &Sizes::default()),
     connect: |endpoints, options| Box::pin(connect(endpoints, options)),
     version: |endpoint, options| Box::pin(version(endpoint, options)),
 };
@@ -148,7 +149,7 @@ impl Backend for ConsulBackend {
     }
 
     fn limits(&self) -> Limits {
-        self.0.bounds.limits()
+        self.0.bounds.limits(&self.0.client.sizes)
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -169,7 +170,7 @@ impl Backend for ConsulBackend {
         shared.commit(batch).await
     }
 
-    /// Reads at most 64 keys at one revision.
+    /// Reads at most `max_txn_ops` keys at one revision.
     async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
         self.open_shared()?.get_together(keys).await
     }

@@ -27,7 +27,7 @@ impl Shared {
                 role: Role::Guard,
             }
         });
-        let request = Request::put("/v1/txn?consistent", encode(steps.collect())?).repeatable();
+        let request = Request::put("/v1/txn?consistent", encode(&self.client, steps.collect())?).repeatable();
         let refusals = self.client.send(&request).await?.json::<TxnReply>()?.errors.unwrap_or_default();
         if let Some(error) = refusals.iter().find_map(|refusal| operation_refused(&refusal.what)) {
             return Err(error);

@@ -12,7 +12,7 @@ use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Result, Retry, Secret};
 use kvdb_net::{Call, Credential, Endpoint, Health, Pool, Server, State, invalid};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::header::HeaderMap;
+use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Method, redirect, retry};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -24,11 +24,14 @@ use crate::api::TxnReply;
 use crate::budget::{CALLS, IDLE, Queue, Task};
 use crate::config::{ConsulConfig, Settings};
 use crate::error::{
-    NO_PATH, datacenter_lost, has_text, interrupted, is_rerouted, operation_refused, queued, refused, rerouted, silent,
-    unanswered, unreadable,
+    NO_PATH, challenged, datacenter_lost, has_text, interrupted, is_challenged, is_rerouted, operation_refused, queued,
+    refused, rerouted, silent, unanswered, unreadable,
 };
+use crate::gateway::{self, User};
 use crate::key_path::{Paths, encoded};
 use crate::route::{LEADER, Route};
+use crate::scope::Scope;
+use crate::sizes::Sizes;
 use crate::{origin, token};
 
 /// How long an agent may take to begin its reply to a read before another agent is asked. On a healthy network a new
@@ -139,8 +142,13 @@ pub(crate) struct Agent {
     endpoint: Endpoint,
     /// `https://host:port`, with the name that its certificate must have as host.
     base: String,
-    /// `dc=name`.
+    /// The start of all paths, behind a gateway.
+    prefix: String,
+    /// Encoded for a URL.
     datacenter: Option<String>,
+    scope: Scope,
+    /// Whether the agent has shown that it knows the namespace and the partition.
+    knows_scope: AtomicBool,
     http: reqwest::Client,
     pub(crate) health: Health,
     pub(crate) route: Route,
@@ -155,9 +163,12 @@ impl Server for Agent {
 
 /// The agents of a store. They can be replaced; the lock is only held to copy or replace the pointer.
 pub(crate) struct Client {
-    config: ConsulConfig,
+    settings: Settings,
     agents: RwLock<Arc<Pool<Agent>>>,
     token: Credential,
+    user: Option<User>,
+    pub(crate) scope: Scope,
+    pub(crate) sizes: Sizes,
     pub(crate) paths: Paths,
     /// Whether the datacenter has ever replied.
     reached: AtomicBool,
@@ -175,9 +186,12 @@ impl Client {
     /// Prepares the connections to all endpoints, but does not connect yet.
     pub(crate) fn new(settings: &Settings, endpoints: &[String]) -> Result<Self> {
         Ok(Self {
-            config: ConsulConfig::clone(settings),
+            settings: settings.clone(),
             agents: RwLock::new(agents(settings, endpoints)?),
             token: token::read(settings)?,
+            user: User::read(settings)?,
+            scope: settings.scope.clone(),
+            sizes: settings.sizes,
             paths: Paths::default(),
             reached: false.into(),
             reply_timeout: REPLY_TIMEOUT,
@@ -201,18 +215,25 @@ impl Client {
         if endpoints.is_empty() {
             return Err(Error::invalid("no endpoint is left to talk to; name at least one"));
         }
-        let agents = agents(&self.config, endpoints)?;
+        let agents = agents(&self.settings, endpoints)?;
         *self.agents.write().unwrap_or_else(PoisonError::into_inner) = agents;
         Ok(())
     }
 
-    /// Sends a request, and once more if its token is refused and the token's file has another one.
+    /// Sends a request, and once more if its token or password is refused and the file has another one.
     pub(crate) async fn send(&self, request: &Request) -> Result<Reply> {
-        let mut reloaded = false;
+        let (mut reloaded, mut renewed) = (false, false);
         loop {
             let token = self.token.current();
-            match self.send_with(request, &token).await {
+            let login = self.user.as_ref().map(|user| (user, user.password.current()));
+            match self.send_with(request, &token, login.as_ref()).await {
                 Err(error) if is_rerouted(&error) => {}
+                Err(error) if is_challenged(&error) => {
+                    if renewed || !login.is_some_and(|(user, password)| user.password.reload(&password)) {
+                        return Err(error);
+                    }
+                    renewed = true;
+                }
                 Err(error) if self.reached.load(Relaxed) && has_text(&error, NO_PATH) => {
                     return Err(datacenter_lost(request.call));
                 }
@@ -242,16 +263,19 @@ impl Client {
 
     /// Sends a request to the current agent. If that fails and certainly nothing was written, tries the other agents
     /// one by one.
-    async fn send_with(&self, request: &Request, token: &Secret) -> Result<Reply> {
-        let headers = token::headers(token).inspect_err(|_| {
+    async fn send_with(&self, request: &Request, token: &Secret, login: Option<&(&User, Secret)>) -> Result<Reply> {
+        let mut headers = token::headers(token).inspect_err(|_| {
             self.token.reload(token);
         })?;
+        if let Some((user, password)) = login {
+            headers.insert(AUTHORIZATION, user.header(password)?);
+        }
         let agents = self.agents();
         let mut failure = None;
         let mut candidates = agents.candidates().into_iter().peekable();
         while let Some(candidate) = candidates.next() {
             let (agent, next) = (candidate.server, candidates.peek().map(|next| Arc::clone(next.server)));
-            let Some(result) = self.ask(agent, next, request, &agents, &headers).await else {
+            let Some(result) = self.ask_in_scope(agent, next, request, &agents, &headers).await else {
                 failure = Some(queued());
                 continue;
             };
@@ -280,6 +304,27 @@ impl Client {
         Err(failure.unwrap_or_else(|| invalid("there are no endpoints")))
     }
 
+    /// Like [`Client::ask`], but an agent gets no request for a namespace or partition that it does not know.
+    async fn ask_in_scope(
+        &self,
+        agent: &Arc<Agent>,
+        next: Option<Arc<Agent>>,
+        request: &Request,
+        agents: &Arc<Pool<Agent>>,
+        headers: &HeaderMap,
+    ) -> Option<Result<Reply>> {
+        if self.scope.applies_to(&request.path) && !agent.knows_scope.load(Relaxed) {
+            for probe in self.scope.probes() {
+                let reply = Box::pin(self.ask(agent, next.clone(), &probe.request, agents, headers)).await?;
+                if let Err(error) = probe.check(reply) {
+                    return Some(Err(error));
+                }
+            }
+            agent.knows_scope.store(true, Relaxed);
+        }
+        self.ask(agent, next, request, agents, headers).await
+    }
+
     /// Returns `None` if the request leaves the queue unsent: its time is over, or `next` is the better agent now.
     async fn ask(
         &self,
@@ -297,6 +342,8 @@ impl Client {
             None => self.reply_timeout,
         };
         let (asked, agents, headers) = (Arc::clone(agent), Arc::clone(agents), headers.clone());
+        // If a handle has worked without a user, a gateway that asks for one has lost its route to Consul.
+        let may_need_user = self.user.is_some() || !self.reached.load(Relaxed);
         // Boxed, because every watch has room for its largest future.
         let exchange = Box::pin(async move {
             let response = tokio::select! {
@@ -304,7 +351,10 @@ impl Client {
                 response = within(call, limit, prepared.send()) => response?,
                 () = asked.until_rerouted(&agents, &headers), if call == Call::Read => return Err(rerouted()),
             };
-            receive(response, call).await
+            if may_need_user && gateway::is_challenge(response.status().as_u16(), response.headers()) {
+                return Err(challenged(call));
+            }
+            receive(response, &asked.prefix, call).await
         });
         // An agent holds the request of a watch on purpose, so a late reply does not count as a failure.
         if hold.is_some() {
@@ -317,10 +367,11 @@ impl Client {
 
 impl Agent {
     pub(crate) fn prepare(&self, method: Method, path: &str, headers: &HeaderMap) -> reqwest::RequestBuilder {
-        let mut url = format!("{}{path}", self.base);
-        if let Some(datacenter) = &self.datacenter {
-            url.push(if path.contains('?') { '&' } else { '?' });
-            url.push_str(datacenter);
+        let mut url = format!("{}{}{path}", self.base, self.prefix);
+        let datacenter = self.datacenter.as_deref().map(|name| ("dc", name));
+        for (parameter, value) in self.scope.parameters(path).chain(datacenter) {
+            let separator = if url.contains('?') { "&" } else { "?" };
+            url.extend([separator, parameter, "=", value]);
         }
         self.http.request(method, url).headers(headers.clone())
     }
@@ -385,7 +436,7 @@ async fn until_better(agent: &Agent, next: Option<&Agent>) -> Option<()> {
     Some(())
 }
 
-async fn receive(mut response: reqwest::Response, call: Call) -> Result<Reply> {
+async fn receive(mut response: reqwest::Response, prefix: &str, call: Call) -> Result<Reply> {
     let status = response.status().as_u16();
     // https://developer.hashicorp.com/consul/api-docs/api-structure
     let header = |name: &str| response.headers().get(name)?.to_str().ok();
@@ -398,7 +449,8 @@ async fn receive(mut response: reqwest::Response, call: Call) -> Result<Reply> {
     }
     // Lets the connection return to the pool. Otherwise the next request in the queue opens another one.
     tokio::task::yield_now().await;
-    if !origin::is_result(response.url().path(), status, index.is_some(), &body) {
+    let path = response.url().path();
+    if !origin::is_result(path.strip_prefix(prefix).unwrap_or(path), status, index.is_some(), &body) {
         return Err(refused(call, status, index.is_some() || allows_by_default.is_some(), &body));
     }
     Ok(Reply { status, index: index.unwrap_or(0), filtered, allows_by_default, body: body.into(), call })
@@ -410,7 +462,7 @@ async fn within<T>(call: Call, limit: Duration, reply: impl Future<Output = reqw
 }
 
 /// Reads the TLS options and prepares the agents. The first one is the current agent.
-fn agents(config: &ConsulConfig, endpoints: &[String]) -> Result<Arc<Pool<Agent>>> {
+fn agents(config: &Settings, endpoints: &[String]) -> Result<Arc<Pool<Agent>>> {
     let (endpoints, options) = config.servers(endpoints)?;
     let tls = options.map(|options| options.client_config()).transpose()?;
     let name = options.map(|options| options.server_name()).transpose()?.flatten();
@@ -424,9 +476,11 @@ fn agents(config: &ConsulConfig, endpoints: &[String]) -> Result<Arc<Pool<Agent>
         let host = name.clone().unwrap_or_else(|| endpoint.host.clone());
         let base = Endpoint { host, ..endpoint.clone() }.to_string();
         let http = http(config, tls.as_ref(), endpoint.host.clone())?;
-        let datacenter = config.datacenter.as_ref().map(|name| format!("dc={}", encoded(name)));
-        let (health, route) = Default::default();
-        Ok(Arc::new(Agent { endpoint, base, datacenter, http, health, route, queue: Queue::new() }))
+        let (prefix, scope) = (gateway::prefix(&config.path_prefix)?, config.scope.clone());
+        let datacenter = config.datacenter.as_deref().map(encoded);
+        let (knows_scope, health, route) = Default::default();
+        let queue = Queue::new();
+        Ok(Arc::new(Agent { endpoint, base, prefix, datacenter, scope, knows_scope, http, health, route, queue }))
     });
     Ok(Arc::new(Pool::new(agents.collect::<Result<_>>()?, 0)))
 }

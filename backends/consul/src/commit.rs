@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvdb_core::{Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
-use kvdb_net::{Call, key_of};
+use kvdb_net::key_of;
 
-use crate::api::{Item, TxnOp, TxnReply};
+use crate::api::{Item, TxnReply, txn_body};
 use crate::backend::Shared;
-use crate::client::Request;
-use crate::config::{BODY_BYTES, TXN_OPS};
-use crate::error::{operation_refused, unreadable};
+use crate::client::{Client, Request};
+use crate::error::operation_refused;
 use crate::key_path::name;
 use crate::marker::marker;
 use crate::transaction::{self, Expected, Role, State, Step};
@@ -61,7 +60,7 @@ impl Shared {
                     Verdict::Again => continue,
                 }
             }
-            let body = encode(steps)?;
+            let body = encode(&self.client, steps)?;
             let request = match writes {
                 true => Request::put("/v1/txn", body),
                 false => Request::put("/v1/txn?consistent", body).repeatable(),
@@ -334,18 +333,18 @@ fn entry(key: &Key, value: &Bytes, lease: Option<&LeaseId>, created: u64, modifi
 }
 
 /// Returns the body of a transaction, or an error if the servers would refuse it as too large.
-pub(crate) fn encode(steps: Vec<Step<'_>>) -> Result<Vec<u8>> {
+pub(crate) fn encode(client: &Client, steps: Vec<Step<'_>>) -> Result<Vec<u8>> {
     let too_large = |size: usize, limit: usize, unit: &str| {
         let message = format!("the transaction has {size} {unit}, Consul takes {limit}");
         Err(Error::new(ErrorKind::TooLarge { limit }, message))
     };
-    if steps.len() > TXN_OPS {
-        return too_large(steps.len(), TXN_OPS, "operations, checks and reads included");
+    let (max_ops, max_bytes) = (client.sizes.max_txn_ops, client.sizes.request_bytes());
+    if steps.len() > max_ops {
+        return too_large(steps.len(), max_ops, "operations, checks and reads included");
     }
-    let ops: Vec<TxnOp<'_>> = steps.into_iter().map(|step| TxnOp { kv: step.op }).collect();
-    let body = serde_json::to_vec(&ops).map_err(|source| unreadable(Call::Read, source))?;
-    if body.len() > BODY_BYTES {
-        return too_large(body.len(), BODY_BYTES, "bytes once encoded");
+    let body = txn_body(steps.into_iter().map(|step| step.op), &client.scope)?;
+    if body.len() > max_bytes {
+        return too_large(body.len(), max_bytes, "bytes once encoded");
     }
     Ok(body)
 }

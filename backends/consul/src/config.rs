@@ -1,28 +1,24 @@
+use std::fmt;
 use std::ops::Deref;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvdb_core::options::duration;
 use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{Endpoint, TlsOptions, invalid, parse_endpoints, uses_tls};
-use serde::Deserialize;
+use serde::de::{self, IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 
-/// The most bytes of a transaction's body: `limits.txn_max_req_len` of the agents, 512 KiB unless set.
-pub(crate) const BODY_BYTES: usize = 512 << 10;
+use crate::scope::Scope;
+use crate::sizes::{KEY_BYTES, Sizes};
 
-/// The most operations of a transaction up to Consul 1.13; later ones take 128.
-pub(crate) const TXN_OPS: usize = 64;
-
-/// Room for keys and JSON in a request: a key can appear four times, fully escaped.
-const KEY_ROOM: usize = 32 << 10;
-
-const KEY_BYTES: usize = 2 << 10;
 /// The longest TTL of a session. No setting changes it.
 pub(crate) const LONGEST: Duration = Duration::from_secs(24 * 3600);
 /// The bounds of a TTL with Consul's default settings.
 pub(crate) const BOUNDS: (Duration, Duration) = (Duration::from_secs(10), LONGEST);
 
-/// The options of a Consul store. A URI or [`Options`] can also set `acl_token_file`, `session_node` and `lock_delay`.
+/// The options of a Consul store. A URI or [`Options`] can also set `acl_token_file`, `session_node`, `lock_delay`,
+/// `path_prefix`, `username`, `password`, `namespace`, `partition`, `max_request_bytes`, `max_value_bytes` and `max_txn_ops`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsulConfig {
@@ -116,17 +112,16 @@ impl ConsulConfig {
     }
 
     /// The store's limits; `bounds` are those of a TTL, `None` while no server has returned them.
-    pub(crate) fn limits(bounds: Option<(Duration, Duration)>) -> Limits {
+    pub(crate) fn limits(bounds: Option<(Duration, Duration)>, sizes: &Sizes) -> Limits {
         let (ttl_min, ttl_max) = bounds.unwrap_or(BOUNDS);
-        let value_bytes = (BODY_BYTES - KEY_ROOM) / 4 * 3;
         Limits {
             key_bytes: KEY_BYTES,
-            value_bytes,
+            value_bytes: sizes.value_bytes(),
             // A write takes two operations, and deletions one more together.
-            batch_ops: (TXN_OPS - 1) / 2,
-            batch_bytes: value_bytes + KEY_BYTES,
+            batch_ops: (sizes.max_txn_ops - 1) / 2,
+            batch_bytes: sizes.payload_bytes() + KEY_BYTES,
             // Each put may attach its key to another session.
-            leases_per_batch: (TXN_OPS - 1) / 2,
+            leases_per_batch: (sizes.max_txn_ops - 1) / 2,
             ttl_known: bounds.is_some(),
             ttl_min,
             ttl_max: Some(ttl_max),
@@ -150,18 +145,90 @@ pub(crate) struct Settings {
     pub(crate) session_node: Option<String>,
     /// Whether a successor waits for a holder whose session has ended early.
     pub(crate) lock_delay: bool,
+    /// The path below which a gateway serves Consul.
+    pub(crate) path_prefix: String,
+    /// The user of a gateway.
+    pub(crate) username: Option<String>,
+    pub(crate) password: Option<Secret>,
+    /// The file from which `password` was read.
+    #[serde(skip)]
+    pub(crate) password_file: Option<PathBuf>,
+    #[serde(skip)]
+    pub(crate) scope: Scope,
+    #[serde(skip)]
+    pub(crate) sizes: Sizes,
 }
 
 impl Settings {
     pub(crate) fn read(options: &Options) -> Result<Self> {
-        let rest = options.clone().without("acl_token_file").without("session_node").without("lock_delay");
-        Ok(Self { config: rest.backend_config()?, ..options.backend_config()? })
+        options.backend_config::<KnownNames>()?;
+        let rest = NAMES.iter().copied().skip_while(|name| *name != MORE).fold(options.clone(), Options::without);
+        // Under the names of portworx/kvdb a user is meant for the store, and is refused (contract 13.20). Only such a one
+        // is ignored for local use.
+        let rest = match rest.for_local_use().backend_config::<ConsulConfig>() {
+            Ok(_) => rest,
+            Err(_) => rest.without("username").without("password"),
+        };
+        Ok(Self {
+            config: rest.backend_config()?,
+            password_file: options.password_file().map(Path::to_owned),
+            scope: options.backend_config::<Scope>()?.checked()?,
+            sizes: options.backend_config::<Sizes>()?.checked()?,
+            ..options.backend_config()?
+        })
+    }
+}
+
+/// The names of all options: first those of [`ConsulConfig`] and the user, then from [`MORE`] on the others.
+#[rustfmt::skip]
+const NAMES: &[&str] = &[
+    "acl_token", "ca_file", "cert_file", "cert_key_file", "server_name", "ca_auth_address", "insecure_skip_verify",
+    "transport_scheme", "datacenter", "dial_timeout", "watch_wait", "watch_rate", "username", "password",
+    MORE, "session_node", "lock_delay", "path_prefix", "namespace", "partition", "max_request_bytes", "max_value_bytes",
+    "max_txn_ops",
+];
+const MORE: &str = "acl_token_file";
+
+/// Refuses an unknown option. Unlike [`ConsulConfig`], it can suggest every name.
+struct KnownNames;
+
+impl<'de> Deserialize<'de> for KnownNames {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Self, D::Error> {
+        from.deserialize_struct("options", NAMES, Self)
+    }
+}
+
+impl<'de> Visitor<'de> for KnownNames {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("options")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut options: A) -> std::result::Result<Self, A::Error> {
+        while let Some((name, IgnoredAny)) = options.next_entry::<String, _>()? {
+            if !NAMES.contains(&name.as_str()) {
+                return Err(de::Error::unknown_field(&name, NAMES));
+            }
+        }
+        Ok(self)
     }
 }
 
 impl From<&ConsulConfig> for Settings {
     fn from(config: &ConsulConfig) -> Self {
-        Self { config: config.clone(), acl_token_file: None, session_node: None, lock_delay: true }
+        Self {
+            config: config.clone(),
+            acl_token_file: None,
+            session_node: None,
+            lock_delay: true,
+            path_prefix: String::new(),
+            username: None,
+            password: None,
+            password_file: None,
+            scope: Scope::default(),
+            sizes: Sizes::default(),
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvdb_core::{Error, ErrorKind, Retry};
 use kvdb_net::{Call, Effect, Failure, root_cause, tls_problem};
 
-use crate::config::BODY_BYTES;
+use crate::sizes::DEFAULT_BYTES;
 use crate::{duration, origin};
 
 /// A refusal of the agent, as the source of an error.
@@ -32,6 +32,22 @@ fn refusal(error: &Error) -> Option<&Refusal> {
 /// Whether the agent has refused a request with this text.
 pub(crate) fn has_text(error: &Error, text: &str) -> bool {
     refusal(error).is_some_and(|refusal| refusal.text.contains(text))
+}
+
+pub(crate) fn has_status(error: &Error, status: u16) -> bool {
+    refusal(error).is_some_and(|refusal| refusal.status == status)
+}
+
+/// Returns the error of a gateway that asks for basic authentication. It has not passed the request on.
+pub(crate) fn challenged(call: Call) -> Error {
+    let message = "a gateway in front of Consul asks for a user, or refuses this one: check `username` and `password`, \
+        or CONSUL_HTTP_AUTH";
+    let source = Refusal { status: 401, text: "basic authentication".to_owned() };
+    Failure::new(ErrorKind::Unauthenticated, Effect::Refused, message).error(call).with_source(source)
+}
+
+pub(crate) fn is_challenged(error: &Error) -> bool {
+    *error.kind() == ErrorKind::Unauthenticated && has_status(error, 401)
 }
 
 /// Whether the agent may have refused the key in a path. Status and words differ between its versions.
@@ -107,11 +123,7 @@ fn failure(status: u16, marked: bool, text: &str) -> Failure {
         }
         _ if !marked && !origin::is_refusal(status, text) => foreign(),
         401 | 403 => is(ErrorKind::PermissionDenied, Refused, DENIED),
-        413 => is(
-            ErrorKind::TooLarge { limit: BODY_BYTES },
-            Refused,
-            "the request is above Consul's `limits.txn_max_req_len` or `limits.kv_max_value_size`",
-        ),
+        413 => is(ErrorKind::TooLarge { limit: size_limit(text).unwrap_or(DEFAULT_BYTES) }, Refused, TOO_LARGE),
         429 => is(ErrorKind::Unavailable, NotDone, TOO_MANY),
         400 => is(ErrorKind::InvalidArgument, Refused, "the agent does not accept the request"),
         500.. => server_failure(text),
@@ -120,6 +132,9 @@ fn failure(status: u16, marked: bool, text: &str) -> Failure {
 }
 
 const FOREIGN: &str = "from a server that is not Consul: check the endpoints, and any proxy in front of the agent";
+
+const TOO_LARGE: &str = "the request is above Consul's `limits.txn_max_req_len`, its `limits.kv_max_value_size` or its \
+    number of operations: set `max_request_bytes`, `max_value_bytes` and `max_txn_ops` to the agent's limits";
 
 const NO_NODE: &str = "the session's node is not in the catalog of the datacenter: wait for the agent to join, or set \
     `session_node` to a registered node";
@@ -138,7 +153,10 @@ fn identity(text: &str) -> Option<Failure> {
     if text.starts_with("Permission denied") {
         is(ErrorKind::PermissionDenied, DENIED)
     } else if text.starts_with("ACL not found") || text.ends_with(": ACL not found") {
-        is(ErrorKind::Unauthenticated, "the servers do not know the acl_token")
+        is(
+            ErrorKind::Unauthenticated,
+            "the servers do not know the acl_token (the command also takes it from CONSUL_HTTP_TOKEN)",
+        )
     } else {
         None
     }
@@ -204,6 +222,12 @@ fn ttl_bounds(text: &str) -> Option<(Duration, Duration)> {
     let bounds = text.strip_prefix("Invalid Session TTL")?.rsplit_once('[')?.1.strip_suffix(']')?;
     let (min, max) = bounds.split_once('=')?;
     Some((duration::parse(min)?, duration::parse(max)?))
+}
+
+/// The limit in `too large, max size: 512 bytes` or in `too large (513 > 512 bytes)`.
+fn size_limit(text: &str) -> Option<usize> {
+    let (_, rest) = text.rsplit_once(" > ").or_else(|| text.split_once("max size: "))?;
+    rest.split([' ', ')']).next()?.parse().ok()
 }
 
 /// Returns the error of a request that got no reply.

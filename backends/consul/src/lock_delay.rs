@@ -29,7 +29,7 @@ pub(crate) async fn is_delayed(client: &Client, key: &Key) -> Result<bool> {
 /// [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
 async fn probe(client: &Client, key: &Key) -> Result<bool> {
     let op = KvOp { verb: "lock", key: name(key), session: Some(NO_SESSION), ..KvOp::default() };
-    let request = Request::put("/v1/txn", encode(vec![Step { op, role: Role::Guard }])?).repeatable();
+    let request = Request::put("/v1/txn", encode(client, vec![Step { op, role: Role::Guard }])?).repeatable();
     let reply: TxnReply = client.send(&request).await?.json()?;
     let what = reply.errors.iter().flatten().next().map_or("no reason", |refusal| &refusal.what);
     match operation_refused(what) {

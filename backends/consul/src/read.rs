@@ -7,10 +7,9 @@ use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Pa
 use kvdb_net::pages;
 use serde::de::DeserializeOwned;
 
-use crate::api::{Item, KvOp, TxnOp, TxnReply};
+use crate::api::{Item, KvOp, TxnReply, txn_body};
 use crate::backend::Shared;
 use crate::client::{Reply, Request};
-use crate::config::TXN_OPS;
 use crate::error::{is_about_key, operation_refused};
 use crate::key_path::{common_prefix, encoded, key, name};
 use crate::marker::is_marker;
@@ -116,9 +115,8 @@ impl Shared {
                 Err(error) => return Err(error),
             };
         }
-        let op = TxnOp { kv: KvOp { verb: "get", key: name.into(), ..KvOp::default() } };
-        let body = serde_json::to_vec(&[op])
-            .map_err(|source| Error::new(ErrorKind::Internal, "a read has no JSON form").with_source(source))?;
+        let op = KvOp { verb: "get", key: name.into(), ..KvOp::default() };
+        let body = txn_body([op], &self.client.scope)?;
         let reply = self.client.send(&Request::put(format!("/v1/txn?{mode}"), body).repeatable()).await?;
         let response: TxnReply = reply.json()?;
         if let Some(result) = response.results.unwrap_or_default().into_iter().next() {
@@ -224,7 +222,7 @@ impl Shared {
     }
 
     async fn get_by_txn(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        if keys.len() > TXN_OPS {
+        if keys.len() > self.client.sizes.max_txn_ops {
             return Ok(None);
         }
         let names: Vec<_> = keys.iter().map(name).collect();
@@ -233,10 +231,9 @@ impl Shared {
         for _ in 0..ROUNDS {
             let ops = names.iter().zip(&present).map(|(name, present)| {
                 let verb = if *present { "get" } else { "check-not-exists" };
-                TxnOp { kv: KvOp { verb, key: (&**name).into(), ..KvOp::default() } }
+                KvOp { verb, key: (&**name).into(), ..KvOp::default() }
             });
-            let body = serde_json::to_vec(&ops.collect::<Vec<_>>())
-                .map_err(|source| Error::new(ErrorKind::Internal, "a read has no JSON form").with_source(source))?;
+            let body = txn_body(ops, &self.client.scope)?;
             let before = self.last_index.get();
             let reply = self.client.send(&Request::put("/v1/txn?consistent", body).repeatable()).await?;
             let response: TxnReply = reply.json()?;

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::client::{Client, Request};
 use crate::config::{BOUNDS, ConsulConfig};
 use crate::duration;
+use crate::sizes::Sizes;
 
 /// What a handle knows of the bounds.
 ///
@@ -33,8 +34,8 @@ impl Bounds {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn limits(&self) -> Limits {
-        let limits = ConsulConfig::limits(*self.known());
+    pub(crate) fn limits(&self, sizes: &Sizes) -> Limits {
+        let limits = ConsulConfig::limits(*self.known(), sizes);
         Limits { ttl_min: limits.ttl_min.min(self.promised), ..limits }
     }
 

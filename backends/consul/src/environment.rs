@@ -1,0 +1,114 @@
+//! The variables of the `consul` command, as [its client][1] reads them. Those that choose an agent, a namespace or a
+//! partition are not read: only the URI says where the keys are.
+//!
+//! [1]: https://github.com/hashicorp/consul/blob/01ad3e9e5c327375bf47fef3bb537cb875ff90e0/api/api.go
+
+use std::fs::Metadata;
+
+use kvdb_core::registry::Environment;
+use kvdb_core::{Options, Result, Secret};
+use kvdb_net::{invalid, parse_endpoints, uses_tls};
+
+use crate::config::Settings;
+
+pub(crate) fn read(endpoints: &[String], options: Options, environment: &Environment) -> Result<Options> {
+    let options = with_tls(endpoints, options, environment)?;
+    Ok(with_user(with_token(options, environment)?, environment))
+}
+
+fn with_token(options: Options, environment: &Environment) -> Result<Options> {
+    const FILE: &str = "CONSUL_HTTP_TOKEN_FILE";
+    if options.get("acl_token").or(options.get("acl_token_file")).is_some() {
+        return Ok(options);
+    }
+    if let Some(path) = environment.get(FILE) {
+        // A pipe can be read only once, so the handle does that.
+        let is_empty = metadata(FILE, path)?.is_file() && Secret::from_file(path)?.reveal().trim().is_empty();
+        if !is_empty {
+            return Ok(options.set("acl_token_file", path));
+        }
+    }
+    Ok(or_set(options, "acl_token", environment.get("CONSUL_HTTP_TOKEN").map(str::trim)))
+}
+
+/// The password of one user is never sent for another.
+fn with_user(options: Options, environment: &Environment) -> Options {
+    let Some(both) = environment.get("CONSUL_HTTP_AUTH") else { return options };
+    let (name, password) = both.split_once(':').unwrap_or((both, ""));
+    if name.is_empty() || options.get("username").is_some_and(|own| own != name) {
+        return options;
+    }
+    or_set(or_set(options, "username", Some(name)), "password", Some(password))
+}
+
+fn with_tls(endpoints: &[String], mut options: Options, environment: &Environment) -> Result<Options> {
+    // Opening the store reports invalid options and endpoints.
+    let Ok(own) = Settings::read(&options) else {
+        return Ok(options);
+    };
+    let Ok((agents, tls)) = own.servers(endpoints) else { return Ok(options) };
+    if tls.is_none() {
+        let may_switch = options.get("transport_scheme").is_none() && uses_tls(endpoints, Some("https"), None).is_ok();
+        if !may_switch || flag(environment, "CONSUL_HTTP_SSL")? != Some(true) {
+            return Ok(options);
+        }
+        // With TLS the default port is another one.
+        if parse_endpoints(endpoints, false, 0)?.iter().any(|agent| agent.port == 0) {
+            return Err(invalid(
+                "CONSUL_HTTP_SSL asks for TLS, but the URI has no port: add one, or write consul+https:// for port \
+                 8501, or consul+http:// for port 8500 without TLS",
+            ));
+        }
+        options = options.set("transport_scheme", "https");
+    }
+    let has_name = own.server_name.is_some() || own.ca_auth_address.is_some();
+    let decides = has_name || own.ca_file.is_some() || options.get("insecure_skip_verify").is_some();
+    let unverified = !decides && flag(environment, "CONSUL_HTTP_SSL_VERIFY")? == Some(false);
+    if unverified {
+        options = options.set("insecure_skip_verify", true);
+    }
+    let needs_authority = !unverified && !own.insecure_skip_verify && own.ca_file.is_none();
+    let authority = needs_authority.then_some(("ca_file", "CONSUL_CACERT"));
+    let identity = [("cert_file", "CONSUL_CLIENT_CERT"), ("cert_key_file", "CONSUL_CLIENT_KEY")];
+    for (option, variable) in authority.into_iter().chain(identity) {
+        if let (None, Some(path)) = (options.get(option), environment.get(variable)) {
+            metadata(variable, path)?;
+            options = options.set(option, path);
+        }
+    }
+    let name = environment.get("CONSUL_TLS_SERVER_NAME").map(without_port);
+    // The option takes no address, and an agent's own needs no option.
+    let name = name.filter(|name| !has_name && agents.iter().any(|agent| agent.host != *name));
+    Ok(or_set(options, "server_name", name))
+}
+
+fn without_port(name: &str) -> &str {
+    match (name.strip_prefix('[').and_then(|rest| rest.split_once(']')), name.split_once(':')) {
+        (Some((address, _)), _) => address,
+        (None, Some((host, port))) if !port.contains(':') => host,
+        _ => name,
+    }
+}
+
+fn or_set(options: Options, name: &str, value: Option<&str>) -> Options {
+    match value {
+        Some(value) if options.get(name).is_none() => options.set(name, value),
+        _ => options,
+    }
+}
+
+fn flag(environment: &Environment, variable: &str) -> Result<Option<bool>> {
+    match environment.get(variable).map(|text| text.trim().to_ascii_lowercase()).as_deref() {
+        None => Ok(None),
+        Some("true" | "t" | "1") => Ok(Some(true)),
+        Some("false" | "f" | "0") => Ok(Some(false)),
+        Some(_) => Err(invalid(format!("the variable {variable} must be true or false"))),
+    }
+}
+
+/// The error leaves out the path, which may be a secret that was put into the wrong variable.
+fn metadata(variable: &str, path: &str) -> Result<Metadata> {
+    std::fs::metadata(path).map_err(|error| {
+        invalid(format!("cannot read the file in the variable {variable}: {error}; correct or unset it"))
+    })
+}

@@ -1,0 +1,92 @@
+//! The namespace and the admin partition of Consul Enterprise.
+//!
+//! A transaction takes them [from each operation][1], not from its URL. An agent without namespaces ignores the name
+//! there and writes into the default one (measured on 1.8.7). So each agent must first show that it knows both.
+//!
+//! [1]: https://github.com/hashicorp/consul/blob/057ff9d91b8fe2a715d2a081fbf9f1b1eff5a0ac/agent/txn_endpoint.go
+
+use kvdb_core::{ErrorKind, Result};
+use kvdb_net::invalid;
+use serde::{Deserialize, Serialize};
+
+use crate::client::{Reply, Request};
+use crate::error::{has_status, has_text};
+
+/// It is read from the options, and written into each operation.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all(serialize = "PascalCase"))]
+pub(crate) struct Scope {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    partition: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    namespace: String,
+}
+
+/// A request for the definition of a namespace or partition.
+pub(crate) struct Probe<'a> {
+    option: &'static str,
+    name: &'a str,
+    pub(crate) request: Request,
+}
+
+impl Scope {
+    fn options(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        [("partition", &*self.partition), ("namespace", &*self.namespace)]
+            .into_iter()
+            .filter(|(_, name)| !name.is_empty())
+    }
+
+    /// Refuses the wildcard `*`, and names that a URL cannot contain as they are.
+    pub(crate) fn checked(self) -> Result<Self> {
+        let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        if let Some((option, _)) = self.options().find(|(_, name)| !is_name(name)) {
+            return Err(invalid(format!("`{option}` is one name of letters, digits, `-` and `_`")));
+        }
+        Ok(self)
+    }
+
+    /// Whether a request needs the scope. Requests about the servers do not: those are in the default partition.
+    pub(crate) fn applies_to(&self, path: &str) -> bool {
+        self.options().next().is_some()
+            && ["/v1/kv/", "/v1/txn", "/v1/session/"].iter().any(|start| path.starts_with(start))
+    }
+
+    /// Returns the parameters for the URL of a request.
+    pub(crate) fn parameters(&self, path: &str) -> impl Iterator<Item = (&'static str, &str)> {
+        let applies = self.applies_to(path);
+        let parameter = |(option, name)| (if option == "namespace" { "ns" } else { option }, name);
+        self.options().filter(move |_| applies).map(parameter)
+    }
+
+    pub(crate) fn probes(&self) -> Vec<Probe<'_>> {
+        let probe = |(option, name)| {
+            let request = match option == "namespace" && !self.partition.is_empty() {
+                true => Request::get(format!("/v1/namespace/{name}?partition={}", self.partition)),
+                false => Request::get(format!("/v1/{option}/{name}")),
+            };
+            Probe { option, name, request }
+        };
+        self.options().map(probe).collect()
+    }
+}
+
+impl Probe<'_> {
+    /// Returns an error unless the reply proves that the agent has the feature.
+    pub(crate) fn check(&self, reply: Result<Reply>) -> Result<()> {
+        match reply {
+            Ok(reply) if reply.json::<serde_json::Value>().is_ok_and(|found| found.get("Name").is_some()) => Ok(()),
+            // Only an agent that has the endpoint checks the rights for it.
+            Err(error) if *error.kind() == ErrorKind::PermissionDenied && has_text(&error, "Permission denied") => {
+                Ok(())
+            }
+            Err(error) if !has_status(&error, 404) => Err(error),
+            _ => {
+                let Self { option, name, .. } = self;
+                Err(invalid(format!(
+                    "the agent has no {option} `{name}` at /v1/{option}/: it must exist, and needs Consul Enterprise; \
+                     otherwise remove `{option}`"
+                )))
+            }
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! The size limits of the agents. A token needs a special right to read them, so they are options.
+
+use std::ops::RangeInclusive;
+
+use kvdb_core::Result;
+use kvdb_net::invalid;
+use serde::Deserialize;
+
+/// The default of `limits.txn_max_req_len` and of `limits.kv_max_value_size`.
+pub(crate) const DEFAULT_BYTES: usize = 512 << 10;
+
+/// The most operations of a transaction up to Consul 1.13; later ones take 128.
+const DEFAULT_OPS: usize = 64;
+
+/// Room for keys and JSON in a request, for each operation: a key can appear four times, fully escaped.
+const OP_ROOM: usize = 512;
+
+pub(crate) const KEY_BYTES: usize = 2 << 10;
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(default)]
+pub(crate) struct Sizes {
+    max_request_bytes: Option<usize>,
+    max_value_bytes: usize,
+    pub(crate) max_txn_ops: usize,
+}
+
+impl Default for Sizes {
+    fn default() -> Self {
+        Self { max_request_bytes: None, max_value_bytes: DEFAULT_BYTES, max_txn_ops: DEFAULT_OPS }
+    }
+}
+
+impl Sizes {
+    /// Refuses sizes that leave no room for the writes of a lock, or that no agent has.
+    pub(crate) fn checked(self) -> Result<Self> {
+        let within = |name: &str, value: usize, range: RangeInclusive<usize>| match range.contains(&value) {
+            true => Ok(()),
+            false => Err(invalid(format!("`{name}` is from {} to {}", range.start(), range.end()))),
+        };
+        within("max_value_bytes", self.max_value_bytes, 4 << 10..=1 << 30)?;
+        within("max_request_bytes", self.request_bytes(), 128 << 10..=1 << 30)?;
+        within("max_txn_ops", self.max_txn_ops, DEFAULT_OPS..=2 * DEFAULT_OPS).map(|()| self)
+    }
+
+    /// The most bytes of a transaction's body. A higher limit of values [raises it, too][1].
+    ///
+    /// [1]: https://github.com/hashicorp/consul/blob/057ff9d91b8fe2a715d2a081fbf9f1b1eff5a0ac/agent/txn_endpoint.go
+    pub(crate) fn request_bytes(&self) -> usize {
+        self.max_request_bytes.unwrap_or(self.max_value_bytes.max(DEFAULT_BYTES))
+    }
+
+    /// The most bytes of all values of a transaction, which has them in base64.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        (self.request_bytes() - self.max_txn_ops * OP_ROOM) / 4 * 3
+    }
+
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.payload_bytes().min(self.max_value_bytes)
+    }
+}
