@@ -256,6 +256,8 @@ fn run(tool: &str, arguments: impl IntoIterator<Item = String>) -> io::Result<St
     let (program, arguments) = as_user("postgres", tool, arguments)?;
     let mut command = Command::new(program);
     command.args(arguments).current_dir("/").stdin(Stdio::null()).env("PGPASSWORD", Postgres::OWNER.1);
+    // libpq gives up on TLS if it may not look into `~/.postgresql`, as when root runs it as another user.
+    command.env("HOME", "/nonexistent");
     let output = command.output()?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned());
