@@ -7,18 +7,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvdb_core::backend::Gate;
-use kvdb_core::{Error, ErrorKind, Operation, Result, Retry, Secret};
-use kvdb_net::{Attempts, Call as Kind, Connector, Credential, Endpoint, Health, Pool, Server, State, within};
-use rustls::ClientConfig;
+use kvdb_core::{Error, ErrorKind, Operation, Result, Retry};
+use kvdb_net::{Attempts, Call as Kind, Health, Pool, Server, State, within};
 
+use crate::address::Address;
 use crate::call::{Call, ReplyRow};
-use crate::config::{Extras, PostgresConfig, SslMode};
+use crate::config::{Extras, PostgresConfig};
 use crate::error::{error, unexpected};
 use crate::link::Link;
+use crate::login::Login;
 use crate::session::{self, Sessions};
 use crate::signal::Signal;
 use crate::store::{self, Store};
-use crate::tls::Tls;
 use crate::upkeep;
 
 /// A connection gets no new calls if a reply is missing for this long.
@@ -38,8 +38,7 @@ pub(crate) struct Client {
     pub(crate) config: PostgresConfig,
     pub(crate) extras: Extras,
     pub(crate) store: Store,
-    password: Credential,
-    tls: Option<(Arc<ClientConfig>, SslMode)>,
+    login: Login,
     hosts: Pool<Host>,
     links: Mutex<Vec<Arc<Link>>>,
     /// Attempts to open a connection.
@@ -54,7 +53,7 @@ pub(crate) struct Client {
 
 #[derive(Debug)]
 struct Host {
-    endpoint: Endpoint,
+    address: Address,
     health: Health,
     sessions: Sessions,
 }
@@ -79,20 +78,18 @@ impl Client {
     /// Checks the options. Connects with the first call.
     pub(crate) fn new(endpoints: &[String], config: &PostgresConfig, extras: Extras) -> Result<Self> {
         config.check()?;
-        let hosts = PostgresConfig::endpoints(endpoints)?;
-        hosts.iter().try_for_each(|endpoint| config.server_name(endpoint).map(drop))?;
-        let hosts = hosts
+        let servers = Address::all(endpoints, &extras.lists)?;
+        let signal = Arc::default();
+        let login = Login::new(&servers, config, &extras, &signal)?;
+        let hosts = servers
             .into_iter()
-            .map(|endpoint| Arc::new(Host { endpoint, health: Health::default(), sessions: Sessions::default() }));
-        // With an empty password, the server's refusal names the password as the reason.
-        let password = config.password.clone().unwrap_or_else(|| Secret::new(""));
+            .map(|address| Arc::new(Host { address, health: Health::default(), sessions: Sessions::default() }));
         Ok(Self {
-            password: Credential::new(password, extras.password_file.clone()),
-            tls: config.tls()?.map(|(tls, mode)| (Arc::new(tls), mode)),
+            login,
             hosts: Pool::new(hosts.collect(), 0),
             links: Mutex::default(),
             attempts: Attempts::default(),
-            signal: Arc::default(),
+            signal,
             watched: AtomicBool::new(false),
             gate: Gate::default(),
             maintained: AtomicBool::new(false),
@@ -103,7 +100,7 @@ impl Client {
     }
 
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.hosts.servers().iter().map(|host| host.endpoint.authority()).collect()
+        self.hosts.servers().iter().map(|host| host.address.to_string()).collect()
     }
 
     /// Makes a call that changes nothing, or that may be repeated.
@@ -264,7 +261,7 @@ impl Client {
     }
 
     async fn connect_to(&self, host: &Host) -> Result<Link> {
-        let mut link = self.log_in(&host.endpoint).await?;
+        let mut link = self.log_in(&host.address).await?;
         session::configure(&mut link).await?;
         let used: Vec<i32> =
             locked(&self.links).iter().filter(|link| link.takes_calls()).filter_map(|link| link.process).collect();
@@ -273,15 +270,8 @@ impl Client {
         Ok(link)
     }
 
-    async fn log_in(&self, endpoint: &Endpoint) -> Result<Link> {
-        let password = self.password.current();
-        let link = match self.log_in_with(endpoint, &password).await {
-            Err(error) if error == ErrorKind::Unauthenticated && self.password.reload(&password) => {
-                self.log_in_with(endpoint, &self.password.current()).await
-            }
-            link => link,
-        };
-        link.map_err(|error| match error.kind() {
+    async fn log_in(&self, server: &Address) -> Result<Link> {
+        self.login.to(server).await.map_err(|error| match error.kind() {
             // These options have worked, so a gateway replies in place of the server. A server's error has no source.
             ErrorKind::InvalidConfig | ErrorKind::Internal
                 if self.maintained.load(Relaxed) && error.source().is_some() =>
@@ -293,23 +283,11 @@ impl Client {
         })
     }
 
-    async fn log_in_with(&self, endpoint: &Endpoint, password: &Secret) -> Result<Link> {
-        let connector = Connector { tls: None, server_name: None, timeout: self.config.dial_timeout };
-        let stream = connector.connect(endpoint).await?;
-        let tls = match &self.tls {
-            Some((config, mode)) => {
-                Some((Tls { config: Arc::clone(config), name: self.config.server_name(endpoint)? }, *mode))
-            }
-            None => None,
-        };
-        Link::open(stream, tls, &self.config.login(password), &self.config.schema, &self.signal).await
-    }
-
     /// Returns the version of the first server. It does not need a store on that server.
     pub(crate) async fn version(&self) -> Result<String> {
         let host = self.hosts.current().ok_or_else(|| kvdb_net::invalid("there are no endpoints"))?;
         let asked = async {
-            let link = self.log_in(&host.endpoint).await?;
+            let link = self.log_in(&host.address).await?;
             let failed = |source| error(Kind::Read, source);
             let rows =
                 link.client.query_typed("SELECT current_setting('server_version')", &[]).await.map_err(failed)?;

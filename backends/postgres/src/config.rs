@@ -3,9 +3,13 @@ use std::time::Duration;
 
 use kvdb_core::options::duration;
 use kvdb_core::{Limits, Options, Result, Secret};
-use kvdb_net::{Endpoint, TlsOptions, invalid, parse_endpoints};
+use kvdb_net::{TlsOptions, invalid};
 use rustls::ClientConfig;
 use serde::Deserialize;
+
+use crate::address::{Address, Lists};
+use crate::dialects;
+use crate::socket::Keepalives;
 
 /// The most bytes of a key. An index row has at most 2,704, with the revision and its own header.
 pub(crate) const KEY_BYTES: usize = 2_560;
@@ -19,16 +23,6 @@ const TTL_SLACK: Duration = Duration::from_secs(3);
 /// The default of `history_revisions`, and the start of `kvdb_kept` in the SQL.
 const HISTORY: u32 = 10_000;
 
-/// Options that have other names in a URL for libpq, and ours.
-const LIBPQ: &[(&str, &str)] = &[
-    ("user", "username"),
-    ("dbname", "database"),
-    ("sslrootcert", "ca_file"),
-    ("sslcert", "cert_file"),
-    ("sslkey", "cert_key_file"),
-    ("connect_timeout", "dial_timeout"),
-];
-
 /// Whether connections are encrypted, and what the server's certificate must prove. The names are those of libpq.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
@@ -36,9 +30,9 @@ const LIBPQ: &[(&str, &str)] = &[
 pub enum SslMode {
     /// Plain text.
     Disable,
-    /// The same as `Prefer`.
+    /// Plain text, and TLS if the server refuses that. The certificate is not checked.
     Allow,
-    /// TLS if the server has it. The certificate is not checked.
+    /// TLS, and plain text if the server lacks or refuses TLS. The certificate is not checked.
     Prefer,
     /// TLS. The certificate is checked only if `ca_file` is set.
     Require,
@@ -49,7 +43,7 @@ pub enum SslMode {
 }
 
 /// The options of a PostgreSQL store. Those of a URL for libpq work, too: `user`, `dbname`, `sslrootcert`, `sslcert`, `sslkey`
-/// and `connect_timeout`.
+/// and `connect_timeout`. Some more, such as `host`, `options` and `passfile`, can only be set in a URI or in [`Options`].
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PostgresConfig {
@@ -105,6 +99,16 @@ pub(crate) struct Extras {
     pub(crate) create_on_write: bool,
     /// `rewrite_tables`: whether upkeep truncates and refills tables that vacuum cannot clean.
     pub(crate) rewrite_tables: bool,
+    pub(crate) lists: Lists,
+    pub(crate) keepalives: Keepalives,
+    /// `options`: settings of the session, as on the server's command line.
+    pub(crate) options: Option<String>,
+    /// `passfile`: passwords in the format of `.pgpass`.
+    pub(crate) passfile: Option<PathBuf>,
+    /// `sslsni=0`: the handshake does not contain the server's name.
+    pub(crate) hides_name: bool,
+    /// `ssl_min_protocol_version=TLSv1.3`. Versions below 1.2 are never used.
+    pub(crate) needs_tls_1_3: bool,
 }
 
 impl Extras {
@@ -114,9 +118,49 @@ impl Extras {
         let rewrite_tables = options.get("rewrite_tables").map_or(Ok(false), str::parse);
         let rewrite_tables = rewrite_tables.map_err(|_| invalid("`rewrite_tables` is true or false"))?;
         let rest = options.clone().without("rewrite_tables");
-        let rest = if create_on_write { rest.without("create") } else { rest };
-        let password_file = options.password_file().map(PathBuf::from);
-        Ok((PostgresConfig::read(&rest)?, Self { password_file, create_on_write, rewrite_tables }))
+        let mut rest = Rest(if create_on_write { rest.without("create") } else { rest });
+        let extras = Self {
+            password_file: options.password_file().map(PathBuf::from),
+            create_on_write,
+            rewrite_tables,
+            lists: Lists { host: rest.text("host"), hostaddr: rest.text("hostaddr"), port: rest.text("port") },
+            keepalives: Keepalives {
+                is_off: rest.number("keepalives")? == Some(0),
+                idle: Duration::from_secs(rest.number("keepalives_idle")?.unwrap_or(0).into()),
+                interval: Duration::from_secs(rest.number("keepalives_interval")?.unwrap_or(0).into()),
+                // The second name is that of tokio-postgres.
+                count: rest.number("keepalives_count")?.or(rest.number("keepalives_retries")?).unwrap_or(0),
+                user_timeout: Duration::from_millis(rest.number("tcp_user_timeout")?.unwrap_or(0).into()),
+            },
+            options: rest.text("options"),
+            // The program may change its directory later.
+            passfile: rest.text("passfile").map(|file| std::path::absolute(&file).unwrap_or_else(|_| file.into())),
+            hides_name: rest.number("sslsni")? == Some(0),
+            needs_tls_1_3: match rest.text("ssl_min_protocol_version").map(|text| text.to_ascii_lowercase()).as_deref()
+            {
+                None | Some("tlsv1" | "tlsv1.1" | "tlsv1.2") => false,
+                Some("tlsv1.3") => true,
+                Some(_) => return Err(invalid("`ssl_min_protocol_version` is TLSv1.2 or TLSv1.3")),
+            },
+        };
+        Ok((PostgresConfig::read(&rest.0)?, extras))
+    }
+}
+
+/// The options that were not read yet.
+struct Rest(Options);
+
+impl Rest {
+    /// Takes an option out. An empty one counts as unset.
+    fn text(&mut self, name: &str) -> Option<String> {
+        let value = self.0.get(name).filter(|value| !value.is_empty()).map(str::to_owned);
+        self.0 = std::mem::take(&mut self.0).without(name);
+        value
+    }
+
+    fn number(&mut self, name: &str) -> Result<Option<u32>> {
+        let number = self.text(name).map(|text| text.trim().parse()).transpose();
+        number.map_err(|_| invalid(format!("`{name}` is a whole number, 0 or more")))
     }
 }
 
@@ -164,23 +208,7 @@ impl PostgresConfig {
     /// # Errors
     /// `InvalidConfig` naming the option.
     pub fn read(options: &Options) -> Result<Self> {
-        let mut options = options.clone();
-        for (theirs, ours) in LIBPQ {
-            if let Some(value) = options.get(theirs).map(str::to_owned) {
-                if options.get(ours).is_some_and(|given| given != value) {
-                    return Err(invalid(format!("`{theirs}` and `{ours}` mean the same: remove one")));
-                }
-                options = options.without(theirs).set(ours, value);
-            }
-        }
-        if options.get("transport_scheme").is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")) {
-            let mode = options.get("sslmode").unwrap_or("verify-full").to_owned();
-            if !["require", "verify-ca", "verify-full"].contains(&mode.as_str()) {
-                return Err(invalid("`transport_scheme` is https, but `sslmode` does not require TLS: remove one"));
-            }
-            options = options.without("transport_scheme").set("sslmode", mode);
-        }
-        let config: Self = options.backend_config()?;
+        let config: Self = dialects::translate(options)?.backend_config()?;
         config.check()?;
         Ok(config)
     }
@@ -264,24 +292,13 @@ impl PostgresConfig {
     ///
     /// # Errors
     /// `InvalidConfig` if no certificate can have it.
-    pub(crate) fn server_name(&self, endpoint: &Endpoint) -> Result<rustls::pki_types::ServerName<'static>> {
+    pub(crate) fn server_name(&self, server: &Address) -> Result<rustls::pki_types::ServerName<'static>> {
         match self.tls_options().server_name()? {
             Some(name) => Ok(name),
-            None => rustls::pki_types::ServerName::try_from(endpoint.host.clone()).map_err(|source| {
+            None => rustls::pki_types::ServerName::try_from(server.name()).map_err(|source| {
                 invalid("the host of an endpoint has characters that no host can have").with_source(source)
             }),
         }
-    }
-
-    /// Reads the endpoints. The default port is 5432.
-    ///
-    /// # Errors
-    /// `InvalidConfig` naming the endpoint.
-    pub(crate) fn endpoints(endpoints: &[String]) -> Result<Vec<Endpoint>> {
-        if endpoints.iter().any(|endpoint| endpoint.contains("://")) {
-            return Err(invalid("an endpoint of PostgreSQL is host:port; TLS is chosen with the option `sslmode`"));
-        }
-        parse_endpoints(endpoints, false, 5432)
     }
 
     /// Returns what PostgreSQL's client needs to log in.

@@ -6,8 +6,26 @@
 use std::error::Error as StdError;
 
 use kvdb_core::{Error, ErrorKind, LeaseId};
-use kvdb_net::{Call, Effect, Failure, root_cause, tls_problem};
+use kvdb_net::{Call, Effect, Failure, invalid, root_cause, tls_problem};
 use tokio_postgres::error::{DbError, Severity};
+
+use crate::tls::TOO_OLD;
+
+/// The error of a failed login. `has_options` is whether it had settings for the session.
+pub(crate) fn login_error(source: tokio_postgres::Error, has_options: bool) -> Error {
+    if source.source().is_some_and(|cause| cause.to_string() == TOO_OLD) {
+        return invalid(TOO_OLD);
+    }
+    // Wrong syntax, an unknown setting, a wrong value, a setting that is fixed; and pgbouncer's refusal of any settings.
+    let is_about_options = |refused: &&DbError| {
+        matches!(refused.code().code(), "42601" | "42602" | "42704" | "22023" | "55P02")
+            || refused.message().starts_with("unsupported startup parameter")
+    };
+    match source.as_db_error().filter(|_| has_options).filter(is_about_options) {
+        Some(refused) => invalid(format!("{}: change or remove `options`", refused.message().escape_debug())),
+        None => error(Call::Read, source),
+    }
+}
 
 /// The error of a failed call.
 pub(crate) fn error(call: Call, source: tokio_postgres::Error) -> Error {

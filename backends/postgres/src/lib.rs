@@ -3,20 +3,27 @@
 //! The store is a schema with a few tables, and functions that clients call: see `sql/`. Each write is a row of a log in the
 //! order of revisions; a watch is a position in it.
 
+mod address;
 mod backend;
 mod call;
 mod client;
 mod commit;
 mod config;
+mod conventions;
+mod dialects;
+mod environment;
 mod error;
 mod lease;
 mod link;
 mod list;
+mod login;
+mod passfile;
 mod program;
 mod read;
 mod schema;
 mod session;
 mod signal;
+mod socket;
 mod store;
 mod tls;
 mod upkeep;
@@ -24,3 +31,4 @@ mod watch;
 
 pub use backend::{FACTORY, PostgresBackend};
 pub use config::{ChannelBinding, PostgresConfig, SslMode};
+pub use conventions::CONVENTIONS;

@@ -22,7 +22,6 @@ use tokio_postgres::{AsyncMessage, Config, NoTls, Row, Statement, config};
 
 use crate::call::{Call, ReplyRow};
 use crate::client::SILENT;
-use crate::config::SslMode;
 use crate::error::{error, unexpected};
 use crate::signal::Signal;
 use crate::tls::{AsIs, Plain, Tls};
@@ -65,23 +64,20 @@ impl Link {
     /// Logs in. The notifications of the connection go to `signal`.
     pub(crate) async fn open(
         stream: Connection,
-        tls: Option<(Tls, SslMode)>,
-        login: &Config,
+        tls: Option<Tls>,
+        mut login: Config,
         schema: &str,
         signal: &Arc<Signal>,
-    ) -> Result<Self> {
-        let failed = |source| error(Kind::Read, source);
-        let (mut login, stream) = (login.clone(), Plain(stream));
+    ) -> Result<Self, tokio_postgres::Error> {
+        let stream = Plain(stream);
         let (client, driver) = match tls {
             None => {
                 login.ssl_mode(config::SslMode::Disable);
-                let (client, connection) = login.connect_raw(stream, NoTls).await.map_err(failed)?;
+                let (client, connection) = login.connect_raw(stream, NoTls).await?;
                 (client, drive(connection, signal))
             }
-            Some((tls, mode)) => {
-                let optional = matches!(mode, SslMode::Allow | SslMode::Prefer);
-                login.ssl_mode(if optional { config::SslMode::Prefer } else { config::SslMode::Require });
-                let (client, connection) = login.connect_raw(stream, tls).await.map_err(failed)?;
+            Some(tls) => {
+                let (client, connection) = login.connect_raw(stream, tls).await?;
                 (client, drive(connection, signal))
             }
         };

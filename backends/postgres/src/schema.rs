@@ -13,7 +13,7 @@ const STEPS: &[&str] = &[include_str!("../sql/001.sql"), include_str!("../sql/00
 const VERSION: i32 = 1;
 
 /// The target of warnings that the command prints.
-const NOTICE: &str = "kvdb::notice";
+pub(crate) const NOTICE: &str = "kvdb::notice";
 
 /// What a schema contains.
 pub(crate) struct Found {

@@ -4,20 +4,27 @@ use std::future::{Future, Ready, ready};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use kvdb_net::Connection;
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ProtocolVersion};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
 
+/// The text of the error for a server that has only TLS 1.2, if the options ask for more.
+pub(crate) const TOO_OLD: &str = "the server has no TLS 1.3: allow it there, or set `ssl_min_protocol_version=TLSv1.2`";
+
 /// How to secure one connection.
 pub(crate) struct Tls {
     pub(crate) config: Arc<ClientConfig>,
     pub(crate) name: ServerName<'static>,
+    pub(crate) needs_1_3: bool,
+    /// Is set when the handshake begins, which is after the server has agreed to TLS.
+    pub(crate) began: Arc<AtomicBool>,
 }
 
 impl TlsConnect<Plain> for Tls {
@@ -26,7 +33,14 @@ impl TlsConnect<Plain> for Tls {
     type Future = Pin<Box<dyn Future<Output = io::Result<Secured>> + Send>>;
 
     fn connect(self, stream: Plain) -> Self::Future {
-        Box::pin(async move { TlsConnector::from(self.config).connect(self.name, stream).await.map(Secured) })
+        self.began.store(true, Relaxed);
+        Box::pin(async move {
+            let stream = TlsConnector::from(self.config).connect(self.name, stream).await?;
+            if self.needs_1_3 && stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_2) {
+                return Err(io::Error::other(TOO_OLD));
+            }
+            Ok(Secured(stream))
+        })
     }
 }
 

@@ -6,6 +6,7 @@ mod deployments;
 mod errors;
 mod gateways;
 mod leases;
+mod libpq;
 mod neighbours;
 mod pooler;
 mod races;

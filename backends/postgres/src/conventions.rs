@@ -1,0 +1,17 @@
+//! How URIs of this store are read, and its help.
+
+use kvdb_core::registry::{Conventions, UriPath};
+
+use crate::backend::FACTORY;
+use crate::environment;
+
+/// The conventions of this store in the registry.
+pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
+    .with_path(UriPath::Option("database"))
+    .with_environment(environment::read)
+    .with_examples(&[("postgres://me@h1/db", "PostgreSQL; the domain is ?domain=app")])
+    // A command that only reads creates nothing.
+    .with_command_options(&[("create", "on-write")])
+    .with_file_options(&["sslrootcert", "sslcert", "sslkey", "passfile"]);
+
+kvdb_core::inventory::submit! { CONVENTIONS }

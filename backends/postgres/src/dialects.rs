@@ -1,0 +1,151 @@
+//! The options that URLs for libpq and other drivers have, in our terms.
+//!
+//! Those of libpq are in <https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-PARAMKEYWORDS>.
+
+use std::time::Duration;
+
+use kvdb_core::{Options, Result};
+use kvdb_net::invalid;
+
+/// Options that have other names in a URL for libpq or JDBC, and ours.
+const ALIASES: &[(&str, &str)] = &[
+    ("user", "username"),
+    ("dbname", "database"),
+    ("sslrootcert", "ca_file"),
+    ("sslcert", "cert_file"),
+    ("sslkey", "cert_key_file"),
+    ("connect_timeout", "dial_timeout"),
+    ("ApplicationName", "application_name"),
+];
+
+/// Options that change neither where the data is nor how it is protected.
+#[rustfmt::skip]
+const IGNORED: &[&str] = &[
+    // libpq. A key that needs `sslpassword` is refused when it is read.
+    "client_encoding", "fallback_application_name", "gssdelegation", "gsslib", "krbsrvname", "load_balance_hosts",
+    "ssl_max_protocol_version", "sslcompression", "sslpassword",
+    // Prisma
+    "connection_limit", "max_connection_lifetime", "max_idle_connection_lifetime", "pgbouncer", "pool_timeout",
+    "socket_timeout", "statement_cache_size",
+    // pgx and pq
+    "binary_parameters", "default_query_exec_mode", "description_cache_capacity", "pool_health_check_period",
+    "pool_max_conn_idle_time", "pool_max_conn_lifetime", "pool_max_conn_lifetime_jitter", "pool_max_conns",
+    "pool_min_conns", "pool_min_idle_conns", "statement_cache_capacity",
+    // JDBC
+    "connectTimeout", "currentSchema", "loginTimeout", "prepareThreshold", "reWriteBatchedInserts", "socketTimeout",
+    "targetServerType", "tcpKeepAlive",
+    // Rails, Ecto, sqlx, SQLAlchemy, node-postgres, Doctrine, Supabase
+    "checkout_timeout", "encoding", "pool", "prepared_statements", "reaping_frequency", "pool_size",
+    "statement-cache-capacity", "prepared_statement_cache_size", "uselibpqcompat", "charset", "serverVersion", "supa",
+    // Settings for the app's own queries
+    "search_path", "statement_timeout", "timezone", "TimeZone",
+];
+
+/// Options for features that kvdb lacks: the name, the values that ask for nothing, and the next step.
+const UNSUPPORTED: &[(&str, &[&str], &str)] = &[
+    ("gssencmode", &["disable", "prefer"], "use TLS, with `gssencmode=disable&sslmode=verify-full`"),
+    ("sslcertmode", &["allow", "disable"], "remove it"),
+    ("sslcrl", &[], "remove it to connect without a check for revoked certificates"),
+    ("sslcrldir", &[], "remove it to connect without a check for revoked certificates"),
+    ("require_auth", &[], "use `channel_binding=require`, which allows only SCRAM"),
+    ("requirepeer", &[], "remove it, and protect the directory of the socket"),
+    ("service", &[], "write the host, the user and the database into the URI"),
+];
+
+/// The values of `sslmode` that never use plain text on a network.
+pub(crate) const ENCRYPTED: [&str; 3] = ["require", "verify-ca", "verify-full"];
+
+/// Options that ask for TLS: the name, its values that do, and the default of `sslmode` with them. The strictest is first.
+const ASK_FOR_TLS: &[(&str, &[&str], &str)] = &[
+    ("transport_scheme", &["https"], "verify-full"),
+    ("sslaccept", &["strict"], "verify-full"),
+    ("ssl", &["verify-full"], "verify-full"),
+    ("ssl", &["verify-ca"], "verify-ca"),
+    ("ssl", &["true", "1", "require"], "require"),
+    ("requiressl", &["1"], "require"),
+    ("sslnegotiation", &["direct"], "require"),
+];
+
+/// The other values of these options, which leave the choice to `sslmode`.
+const LEAVE_TLS: &[(&str, &[&str])] = &[
+    ("sslaccept", &["accept_invalid_certs"]),
+    ("ssl", &["false", "0", "disable", "prefer"]),
+    ("requiressl", &["0"]),
+    ("sslnegotiation", &["postgres"]),
+];
+
+/// Returns the options with our names, and without those that have no effect.
+///
+/// # Errors
+/// `InvalidConfig` for options that contradict each other, or that ask for a missing feature.
+pub(crate) fn translate(options: &Options) -> Result<Options> {
+    let mut options = IGNORED.iter().fold(options.clone(), |options, name| options.without(name));
+    if options.get("sslrootcert") == Some("system") {
+        options = system_authorities(options)?;
+    }
+    if options.get("connect_timeout").and_then(|text| text.trim().parse::<i64>().ok()).is_some_and(|limit| limit <= 0) {
+        options = without_connect_timeout(options)?;
+    }
+    for (theirs, ours) in ALIASES {
+        if let Some(value) = options.get(theirs).map(str::to_owned) {
+            if options.get(ours).is_some_and(|given| given != value) {
+                return Err(invalid(format!("`{theirs}` and `{ours}` mean the same: remove one")));
+            }
+            options = options.without(theirs).set(ours, value);
+        }
+    }
+    if options.get("sslcertmode") == Some("disable") {
+        options = options.without("cert_file").without("cert_key_file");
+    }
+    for (name, harmless, advice) in UNSUPPORTED {
+        if options.get(name).is_some_and(|value| !value.is_empty() && !harmless.contains(&value)) {
+            return Err(invalid(format!("kvdb cannot do what `{name}` asks for: {advice}")));
+        }
+        options = options.without(name);
+    }
+    sslmode(options)
+}
+
+/// Anyone can get a certificate from a public authority, so only a check of the name proves something.
+fn system_authorities(options: Options) -> Result<Options> {
+    if options.get("sslmode").is_some_and(|mode| mode != "verify-full") {
+        return Err(invalid("`sslrootcert=system` needs `sslmode=verify-full`: change one of them"));
+    }
+    if options.get("ca_file").or(options.get("trusted_ca_file")).is_some_and(|file| !file.is_empty()) {
+        return Err(invalid("`sslrootcert` and `ca_file` mean the same: remove one"));
+    }
+    Ok(options.without("sslrootcert").set("sslmode", "verify-full"))
+}
+
+/// Calls share an attempt to connect, so an endless one would block the handle for good. It may take as long as a call.
+fn without_connect_timeout(options: Options) -> Result<Options> {
+    const CALL: Duration = Duration::from_secs(10);
+    let options = options.without("connect_timeout");
+    if options.get("dial_timeout").is_some() {
+        return Ok(options);
+    }
+    let limit = kvdb_net::timeout(&options, CALL)?.max(CALL);
+    Ok(options.set("dial_timeout", format!("{}ms", limit.as_millis())))
+}
+
+fn sslmode(mut options: Options) -> Result<Options> {
+    let has = |options: &Options, name: &str, values: &[&str]| {
+        options.get(name).is_some_and(|given| values.iter().any(|value| given.eq_ignore_ascii_case(value)))
+    };
+    for (name, values, default) in ASK_FOR_TLS {
+        if has(&options, name, values) {
+            let mode = options.get("sslmode").unwrap_or(default).to_owned();
+            if !ENCRYPTED.contains(&mode.as_str()) {
+                return Err(invalid(format!("`{name}` asks for TLS, but `sslmode` does not require it: remove one")));
+            }
+            options = options.without(name).set("sslmode", mode);
+        }
+    }
+    for (name, values) in LEAVE_TLS {
+        if options.get(name).is_some() && !has(&options, name, values) {
+            return Err(invalid(format!("`{name}` has an unknown value: remove it, and set `sslmode`")));
+        }
+        options = options.without(name);
+    }
+    Ok(options)
+}

@@ -1,0 +1,165 @@
+//! Logs in to one server: with which password, and with or without TLS.
+
+use std::error::Error as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use kvdb_core::{Error, ErrorKind, Result, Secret};
+use kvdb_net::{Credential, invalid, tls_problem};
+use rustls::ClientConfig;
+use tokio_postgres::error::DbError;
+
+use crate::address::Address;
+use crate::config::{ChannelBinding, Extras, PostgresConfig, SslMode};
+use crate::error::login_error;
+use crate::link::Link;
+use crate::signal::Signal;
+use crate::tls::Tls;
+use crate::{passfile, socket};
+
+/// Everything that a login needs, besides the server.
+pub(crate) struct Login {
+    config: PostgresConfig,
+    extras: Extras,
+    password: Credential,
+    tls: Option<(Arc<ClientConfig>, SslMode)>,
+    signal: Arc<Signal>,
+}
+
+/// Why one attempt to log in has failed.
+struct Failed {
+    error: Error,
+    /// Whether the server had agreed to TLS.
+    had_tls: bool,
+    cause: Cause,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// The socket could not be opened.
+    Unreachable,
+    Handshake,
+    /// No rule of pg_hba.conf allows this kind of connection.
+    Rules,
+    Other,
+}
+
+impl Login {
+    /// Checks the options for these servers. The notifications of all connections go to `signal`.
+    pub(crate) fn new(
+        servers: &[Address],
+        config: &PostgresConfig,
+        extras: &Extras,
+        signal: &Arc<Signal>,
+    ) -> Result<Self> {
+        let tls = config.tls()?.map(|(mut tls, mode)| {
+            tls.enable_sni = !extras.hides_name;
+            (Arc::new(tls), mode)
+        });
+        for server in servers {
+            if server.socket().is_none() {
+                config.server_name(server)?;
+            } else if matches!(tls, Some((_, SslMode::VerifyCa | SslMode::VerifyFull))) {
+                return Err(invalid(
+                    "`sslmode` or PGSSLMODE asks for the server's certificate, but a unix socket has no TLS: set \
+                     `sslmode=disable`, or name a host",
+                ));
+            }
+        }
+        // With an empty password, the server's refusal names the password as the reason.
+        let password = Credential::new(config.password.clone().unwrap_or_default(), extras.password_file.clone());
+        Ok(Self { config: config.clone(), extras: extras.clone(), password, tls, signal: Arc::clone(signal) })
+    }
+
+    /// Opens a connection that is logged in.
+    pub(crate) async fn to(&self, server: &Address) -> Result<Link> {
+        let password = self.password.current();
+        if password.reveal().is_empty()
+            && let Some(file) = &self.extras.passfile
+        {
+            return match passfile::password(file, server, &self.config) {
+                Ok(password) => self.with(server, &password).await,
+                Err(unusable) => self.with(server, &password).await.map_err(|error| match error.kind() {
+                    // A refusal by the server has no source, unlike a problem with a certificate.
+                    ErrorKind::Unauthenticated if error.source().is_none() => {
+                        Error::new(ErrorKind::Unauthenticated, format!("{}; {}", error.message(), unusable.message()))
+                    }
+                    _ => error,
+                }),
+            };
+        }
+        match self.with(server, &password).await {
+            Err(error) if error == ErrorKind::Unauthenticated && self.password.reload(&password) => {
+                self.with(server, &self.password.current()).await
+            }
+            link => link,
+        }
+    }
+
+    /// With `prefer` and `allow`, a failed login is repeated with the other kind of connection: see `PQconnectPoll` in
+    /// <https://github.com/postgres/postgres/blob/master/src/interfaces/libpq/fe-connect.c>. Unlike there, a password that was
+    /// refused over TLS is not sent again in plain text.
+    async fn with(&self, server: &Address, password: &Secret) -> Result<Link> {
+        let tls = self.tls.as_ref().filter(|_| server.socket().is_none());
+        let optional = tls.map(|(_, mode)| *mode).filter(|_| self.config.channel_binding != ChannelBinding::Require);
+        let first = match self.attempt(server, password, tls.filter(|_| optional != Some(SslMode::Allow))).await {
+            Ok(link) => return Ok(link),
+            Err(failed) => failed,
+        };
+        let may_work_in_plain_text = matches!(first.cause, Cause::Handshake | Cause::Rules)
+            || (first.error == ErrorKind::Unauthenticated && password.reveal().is_empty());
+        let other = match optional {
+            Some(SslMode::Allow) if first.cause != Cause::Unreachable => tls,
+            Some(SslMode::Prefer) if first.had_tls && may_work_in_plain_text => None,
+            _ => return Err(first.error),
+        };
+        self.attempt(server, password, other).await.map_err(|second| {
+            // The better error is that of the kind of connection which the server accepts.
+            let is_wrong_kind = second.cause == Cause::Rules || (second.cause == Cause::Handshake && !second.had_tls);
+            if is_wrong_kind { first.error } else { second.error }
+        })
+    }
+
+    async fn attempt(
+        &self,
+        server: &Address,
+        password: &Secret,
+        tls: Option<&(Arc<ClientConfig>, SslMode)>,
+    ) -> Result<Link, Failed> {
+        let unreachable = |error| Failed { error, had_tls: false, cause: Cause::Unreachable };
+        let began = Arc::new(AtomicBool::new(false));
+        let mut login = self.config.login(password);
+        if let Some(options) = &self.extras.options {
+            login.options(options);
+        }
+        let tls = match tls {
+            Some((config, mode)) => {
+                use tokio_postgres::config::SslMode::{Prefer, Require};
+                // With `allow`, plain text has failed already.
+                login.ssl_mode(if *mode == SslMode::Prefer { Prefer } else { Require });
+                let name = self.config.server_name(server).map_err(unreachable)?;
+                let needs_1_3 = self.extras.needs_tls_1_3;
+                Some(Tls { config: Arc::clone(config), name, needs_1_3, began: Arc::clone(&began) })
+            }
+            None => None,
+        };
+        let stream =
+            socket::open(server, &self.extras.keepalives, self.config.dial_timeout).await.map_err(unreachable)?;
+        Link::open(stream, tls, login, &self.config.schema, &self.signal).await.map_err(|source| Failed {
+            had_tls: began.load(Relaxed),
+            cause: cause(&source),
+            error: login_error(source, self.extras.options.is_some()),
+        })
+    }
+}
+
+fn cause(source: &tokio_postgres::Error) -> Cause {
+    // Messages of the server are translated, but the name of the routine is not. A wrong password comes from another one.
+    if source.as_db_error().and_then(DbError::routine) == Some("ClientAuthentication") {
+        Cause::Rules
+    } else if tls_problem(source).is_some() || source.to_string().starts_with("error performing TLS handshake") {
+        Cause::Handshake
+    } else {
+        Cause::Other
+    }
+}

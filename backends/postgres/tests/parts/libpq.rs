@@ -1,0 +1,277 @@
+//! URLs, variables and files that were written for psql and other drivers.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use kvdb_core::registry::Environment;
+use kvdb_core::{ErrorKind, Options, Result};
+use kvdb_postgres::{CONVENTIONS, FACTORY, SslMode};
+use kvdb_servers::Tls;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::*;
+
+/// Returns the pairs of `a=1&b=2`.
+fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
+    query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap())
+}
+
+fn options(endpoint: &str, query: &str, variables: &str) -> Result<Options> {
+    let environment: Environment = pairs(variables).collect();
+    (CONVENTIONS.environment)(&[endpoint.to_owned()], pairs(query).collect(), &environment)
+}
+
+/// Logs in, as the owner unless the query names a user.
+async fn log_in(endpoint: &str, query: &str, variables: &str) -> Result<String> {
+    let query = format!("user={}&dbname=postgres&connect_timeout=60&{query}", Postgres::OWNER.0);
+    (FACTORY.version)(endpoint.to_owned(), options(endpoint, &query, variables)?).await
+}
+
+async fn works(endpoint: &str, query: &str, variables: &str) {
+    log_in(endpoint, query, variables).await.unwrap_or_else(|error| panic!("{query} with {variables}: {error:?}"));
+}
+
+async fn fails(endpoint: &str, query: &str, variables: &str, expected: &str) -> Error {
+    let error = log_in(endpoint, query, variables).await.expect_err(&format!("{query} with {variables}"));
+    assert!(error.to_string().contains(expected), "{query} with {variables}: {error}");
+    error
+}
+
+fn write_file(path: &Path, text: &str, mode: u32) {
+    fs::write(path, text).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+/// A server with TLS 1.2 and unix sockets. Each role has a rule of its own, and the password `secret`.
+struct Strict {
+    server: Postgres,
+    endpoint: String,
+    port: u16,
+    /// The directory of a socket. With `@` in front, it is the name of an abstract one.
+    sockets: String,
+}
+
+fn strict() -> &'static Strict {
+    static SERVER: OnceLock<Strict> = OnceLock::new();
+    SERVER.get_or_init(|| {
+        let server = Postgres::start(PostgresSetup::default().tls(Tls::Server)).unwrap();
+        let sql = |sql: &str| server.psql(0, "postgres", sql).unwrap();
+        let data = sql("SHOW data_directory");
+        for role in ["plain", "secure", "either", "certified", "mixed"] {
+            sql(&format!("CREATE ROLE {role} LOGIN PASSWORD 'secret'"));
+        }
+        sql(&format!("ALTER SYSTEM SET unix_socket_directories = '{data}', '@{data}'"));
+        sql("ALTER SYSTEM SET ssl_max_protocol_version = 'TLSv1.2'");
+        let rules = "local all all trust
+            host all kvdb 127.0.0.1/32 trust
+            hostnossl all plain 127.0.0.1/32 scram-sha-256
+            hostssl all secure 127.0.0.1/32 scram-sha-256
+            host all either 127.0.0.1/32 scram-sha-256
+            hostssl all certified 127.0.0.1/32 trust clientcert=verify-ca
+            hostssl all mixed 127.0.0.1/32 scram-sha-256
+            hostnossl all mixed 127.0.0.1/32 trust";
+        fs::write(Path::new(&data).join("pg_hba.conf"), rules).unwrap();
+        let member = server.member(0).unwrap();
+        member.restart().unwrap();
+        Strict { endpoint: member.endpoint().to_owned(), port: member.port(), sockets: data, server }
+    })
+}
+
+/// Writes a key, and returns an expression over the session in `pg_stat_activity` and `pg_stat_ssl`.
+async fn session(endpoint: &str, query: &str, variables: &str, expression: &str) -> String {
+    let name = owner().schema;
+    let query = format!("user=kvdb&dbname=postgres&connect_timeout=60&schema={name}&application_name={name}&{query}");
+    let options = options(endpoint, &query, variables).unwrap();
+    let store = (FACTORY.connect)(vec![endpoint.to_owned()], options).await.unwrap();
+    store.commit(&Batch { guards: Vec::new(), ops: vec![put("a", "1", None)] }).await.unwrap();
+    let from = format!("pg_stat_activity JOIN pg_stat_ssl USING (pid) WHERE application_name = '{name}'");
+    strict().server.psql(0, "postgres", &format!("SELECT DISTINCT {expression} FROM {from}")).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_as_the_host_is_a_unix_socket() {
+    let Strict { endpoint, port, sockets, .. } = strict();
+    let encoded = format!("{}:{port}", sockets.replace('/', "%2F"));
+    assert_eq!(session(&encoded, "", "", "client_addr IS NULL").await, "t");
+    assert_eq!(session(endpoint, &format!("host={sockets}&sslmode=require"), "", "client_addr IS NULL").await, "t");
+    works(endpoint, &format!("host=@{sockets}"), "").await;
+    let error = fails(endpoint, &format!("host={sockets}/none"), "", &format!("none/.s.PGSQL.{port}")).await;
+    assert_eq!(error, ErrorKind::Unavailable);
+    fails(&encoded, "", "PGSSLMODE=verify-full", "`sslmode=disable`").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_options_host_port_and_hostaddr_choose_the_server() {
+    let Strict { server, endpoint, port, sockets } = strict();
+    let list = format!("host={sockets}/none,127.0.0.1&port=1,{port}");
+    assert_eq!(session(endpoint, &list, "", "client_addr").await, "127.0.0.1");
+    let checked = format!("hostaddr=127.0.0.1&sslrootcert={}", server.certs().unwrap().ca().display());
+    works(endpoint, &checked, "").await;
+    fails(endpoint, &format!("{checked}&host=other.invalid"), "", "other names").await;
+}
+
+#[tokio::test]
+async fn settings_of_the_session_reach_the_server() {
+    let endpoint = &strict().endpoint;
+    works(endpoint, "options=-c search_path=app -c statement_timeout=1min", "").await;
+    for wrong in ["-c no_such=1", "-c work_mem=much", "-c port=1", "what"] {
+        assert_eq!(fails(endpoint, &format!("options={wrong}"), "", "`options`").await, ErrorKind::InvalidConfig);
+    }
+}
+
+#[tokio::test]
+async fn settings_of_the_session_are_refused_behind_a_pooler() {
+    let pooler = server().pgbouncer().unwrap();
+    let error = fails(&pooler.endpoint(), "options=-c work_mem=1MB", "", "remove `options`").await;
+    assert_eq!(error, ErrorKind::InvalidConfig);
+}
+
+#[tokio::test]
+async fn options_of_other_drivers_are_accepted_unless_they_ask_for_a_missing_check() {
+    let endpoint = &strict().endpoint;
+    for query in [
+        "pgbouncer=true&connection_limit=1&pool_timeout=0&sslaccept=accept_invalid_certs",
+        "keepalives=1&keepalives_idle=30&keepalives_interval=0&keepalives_count=5&tcp_user_timeout=60000",
+        "connect_timeout=0&gssencmode=disable&client_encoding=utf8&sslcrl=",
+        "connect_timeout=-1&pool_max_conns=10&ssl=true&sslsni=0",
+    ] {
+        works(endpoint, query, "").await;
+    }
+    for (query, expected) in [
+        ("sslcrl=list.pem", "revoked"),
+        ("gssencmode=require", "use TLS"),
+        ("service=shop", "into the URI"),
+        ("ssl=true&sslmode=disable", "asks for TLS"),
+        ("ssl=maybe", "set `sslmode`"),
+        ("keepalives_idle=soon", "whole number"),
+        ("sslrootcert=system&sslmode=require", "needs `sslmode=verify-full`"),
+        ("sslmode=require&ssl_min_protocol_version=TLSv1.3", "no TLS 1.3"),
+    ] {
+        assert_eq!(fails(endpoint, query, "", expected).await, ErrorKind::InvalidConfig, "{query}");
+    }
+}
+
+#[tokio::test]
+async fn the_password_comes_from_the_uri_then_a_variable_then_a_file() {
+    let Strict { endpoint, port, .. } = strict();
+    let home = TempDir::new().unwrap();
+    let (usual, other) = (home.path().join(".pgpass"), home.path().join("other"));
+    let lines = format!("127.0.0.1:1:*:*:hunter2\r\n127.0.0.1:{port}:postgres:either:secret\r\n");
+    write_file(&usual, &lines, 0o600);
+    write_file(&other, "*:*:*:*:hunter2", 0o600);
+    let (at_home, named) = (format!("HOME={}", home.path().display()), format!("PGPASSFILE={}", other.display()));
+    works(endpoint, "user=either", &at_home).await;
+    works(endpoint, "user=either&password=", &format!("{named}&PGPASSWORD=secret")).await;
+    works(endpoint, "user=either", "KVDB_PASSWORD=secret&PGPASSWORD=hunter2").await;
+    works(endpoint, "user=either&password=secret", &format!("{named}&PGPASSWORD=hunter2")).await;
+    works(endpoint, &format!("user=either&passfile={}", usual.display()), &format!("{named}&PGPASSWORD=hunter2")).await;
+    let error = fails(endpoint, "user=either", &format!("{at_home}&{named}"), "28P01").await;
+    assert!(!format!("{error:?}").contains("hunter2"));
+    fails(endpoint, "user=secure", &at_home, &format!("no line for `127.0.0.1:{port}:postgres:secure`")).await;
+    write_file(&usual, &lines, 0o640);
+    assert_eq!(fails(endpoint, "user=either", &at_home, "chmod 600").await, ErrorKind::Unauthenticated);
+    // A server that wants no password needs no usable file.
+    works(endpoint, "", &at_home).await;
+}
+
+#[tokio::test]
+async fn the_passfile_is_read_for_each_login() {
+    let (endpoint, directory) = (&strict().endpoint, TempDir::new().unwrap());
+    let file = directory.path().join("passwords");
+    let query = format!("user=either&dbname=postgres&connect_timeout=60&create=false&passfile={}", file.display());
+    let store = (FACTORY.connect)(vec![endpoint.clone()], pairs(&query).collect()).await.unwrap();
+    for (password, expected) in [("old", ErrorKind::Unauthenticated), ("secret", ErrorKind::StoreNotFound)] {
+        write_file(&file, &format!("*:*:*:*:{password}"), 0o600);
+        assert_eq!(store.get(&"a".into(), &Read::default()).await.unwrap_err(), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_variables_of_tls_are_honoured() {
+    let Strict { server: secure, endpoint, .. } = strict();
+    let certs = secure.certs().unwrap();
+    let [ca, foreign] = [certs.ca(), certs.foreign_ca()].map(|file| format!("PGSSLROOTCERT={}", file.display()));
+    for variables in [&format!("PGSSLMODE=verify-full&{ca}"), "PGSSLMODE=require", "PGREQUIRESSL=1"] {
+        fails(&server().endpoints()[0], "", variables, "no TLS").await;
+        assert_eq!(session(endpoint, "", variables, "ssl").await, "t");
+    }
+    for variables in ["PGSSLMODE=verify-full", "PGSSLROOTCERT=system", &format!("PGSSLMODE=require&{foreign}")] {
+        fails(endpoint, "", variables, "`ca_file`").await;
+    }
+    fails(endpoint, "sslrootcert=system", &ca, "no trusted authority").await;
+    fails(endpoint, "", "PGSSLMODE=verify_full", "PGSSLMODE").await;
+    works(endpoint, "", &foreign).await;
+
+    let client = certs.client_files();
+    let identity = format!("PGSSLCERT={}&PGSSLKEY={}", client.cert.display(), client.key.display());
+    works(endpoint, "user=certified", &identity).await;
+    fails(endpoint, "user=certified", &format!("{identity}&PGSSLCERTMODE=disable"), "client certificate").await;
+
+    let home = TempDir::new().unwrap();
+    fs::create_dir(home.path().join(".postgresql")).unwrap();
+    for (name, from) in [("root.crt", certs.ca()), ("postgresql.crt", client.cert), ("postgresql.key", client.key)] {
+        fs::copy(from, home.path().join(".postgresql").join(name)).unwrap();
+    }
+    let home = format!("HOME={}", home.path().display());
+    works(endpoint, "user=certified", &format!("PGSSLMODE=verify-full&{home}")).await;
+    assert_eq!(options(endpoint, "sslmode=verify-full", &home).unwrap().get("ca_file"), None);
+}
+
+#[test]
+fn no_variable_weakens_or_redirects_a_uri() {
+    let variables = "PGSSLMODE=disable&PGSSLROOTCERT=other.pem&PGHOST=other&PGPORT=1&PGDATABASE=other&PGUSER=other";
+    for (query, mode) in [
+        ("sslrootcert=ca.pem", None),
+        ("sslrootcert=system", Some(SslMode::VerifyFull)),
+        ("sslmode=prefer", Some(SslMode::Prefer)),
+        ("ssl=true", Some(SslMode::Require)),
+    ] {
+        let read = options("db.invalid", query, variables).unwrap();
+        assert_eq!(format!("{read:?}"), format!("{:?}", pairs(query).collect::<Options>()));
+        assert_eq!(PostgresConfig::read(&read).unwrap().sslmode, mode);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prefer_and_allow_use_the_kind_of_connection_that_the_server_accepts() {
+    let endpoint = &strict().endpoint;
+    assert_eq!(session(endpoint, "sslmode=prefer", "", "ssl").await, "t");
+    assert_eq!(session(endpoint, "sslmode=allow", "", "ssl").await, "f");
+    for mode in ["prefer", "allow"] {
+        for user in ["plain", "secure"] {
+            works(endpoint, &format!("sslmode={mode}&user={user}&password=secret"), "").await;
+            fails(endpoint, &format!("sslmode={mode}&user={user}&password=wrong"), "", "28P01").await;
+        }
+    }
+    fails(endpoint, "sslmode=require&user=plain&password=secret", "", "pg_hba.conf").await;
+    works(endpoint, "sslmode=allow&channel_binding=require&user=either&password=secret", "").await;
+    // This role needs no password in plain text.
+    works(endpoint, "user=mixed", "").await;
+    fails(endpoint, "user=mixed&password=wrong", "", "28P01").await;
+}
+
+#[tokio::test]
+async fn only_prefer_goes_on_in_plain_text_after_a_failed_handshake() {
+    let behind = strict().endpoint.clone();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    // A gateway that agrees to TLS and then hangs up.
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut start = [0; 8];
+            client.read_exact(&mut start).await.unwrap();
+            if start.ends_with(&80_877_103_u32.to_be_bytes()) {
+                client.write_all(b"S").await.unwrap();
+                continue;
+            }
+            let mut server = TcpStream::connect(&behind).await.unwrap();
+            server.write_all(&start).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    works(&endpoint, "sslmode=prefer", "").await;
+    assert_eq!(fails(&endpoint, "sslmode=require", "", "broke").await, ErrorKind::Unavailable);
+}
