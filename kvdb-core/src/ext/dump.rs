@@ -1,15 +1,17 @@
 //! Writes a whole domain as JSON, and reads it back (contract 9.7 to 9.10).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::types::in_json::{from_base64, to_base64};
 use crate::{
     Bytes, CallOptions, Error, ErrorKind, KvAction, KvPair, Kvdb, LeaseId, ListOptions, Result, Revision, Target, Txn,
-    TxnOp,
+    TxnOp, key_text,
 };
 
 /// The value of `format` in each dump.
@@ -57,11 +59,12 @@ struct Pair {
 
 /// A pair as portworx/kvdb writes it. Its dump is an array of them.
 #[derive(Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(rename_all = "PascalCase", expecting = "an object with `Key` and `Value`")]
 struct PortworxPair {
     key: String,
-    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64_or_null", default)]
-    value: Bytes,
+    /// `None` if the field is missing.
+    #[serde(serialize_with = "to_base64_or_empty", deserialize_with = "from_base64_or_null", default)]
+    value: Option<Bytes>,
     #[serde(default)]
     action: u32,
     /// Seconds.
@@ -73,11 +76,19 @@ struct PortworxPair {
     created_index: Revision,
     #[serde(default)]
     modified_index: Revision,
+    /// Other fields are allowed: Consul's HTTP API returns such an array, too. `flatten` also keeps serde from reading
+    /// an array such as `["env", "prod"]` as a pair.
+    #[serde(flatten, skip_serializing)]
+    others: BTreeMap<String, IgnoredAny>,
 }
 
-fn from_base64_or_null<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
+fn to_base64_or_empty<S: Serializer>(value: &Option<Bytes>, to: S) -> Result<S::Ok, S::Error> {
+    to_base64(value.as_ref().unwrap_or(&Bytes::new()), to)
+}
+
+fn from_base64_or_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Bytes>, D::Error> {
     let text = Option::<String>::deserialize(from)?;
-    STANDARD.decode(text.unwrap_or_default()).map(Bytes::from).map_err(de::Error::custom)
+    STANDARD.decode(text.unwrap_or_default()).map(|value| Some(value.into())).map_err(de::Error::custom)
 }
 
 /// Returns the whole domain as JSON. It shows one revision if the store has ATOMIC_LIST.
@@ -100,13 +111,14 @@ pub(crate) async fn serialize<K: Kvdb + ?Sized>(kv: &K) -> Result<Vec<u8>> {
 pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
     let pairs = pairs.into_iter().map(|pair| PortworxPair {
         key: pair.key,
-        value: pair.value,
+        value: Some(pair.value),
         action: pair.action.number(),
         // Rounded up, because 0 means no TTL.
         ttl: pair.ttl.map_or(0, |ttl| i64::try_from(ttl.as_millis().div_ceil(1_000)).unwrap_or(i64::MAX)),
         kvdb_index: pair.kvdb_index,
         created_index: pair.created_index,
         modified_index: pair.modified_index,
+        others: BTreeMap::new(),
     });
     serde_json::to_vec(&pairs.collect::<Vec<_>>())
         .map_err(|source| invalid_dump("the dump cannot be written as JSON").with_source(source))
@@ -121,15 +133,18 @@ pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
 /// ```
 ///
 /// # Errors
-/// `Serialization` if the dump is damaged, cut short or of a newer format.
+/// `Serialization` if the dump is damaged, cut short or of a newer format. Also if a pair has an unknown field in place of
+/// `Value`.
 pub fn deserialize(dump: &[u8]) -> Result<Vec<KvPair>> {
+    // Editors on Windows add a byte order mark.
+    let dump = dump.strip_prefix("\u{feff}".as_bytes()).unwrap_or(dump);
     let begin = dump.iter().find(|byte| !byte.is_ascii_whitespace());
     if begin != Some(&b'{') {
         let pairs: Option<Vec<PortworxPair>> = serde_json::from_slice(dump).map_err(|source| {
             invalid_dump("this is neither a dump of kvdb nor an array of pairs; it may be cut short")
                 .with_source(source)
         })?;
-        return Ok(pairs.unwrap_or_default().into_iter().map(from_portworx).collect());
+        return pairs.unwrap_or_default().into_iter().map(from_portworx).collect();
     }
     let damaged = |source| invalid_dump("the dump is damaged or cut short; make a new one").with_source(source);
     let header: Header = serde_json::from_slice(dump).map_err(damaged)?;
@@ -161,14 +176,21 @@ fn own_pair(dumped: Pair, revision: Revision) -> KvPair {
     pair
 }
 
-fn from_portworx(dumped: PortworxPair) -> KvPair {
-    let mut pair = KvPair::new(dumped.key, dumped.value);
+fn from_portworx(dumped: PortworxPair) -> Result<KvPair> {
+    // `Lock` is the only field of portworx/kvdb that is not read. Any other may hold the value.
+    if let (None, Some(field)) = (&dumped.value, dumped.others.keys().find(|field| *field != "Lock")) {
+        let [key, field] = [&dumped.key, field].map(|text| key_text::escape(&key_text::short(text)).into_owned());
+        let message =
+            format!("the pair `{key}` has a field `{field}` but no `Value`; put its value into `Value`, in base64");
+        return Err(Error::new(ErrorKind::Serialization, message));
+    }
+    let mut pair = KvPair::new(dumped.key, dumped.value.unwrap_or_default());
     pair.action = KvAction::from_number(dumped.action);
     pair.created_index = dumped.created_index;
     pair.modified_index = dumped.modified_index;
     pair.kvdb_index = dumped.kvdb_index;
     pair.ttl = u64::try_from(dumped.ttl).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
-    pair
+    Ok(pair)
 }
 
 fn invalid_dump(message: &'static str) -> Error {
@@ -180,8 +202,7 @@ fn invalid_dump(message: &'static str) -> Error {
 pub(crate) async fn import<K: Kvdb + ?Sized>(kv: &K, pairs: &[KvPair]) -> Result<u64> {
     let limits = kv.limits();
     let (ops, bytes) = (limits.batch_ops.min(IMPORT_PAIRS), limits.batch_bytes / 2);
-    let last: std::collections::BTreeMap<&str, &Bytes> =
-        pairs.iter().map(|pair| (pair.key.as_str(), &pair.value)).collect();
+    let last: BTreeMap<&str, &Bytes> = pairs.iter().map(|pair| (pair.key.as_str(), &pair.value)).collect();
     let mut rest = last.into_iter().peekable();
     let mut written = 0;
     while rest.peek().is_some() {

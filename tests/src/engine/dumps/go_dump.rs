@@ -76,3 +76,27 @@ pub(super) async fn damaged(ctx: Ctx) -> Proof {
     ensure_eq!(odd[0].action, KvAction::Unknown);
     Ok(())
 }
+
+pub(super) async fn other_shapes(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    for text in [
+        r#"[{"Key":"app/port","value":"ODA="}]"#,
+        r#"[{"Key":"a","Value":"MQ=="},{"Key":"b","Data":"MQ=="}]"#,
+        r#"[["env","prod"],["port","8080"]]"#,
+        r#"[{"Key":"a","Value":"MQ=="},["env"]]"#,
+    ] {
+        expect_kind(kv.deserialize(text.as_bytes()), &ErrorKind::Serialization)?;
+    }
+    for (text, value) in [
+        // The reply of Consul's HTTP API.
+        (r#"[{"LockIndex":0,"Key":"a","Flags":0,"Value":"MQ==","CreateIndex":5,"ModifyIndex":5}]"#, "1"),
+        (r#"[{"LockIndex":0,"Key":"a","Flags":0,"Value":null,"CreateIndex":5,"ModifyIndex":5}]"#, ""),
+        (r#"[{"Key":"a","Action":1,"Lock":null}]"#, ""),
+        ("\u{feff}[{\"Key\":\"a\",\"Value\":\"MQ==\"}]", "1"),
+    ] {
+        let pairs = kv.deserialize(text.as_bytes())?;
+        let read: Vec<_> = pairs.iter().map(|pair| (pair.key.as_str(), pair.text())).collect();
+        ensure_eq!(read, [("a", Some(value))]);
+    }
+    Ok(())
+}

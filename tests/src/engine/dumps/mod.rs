@@ -11,6 +11,7 @@ kvdb_testsuite::tests! {
     "9.8 a newer format, another JSON and damaged dumps are Serialization" => dump::damaged;
     "9.8 the array that portworx/kvdb writes reads" => go_dump::reads;
     "9.8 a damaged array is Serialization" => go_dump::damaged;
+    "9.8 an array of another shape is refused, not misread" => go_dump::other_shapes;
     "9.9 import keeps values, but not revisions or versions" => import::values;
     "9.9 imported keys are permanent", needs(TTL|LEASES|SHARED_LEASES) => import::permanent;
     "9.9 import keeps to the limits, each part whole" => import::parts;
