@@ -1,16 +1,44 @@
 //! Keys as files: `export` writes a store to files, and `import` reads them.
 
+mod exclude;
 mod import;
 mod name;
 mod scan;
 mod staging;
 mod write;
 
+use std::path::Path;
+
+use serde_json::json;
+
+pub(crate) use exclude::Exclude;
 pub use import::import_directory;
 pub(crate) use import::{Item, Source, load};
 pub(crate) use name::refusal;
-pub(crate) use scan::{BadName, scan};
-pub(crate) use write::{write_dump, write_tree};
+pub(crate) use scan::{BadName, Scan, Selection, scan};
+pub(crate) use write::{write_file, write_tree};
+
+use crate::output::{Output, note, print_error};
 
 /// The name of the file with the value of a key that is also a directory.
 const VALUE_FILE: &str = ".value";
+
+/// A path as text, in the way of a key: bytes that are not UTF-8 are kept.
+fn text_of(path: &Path) -> String {
+    kvdb::key_text::from_bytes(path.as_os_str().as_encoded_bytes()).into_owned()
+}
+
+/// A path in a message. It is escaped as a key is, because it is often made of one.
+pub(crate) fn shown(path: &Path) -> String {
+    crate::key::shown(&text_of(path)).into_owned()
+}
+
+/// The directories that contain a key.
+fn parents(key: &str) -> impl Iterator<Item = &str> {
+    key.match_indices('/').filter_map(|(end, _)| key.get(..end))
+}
+
+/// Prints a note to stderr; with `--json` as a document, as everything else there.
+pub(crate) fn remark(out: Output, text: &str) {
+    if out.is_json() { print_error(&json!({ "note": text }).to_string()) } else { note(text) }
+}

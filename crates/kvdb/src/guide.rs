@@ -65,6 +65,9 @@ pub mod testing {}
 #[cfg_attr(any(doc, doctest), doc = page!("command_line.md"))]
 pub mod command_line {}
 
+#[cfg_attr(any(doc, doctest), doc = page!("import_and_export.md"))]
+pub mod import_and_export {}
+
 #[cfg_attr(any(doc, doctest), doc = page!("from_etcd_client.md"))]
 pub mod from_etcd_client {}
 

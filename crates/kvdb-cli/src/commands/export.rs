@@ -7,7 +7,8 @@ use serde_json::json;
 
 use super::Run;
 use crate::failure::Failure;
-use crate::files::{write_dump, write_tree};
+use crate::files::{remark, shown, write_file, write_tree};
+use crate::formats::Format;
 use crate::key;
 use crate::output::{Output, count_keys, note};
 use crate::signals::Signals;
@@ -23,8 +24,11 @@ Examples:
   kvdb export -                        the same to stdout
   kvdb export tree/                    a directory with one file per key
   kvdb export tree/ --prefix config    only the keys below config/
+  kvdb export app.yaml --format yaml   db/host becomes `host` below `db`
+  kvdb export - --format consul | consul kv import -
+  kvdb --domain app export app.env --format env
 
-`kvdb import` reads all of them back exactly.
+`kvdb import` reads all of them back exactly. A key that the format cannot hold is an error, and nothing is written.
 
 If a key has other keys below it, its value is in the file `.value` of its directory. Parts of keys that cannot be file \
 names (empty ones as in `a//b`, `..`, and those over 255 bytes) become files named `.key=..`. A key that is too long for \
@@ -38,6 +42,9 @@ pub(crate) struct Export {
     /// Only the keys below this directory of the store; can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = key::parse)]
     prefix: Vec<String>,
+    /// The format of the file, whatever its name [default: kvdb]
+    #[arg(long, ignore_case = true, conflicts_with = "dir")]
+    format: Option<Format>,
     /// Treat PATH as a directory
     #[arg(long)]
     dir: bool,
@@ -53,19 +60,30 @@ impl Run for Export {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         let tree = self.dir || self.path.is_dir() || self.path.as_os_str().as_bytes().ends_with(b"/");
+        if tree && self.format.is_some() {
+            return Err(Failure::Usage(format!("--format is for a file, but {} is a directory", shown(&self.path))));
+        }
+        // The name chooses no format, because scripts rely on getting a dump under any name.
+        let named =
+            Format::of_name(&self.path).filter(|named| !tree && self.format.is_none() && *named != Format::Json);
+        let (format, out) = (self.format.unwrap_or(Format::Kvdb), context.out);
         let destination = match self.path.to_str() {
             _ if tree => Destination::Directory(self.path),
-            Some("-") => Destination::Stdout,
-            _ => Destination::File(self.path),
+            Some("-") => Destination::Stdout(format),
+            _ => Destination::File(self.path, format),
         };
-        write(context, &self.prefix, destination, self.force).await
+        write(context, &self.prefix, destination, self.force).await?;
+        if let Some(name) = named.map(Format::name) {
+            remark(out, &format!("the file is a dump of kvdb in JSON; add --format {name} to write {name}"));
+        }
+        Ok(())
     }
 }
 
 #[derive(Debug)]
 pub(super) enum Destination {
-    Stdout,
-    File(PathBuf),
+    Stdout(Format),
+    File(PathBuf, Format),
     Directory(PathBuf),
 }
 
@@ -98,14 +116,11 @@ async fn write_to(
         );
     }
     let (path, (keys, bytes)) = match destination {
-        Destination::Stdout => {
-            let dump = snapshot.serialize().await?;
-            return out.value(&dump);
-        }
-        Destination::File(path) => (path, write_dump(&snapshot, path, force).await?),
+        Destination::Stdout(format) => return out.value(&format.write(&snapshot).await?),
+        Destination::File(path, format) => (path, write_file(&snapshot, path, *format, force).await?),
         Destination::Directory(path) => {
             let progress = progress_bar(None, "keys");
-            let written = write_tree(&snapshot, path, force, &progress).await;
+            let written = write_tree(&snapshot, path, force, &progress, out).await;
             progress.finish_and_clear();
             (path, written?)
         }
@@ -113,6 +128,6 @@ async fn write_to(
     let revision = snapshot.revision();
     out.print(
         || json!({ "keys": keys, "bytes": bytes, "revision": revision, "path": path.to_string_lossy() }),
-        || format!("wrote {} at revision {revision} to {}", count_keys(keys), path.display()),
+        || format!("wrote {} at revision {revision} to {}", count_keys(keys), shown(path)),
     )
 }

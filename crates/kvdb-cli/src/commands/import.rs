@@ -1,43 +1,61 @@
 use std::collections::{HashMap, HashSet};
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
+use clap::builder::RangedU64ValueParser;
 use futures_util::{StreamExt as _, stream};
 use kvdb::prelude::*;
-use kvdb::{Limits, Retry, recipes};
+use kvdb::{Limits, Retry};
 use serde_json::json;
 
 use super::Run;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::{Failure, error_json};
-use crate::files::{BadName, Item, Source, load, refusal, scan};
+use crate::files::{BadName, Exclude, Item, Scan, Selection, Source, load, refusal, remark, scan, shown};
+use crate::formats::{self, Format};
 use crate::key;
 use crate::output::{Output, count_keys, note, print_error};
 use crate::store::{Context, MissingFile};
 use crate::terminal::progress_bar;
 
-/// Write the keys of a snapshot or directory into the store
+/// Write the keys of a file or directory into the store
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   kvdb import backup.json                   from `kvdb snapshot` or `kvdb export`
   ssh host kvdb snapshot | kvdb import -    from stdin
+  consul kv export | kvdb import -          also `etcdctl get --prefix '' -w json`
+  kvdb import app.yaml --under app          nested settings: app/db/host
   kvdb import conf.d --under config         every file is a key: config/app.toml
   kvdb import backup.json --dry-run         print what would change
   kvdb import backup.json --force           restore keys that were changed since
 
 If keys of the store have other values, nothing is imported without --force. Keys that are not in the input stay. Leases \
 and TTLs are not restored: the keys become permanent. Up to 1,000 keys are written in one transaction. If one fails, \
-earlier ones stay written, and the same command writes the rest. Dumps of portworx/kvdb can be imported, too.
+earlier ones stay written, and the same command writes the rest.
 
-In a directory, links to files inside it are followed; others need --follow-links. A file named `.value` is the value of \
+Dumps of kvdb, portworx/kvdb, Consul and etcdctl are recognized by their content, and JSON, YAML, TOML and env files by \
+their names. All may be gzipped or in UTF-16. Nothing is imported from a file that has an error.
+
+In a directory, `.git` and the `..` entries of a ConfigMap are left out without --all. Links to files inside it are followed; others need --follow-links. A file named `.value` is the value of \
 the key that has the name of its directory. Empty directories are ignored. Files that cannot be keys are listed on stderr, \
 and nothing is imported without --skip-bad. These are files below a directory `_kvdb`, two files for one key, broken or \
 circular links, and files that are too large.")]
 pub(crate) struct Import {
-    /// The JSON file, `-` for stdin, or the directory
+    /// The file, `-` for stdin, or the directory
     path: PathBuf,
+    /// The format of the file [default: by its content and name]
+    #[arg(long, ignore_case = true)]
+    format: Option<Format>,
+    /// Leave out files or keys, such as '*.bak' or 'tmp/*'; can be repeated
+    #[arg(long, value_name = "PATTERN", value_parser = Exclude::parse)]
+    exclude: Vec<Exclude>,
+    /// Also import `.git` and the `..` entries of a ConfigMap
+    #[arg(long)]
+    all: bool,
+    /// The largest file to read, in MB [default: 1000 for a dump, 100 for settings]
+    #[arg(long, value_name = "MB", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    max_size: Option<usize>,
     /// Write all keys below this directory of the store
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true, value_parser = key::parse)]
     under: String,
@@ -62,7 +80,11 @@ impl Run for Import {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         // Before the store is opened, so that a damaged file does not create a store.
-        let (items, bad) = self.read()?;
+        let (items, bad) = if self.path.is_dir() {
+            self.read_directory(context.out)?
+        } else {
+            (self.read_file(context.out)?, Vec::new())
+        };
         context
             .with_store(async |kv, out| {
                 let (items, skipped) = self.check_names(items, bad, &kv.limits(), &kv.info(), out)?;
@@ -105,17 +127,32 @@ impl Run for Import {
 }
 
 impl Import {
-    fn read(&self) -> Result<(Vec<Item>, Vec<BadName>), Failure> {
-        if self.path.is_dir() {
-            return scan(&self.path, self.follow_links);
+    fn read_directory(&self, out: Output) -> Result<(Vec<Item>, Vec<BadName>), Failure> {
+        /// How many paths the note names.
+        const EXAMPLES: usize = 3;
+        if self.format.is_some() {
+            return Err(Failure::Usage(format!("--format is for a file, but {} is a directory", shown(&self.path))));
         }
-        let pairs = recipes::deserialize(&read_file(&self.path)?)?;
-        let items = pairs.into_iter().map(|pair| Item {
-            key: pair.key,
-            bytes: pair.value.len() as u64,
-            source: Source::Value(pair.value),
-        });
-        Ok((items.collect(), Vec::new()))
+        let selection = Selection { follow_links: self.follow_links, all: self.all, exclude: &self.exclude };
+        let Scan { items, bad, internal } = scan(&self.path, &selection)?;
+        if !internal.is_empty() {
+            let mut paths = internal.iter().take(EXAMPLES).map(|path| shown(path)).collect::<Vec<_>>().join(", ");
+            if internal.len() > EXAMPLES {
+                paths += &format!(" and {} more", internal.len() - EXAMPLES);
+            }
+            remark(out, &format!("left out {paths}; --all imports the files of Git and Kubernetes, too"));
+        }
+        Ok((items, bad))
+    }
+
+    fn read_file(&self, out: Output) -> Result<Vec<Item>, Failure> {
+        let content = formats::read(&self.path, self.format, formats::Limits { megabytes: self.max_size })?;
+        for text in &content.notes {
+            remark(out, text);
+        }
+        let pairs = content.pairs.into_iter();
+        let pairs = pairs.filter(|(key, _)| !self.exclude.iter().any(|pattern| pattern.matches_key(key)));
+        Ok(pairs.map(|(key, value)| Item { key, bytes: value.len() as u64, source: Source::Value(value) }).collect())
     }
 
     /// Reports items that cannot be keys. Returns the others, and how many were skipped.
@@ -132,7 +169,7 @@ impl Import {
         for mut item in items {
             item.key = info.stored_name(&format!("{}{}", key::directory(&self.under), item.key)).into_owned();
             let error = match names.get(&item.key) {
-                Some(other) => Some(format!("it is the same key as {other}")),
+                Some(other) => Some(format!("it is the same key as {}", key::shown(other))),
                 None => refusal(&item.key, item.bytes, limits, &info.domain),
             };
             match error {
@@ -216,16 +253,4 @@ async fn without_unchanged(kv: &Handle, mut items: Vec<Item>, force: bool) -> Re
     }
     items.retain(|item| changed.contains(&item.key));
     Ok(items)
-}
-
-/// Reads a file; `-` is stdin.
-pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
-    if path.as_os_str() != "-" {
-        return std::fs::read(path).map_err(|error| Failure::Io(format!("cannot read {}", path.display()), error));
-    }
-    let mut content = Vec::new();
-    match std::io::stdin().lock().read_to_end(&mut content) {
-        Ok(_) => Ok(content),
-        Err(error) => Err(Failure::Io("cannot read stdin".to_owned(), error)),
-    }
 }

@@ -5,6 +5,7 @@ use clap::Args;
 use super::Run;
 use super::export::{Destination, write};
 use crate::failure::Failure;
+use crate::formats::Format;
 use crate::key;
 use crate::slashes::Subject;
 use crate::store::Context;
@@ -36,7 +37,8 @@ impl Run for Snapshot {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        let destination = self.file.map_or(Destination::Stdout, Destination::File);
+        let destination =
+            self.file.map_or(Destination::Stdout(Format::Kvdb), |file| Destination::File(file, Format::Kvdb));
         write(context, &self.prefix, destination, self.force).await
     }
 }

@@ -6,8 +6,10 @@ use indicatif::ProgressBar;
 use kvdb::Txn;
 use kvdb::prelude::*;
 
-use super::scan::scan;
+use super::scan::{Scan, Selection, scan};
+use super::{shown, text_of};
 use crate::failure::Failure;
+use crate::key;
 
 /// The most keys in one transaction.
 const BATCH_KEYS: usize = 1_000;
@@ -32,7 +34,7 @@ impl Item {
     /// The name for messages: the path of the file, or the key.
     pub(crate) fn name(&self) -> String {
         match &self.source {
-            Source::File(path) => path.display().to_string(),
+            Source::File(path) => text_of(path),
             Source::Value(_) => self.key.clone(),
         }
     }
@@ -42,7 +44,7 @@ impl Item {
             Source::Value(value) => Ok(value.clone()),
             Source::File(path) => match std::fs::read(path) {
                 Ok(value) => Ok(value.into()),
-                Err(error) => Err(Failure::Io(format!("cannot read {}", path.display()), error)),
+                Err(error) => Err(Failure::Io(format!("cannot read {}", shown(path)), error)),
             },
         }
     }
@@ -112,15 +114,18 @@ async fn create<K: Kvdb + ?Sized>(kv: &K, batch: &[KvPair]) -> Result<u64, Failu
     Err(Failure::Refused { kind: "KeysExist", message: message.to_owned() })
 }
 
-/// Writes every file below a directory as a key, as `kvdb import` does. Returns the number of keys. Links that lead out of
+/// Writes every file below a directory as a key, as `kvdb import --all` does. Returns the number of keys. Links that lead out of
 /// the directory are an error.
 ///
 /// # Errors
 /// If a file cannot be a key; nothing is written then. If a file cannot be read, or the store fails.
 pub async fn import_directory<K: Kvdb + ?Sized>(kv: &K, directory: &Path) -> Result<u64, Failure> {
-    let (items, bad) = scan(directory, false)?;
+    let Scan { items, bad, .. } = scan(directory, &Selection { all: true, ..Selection::default() })?;
     if let Some(bad) = bad.first() {
-        return Err(Failure::Refused { kind: "BadNames", message: format!("{}: {}", bad.name, bad.error) });
+        return Err(Failure::Refused {
+            kind: "BadNames",
+            message: format!("{}: {}", key::shown(&bad.name), bad.error),
+        });
     }
     Ok(load(kv, items, true, &ProgressBar::hidden()).await?.0)
 }

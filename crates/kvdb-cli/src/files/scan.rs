@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use walkdir::{DirEntry, WalkDir};
 
+use super::exclude::{Exclude, is_internal};
 use super::import::{Item, Source};
 use super::name::{TEMPORARY, invalid_key, key_of};
+use super::{shown, text_of};
 use crate::failure::Failure;
 
 /// Something that cannot be a key.
@@ -17,26 +19,56 @@ pub(crate) struct BadName {
     pub(crate) error: String,
 }
 
-/// Returns every file below a directory, sorted, and those that cannot be keys. Does not read the values. Links that lead
-/// out of the directory are followed only with `outside`.
+/// Which files of a directory are imported.
+#[derive(Debug, Default)]
+pub(crate) struct Selection<'a> {
+    /// Whether to follow links that lead out of the directory.
+    pub(crate) follow_links: bool,
+    /// Whether to keep the files of Git and Kubernetes.
+    pub(crate) all: bool,
+    pub(crate) exclude: &'a [Exclude],
+}
+
+/// What a directory holds.
+#[derive(Debug, Default)]
+pub(crate) struct Scan {
+    /// Sorted by path.
+    pub(crate) items: Vec<Item>,
+    pub(crate) bad: Vec<BadName>,
+    /// The files and directories of Git and Kubernetes that were left out.
+    pub(crate) internal: Vec<PathBuf>,
+}
+
+/// Finds the files below a directory. Does not read the values.
 ///
 /// # Errors
 /// If the directory itself cannot be read.
-pub(crate) fn scan(root: &Path, outside: bool) -> Result<(Vec<Item>, Vec<BadName>), Failure> {
+pub(crate) fn scan(root: &Path, selection: &Selection<'_>) -> Result<Scan, Failure> {
     let real = std::fs::read_dir(root).and_then(|_| root.canonicalize());
-    let real = real.map_err(|error| Failure::Io(format!("cannot read {}", root.display()), error))?;
-    let (mut items, mut bad) = (Vec::new(), Vec::new());
+    let real = real.map_err(|error| Failure::Io(format!("cannot read {}", shown(root)), error))?;
+    let (mut items, mut bad, mut internal) = (Vec::new(), Vec::new(), Vec::new());
     let mut walk = WalkDir::new(root).follow_links(true).min_depth(1).sort_by_file_name().into_iter();
     while let Some(entry) = walk.next() {
+        // Also for an error, so that a broken link can be left out.
+        let path = entry.as_ref().map_or_else(|error| error.path().unwrap_or(root), DirEntry::path).to_owned();
+        let is_directory = entry.as_ref().is_ok_and(|entry| entry.file_type().is_dir());
+        let below = text_of(path.strip_prefix(root).unwrap_or(&path));
+        let excluded = selection.exclude.iter().any(|pattern| pattern.matches(&below, is_directory));
+        if path != root && (excluded || (!selection.all && is_internal(&path))) {
+            if is_directory {
+                walk.skip_current_dir();
+            }
+            internal.extend((!excluded).then_some(path));
+            continue;
+        }
         let entry = match entry {
             Ok(entry) => entry,
             Err(error) => {
-                let name = error.path().unwrap_or(root).display().to_string();
-                bad.push(BadName { name, error: describe(&error) });
+                bad.push(BadName { name: text_of(&path), error: describe(&error) });
                 continue;
             }
         };
-        let item = if !outside && leads_out(&entry, &real) {
+        let item = if !selection.follow_links && leads_out(&entry, &real) {
             Err("the link leads out of the directory; --follow-links imports it".to_owned())
         } else {
             item_of(&entry, root)
@@ -44,15 +76,15 @@ pub(crate) fn scan(root: &Path, outside: bool) -> Result<(Vec<Item>, Vec<BadName
         match item {
             Ok(item) => items.extend(item),
             Err(error) => {
-                bad.push(BadName { name: entry.path().display().to_string(), error });
-                if entry.file_type().is_dir() {
+                bad.push(BadName { name: text_of(&path), error });
+                if is_directory {
                     // One error for the directory, not one for every file in it.
                     walk.skip_current_dir();
                 }
             }
         }
     }
-    Ok((items, bad))
+    Ok(Scan { items, bad, internal })
 }
 
 /// Whether an entry is a link that leads out of the directory.
@@ -84,7 +116,7 @@ fn item_of(entry: &DirEntry, root: &Path) -> Result<Option<Item>, String> {
 
 fn describe(error: &walkdir::Error) -> String {
     match (error.loop_ancestor(), error.io_error()) {
-        (Some(ancestor), _) => format!("the link leads back to {}", ancestor.display()),
+        (Some(ancestor), _) => format!("the link leads back to {}", shown(ancestor)),
         (None, Some(error)) => format!("it cannot be read: {error}"),
         (None, None) => error.to_string(),
     }

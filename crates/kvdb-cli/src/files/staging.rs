@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempPath;
 
 use super::name::TEMPORARY;
+use super::shown;
 use crate::failure::Failure;
 
 /// Threads that sync files. For 1,802 files, 16 threads took a tenth of the time of one.
@@ -39,7 +40,7 @@ impl Staging {
             Ok(_) if !self.force => Err(exists(path)),
             Ok(_) => Ok(()),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
-            Err(error) => Err(Failure::Io(format!("cannot read {}", path.display()), error)),
+            Err(error) => Err(Failure::Io(format!("cannot read {}", shown(path)), error)),
         }
     }
 
@@ -50,21 +51,21 @@ impl Staging {
             Ok(found) if found.is_dir() => return Ok(()),
             Ok(_) => return Err(cannot_create(path, "it is not a directory")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(Failure::Io(format!("cannot read {}", path.display()), error)),
+            Err(error) => return Err(Failure::Io(format!("cannot read {}", shown(path)), error)),
         }
         let parent = directory_of(path);
         if !parent.is_dir() {
             self.directory(parent)?;
         }
         let created = DirBuilder::new().mode(0o700).create(path);
-        created.map_err(|error| Failure::Io(format!("cannot create the directory {}", path.display()), error))?;
+        created.map_err(|error| Failure::Io(format!("cannot create the directory {}", shown(path)), error))?;
         self.created.push(path.to_owned());
         Ok(())
     }
 
     /// Writes the content of the file at `path`.
     pub(crate) fn file(&mut self, path: &Path, content: &[u8]) -> Result<(), Failure> {
-        let failed = |error| Failure::Io(format!("cannot write {}", path.display()), error);
+        let failed = |error| Failure::Io(format!("cannot write {}", shown(path)), error);
         let mut file = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(directory_of(path)).map_err(failed)?;
         file.write_all(content).map_err(failed)?;
         self.files.push((file.into_temp_path(), path.to_owned()));
@@ -86,7 +87,7 @@ impl Staging {
                 }
                 return Err(match failed.error.kind() {
                     io::ErrorKind::AlreadyExists => exists(&path),
-                    _ => Failure::Io(format!("cannot write {}", path.display()), failed.error),
+                    _ => Failure::Io(format!("cannot write {}", shown(&path)), failed.error),
                 });
             }
             renamed.push(path);
@@ -115,7 +116,7 @@ fn sync(paths: &[&Path]) -> Result<(), Failure> {
 
 fn sync_one(path: &Path) -> Result<(), Failure> {
     let synced = File::open(path).and_then(|file| file.sync_all());
-    synced.map_err(|error| Failure::Io(format!("cannot write {}", path.display()), error))
+    synced.map_err(|error| Failure::Io(format!("cannot write {}", shown(path)), error))
 }
 
 impl Drop for Staging {
@@ -133,12 +134,12 @@ fn directory_of(path: &Path) -> &Path {
 }
 
 fn exists(path: &Path) -> Failure {
-    let message = format!("{} exists already; --force replaces files", path.display());
+    let message = format!("{} exists already; --force replaces files", shown(path));
     Failure::Refused { kind: "FileExists", message }
 }
 
 fn cannot_create(path: &Path, why: &str) -> Failure {
-    Failure::Refused { kind: "FileExists", message: format!("{} cannot be written: {why}", path.display()) }
+    Failure::Refused { kind: "FileExists", message: format!("{} cannot be written: {why}", shown(path)) }
 }
 
 #[cfg(test)]

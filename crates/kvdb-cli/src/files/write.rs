@@ -1,4 +1,4 @@
-//! Writes a snapshot as a JSON file or as a directory with one file per key.
+//! Writes a snapshot as one file or as a directory with one file per key.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -7,26 +7,35 @@ use indicatif::ProgressBar;
 use kvdb::ListOptions;
 use kvdb::prelude::*;
 
+use super::exclude::looks_internal;
 use super::name::path_of;
 use super::staging::Staging;
+use super::{parents, remark};
 use crate::failure::Failure;
+use crate::formats::Format;
 use crate::key;
+use crate::output::Output;
 
 /// The longest path on Linux, including the NUL at its end.
 const MAX_PATH: usize = 4096;
 
-/// Writes a snapshot to a JSON file. Returns the number of keys and the size of the file.
+/// Writes a snapshot to a file. Returns the number of keys and the size of the file.
 ///
 /// # Errors
 /// If the file exists and `force` is not set; the snapshot is not read then.
-pub(crate) async fn write_dump(snapshot: &Snapshot, path: &Path, force: bool) -> Result<(u64, u64), Failure> {
+pub(crate) async fn write_file(
+    snapshot: &Snapshot,
+    path: &Path,
+    format: Format,
+    force: bool,
+) -> Result<(u64, u64), Failure> {
     let mut staging = Staging::new(force);
     staging.check(path)?;
-    let dump = snapshot.serialize().await?;
+    let content = format.write(snapshot).await?;
     let keys = snapshot.count("").await?;
-    staging.file(path, &dump)?;
+    staging.file(path, &content)?;
     staging.publish()?;
-    Ok((keys, dump.len() as u64))
+    Ok((keys, content.len() as u64))
 }
 
 /// Writes every key of a snapshot as a file below `root`, either all or none. Returns the number of keys and bytes.
@@ -38,6 +47,7 @@ pub(crate) async fn write_tree(
     root: &Path,
     force: bool,
     progress: &ProgressBar,
+    out: Output,
 ) -> Result<(u64, u64), Failure> {
     let mut options = ListOptions::default();
     options.keys_only = true;
@@ -77,10 +87,8 @@ pub(crate) async fn write_tree(
         tokio::task::yield_now().await;
     }
     staging.publish()?;
+    if let Some(name) = names.iter().find(|name| looks_internal(name)) {
+        remark(out, &format!("to read keys such as `{}` back, `kvdb import` needs --all", key::short(name)));
+    }
     Ok((keys, bytes))
-}
-
-/// The directories that contain a key.
-fn parents(key: &str) -> impl Iterator<Item = &str> {
-    key.match_indices('/').filter_map(|(end, _)| key.get(..end))
 }

@@ -342,3 +342,71 @@ fn only_the_owner_can_read_a_log_even_if_the_file_existed() {
     kvdb.ok(&["--log=calls.log", "put", "a", "1"]);
     assert_eq!(std::fs::metadata(&log).unwrap().permissions().mode() & 0o777, 0o600);
 }
+
+fn create_files(kvdb: &Kvdb, paths: &[&str]) {
+    for path in paths.iter().map(|path| kvdb.path(path)) {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, "1").unwrap();
+    }
+}
+
+/// The keys that an import would create, and its notes.
+fn would_import(kvdb: &Kvdb, arguments: &[&str]) -> (String, String) {
+    let ran = kvdb.run(&[&["--store", "mem:", "import", "--dry-run"], arguments].concat());
+    assert_eq!(ran.code, 0, "{ran:?}");
+    (ran.out.lines().filter_map(|line| line.strip_prefix("create\t")).collect::<Vec<_>>().join(" "), ran.err)
+}
+
+#[test]
+fn the_files_of_git_are_left_out_with_a_note_unless_all_is_given() {
+    let kvdb = Kvdb::new();
+    create_files(&kvdb, &["conf/.git/config", "conf/a", "conf/module/.git", "conf/.gitignore", "conf/..b"]);
+    let (keys, note) = would_import(&kvdb, &["conf"]);
+    assert_eq!(keys, "..b .gitignore a");
+    assert!(note.contains("left out conf/.git, conf/module/.git; --all"), "{note}");
+    assert_eq!(kvdb.ok(&["--store", "redb:a.redb", "import", "conf", "--all"]), "imported 5 keys\n");
+    assert!(kvdb.run(&["--store", "redb:a.redb", "export", "out/"]).err.contains("needs --all"));
+}
+
+#[test]
+fn each_file_of_a_config_map_is_imported_once() {
+    let kvdb = Kvdb::new();
+    create_files(&kvdb, &["map/..2026_01_01.1/a", "map/..2026_01_01.1/d/b"]);
+    for (target, link) in [("..2026_01_01.1", "map/..data"), ("..data/a", "map/a"), ("..data/d", "map/d")] {
+        symlink(target, kvdb.path(link)).unwrap();
+    }
+    let (keys, note) = would_import(&kvdb, &["map"]);
+    assert!(keys == "a d/b" && note.contains("map/..data"), "{keys}: {note}");
+    assert_eq!(would_import(&kvdb, &["map", "--all"]).0.split(' ').count(), 6);
+}
+
+#[test]
+fn exclude_matches_a_name_at_any_level_or_a_path_from_the_top() {
+    let kvdb = Kvdb::new();
+    create_files(&kvdb, &["t/a.bak", "t/d/b.bak", "t/d/tmp", "t/tmp/c"]);
+    symlink("nowhere", kvdb.path("t/broken")).unwrap();
+    for (pattern, keys) in [
+        ("*.bak", "d/tmp tmp/c"),
+        ("/*.bak", "d/b.bak d/tmp tmp/c"),
+        ("tmp", "a.bak d/b.bak"),
+        ("tmp/", "a.bak d/b.bak d/tmp"),
+        ("./d/*", "a.bak tmp/c"),
+        ("**/b.*", "a.bak d/tmp tmp/c"),
+    ] {
+        let found = would_import(&kvdb, &["t", "--exclude", pattern, "--exclude", "broken"]);
+        assert_eq!(found, (keys.to_owned(), String::new()), "{pattern}");
+    }
+    kvdb.fails(2, &["--store", "mem:", "import", "t", "--exclude", "["]);
+}
+
+#[test]
+fn control_characters_of_keys_are_escaped_in_errors() {
+    let kvdb = Kvdb::new();
+    let run = |arguments: &[&str]| kvdb.run(&[&["--store", "redb:a.redb"], arguments].concat());
+    let key = r"a\x1b[31m\x0a\xff";
+    assert_eq!((run(&["put", key, "1"]).code, run(&["export", "d/"]).code), (0, 0));
+    assert!(run(&["export", "d/"]).err.contains(&format!("d/{key} exists")));
+    assert!(run(&["--json", "export", "d/"]).error()["message"].as_str().unwrap().contains(key));
+    std::fs::write(kvdb.path("twice"), r#"[{"Key":"\u001b\n"},{"Key":"\u001b\n"}]"#).unwrap();
+    assert!(run(&["import", "twice"]).err.contains(r"\x1b\x0a: it is the same key as \x1b\x0a"));
+}

@@ -1,0 +1,69 @@
+//! The array that `consul kv export` writes and `consul kv import` reads.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kvdb::{KvPair, key_text};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::tree::quoted;
+use super::{Content, Unfit, key_as_text, value_from_base64};
+use crate::key;
+use crate::output::count_keys;
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `key`, `flags` and `value`")]
+struct Entry {
+    key: String,
+    #[serde(default)]
+    flags: u64,
+    /// It may be null, but not missing.
+    #[serde(deserialize_with = "Option::deserialize")]
+    value: Option<String>,
+    /// Such as `namespace`. `flatten` also keeps serde from reading an array as an entry.
+    #[serde(flatten)]
+    _others: BTreeMap<String, IgnoredAny>,
+}
+
+pub(super) fn read(text: &str) -> Result<Content, String> {
+    let entries: Vec<Entry> = serde_json::from_str(text)
+        .map_err(|error| format!("it is not a whole output of `consul kv export`: {error}"))?;
+    let mut content = Content::default();
+    let mut flagged = entries.iter().filter(|entry| entry.flags != 0);
+    if let Some(first) = flagged.next() {
+        let (keys, first) = (count_keys(1 + flagged.count() as u64), key::short(&first.key));
+        content.notes.push(format!("Consul's flags are not kept; they are set on {keys}, such as `{first}`"));
+    }
+    for Entry { key, value, .. } in entries {
+        let value = value_from_base64(&key, &value.unwrap_or_default())?;
+        content.pairs.push((key_text::from_bytes(key.as_bytes()).into_owned(), value));
+    }
+    Ok(content)
+}
+
+pub(super) fn write(pairs: &[KvPair]) -> Result<String, Unfit> {
+    let mut text = "[".to_owned();
+    for (index, pair) in pairs.iter().enumerate() {
+        let key = key_as_text(&pair.key)?;
+        // `consul kv import` of 1.8.7 stops at such a key, after it has written those before it.
+        if key.strip_suffix('/').unwrap_or(&key).split('/').any(|name| matches!(name, "" | "." | "..")) {
+            let why = "Consul refuses a slash at the start, two slashes in a row, and the names `.` and `..`";
+            return Err(Unfit::new(&pair.key, why));
+        }
+        if key.chars().any(|char| char.is_control() || (char.is_whitespace() && char != ' ')) {
+            return Err(Unfit::new(&pair.key, "Consul refuses characters that cannot be printed"));
+        }
+        let (comma, key, value) = (if index == 0 { "" } else { "," }, quoted(&key), STANDARD.encode(&pair.value));
+        text.extend([
+            comma,
+            "\n\t{\n\t\t\"key\": ",
+            &key,
+            ",\n\t\t\"flags\": 0,\n\t\t\"value\": \"",
+            &value,
+            "\"\n\t}",
+        ]);
+    }
+    Ok(text + "\n]\n")
+}

@@ -1,0 +1,158 @@
+//! Finds the format of a text.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::de::{Deserializer as _, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::Format;
+
+/// The message for a file of no known format.
+pub(super) fn unknown() -> String {
+    "it is not a dump of kvdb, Consul or etcdctl, or it is damaged or cut short. For a file of settings, add --format \
+     json, yaml, toml or env; `kvdb put KEY --file FILE` stores any file as one value"
+        .to_owned()
+}
+
+/// Returns the format in which to read a text. The content counts before the name, because `export` writes a dump to a
+/// file of any name.
+pub(super) fn format(text: &str, asked: Option<Format>, by_name: Option<Format>) -> Result<Format, String> {
+    if let Some(asked) = asked.filter(|asked| !asked.is_document()) {
+        return Ok(asked);
+    }
+    let text = text.trim_start();
+    let (listed, first) = text.strip_prefix('[').map_or((false, text), |rest| (true, rest));
+    let fields = Fields::of(first);
+    let dump = if listed { fields.dump_in_array() } else { fields.dump() };
+    match (dump, asked, by_name) {
+        (Some(dump), Some(asked), _) => Err(format!(
+            "it is a dump in the format `{}`, which --format {} would take apart; leave out --format",
+            dump.name(),
+            asked.name()
+        )),
+        (Some(Format::Etcdctl), ..) if fields.text("kvs").is_some_and(has_only_keys) => {
+            Err("no key in it has a value, as after `etcdctl get --keys-only`; --format etcdctl imports them as empty"
+                .to_owned())
+        }
+        (Some(format), ..) | (None, Some(format), _) => Ok(format),
+        _ if listed && fields.is("key", Kind::Text) => Err(
+            "its pairs do not show how their values are written; add --format consul for base64, or --format ls for text"
+                .to_owned(),
+        ),
+        // An empty dump of portworx/kvdb.
+        _ if matches!(text.trim_end(), "null" | "[]") => Ok(Format::Kvdb),
+        (.., None | Some(Format::Json)) if listed && first.trim() == "]" => Ok(Format::Kvdb),
+        (.., None | Some(Format::Json)) if listed => Err(unknown()),
+        (.., by_name) => by_name.ok_or_else(unknown),
+    }
+}
+
+fn has_only_keys(entries: &str) -> bool {
+    entries.contains(r#""key""#) && !entries.contains(r#""value""#)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Text,
+    Number,
+    Array,
+    Other,
+    /// The text ends, or is damaged, within the value.
+    Broken,
+}
+
+/// The fields of a JSON object by which dumps differ. The types count, too: in a document that `export` wrote, a field of
+/// any name is a text or an object.
+#[derive(Default)]
+struct Fields<'a>(BTreeMap<String, Option<&'a str>>);
+
+const NAMES: [&str; 11] =
+    ["format", "version", "revision", "pairs", "header", "kvs", "key", "Key", "flags", "action", "modified_index"];
+
+impl<'a> Fields<'a> {
+    /// Reads the object at the start of a text, as far as it is valid.
+    fn of(text: &'a str) -> Self {
+        let mut fields = Self::default();
+        // The reader of the format reports what is wrong.
+        let _ = serde_json::Deserializer::from_str(text).deserialize_map(&mut fields);
+        fields
+    }
+
+    fn text(&self, name: &str) -> Option<&'a str> {
+        self.0.get(name).copied().flatten()
+    }
+
+    fn is(&self, name: &str, kind: Kind) -> bool {
+        self.0.get(name).is_some_and(|value| {
+            kind == match value.and_then(|text| text.bytes().next()) {
+                Some(b'"') => Kind::Text,
+                Some(b'0'..=b'9') => Kind::Number,
+                Some(b'[') => Kind::Array,
+                Some(_) => Kind::Other,
+                None => Kind::Broken,
+            }
+        })
+    }
+
+    fn is_own_dump(&self) -> bool {
+        let named = self.text("format") == Some(r#""kvdb-dump""#);
+        let [version, revision] = ["version", "revision"].map(|name| self.is(name, Kind::Number));
+        let pairs = self.is("pairs", Kind::Array) || self.is("pairs", Kind::Broken);
+        (named && (version || pairs)) || (version && revision && pairs)
+    }
+
+    fn is_line_of_ls(&self) -> bool {
+        // Without `action` it is a pair of an older dump, whose value is base64.
+        self.is("key", Kind::Text) && self.is("action", Kind::Text) && self.is("modified_index", Kind::Number)
+    }
+
+    fn dump(&self) -> Option<Format> {
+        // Without keys, etcdctl prints only its header.
+        let header = self.text("header").is_some_and(|header| {
+            let numbered = serde_json::from_str::<BTreeMap<String, &RawValue>>(header).is_ok_and(|header| {
+                let is_number = |raw: &&RawValue| raw.get().starts_with(|char: char| char.is_ascii_digit());
+                header.get("raft_term").is_some_and(is_number)
+            });
+            numbered || self.is("kvs", Kind::Array) || self.is("kvs", Kind::Broken)
+        });
+        let entries =
+            self.is("kvs", Kind::Array) && self.text("kvs").is_some_and(|kvs| kvs.contains(r#""mod_revision""#));
+        let formats = [
+            (self.is_own_dump(), Format::Kvdb),
+            (header || entries, Format::Etcdctl),
+            (self.is_line_of_ls(), Format::Ls),
+        ];
+        formats.into_iter().find_map(|(found, format)| found.then_some(format))
+    }
+
+    fn dump_in_array(&self) -> Option<Format> {
+        let consul = self.is("key", Kind::Text) && self.0.contains_key("flags");
+        let formats =
+            [(self.0.contains_key("Key"), Format::Kvdb), (consul, Format::Consul), (self.is_line_of_ls(), Format::Ls)];
+        formats.into_iter().find_map(|(found, format)| found.then_some(format))
+    }
+}
+
+impl<'a> Visitor<'a> for &mut Fields<'a> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
+        while let Some(name) = map.next_key::<String>()? {
+            let value = map.next_value::<&RawValue>();
+            if NAMES.contains(&name.as_str()) {
+                self.0.insert(name, value.as_ref().ok().map(|raw| raw.get()));
+            }
+            value?;
+            // This saves a pass over all pairs.
+            if self.is_own_dump() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,79 @@
+//! The output of `etcdctl get -w json`.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kvdb::{KvPair, Revision, key_text};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+use super::{Content, Unfit, value_from_base64};
+use crate::output::count_keys;
+
+/// etcdctl leaves out every field that is empty or zero. Unknown fields are refused, because a value under another name
+/// would be read as empty.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Reply {
+    #[serde(rename = "header")]
+    _header: IgnoredAny,
+    #[serde(default)]
+    kvs: Vec<Entry>,
+    #[serde(default)]
+    more: bool,
+    count: Option<serde_json::Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    key: String,
+    #[serde(rename = "create_revision")]
+    _created: Option<IgnoredAny>,
+    #[serde(rename = "mod_revision")]
+    _modified: Option<IgnoredAny>,
+    #[serde(rename = "version")]
+    _version: Option<IgnoredAny>,
+    #[serde(default)]
+    value: String,
+    lease: Option<IgnoredAny>,
+}
+
+pub(super) fn read(text: &str) -> Result<Content, String> {
+    let reply: Reply = serde_json::from_str(text)
+        .map_err(|error| format!("it is not a whole output of `etcdctl get -w json`: {error}"))?;
+    if reply.kvs.is_empty() && reply.count.is_some_and(|count| count != 0) {
+        return Err("it has a count but no keys; run `etcdctl get` without --count-only".to_owned());
+    }
+    let mut content = Content::default();
+    if reply.more {
+        content.notes.push("etcd has more keys than the file: `etcdctl get` stopped at its --limit".to_owned());
+    }
+    let leased = reply.kvs.iter().filter(|entry| entry.lease.is_some()).count() as u64;
+    if leased > 0 {
+        content.notes.push(format!("leases are not kept: {} will be permanent", count_keys(leased)));
+    }
+    for (index, entry) in reply.kvs.into_iter().enumerate() {
+        let key = STANDARD.decode(entry.key).map_err(|_| format!("the key of entry {} is not base64", index + 1))?;
+        let key = key_text::from_bytes(&key).into_owned();
+        let value = value_from_base64(&key, &entry.value)?;
+        content.pairs.push((key, value));
+    }
+    Ok(content)
+}
+
+pub(super) fn write(pairs: &[KvPair], revision: Revision) -> Result<String, Unfit> {
+    let mut text = format!(r#"{{"header":{{"revision":{revision}}},"kvs":["#);
+    for (index, pair) in pairs.iter().enumerate() {
+        let key = key_text::to_bytes(&pair.key).map_err(|error| Unfit::new(&pair.key, error.to_string()))?;
+        let entry = json!({
+            "key": STANDARD.encode(key),
+            "create_revision": pair.created_index,
+            "mod_revision": pair.modified_index,
+            "version": pair.version.unwrap_or_default(),
+            "value": STANDARD.encode(&pair.value),
+        });
+        text.extend([if index == 0 { "" } else { "," }, &entry.to_string()]);
+    }
+    Ok(text + &format!("],\"count\":{}}}\n", pairs.len()))
+}

@@ -1,0 +1,239 @@
+//! The formats of the files that `import` reads and `export` writes, one module each.
+//!
+//! A dump is a list of keys with their values, and is recognized by its content. A document is a file of settings, and is
+//! recognized by its name: nearly any text is valid YAML.
+
+mod consul;
+mod detect;
+mod env;
+mod etcdctl;
+mod json;
+mod keys;
+mod ls;
+mod source;
+#[cfg(test)]
+mod tests;
+mod toml;
+mod tree;
+mod yaml;
+
+use std::borrow::Cow;
+use std::error::Error as _;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::ValueEnum;
+use kvdb::prelude::*;
+use kvdb::{ListOptions, Revision, key_text, recipes};
+
+use self::keys::Keys;
+pub(crate) use self::source::Limits;
+use crate::failure::Failure;
+use crate::key;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    /// The dump of `kvdb snapshot`
+    Kvdb,
+    /// As `consul kv export`
+    Consul,
+    /// As `etcdctl get -w json`
+    Etcdctl,
+    /// As `kvdb ls --json`
+    Ls,
+    /// Nested objects: {"db": {"host": "h1"}} is the key db/host
+    Json,
+    /// Nested mappings
+    Yaml,
+    /// Nested tables
+    Toml,
+    /// Lines of NAME=value
+    Env,
+}
+
+impl Format {
+    /// The document that a file name stands for.
+    pub(crate) fn of_name(path: &Path) -> Option<Self> {
+        let name = path.file_name()?.to_string_lossy().to_lowercase();
+        let name = name.strip_suffix(".gz").unwrap_or(&name);
+        match name.rsplit_once('.')?.1 {
+            "json" => Some(Self::Json),
+            "yaml" | "yml" => Some(Self::Yaml),
+            "toml" => Some(Self::Toml),
+            "env" => Some(Self::Env),
+            _ => name.starts_with(".env.").then_some(Self::Env),
+        }
+    }
+
+    /// The word for `--format`.
+    pub(crate) fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    const fn is_document(self) -> bool {
+        matches!(self, Self::Json | Self::Yaml | Self::Toml | Self::Env)
+    }
+
+    /// Returns the content of a file with all pairs of a snapshot.
+    ///
+    /// # Errors
+    /// For the first pair that the format cannot hold.
+    pub(crate) async fn write(self, snapshot: &Snapshot) -> Result<Vec<u8>, Failure> {
+        if self == Self::Kvdb {
+            return Ok(snapshot.serialize().await?);
+        }
+        let listing = snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?.collect().await?;
+        let written = self.write_pairs(&listing.pairs, snapshot.revision());
+        written.map(String::into_bytes).map_err(|Unfit { key, why }| {
+            let message = format!(
+                "--format {} cannot hold the key `{key}`: {why}; nothing was written. Choose other keys with --prefix, \
+                 or leave out --format",
+                self.name()
+            );
+            Failure::Refused { kind: "BadNames", message }
+        })
+    }
+
+    fn write_pairs(self, pairs: &[KvPair], revision: Revision) -> Result<String, Unfit> {
+        match self {
+            Self::Consul => consul::write(pairs),
+            Self::Etcdctl => etcdctl::write(pairs, revision),
+            Self::Json => json::write(pairs),
+            Self::Yaml => yaml::write(pairs),
+            Self::Toml => toml::write(pairs),
+            Self::Env => env::write(pairs),
+            // The library writes kvdb's dump, so only `ls` gets here.
+            Self::Ls | Self::Kvdb => Ok(ls::write(pairs)),
+        }
+    }
+}
+
+/// What a file holds.
+#[derive(Debug, Default)]
+pub(crate) struct Content {
+    pub(crate) pairs: Vec<(String, Bytes)>,
+    /// What the file has and the pairs do not.
+    pub(crate) notes: Vec<String>,
+}
+
+/// Reads a whole file; `-` is stdin. Without `format`, detects it.
+///
+/// # Errors
+/// If any part of the file cannot be read, or it is beyond the limits.
+pub(crate) fn read(path: &Path, format: Option<Format>, limits: Limits) -> Result<Content, Failure> {
+    let name = if path.as_os_str() == "-" { "stdin".to_owned() } else { crate::files::shown(path) };
+    let read = || {
+        let by_name = Format::of_name(path);
+        let text = source::text(path, format, by_name, limits)?;
+        let text = text.trim_start_matches('\u{feff}');
+        let format = detect::format(text, format, by_name)?;
+        limits.check(format, text)?;
+        let mut content = parse(format, text, limits)?;
+        if text.trim().is_empty() {
+            content.notes.push(format!("{name} is empty; check the program that wrote it"));
+        }
+        Ok(content)
+    };
+    read().map_err(|problem| {
+        let (kind, why) = match problem {
+            Problem::Io(error) => return Failure::Io(format!("cannot read {name}"), error),
+            Problem::TooLarge(why) => ("TooLarge", why),
+            Problem::Invalid(why) => ("Serialization", why),
+        };
+        Failure::Refused { kind, message: format!("cannot import {name}: {}", printable(&why)) }
+    })
+}
+
+fn parse(format: Format, text: &str, limits: Limits) -> Result<Content, String> {
+    // The YAML parser would take a NUL for the end of the file, and drop the rest.
+    if let Some(at) = text.find('\0') {
+        return Err(format!("line {} has a NUL byte, so the file is binary or damaged", line_at(text, at)));
+    }
+    let mut keys = Keys::new(limits);
+    match format {
+        Format::Kvdb => return dump(text),
+        Format::Consul => return consul::read(text),
+        Format::Etcdctl => return etcdctl::read(text),
+        Format::Ls => return ls::read(text),
+        Format::Json => json::read(text, &mut keys)?,
+        Format::Yaml => yaml::read(text, &mut keys, limits)?,
+        Format::Toml => toml::read(text, &mut keys)?,
+        Format::Env => env::read(text, &mut keys)?,
+    }
+    Ok(keys.finish())
+}
+
+fn dump(text: &str) -> Result<Content, String> {
+    let pairs = recipes::deserialize(text.as_bytes());
+    let pairs = pairs.map_err(|error| match error.source() {
+        Some(cause) => format!("{}: {cause}", error.message()),
+        None => error.message().to_owned(),
+    })?;
+    Ok(Content { pairs: pairs.into_iter().map(|pair| (pair.key, pair.value)).collect(), notes: Vec::new() })
+}
+
+/// Why a file cannot be imported.
+#[derive(Debug)]
+enum Problem {
+    Io(std::io::Error),
+    TooLarge(String),
+    Invalid(String),
+}
+
+impl From<String> for Problem {
+    fn from(why: String) -> Self {
+        Self::Invalid(why)
+    }
+}
+
+/// A pair that a format cannot hold.
+#[derive(Debug)]
+struct Unfit {
+    key: String,
+    why: String,
+}
+
+impl Unfit {
+    fn new(key: &str, why: impl Into<String>) -> Self {
+        Self { key: key::short(key), why: why.into() }
+    }
+}
+
+/// The key as Unicode text, for formats that have no way to write other bytes.
+fn key_as_text(key: &str) -> Result<Cow<'_, str>, Unfit> {
+    match key_text::to_bytes(key) {
+        Ok(Cow::Borrowed(_)) => Some(key.into()),
+        Ok(Cow::Owned(bytes)) => String::from_utf8(bytes).ok().map(Cow::Owned),
+        Err(_) => None,
+    }
+    .ok_or_else(|| Unfit::new(key, "its name is not UTF-8"))
+}
+
+fn value_as_text(pair: &KvPair) -> Result<&str, Unfit> {
+    pair.text().ok_or_else(|| Unfit::new(&pair.key, "its value is binary"))
+}
+
+fn value_from_base64(key: &str, text: &str) -> Result<Bytes, String> {
+    STANDARD.decode(text).map(Bytes::from).map_err(|_| format!("the value of `{}` is not base64", key::short(key)))
+}
+
+/// The number of the line that has the byte at this offset.
+fn line_at(text: &str, offset: usize) -> usize {
+    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
+}
+
+/// A message for one line of a terminal. Parsers quote their input, at any length and with its control characters.
+fn printable(message: &str) -> String {
+    const CHARACTERS: usize = 600;
+    let mut text = String::new();
+    for (count, char) in message.chars().enumerate() {
+        match char {
+            _ if count == CHARACTERS => return text + "…",
+            // Only these, so that a key which is escaped already stays the same.
+            _ if char.is_control() => text += &key::shown(char.encode_utf8(&mut [0; 4])),
+            _ => text.push(char),
+        }
+    }
+    text
+}
