@@ -106,7 +106,7 @@ impl KvPair {
         }
     }
 
-    /// Decodes the value as JSON.
+    /// Decodes the value as JSON. Skips a byte order mark of UTF-8, which editors on Windows write.
     ///
     /// # Errors
     /// `Serialization` with the key. The message names the field and the expected type, but no part of the value.
@@ -131,6 +131,11 @@ impl KvPair {
 
 /// Decodes a value as JSON. `key` names it in the error.
 pub(crate) fn from_json<T: DeserializeOwned>(value: &[u8], key: &str) -> Result<T> {
+    if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = value {
+        let message = "not JSON: the value begins with the byte order mark of UTF-16; store it as UTF-8";
+        return Err(Error::new(ErrorKind::Serialization, message).with_key(key));
+    }
+    let value = value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(value);
     serde_json::from_slice(value)
         .map_err(|error| Error::new(ErrorKind::Serialization, mismatch::<T>(value, &error)).with_key(key))
 }

@@ -1,7 +1,12 @@
 use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use crate::{Error, ErrorKind, Result};
+
+/// The most bytes of a secret's file. A device or a wrong path must not fill the memory.
+const MAX_BYTES: u64 = 1 << 20;
 
 /// A text that is never shown by `Debug`, logs or errors.
 ///
@@ -21,17 +26,37 @@ impl Secret {
         Self(text.into())
     }
 
-    /// Reads a password or token from a file. Line breaks at its end are ignored.
+    /// Reads a password or token from a file, as [`Secret::from_reader`] does.
     ///
     /// # Errors
-    /// `InvalidConfig` if the file cannot be read.
+    /// `InvalidConfig` if the file cannot be read, is not text, or has more than 1 MiB.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self> {
-        let text = std::fs::read_to_string(&path).map_err(|error| {
+        File::open(&path).and_then(Self::from_reader).map_err(|error| {
             let path = path.as_ref().to_string_lossy();
             let message = format!("cannot read the token or password file `{}`: {error}", path.escape_debug());
             Error::new(ErrorKind::InvalidConfig, message)
-        })?;
-        Ok(Self::new(text.trim_end_matches(['\r', '\n'])))
+        })
+    }
+
+    /// Reads a password or token in UTF-8 or UTF-16. A byte order mark at the start, and line breaks and blank lines at
+    /// the end are ignored. Spaces in the line of the secret belong to it.
+    ///
+    /// ```
+    /// let password = kvdb::Secret::from_reader("\u{feff}hunter2\r\n\r\n".as_bytes())?;
+    /// assert_eq!(password.reveal(), "hunter2");
+    /// # Ok::<(), std::io::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The error of `source`. `InvalidData` if the input is not text, or as soon as it has more than 1 MiB.
+    pub fn from_reader(source: impl Read) -> io::Result<Self> {
+        let invalid = |message| io::Error::new(io::ErrorKind::InvalidData, message);
+        let mut bytes = Vec::new();
+        if source.take(MAX_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_BYTES {
+            return Err(invalid("it has more than 1 MiB, which is too much for a secret"));
+        }
+        let text = decode(bytes).ok_or_else(|| invalid("it is not text; save it as UTF-8"))?;
+        Ok(Self::new(without_blank_end(text.trim_start_matches('\u{feff}'))))
     }
 
     /// Returns the text.
@@ -45,4 +70,26 @@ impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(..)")
     }
+}
+
+/// Decodes UTF-8 or UTF-16. Without a byte order mark, UTF-16 is recognised if every second byte is zero.
+fn decode(bytes: Vec<u8>) -> Option<String> {
+    let (pairs, rest) = bytes.as_chunks::<2>();
+    let unit = match pairs.first() {
+        Some([0xff, 0xfe]) => u16::from_le_bytes,
+        Some([0xfe, 0xff]) => u16::from_be_bytes,
+        Some(_) if rest.is_empty() && pairs.iter().all(|pair| matches!(pair, [1..=255, 0])) => u16::from_le_bytes,
+        Some(_) if rest.is_empty() && pairs.iter().all(|pair| matches!(pair, [0, 1..=255])) => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes).ok(),
+    };
+    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok()?;
+    // UTF-32 begins with the same mark, and has zeros.
+    (rest.is_empty() && !text.contains('\0')).then_some(text)
+}
+
+/// Cuts a text at the first line break that only blanks and line breaks follow.
+fn without_blank_end(text: &str) -> &str {
+    let end = text.trim_end_matches([' ', '\t', '\r', '\n']).len();
+    let line_break = text.match_indices(['\r', '\n']).find(|(at, _)| *at >= end);
+    line_break.and_then(|(at, _)| text.get(..at)).unwrap_or(text)
 }

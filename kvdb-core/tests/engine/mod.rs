@@ -7,5 +7,6 @@ mod locks;
 mod members;
 mod pairs;
 mod runtimes;
+mod text_files;
 mod transact;
 mod watches;

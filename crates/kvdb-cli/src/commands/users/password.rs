@@ -12,8 +12,8 @@ use crate::failure::Failure;
 /// The variable for the new password. `KVDB_PASSWORD` is the password with which kvdb logs in.
 const VARIABLE: &str = "KVDB_NEW_PASSWORD";
 
-/// The most bytes to read: more than any password has, since etcd hashes only 72.
-const MAX_BYTES: u64 = 4096;
+/// The most bytes of a password: more than any has, since etcd hashes only 72.
+const MAX_BYTES: usize = 4096;
 
 pub(super) fn read_password(file: Option<PathBuf>) -> Result<Secret, Failure> {
     let stdin = io::stdin();
@@ -27,13 +27,16 @@ fn choose(
     stdin: impl Read,
     terminal: bool,
 ) -> Result<Secret, Failure> {
-    let text = match (file, variable) {
+    let password = match (file, variable) {
         (Some(path), _) if path.as_os_str() != "-" => {
             let named = format!("cannot read the password from {}", path.display());
             File::open(path).and_then(read).map_err(|error| Failure::Io(named, error))?
         }
         (None, Some(text)) => {
-            text.into_string().map_err(|_| Failure::Usage(format!("the password in {VARIABLE} is not UTF-8")))?
+            let text =
+                text.to_str().ok_or_else(|| Failure::Usage(format!("the password in {VARIABLE} is not UTF-8")))?;
+            let line = text.strip_suffix('\n').unwrap_or(text);
+            Secret::new(line.strip_suffix('\r').unwrap_or(line))
         }
         _ if terminal => {
             return Err(Failure::Usage(format!(
@@ -42,21 +45,19 @@ fn choose(
         }
         _ => read(stdin).map_err(|error| Failure::Io("cannot read the password from stdin".to_owned(), error))?,
     };
-    let line = text.strip_suffix('\n').unwrap_or(&text);
-    let line = line.strip_suffix('\r').unwrap_or(line);
-    if line.is_empty() {
+    if password.reveal().is_empty() {
         return Err(Failure::Usage("the password is empty".to_owned()));
     }
-    Ok(Secret::new(line))
+    Ok(password)
 }
 
-fn read(source: impl Read) -> io::Result<String> {
-    let mut text = String::new();
-    source.take(MAX_BYTES + 1).read_to_string(&mut text)?;
-    if text.len() as u64 > MAX_BYTES {
+/// Reads as the option `password_file` does, so that the new user can log in with the same file.
+fn read(source: impl Read) -> io::Result<Secret> {
+    let password = Secret::from_reader(source)?;
+    if password.reveal().len() > MAX_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("more than {MAX_BYTES} bytes")));
     }
-    Ok(text)
+    Ok(password)
 }
 
 #[cfg(test)]
@@ -78,7 +79,18 @@ mod tests {
         assert_eq!(chosen(None, Some("from variable"), "from stdin").unwrap(), "from variable");
         assert_eq!(chosen(Some("-"), Some("from variable"), "from stdin").unwrap(), "from stdin");
         assert_eq!(chosen(None, None, "from stdin\r\n").unwrap(), "from stdin");
-        assert_eq!(chosen(None, None, " two words \n\n").unwrap(), " two words \n", "only one line break is removed");
+    }
+
+    #[test]
+    fn a_new_user_gets_the_password_with_which_its_file_logs_in() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().to_str();
+        for text in ["\u{feff}example\r\n", "example\n\n"] {
+            std::fs::write(&file, text).unwrap();
+            let options = kvdb::Options::new().set("password_file", path.unwrap()).read_password_file().unwrap();
+            assert_eq!(options.get("password"), Some("example"));
+            assert_eq!([chosen(path, None, "").unwrap(), chosen(None, None, text).unwrap()], ["example"; 2]);
+        }
     }
 
     #[test]
