@@ -7,26 +7,27 @@ use std::sync::Arc;
 
 use kvdb_core::portworx::DetailedError::NoCertificate;
 use kvdb_core::{Error, ErrorKind, Result};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::client::ResolvesClientCert;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
-use rustls::{AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{AlertDescription, CertificateError, ClientConfig, OtherError, SignatureScheme};
 use rustls_platform_verifier::BuilderVerifierExt as _;
 
 use crate::connect::ConnectError;
 use crate::options::{invalid, set};
+use crate::pem;
 use crate::renewed::Renewed;
+use crate::verify::{Check, Verifier};
+use crate::x509::Certificate;
 
 /// The options of TLS. Each field has the name of its option; an empty one is not set.
 ///
 /// The files are read again once they have changed: the next connection uses renewed certificates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TlsOptions<'a> {
-    /// A PEM file of the authorities that sign the servers' certificates. Default: the authorities that the system
-    /// trusts.
+    /// A PEM file of the authorities that sign the servers' certificates, or of these certificates themselves. Default:
+    /// the authorities that the system trusts.
     pub ca_file: Option<&'a Path>,
     /// The same under another name. It wins over `ca_file`.
     pub trusted_ca_file: Option<&'a Path>,
@@ -64,7 +65,16 @@ impl<'a> TlsOptions<'a> {
     /// # Errors
     /// `InvalidConfig` naming the option and the next step.
     pub fn client_config(&self) -> Result<ClientConfig> {
-        self.config(false)
+        self.config(Check::Name)
+    }
+
+    /// Like [`TlsOptions::client_config`], but accepts only the certificates that rustls does by itself. It is for a store
+    /// whose client makes its own configuration, and gives no reason when it refuses one.
+    ///
+    /// # Errors
+    /// `InvalidConfig` naming the option and the next step, also if `cert_file` has version 1 of X.509.
+    pub fn strict_client_config(&self) -> Result<ClientConfig> {
+        self.config(Check::Strict)
     }
 
     /// Like [`TlsOptions::client_config`], but a certificate that an authority of `ca_file` has signed may have any name.
@@ -76,11 +86,11 @@ impl<'a> TlsOptions<'a> {
             [(_, None), (_, None), ..] => {
                 Err(invalid("certificates of any name need a known authority: set `ca_file` to it"))
             }
-            _ => self.config(true),
+            _ => self.config(Check::AnyName),
         }
     }
 
-    fn config(&self, any_name: bool) -> Result<ClientConfig> {
+    fn config(&self, check: Check) -> Result<ClientConfig> {
         let [trusted, ca, (_, certificate), (_, key)] = self.files();
         let identity = match (certificate, key) {
             (None, None) => None,
@@ -103,20 +113,10 @@ impl<'a> TlsOptions<'a> {
         let authorities = [trusted, ca].into_iter().find_map(|(option, path)| Some((option, path?)));
         let builder = match (authorities, self.insecure_skip_verify) {
             (Some((option, path)), false) => {
-                let (file, provider) = (path.to_owned(), Arc::clone(&provider));
-                let verifier = Renewed::new(&[path], move || {
-                    let roots = Arc::new(authorities_in(option, &file)?);
-                    WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider)).build().map_err(
-                        |source| invalid(format!("`{option}` has no authority that can be used")).with_source(source),
-                    )
-                })?;
-                let authorities = Authorities { verifier, any_name };
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(authorities))
+                let verifier = Verifier::of(option, path, check, &provider)?;
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
             }
-            (None, true) => {
-                let any = AnyCertificate(Arc::clone(&provider));
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(any))
-            }
+            (None, true) => builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier::any(&provider))),
             (Some((option, _)), true) => {
                 return Err(invalid(format!("`{option}` and `insecure_skip_verify` exclude each other: remove one")));
             }
@@ -128,11 +128,16 @@ impl<'a> TlsOptions<'a> {
         let Some((certificate, key)) = identity else { return Ok(builder.with_no_client_auth()) };
         let files = (certificate.to_owned(), key.to_owned());
         let identity = Renewed::new(&[certificate, key], move || {
-            let chain = certificates("cert_file", &files.0)?;
-            CertifiedKey::from_der(chain, private_key(&files.1)?, &provider).map(Arc::new).map_err(|source| {
-                invalid("`cert_key_file` is not the key of `cert_file`: give the two that were made together")
-                    .with_source(source)
-            })
+            let identity = pem::identity(&files.0, &files.1, &provider)?;
+            let own = identity.cert.first().and_then(|own| Certificate::parse(own));
+            if check == Check::Strict && own.is_some_and(|own| own.is_version_1) {
+                return Err(invalid(
+                    "`cert_file` has version 1 of X.509, and the client of this store needs version 3. Sign it again: \
+                     `openssl x509 -x509toreq -in client.crt -signkey client.key | openssl x509 -req -CA ca.crt -CAkey \
+                     ca.key -days 365 -extfile <(echo extendedKeyUsage=clientAuth) -out new.crt`",
+                ));
+            }
+            Ok(Arc::new(identity))
         })?;
         Ok(builder.with_client_cert_resolver(Arc::new(identity)))
     }
@@ -170,81 +175,6 @@ pub fn without_tls() -> Error {
     invalid("this program was built without TLS for this store: switch on the cargo feature `tls` of kvdb")
 }
 
-fn authorities_in(option: &str, path: &Path) -> Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(option, path)? {
-        roots.add(certificate).map_err(|source| {
-            invalid(format!("`{option}`: `{}` has a certificate that cannot be read", shown(path))).with_source(source)
-        })?;
-    }
-    Ok(roots)
-}
-
-fn certificates(option: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let found = CertificateDer::pem_slice_iter(&read(option, path)?)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|_| invalid(format!("`{option}`: `{}` is not a PEM file", shown(path))))?;
-    match found.is_empty() {
-        true => Err(invalid(format!("`{option}`: `{}` has no certificate (-----BEGIN CERTIFICATE-----)", shown(path)))),
-        false => Ok(found),
-    }
-}
-
-/// The source of an error could quote the key, so it is left out.
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
-    PrivateKeyDer::from_pem_slice(&read("cert_key_file", path)?).map_err(|_| {
-        let path = shown(path);
-        invalid(format!("`cert_key_file`: `{path}` has no unencrypted private key (-----BEGIN PRIVATE KEY-----)"))
-    })
-}
-
-fn read(option: &str, path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|error| invalid(format!("`{option}`: cannot read `{}`: {error}", shown(path))))
-}
-
-fn shown(path: &Path) -> String {
-    path.to_string_lossy().escape_debug().to_string()
-}
-
-/// Accepts any certificate with any name. The server must still have its private key.
-#[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
-}
-
 impl ResolvesClientCert for Renewed<CertifiedKey> {
     fn resolve(&self, _authorities: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.current())
@@ -252,55 +182,6 @@ impl ResolvesClientCert for Renewed<CertifiedKey> {
 
     fn has_certs(&self) -> bool {
         true
-    }
-}
-
-/// Accepts certificates that the authorities of a file have signed.
-#[derive(Debug)]
-struct Authorities {
-    verifier: Renewed<WebPkiServerVerifier>,
-    any_name: bool,
-}
-
-impl ServerCertVerifier for Authorities {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let verifier = self.verifier.current();
-        // The name is checked last.
-        match verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if self.any_name => Ok(ServerCertVerified::assertion()),
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.current().verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.current().verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.current().supported_verify_schemes()
     }
 }
 
@@ -332,8 +213,39 @@ pub fn tls_problem(error: &(dyn StdError + 'static)) -> Option<(ErrorKind, &'sta
     })
 }
 
+/// Adds to a cause the command that gives a server's certificate version 3 and a name.
+macro_rules! sign_again {
+    ($cause:literal) => {
+        concat!(
+            $cause,
+            ". If it is self-signed, name it in `ca_file`. Otherwise, and on ZooKeeper, sign it again: `openssl x509 \
+             -x509toreq -in server.crt -signkey server.key | openssl x509 -req -CA ca.crt -CAkey ca.key -days 365 -extfile \
+             <(echo subjectAltName=DNS:HOST) -out new.crt`"
+        )
+    };
+}
+
 fn server_certificate(problem: &CertificateError) -> &'static str {
+    if let CertificateError::Other(OtherError(cause)) = problem {
+        match cause.downcast_ref() {
+            Some(webpki::Error::UnsupportedCertVersion) => {
+                return sign_again!("the server's certificate has version 1 of X.509 and cannot be verified");
+            }
+            Some(webpki::Error::CaUsedAsEndEntity) => {
+                return "the server's certificate is marked as an authority (CA:TRUE): name this very certificate in \
+                        `ca_file`. On ZooKeeper, make one without the mark: `openssl req -x509 -key server.key -subj \
+                        /CN=HOST -days 365 -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST -out new.crt`";
+            }
+            _ => {}
+        }
+    }
     match problem {
+        CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            sign_again!("the server's certificate has no subjectAltName")
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "the server's certificate is not for servers: it needs `extendedKeyUsage=serverAuth`"
+        }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             "the server's certificate has expired: renew it"
         }

@@ -1,0 +1,213 @@
+//! Decides whether a server's certificate is accepted.
+//!
+//! rustls decides first. Two kinds that it refuses are accepted, because they prove as much as was asked for: a certificate
+//! that is itself in `ca_file`, and one of version 1 that an authority in `ca_file` has signed, if names are not checked.
+//! Only rustls can check name constraints, so there is no exception for an authority that has them.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kvdb_core::Result;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
+use rustls::pki_types::{
+    CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use webpki::RawPublicKeyEntity;
+
+use crate::options::invalid;
+use crate::pem::{certificates, shown};
+use crate::renewed::Renewed;
+use crate::x509::Certificate;
+
+/// What a server's certificate must prove.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Check {
+    /// It is trusted.
+    AnyName,
+    /// It is trusted and has the server's name.
+    Name,
+    /// The same, by the rules of rustls alone.
+    Strict,
+}
+
+/// The content of `ca_file`.
+struct Authorities {
+    verifier: Arc<WebPkiServerVerifier>,
+    certificates: Vec<Certificate>,
+}
+
+impl Authorities {
+    fn read(option: &str, path: &Path, provider: &Arc<CryptoProvider>) -> Result<Self> {
+        let (mut roots, mut parsed) = (RootCertStore::empty(), Vec::new());
+        for certificate in certificates(option, path)? {
+            parsed.extend(Certificate::parse(&certificate));
+            roots.add(certificate).map_err(|source| {
+                invalid(format!("`{option}`: `{}` has a certificate that cannot be read", shown(path)))
+                    .with_source(source)
+            })?;
+        }
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
+            .build()
+            .map_err(|source| invalid(format!("`{option}` has no authority that can be used")).with_source(source))?;
+        Ok(Self { verifier, certificates: parsed })
+    }
+
+    fn contain(&self, certificate: &Certificate) -> bool {
+        !certificate.has_name_constraints() && self.certificates.iter().any(|known| known.signed == certificate.signed)
+    }
+
+    /// Returns the authority that has signed a certificate directly.
+    fn issuer_of(&self, certificate: &Certificate, algorithms: &WebPkiSupportedAlgorithms) -> Option<&Certificate> {
+        let Certificate { issuer, signed, signature, .. } = certificate;
+        let mut named = self.certificates.iter().filter(|known| known.subject == *issuer);
+        named.find(|known| has_signed(&known.public_key, algorithms.all, signed, signature))
+    }
+}
+
+/// Checks a server's certificate, and that the server has its private key.
+#[derive(Debug)]
+pub(crate) struct Verifier {
+    /// `None` accepts every certificate.
+    trusted: Option<(Renewed<Authorities>, Check)>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Verifier {
+    /// Accepts any certificate with any name.
+    pub(crate) fn any(provider: &CryptoProvider) -> Self {
+        Self { trusted: None, algorithms: provider.signature_verification_algorithms }
+    }
+
+    /// Trusts the certificates in the file that `option` names.
+    pub(crate) fn of(option: &'static str, path: &Path, check: Check, provider: &Arc<CryptoProvider>) -> Result<Self> {
+        let (file, shared) = (path.to_owned(), Arc::clone(provider));
+        let authorities = Renewed::new(&[path], move || Authorities::read(option, &file, &shared).map(Arc::new))?;
+        Ok(Self { trusted: Some((authorities, check)), ..Self::any(provider) })
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let Some((authorities, check)) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
+        let (authorities, any_name) = (authorities.current(), *check == Check::AnyName);
+        let refusal = match authorities.verifier.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+        {
+            // The name is checked last.
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if any_name => return Ok(ServerCertVerified::assertion()),
+            Err(refusal) if *check != Check::Strict => refusal,
+            verdict => return verdict,
+        };
+        let Some(certificate) = Certificate::parse(end_entity) else { return Err(refusal) };
+        // Version 1 has no purposes, so a client with a host's name as its user name could pose as that host.
+        if !authorities.contain(&certificate) {
+            if !(any_name && certificate.is_version_1) {
+                return Err(refusal);
+            }
+            match authorities.issuer_of(&certificate, &self.algorithms) {
+                None => return Err(CertificateError::UnknownIssuer.into()),
+                Some(issuer) if issuer.has_name_constraints() => return Err(refusal),
+                Some(_) => {}
+            }
+        }
+        check_use(&certificate, now)?;
+        if !certificate.is_version_1 {
+            // This refuses critical extensions that are unknown.
+            ParsedCertificate::try_from(end_entity)?;
+        }
+        if !any_name {
+            check_name(&certificate, end_entity, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let Some(key) = key_of_version_1(certificate) else {
+            return verify_tls12_signature(message, certificate, signed, &self.algorithms);
+        };
+        let mut schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        match schemes.any(|(_, algorithms)| has_signed(&key, algorithms, message, signed.signature())) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        match key_of_version_1(certificate) {
+            Some(key) => verify_tls13_signature_with_raw_key(message, &key.into(), signed, &self.algorithms),
+            None => verify_tls13_signature(message, certificate, signed, &self.algorithms),
+        }
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+fn key_of_version_1(certificate: &[u8]) -> Option<Vec<u8>> {
+    Certificate::parse(certificate).filter(|parsed| parsed.is_version_1).map(|parsed| parsed.public_key)
+}
+
+/// Returns whether the owner of a public key has signed `message` with one of these algorithms.
+fn has_signed(
+    key: &[u8],
+    algorithms: &[&dyn SignatureVerificationAlgorithm],
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let key = SubjectPublicKeyInfoDer::from(key);
+    RawPublicKeyEntity::try_from(&key).is_ok_and(|key| {
+        algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok())
+    })
+}
+
+/// Checks that a server may use the certificate now.
+fn check_use(certificate: &Certificate, now: UnixTime) -> Result<(), CertificateError> {
+    let (now, (first, last)) = (i64::try_from(now.as_secs()).unwrap_or(i64::MAX), certificate.validity);
+    if now < first {
+        Err(CertificateError::NotValidYet)
+    } else if now > last {
+        Err(CertificateError::Expired)
+    } else if !certificate.may_serve() {
+        Err(CertificateError::InvalidPurpose)
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks the name of a certificate that is itself trusted. Without alternative names the common name counts, as in libpq:
+/// <https://www.postgresql.org/docs/current/libpq-ssl.html>.
+fn check_name(certificate: &Certificate, der: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), rustls::Error> {
+    if certificate.has_alternative_names() {
+        return verify_server_name(&ParsedCertificate::try_from(der)?, name);
+    }
+    match certificate.common_name().is_some_and(|common| common.eq_ignore_ascii_case(&name.to_str())) {
+        true => Ok(()),
+        false => Err(CertificateError::NotValidForName.into()),
+    }
+}

@@ -1,0 +1,7 @@
+//! Certificates and password files as people have them.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod passwords;
+#[cfg(any(feature = "tls", feature = "tls-ring"))]
+mod tls;
