@@ -15,7 +15,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::client::{Sessions, Settings};
-use crate::config::ZooKeeperConfig;
+use crate::config::{Extras, REQUEST_BYTES, ZooKeeperConfig};
 use crate::layout::Layout;
 use crate::lease::{self, Leases};
 use crate::{admin, watch};
@@ -38,7 +38,7 @@ pub static FACTORY: BackendFactory = BackendFactory {
     api: "zookeeperv1",
     package: concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION")),
     capabilities: CAPABILITIES,
-    limits: || ZooKeeperConfig::limits(None),
+    limits: || ZooKeeperConfig::limits(None, REQUEST_BYTES),
     connect: |endpoints, options| Box::pin(connect(endpoints, options)),
     version: |endpoint, options| Box::pin(version(endpoint, options)),
 };
@@ -46,20 +46,20 @@ pub static FACTORY: BackendFactory = BackendFactory {
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let mut config: ZooKeeperConfig = options.backend_config()?;
+    let (mut config, extras) = Extras::read(&options)?;
     if options.get("compat") == Some("portworx") && options.get("layout").is_none() {
         config.layout = crate::Layout::Plain;
     }
-    let settings = Settings::new(&endpoints, &config, options.password_file().map(Into::into))?;
+    let settings = Settings::new(&endpoints, &config, extras)?;
     let backend = ZooKeeperBackend::start(settings).await?;
     backend.shared.gate.observe(&options);
     Ok(Arc::new(backend))
 }
 
 async fn version(endpoint: String, options: Options) -> Result<String> {
-    let config: ZooKeeperConfig = options.backend_config()?;
+    let (config, extras) = Extras::read(&options)?;
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
-    admin::version(&Settings::new(&endpoints, &config, None)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
+    admin::version(&Settings::new(&endpoints, &config, extras)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
 }
 
 /// A handle of a ZooKeeper ensemble's keys.
@@ -126,7 +126,7 @@ impl ZooKeeperBackend {
     /// `InvalidConfig` for invalid options and endpoints, before anything is connected, and for a server older than
     /// ZooKeeper 3.6; `Unauthenticated` if the server or this client does not accept the other's certificate.
     pub async fn open(endpoints: &[String], config: &ZooKeeperConfig) -> Result<Self> {
-        Self::start(Settings::new(endpoints, config, None)?).await
+        Self::start(Settings::new(endpoints, config, Extras::default())?).await
     }
 
     async fn start(settings: Settings) -> Result<Self> {
@@ -190,7 +190,7 @@ impl Backend for ZooKeeperBackend {
     }
 
     fn limits(&self) -> Limits {
-        ZooKeeperConfig::limits(*self.shared.known_bounds())
+        ZooKeeperConfig::limits(*self.shared.known_bounds(), self.shared.sessions.settings.request_bytes)
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {

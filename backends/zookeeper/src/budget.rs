@@ -20,6 +20,8 @@ pub(crate) struct Client {
     inner: Arc<zookeeper::Client>,
     bytes: Arc<Semaphore>,
     writers: Semaphore,
+    /// The most bytes of a request, and so of a znode.
+    pub(crate) request_bytes: usize,
 }
 
 impl Deref for Client {
@@ -31,8 +33,13 @@ impl Deref for Client {
 }
 
 impl Client {
-    pub(crate) fn new(inner: Arc<zookeeper::Client>) -> Self {
-        Self { inner, bytes: Arc::new(Semaphore::new(BYTES as usize)), writers: Semaphore::new(WRITERS as usize) }
+    pub(crate) fn new(inner: Arc<zookeeper::Client>, request_bytes: usize) -> Self {
+        Self {
+            inner,
+            bytes: Arc::new(Semaphore::new(BYTES as usize)),
+            writers: Semaphore::new(WRITERS as usize),
+            request_bytes,
+        }
     }
 
     /// Calls `send` once there is room for `bytes`, and returns its reply.

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::future::Future;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
@@ -10,17 +9,18 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::select_ok;
 use kvdb_core::{Error, ErrorKind, Result, Retry};
-use kvdb_net::{Attempts, Call, Connector, Endpoint, parse_endpoints, uses_tls};
+use kvdb_net::{Attempts, Call, Connector, Endpoint, invalid, parse_endpoints, uses_tls};
 use tokio::time::timeout;
 use zookeeper::{Acl, Error as Cause, SessionState};
 
 use crate::acl;
 use crate::budget::Client;
-use crate::config::ZooKeeperConfig;
+use crate::config::{AuthScheme, Extras, ZooKeeperConfig};
 use crate::connection;
-use crate::error::{disconnected, explain, silent};
+use crate::error::{disconnected, explain, login_refused, silent};
 use crate::layout::Layout;
 use crate::login::{Attempt, Login};
+use crate::sasl::Sasl;
 use crate::tls::{self, TlsOptions};
 
 /// A znode that never exists, so the servers refuse every write to it.
@@ -37,7 +37,11 @@ pub(crate) struct Settings {
     pub(crate) dial_timeout: Duration,
     pub(crate) session_timeout: Duration,
     pub(crate) layout: Layout,
+    /// The most bytes of a request.
+    pub(crate) request_bytes: usize,
+    /// The user of the scheme `digest`. At most one of `login` and `sasl` is set.
     pub(crate) login: Option<Login>,
+    sasl: Option<Sasl>,
     /// A server has accepted a session, so the options are right.
     has_connected: AtomicBool,
 }
@@ -47,9 +51,18 @@ impl Settings {
     ///
     /// # Errors
     /// `InvalidConfig`.
-    pub(crate) fn new(endpoints: &[String], config: &ZooKeeperConfig, password_file: Option<PathBuf>) -> Result<Self> {
+    pub(crate) fn new(endpoints: &[String], config: &ZooKeeperConfig, extras: Extras) -> Result<Self> {
         config.check_durations()?;
-        let user = config.user()?;
+        let (login, sasl) = match (config.user()?, extras.auth_scheme) {
+            (None, AuthScheme::Digest) => (None, None),
+            (None, AuthScheme::Sasl) => return Err(invalid("`auth_scheme=sasl` needs `username` and a password")),
+            (Some((name, password)), AuthScheme::Digest) => {
+                (Some(Login::new(name, password, extras.password_file)), None)
+            }
+            (Some((name, password)), AuthScheme::Sasl) => {
+                (None, Some(Sasl::new(name, password, extras.password_file)?))
+            }
+        };
         let secure = uses_tls(endpoints, config.transport_scheme.as_deref(), config.tls_options().given())?;
         let (own_tls, tls) = if secure { Some(tls::load(config)?) } else { None }.unzip();
         Ok(Self {
@@ -59,14 +72,24 @@ impl Settings {
             dial_timeout: config.dial_timeout,
             session_timeout: config.session_timeout,
             layout: config.layout,
-            login: user.map(|(name, password)| Login::new(name, password, password_file)),
+            request_bytes: extras.request_bytes,
+            login,
+            sasl,
             has_connected: AtomicBool::new(false),
         })
     }
 
     /// The ACL of every node that this client creates.
     pub(crate) fn acl(&self) -> Vec<Acl> {
-        self.login.as_ref().map_or_else(|| acl::of(None), Login::acl)
+        match (&self.login, &self.sasl) {
+            (Some(login), _) => login.acl(),
+            (_, Some(sasl)) => sasl.acl(),
+            _ => acl::of(None),
+        }
+    }
+
+    fn auth_scheme(&self) -> AuthScheme {
+        if self.sasl.is_some() { AuthScheme::Sasl } else { AuthScheme::Digest }
     }
 
     /// Makes a call, and repeats it if it is denied and the password has changed.
@@ -102,7 +125,7 @@ impl Settings {
     ///
     /// # Errors
     /// `Unavailable` if none does, at the latest after twice `dial_timeout` for each server; `Unauthenticated` if a
-    /// certificate is refused.
+    /// certificate or the login is refused.
     pub(crate) async fn connect(&self, session_timeout: Duration) -> Result<Client> {
         let mut connector = zookeeper::Client::connector()
             .with_fail_eagerly()
@@ -116,16 +139,18 @@ impl Settings {
         let limit = self.dial_timeout.saturating_mul(tries);
         let cluster = addresses(&endpoints);
         let connecting = async {
-            match &self.login {
-                Some(login) => login.connect(connector, &cluster).await,
-                None => connector.connect(&cluster).await.map(Arc::new),
+            match (&self.login, &self.sasl) {
+                (Some(login), _) => login.connect(connector, &cluster).await,
+                (_, Some(sasl)) => sasl.connect(connector, &cluster).await.map(Arc::new),
+                _ => connector.connect(&cluster).await.map(Arc::new),
             }
         };
         let cause = match timeout(limit, connecting).await {
             Ok(Ok(client)) => {
                 self.has_connected.store(true, Ordering::Relaxed);
-                return Ok(Client::new(client));
+                return Ok(Client::new(client, self.request_bytes));
             }
+            Ok(Err(Cause::AuthFailed)) => return Err(login_refused(self.auth_scheme())),
             Ok(Err(cause)) => cause,
             Err(_) => return Err(silent(limit)),
         };
@@ -358,7 +383,7 @@ mod tests {
             password: Some(Secret::new("hunter2")),
             ..ZooKeeperConfig::default()
         };
-        let sessions = Sessions::new(Settings::new(&["h:1".to_owned()], &config, None).unwrap());
+        let sessions = Sessions::new(Settings::new(&["h:1".to_owned()], &config, Extras::default()).unwrap());
         let shown = format!("{sessions:?}");
         assert!(shown.contains("h:1") && !shown.contains("hunter2"), "{shown}");
     }

@@ -12,7 +12,6 @@ use crate::anchor::Anchors;
 use crate::backend::Shared;
 use crate::budget::Client;
 use crate::client::reply;
-use crate::config::REQUEST_BYTES;
 use crate::error::{contention, explain, lease_gone, mismatched, unanswered};
 use crate::layout::{Layout, RESERVED};
 use crate::lease::Hold;
@@ -234,9 +233,13 @@ impl Shared {
             };
             added.map_err(|cause| explain(Call::Read, cause))?;
         }
-        if bytes > REQUEST_BYTES {
-            let message = format!("the request has {bytes} bytes, ZooKeeper takes {REQUEST_BYTES} (`jute.maxbuffer`)");
-            return Err(Error::new(ErrorKind::TooLarge { limit: REQUEST_BYTES }, message));
+        let limit = client.request_bytes;
+        if bytes > limit {
+            let message = format!(
+                "the request has {bytes} bytes, ZooKeeper takes {limit}; if its `jute.maxbuffer` is higher, set \
+                 `max_request_bytes`"
+            );
+            return Err(Error::new(ErrorKind::TooLarge { limit }, message));
         }
         Ok((writer, bytes))
     }

@@ -2,19 +2,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kvdb_core::options::duration;
-use kvdb_core::{Limits, Result, Secret};
+use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{TlsOptions, invalid};
 use serde::Deserialize;
 
 use crate::layout::Layout;
 
-/// The most bytes of a request: the servers' `jute.maxbuffer`, 0xfffff unless set. They close the connection if a
-/// request is longer.
+/// The default of the servers' `jute.maxbuffer`, the most bytes of a request. They close the connection if a request is
+/// longer.
 pub(crate) const REQUEST_BYTES: usize = 0xf_ffff;
 
-/// The most bytes of a value. This leaves room for the paths: a request can contain a path four times, with every byte
-/// encoded.
-const VALUE_BYTES: usize = 960 << 10;
+/// The bytes of a request that a value leaves for the paths: a request can contain a path four times, with every byte
+/// encoded. By default, 960 KiB remain.
+const PATHS_BYTES: usize = 0xffff;
 
 const KEY_BYTES: usize = 2 << 10;
 
@@ -27,6 +27,8 @@ const BATCH_OPS: usize = 512;
 const BOUNDS: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(40));
 
 /// The options of a ZooKeeper store. All are checked before anything is connected.
+///
+/// A URI or [`Options`] can also set `auth_scheme=sasl` and `max_request_bytes`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ZooKeeperConfig {
@@ -71,6 +73,55 @@ impl Default for ZooKeeperConfig {
     }
 }
 
+/// How a user logs in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AuthScheme {
+    Digest,
+    /// SASL with the mechanism DIGEST-MD5.
+    Sasl,
+}
+
+/// Options that only a URI or [`Options`] can set, because programs list all fields of [`ZooKeeperConfig`].
+#[derive(Clone, Debug)]
+pub(crate) struct Extras {
+    /// Where the password was read.
+    pub(crate) password_file: Option<PathBuf>,
+    pub(crate) auth_scheme: AuthScheme,
+    /// `max_request_bytes`: the servers' `jute.maxbuffer`.
+    pub(crate) request_bytes: usize,
+}
+
+impl Default for Extras {
+    fn default() -> Self {
+        Self { password_file: None, auth_scheme: AuthScheme::Digest, request_bytes: REQUEST_BYTES }
+    }
+}
+
+impl Extras {
+    /// Reads all options of a store.
+    pub(crate) fn read(options: &Options) -> Result<(ZooKeeperConfig, Self)> {
+        let config = options.clone().without("auth_scheme").without("max_request_bytes").backend_config()?;
+        let auth_scheme = match options.get("auth_scheme") {
+            None | Some("digest") => AuthScheme::Digest,
+            Some("sasl") => AuthScheme::Sasl,
+            Some(_) => {
+                return Err(invalid("`auth_scheme` is `digest`, or `sasl` for DIGEST-MD5; Kerberos is not supported"));
+            }
+        };
+        let request_bytes = options.get("max_request_bytes").map_or(Ok(REQUEST_BYTES), request_bytes)?;
+        Ok((config, Self { password_file: options.password_file().map(PathBuf::from), auth_scheme, request_bytes }))
+    }
+}
+
+/// Reads a Java `int`, decimal or hexadecimal. Reads and leases rely on the default, so a lower value is refused.
+fn request_bytes(text: &str) -> Result<usize> {
+    let number = text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| i32::from_str_radix(digits, 16));
+    let bytes = number.ok().and_then(|number| usize::try_from(number).ok());
+    bytes.filter(|bytes| *bytes >= REQUEST_BYTES).ok_or_else(|| {
+        invalid("`max_request_bytes` is the servers' `jute.maxbuffer`: a number from 1048575 to 2147483647")
+    })
+}
+
 impl ZooKeeperConfig {
     /// Returns the name and password, if there are any.
     ///
@@ -111,13 +162,14 @@ impl ZooKeeperConfig {
     }
 
     /// The store's limits; `bounds` are those of a session's timeout, `None` while no server has returned them.
-    pub(crate) fn limits(bounds: Option<(Duration, Duration)>) -> Limits {
+    pub(crate) fn limits(bounds: Option<(Duration, Duration)>, request_bytes: usize) -> Limits {
+        let value_bytes = request_bytes - PATHS_BYTES;
         let (ttl_min, ttl_max) = bounds.unwrap_or(BOUNDS);
         Limits {
             key_bytes: KEY_BYTES,
-            value_bytes: VALUE_BYTES,
+            value_bytes,
             batch_ops: BATCH_OPS,
-            batch_bytes: VALUE_BYTES + KEY_BYTES,
+            batch_bytes: value_bytes + KEY_BYTES,
             // One session writes a batch, and each lease can have another session.
             leases_per_batch: 1,
             ttl_known: bounds.is_some(),
@@ -132,7 +184,7 @@ impl ZooKeeperConfig {
 
 #[cfg(test)]
 mod tests {
-    use kvdb_core::{ErrorKind, Options};
+    use kvdb_core::ErrorKind;
 
     use super::*;
 

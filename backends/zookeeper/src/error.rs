@@ -6,7 +6,7 @@ use kvdb_core::{Capabilities, Error, ErrorKind, Retry};
 use kvdb_net::{Call, Effect, Failure, root_cause};
 use zookeeper::Error as Cause;
 
-use crate::config::REQUEST_BYTES;
+use crate::config::{AuthScheme, REQUEST_BYTES};
 
 /// Returns the error of a failed call.
 pub(crate) fn explain(call: Call, cause: Cause) -> Error {
@@ -30,7 +30,7 @@ pub(crate) fn explain(call: Call, cause: Cause) -> Error {
             "no server can be reached, or this host has all connections that the servers' `maxClientCnxns` allows",
         ),
         Cause::NoAuth => (K::PermissionDenied, Refused, "the user may not do this with the znode"),
-        Cause::AuthFailed => (K::Unauthenticated, Refused, "the servers do not accept the user name and password"),
+        Cause::AuthFailed => (K::Unauthenticated, Refused, "the servers no longer accept the login of the session"),
         Cause::InvalidAcl => (K::PermissionDenied, Refused, "the servers do not accept the ACL of this user"),
         Cause::QuotaExceeded => (K::StorageFull, Refused, "a quota of ZooKeeper is used up"),
         Cause::NotEmpty => (K::NotEmpty, Refused, "another program created znodes below the key's znode"),
@@ -59,6 +59,21 @@ pub(crate) fn explain(call: Call, cause: Cause) -> Error {
         _ => (K::Internal, Unreadable, "the client failed"),
     };
     Failure::new(kind, effect, message).error(call).with_source(cause)
+}
+
+/// Returns the error of a new session whose login is refused. The scheme `digest` refuses no password.
+pub(crate) fn login_refused(scheme: AuthScheme) -> Error {
+    let message = match scheme {
+        AuthScheme::Digest => {
+            "the servers require a login that was not made, usually SASL: set `auth_scheme=sasl`, `username` and a \
+             password. kvdb has the mechanism DIGEST-MD5, and no Kerberos"
+        }
+        AuthScheme::Sasl => {
+            "the SASL login failed: the user name or the password is wrong, or the servers do not offer DIGEST-MD5. \
+             kvdb has no Kerberos"
+        }
+    };
+    Failure::new(ErrorKind::Unauthenticated, Effect::Refused, message).error(Call::Read).with_source(Cause::AuthFailed)
 }
 
 /// Returns the error of a write of this size that got no reply. A server closes the connection if a request is too long.

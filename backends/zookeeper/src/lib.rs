@@ -9,6 +9,7 @@ mod client;
 mod commit;
 mod config;
 mod connection;
+mod conventions;
 mod ephemerals;
 mod error;
 mod layout;
@@ -21,6 +22,7 @@ mod path;
 mod pending;
 mod plan;
 mod read;
+mod sasl;
 #[cfg_attr(not(feature = "tls"), path = "without_tls.rs")]
 mod tls;
 mod view;
@@ -28,4 +30,5 @@ mod watch;
 
 pub use backend::{FACTORY, ZooKeeperBackend};
 pub use config::ZooKeeperConfig;
+pub use conventions::CONVENTIONS;
 pub use layout::Layout;

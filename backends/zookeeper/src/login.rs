@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, RwLock, Weak};
 
 use kvdb_core::{ErrorKind, Result, Secret};
 use kvdb_net::{Call, Credential};
@@ -18,6 +18,9 @@ use crate::client::reply;
 pub(crate) struct Login {
     name: String,
     password: Credential,
+    /// The spellings of the present password. New znodes belong to all of them, so that released versions of kvdb and
+    /// other programs, which each know one, can use them.
+    owners: RwLock<Vec<Secret>>,
     state: Mutex<State>,
     /// How often a session has got another identity.
     changes: AtomicUsize,
@@ -32,16 +35,20 @@ struct State {
 
 impl Login {
     pub(crate) fn new(name: &str, password: &Secret, file: Option<PathBuf>) -> Self {
+        let password = Credential::new(password.clone(), file);
+        let passwords = password.spellings();
         Self {
             name: name.to_owned(),
-            password: Credential::new(password.clone(), file),
-            state: Mutex::new(State { passwords: vec![password.clone()], sessions: Vec::new() }),
+            password,
+            owners: RwLock::new(passwords.clone()),
+            state: Mutex::new(State { passwords, sessions: Vec::new() }),
             changes: AtomicUsize::new(0),
         }
     }
 
     pub(crate) fn acl(&self) -> Vec<Acl> {
-        acl::of(Some((&self.name, &self.password.current())))
+        let owners = self.owners.read().unwrap_or_else(PoisonError::into_inner);
+        owners.iter().flat_map(|password| acl::of(Some((&self.name, password)))).collect()
     }
 
     /// Opens a session with all identities.
@@ -65,7 +72,13 @@ impl Login {
     async fn renew(&self) -> Result<()> {
         let State { passwords, sessions } = &mut *self.state.lock().await;
         if self.password.reload(&self.password.current()) {
-            passwords.push(self.password.current());
+            let owners = self.password.spellings();
+            for password in &owners {
+                if !passwords.contains(password) {
+                    passwords.push(password.clone());
+                }
+            }
+            *self.owners.write().unwrap_or_else(PoisonError::into_inner) = owners;
         }
         for (session, known) in sessions {
             let Some(client) = session.upgrade().filter(|client| client.state() == SessionState::SyncConnected) else {

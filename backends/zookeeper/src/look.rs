@@ -97,7 +97,7 @@ async fn stats(client: &Client, paths: &[&str]) -> Result<Vec<Result<Option<Stat
 
 /// Returns the expected bytes of each result. Asks the server, unless the largest possible values fit in one reply.
 async fn sizes(client: &Client, looks: &[Look]) -> Result<Vec<usize>> {
-    let largest = |look: &Look| if matches!(look, Look::Generation(_)) { RESULT_BYTES } else { REQUEST_BYTES };
+    let largest = |look: &Look| if matches!(look, Look::Generation(_)) { RESULT_BYTES } else { client.request_bytes };
     if looks.iter().map(largest).fold(0, usize::saturating_add) <= REPLY_BYTES {
         return Ok(looks.iter().map(largest).collect());
     }

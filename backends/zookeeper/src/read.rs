@@ -7,7 +7,6 @@ use zookeeper::{Error as Cause, Stat};
 
 use crate::backend::Shared;
 use crate::budget::Client;
-use crate::config::REQUEST_BYTES;
 use crate::error::explain;
 use crate::look::{Found, Look, last_change, look_at_once};
 use crate::path;
@@ -37,7 +36,7 @@ impl Shared {
             }
             data.await
         };
-        match client.spend(REQUEST_BYTES, send).await? {
+        match client.spend(client.request_bytes, send).await? {
             Ok((value, stat)) => {
                 let stat = last_change(&value, stat);
                 self.sessions.note(stat.mzxid);

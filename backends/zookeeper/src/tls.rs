@@ -1,12 +1,11 @@
 //! TLS for ZooKeeper's client, which needs the PEM text of all files.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvdb_core::Result;
-use kvdb_net::{invalid, provider};
+use kvdb_net::{invalid, provider, read_pem};
 use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
 use zookeeper::Connector;
@@ -24,16 +23,18 @@ pub(crate) fn load(config: &ZooKeeperConfig) -> Result<(Arc<ClientConfig>, TlsOp
         // Another thread may install one first.
         let _ = CryptoProvider::clone(&*provider()?).install_default();
     }
-    let own = config.tls_options().client_config()?;
+    // Our own connections find out why the client refuses a certificate, so they must refuse the same ones.
+    let own = config.tls_options().strict_client_config()?;
     let refused =
         |_| invalid("ZooKeeper's client does not accept the files in `ca_file`, `cert_file` and `cert_key_file`");
     let authorities = match &config.ca_file {
-        Some(path) => text(path)?,
+        Some(path) => read_pem("ca_file", path)?,
         None => system_authorities(),
     };
     let mut options = TlsOptions::new().with_pem_ca(&authorities).map_err(refused)?;
     if let (Some(certificate), Some(key)) = (&config.cert_file, &config.cert_key_file) {
-        options = options.with_pem_identity(&text(certificate)?, &text(key)?).map_err(refused)?;
+        let (certificate, key) = (read_pem("cert_file", certificate)?, read_pem("cert_key_file", key)?);
+        options = options.with_pem_identity(&certificate, &key).map_err(refused)?;
     }
     Ok((Arc::new(own), options))
 }
@@ -41,10 +42,6 @@ pub(crate) fn load(config: &ZooKeeperConfig) -> Result<(Arc<ClientConfig>, TlsOp
 /// Makes the client use TLS.
 pub(crate) fn add(connector: Connector, options: &TlsOptions) -> Connector {
     connector.with_tls(options.clone())
-}
-
-fn text(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).map_err(|error| invalid(format!("cannot read {}: {error}", path.display())))
 }
 
 /// Returns the authorities that the system trusts, or those of the variables SSL_CERT_FILE and SSL_CERT_DIR.

@@ -7,6 +7,7 @@ mod deployments;
 mod foreign;
 mod leases;
 mod old_servers;
+mod options;
 mod plain;
 mod races;
 mod reads;

@@ -55,6 +55,11 @@ impl Plan<'_> {
         let config = self.dir.join(format!("{name}.cfg"));
         std::fs::write(&config, self.setup.file(ports, self.ports, &data, self.certs, &key_store))?;
         let mut args = self.setup.properties();
+        if let Some(users) = self.setup.jaas() {
+            let file = data.join("jaas.conf");
+            std::fs::write(&file, users)?;
+            args.push(format!("-Djava.security.auth.login.config={}", file.display()));
+        }
         args.extend(["-cp".into(), self.java.class_path.to_string_lossy().into_owned()]);
         args.push("org.apache.zookeeper.server.quorum.QuorumPeerMain".into());
         args.push(config.display().to_string());

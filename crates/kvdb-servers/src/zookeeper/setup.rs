@@ -16,6 +16,8 @@ pub struct ZooKeeperSetup {
     pub(super) max_client_cnxns: u32,
     pub(super) container_check_ms: u64,
     pub(super) config: Vec<String>,
+    pub(super) properties: Vec<String>,
+    pub(super) sasl_users: Vec<(String, String)>,
 }
 
 impl Default for ZooKeeperSetup {
@@ -27,6 +29,8 @@ impl Default for ZooKeeperSetup {
             max_client_cnxns: 60,
             container_check_ms: 500,
             config: Vec::new(),
+            properties: Vec::new(),
+            sasl_users: Vec::new(),
         }
     }
 }
@@ -67,6 +71,27 @@ impl ZooKeeperSetup {
     pub fn config(mut self, line: &str) -> Self {
         self.config.push(line.to_owned());
         self
+    }
+
+    /// One more property of every Java machine, such as `jute.maxbuffer`.
+    #[must_use]
+    pub fn property(mut self, name: &str, value: &str) -> Self {
+        self.properties.push(format!("-D{name}={value}"));
+        self
+    }
+
+    /// Adds a user who logs in by SASL with DIGEST-MD5.
+    #[must_use]
+    pub fn sasl_user(mut self, name: &str, password: &str) -> Self {
+        self.sasl_users.push((name.to_owned(), password.to_owned()));
+        self
+    }
+
+    /// The JAAS file with the users of SASL, if there are any.
+    pub(super) fn jaas(&self) -> Option<String> {
+        let users: Vec<_> = self.sasl_users.iter().map(|(name, word)| format!("user_{name}=\"{word}\"")).collect();
+        let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
+        (!users.is_empty()).then(|| format!("Server {{ {module} required {}; }};\n", users.join(" ")))
     }
 
     /// The configuration file of one server.
@@ -112,6 +137,9 @@ impl ZooKeeperSetup {
                 "ssl.hostnameVerification=false".to_owned(),
             ]);
         }
+        if !self.sasl_users.is_empty() {
+            lines.push("authProvider.sasl=org.apache.zookeeper.server.auth.SASLAuthenticationProvider".to_owned());
+        }
         lines.extend(self.config.iter().cloned());
         lines.join("\n") + "\n"
     }
@@ -130,6 +158,7 @@ impl ZooKeeperSetup {
         if self.super_user {
             args.push(format!("-Dzookeeper.DigestAuthenticationProvider.superDigest={SUPER}"));
         }
+        args.extend(self.properties.iter().cloned());
         args
     }
 }

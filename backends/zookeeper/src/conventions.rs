@@ -1,0 +1,12 @@
+//! How URIs of this store are read, and its help.
+
+use kvdb_core::registry::Conventions;
+
+use crate::backend::FACTORY;
+
+/// The conventions of this store in the registry.
+pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
+    .with_examples(&[("zk://h1:2181,h2/app", "ZooKeeper; zk+https for TLS")])
+    .with_foreign_data("layout", "plain");
+
+kvdb_core::inventory::submit! { CONVENTIONS }

@@ -1,0 +1,152 @@
+//! SASL, a raised `jute.maxbuffer`, and the files of passwords and certificates.
+
+use std::fs;
+use std::sync::Arc;
+
+use kvdb_core::{Options, Result, Secret};
+use kvdb_servers::Tls;
+use kvdb_zookeeper::FACTORY;
+
+use super::*;
+
+const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/kvdb-net/tests/files/certificates");
+
+/// A server that requires SASL and takes requests of 4 MiB.
+fn tuned() -> &'static ZooKeeper {
+    static SERVER: OnceLock<ZooKeeper> = OnceLock::new();
+    SERVER.get_or_init(|| {
+        let setup = ZooKeeperSetup::default().sasl_user("ann", "hunter2").property("jute.maxbuffer", "4194304");
+        ZooKeeper::start(setup.property("zookeeper.sessionRequireClientSASLAuth", "true")).unwrap()
+    })
+}
+
+async fn connect(server: &ZooKeeper, options: Options) -> Result<Arc<dyn Backend>> {
+    let options = options.set("dial_timeout", "30s").set("session_timeout", "60s");
+    (FACTORY.connect)(server.endpoints(), options.read_password_file()?).await
+}
+
+fn ann(password: &str) -> Options {
+    Options::new().set("auth_scheme", "sasl").set("username", "ann").set("password", password)
+}
+
+async fn refusal(server: &ZooKeeper, options: Options, kind: ErrorKind) -> String {
+    let error = connect(server, options).await.map(drop).unwrap_err();
+    assert_eq!(*error.kind(), kind, "{error:?}");
+    assert!(!format!("{error:?}").contains("hunter"), "{error:?}");
+    error.to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_of_sasl_writes_watches_and_holds_leases_on_private_znodes() {
+    let (store, prefix) = (connect(tuned(), ann("hunter2")).await.unwrap(), prefix());
+    let key = Key::from(format!("{prefix}k"));
+    let mut feed = watch(&*store, KeyRange::prefix(prefix.as_bytes()), None).await;
+    let (lease, _) = store.grant(SOON).await.unwrap();
+    drop(written(&*store, vec![], put_held(&key, "1", &lease)).await);
+    assert_eq!(next_batch(&mut feed).await.1, [format!("+{key}=1")]);
+    let other = Client::connector().with_sasl(zookeeper::SaslOptions::digest_md5("ann", "hunter2"));
+    let other = other.connect(&tuned().endpoints()[0]).await.unwrap();
+    let (acl, _) = other.get_acl(&format!("/{key}=")).await.unwrap();
+    assert_eq!(acl.iter().map(|acl| (acl.scheme(), acl.id())).collect::<Vec<_>>(), [("sasl", "ann")]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_login_names_its_cause() {
+    for (server, options, cause) in [
+        (tuned(), Options::new(), "`auth_scheme=sasl`"),
+        (tuned(), ann("hunter2").without("auth_scheme"), "`auth_scheme=sasl`"),
+        (tuned(), ann("hunter3"), "password is wrong"),
+        (server(), ann("hunter2"), "do not offer DIGEST-MD5"),
+    ] {
+        let text = refusal(server, options, ErrorKind::Unauthenticated).await;
+        assert!(text.contains(cause) && text.contains("Kerberos"), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sasl_reads_the_file_again_when_its_password_is_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "old").unwrap();
+    let options = ann("").without("password").set("password_file", file.path().display());
+    let options = options.read_password_file().unwrap();
+    fs::write(&file, "hunter2").unwrap();
+    assert_eq!(get(&*connect(tuned(), options).await.unwrap(), &Key::from(prefix() + "k")).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_options_are_refused_by_name() {
+    let version_1 = Options::new()
+        .set("transport_scheme", "https")
+        .set("ca_file", format!("{CERTIFICATES}/ca.crt"))
+        .set("cert_file", format!("{CERTIFICATES}/v1.crt"))
+        .set("cert_key_file", format!("{CERTIFICATES}/leaf.key"));
+    let sizes = ["1000", "-1", "4MB", "2147483648", "0x"];
+    let sizes = sizes.map(|size| (Options::new().set("max_request_bytes", size), "`max_request_bytes`"));
+    for (options, cause) in sizes.into_iter().chain([
+        (ann("hunter2").set("auth_scheme", "gssapi"), "Kerberos is not supported"),
+        (ann("hunter2").set("username", "a\"b"), "quote"),
+        (Options::new().set("auth_scheme", "sasl"), "`username`"),
+        (version_1, "version 1"),
+    ]) {
+        let text = refusal(server(), options, ErrorKind::InvalidConfig).await;
+        assert!(text.contains(cause), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_grow_with_max_request_bytes() {
+    let usual = connect(tuned(), ann("hunter2")).await.unwrap();
+    let raised = connect(tuned(), ann("hunter2").set("max_request_bytes", "0x400000")).await.unwrap();
+    let limit = raised.limits().value_bytes;
+    assert_eq!((usual.limits().value_bytes, limit), (960 << 10, (4 << 20) - 0xffff));
+    let prefix = prefix();
+    let key = Key::from(format!("{prefix}k"));
+    let batch = |bytes| Batch { guards: vec![], ops: vec![put(&key, &"x".repeat(bytes))] };
+    assert!(matches!(kind(usual.commit(&batch(limit))).await, ErrorKind::TooLarge { .. }));
+    assert_eq!(kind(raised.commit(&batch(limit + 1))).await, ErrorKind::TooLarge { limit });
+    try_commit(&*raised, &batch(limit)).await.unwrap();
+    assert_eq!(get(&*usual, &key).await.unwrap().value.len(), limit);
+    assert_eq!(listed(&*raised, &KeyRange::prefix(prefix.as_bytes())).await.0[0].value.len(), limit);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_password_file_with_a_byte_order_mark_shares_its_znodes_with_a_release() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "\u{feff}example\r\n").unwrap();
+    let me = || Options::new().set("username", "me");
+    let store = connect(server(), me().set("password_file", file.path().display())).await.unwrap();
+    // A release sends the mark; a person in zkCli does not.
+    for password in ["\u{feff}example", "example"] {
+        let other = connect(server(), me().password(&Secret::new(password))).await.unwrap();
+        let prefix = prefix();
+        let [theirs, ours] = ["theirs", "ours"].map(|name| Key::from(format!("{prefix}{name}")));
+        drop(written(&*other, vec![], put(&theirs, "1")).await);
+        drop(written(&*store, vec![], put(&ours, "2")).await);
+        assert_eq!(get(&*store, &theirs).await.unwrap().value, "1");
+        assert_eq!(get(&*other, &ours).await.unwrap().value, "2");
+    }
+}
+
+mod deployments {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "run by ./test deployments"]
+    async fn a_self_signed_server_is_accepted_once_it_is_made_as_the_error_advises() {
+        let directory = tempfile::tempdir().unwrap();
+        let read = |name: &str| fs::read_to_string(format!("{CERTIFICATES}/{name}")).unwrap();
+        for (certificate, advice) in [("self.crt", Some("basicConstraints=CA:FALSE")), ("self-cured.crt", None)] {
+            let (key_store, ca) = (directory.path().join("key-store.pem"), directory.path().join("ca.pem"));
+            fs::write(&key_store, read("leaf.key") + &read(certificate)).unwrap();
+            fs::write(&ca, format!("\u{feff}{}", read(certificate).replace('\n', "\r\n"))).unwrap();
+            let line = format!("ssl.keyStore.location={}", key_store.display());
+            let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Server).config(&line)).unwrap();
+            let endpoints = [own.endpoints()[0].replace("127.0.0.1", "localhost")];
+            let opened = ZooKeeperBackend::open(&endpoints, &ZooKeeperConfig { ca_file: Some(ca), ..patient() }).await;
+            match advice {
+                Some(advice) => assert!(opened.as_ref().unwrap_err().to_string().contains(advice), "{opened:?}"),
+                None => drop(written(&opened.unwrap(), vec![], put(&"d/k".into(), "1")).await),
+            }
+        }
+    }
+}
