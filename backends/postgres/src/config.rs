@@ -30,7 +30,7 @@ const HISTORY: u32 = 10_000;
 pub enum SslMode {
     /// Plain text.
     Disable,
-    /// Plain text, and TLS if the server refuses that. The certificate is not checked.
+    /// The same as `Prefer`.
     Allow,
     /// TLS, and plain text if the server lacks or refuses TLS. The certificate is not checked.
     Prefer,

@@ -96,26 +96,25 @@ impl Login {
         }
     }
 
-    /// With `prefer` and `allow`, a failed login is repeated with the other kind of connection: see `PQconnectPoll` in
+    /// With `prefer` and `allow`, a login that fails over TLS is repeated in plain text: see `PQconnectPoll` in
     /// <https://github.com/postgres/postgres/blob/master/src/interfaces/libpq/fe-connect.c>. Unlike there, a password that was
     /// refused over TLS is not sent again in plain text.
     async fn with(&self, server: &Address, password: &Secret) -> Result<Link> {
         let tls = self.tls.as_ref().filter(|_| server.socket().is_none());
-        let optional = tls.map(|(_, mode)| *mode).filter(|_| self.config.channel_binding != ChannelBinding::Require);
-        let first = match self.attempt(server, password, tls.filter(|_| optional != Some(SslMode::Allow))).await {
+        let is_optional = matches!(tls, Some((_, SslMode::Allow | SslMode::Prefer)))
+            && self.config.channel_binding != ChannelBinding::Require;
+        let first = match self.attempt(server, password, tls).await {
             Ok(link) => return Ok(link),
             Err(failed) => failed,
         };
         let may_work_in_plain_text = matches!(first.cause, Cause::Handshake | Cause::Rules)
             || (first.error == ErrorKind::Unauthenticated && password.reveal().is_empty());
-        let other = match optional {
-            Some(SslMode::Allow) if first.cause != Cause::Unreachable => tls,
-            Some(SslMode::Prefer) if first.had_tls && may_work_in_plain_text => None,
-            _ => return Err(first.error),
-        };
-        self.attempt(server, password, other).await.map_err(|second| {
+        if !(is_optional && first.had_tls && may_work_in_plain_text) {
+            return Err(first.error);
+        }
+        self.attempt(server, password, None).await.map_err(|second| {
             // The better error is that of the kind of connection which the server accepts.
-            let is_wrong_kind = second.cause == Cause::Rules || (second.cause == Cause::Handshake && !second.had_tls);
+            let is_wrong_kind = matches!(second.cause, Cause::Rules | Cause::Handshake);
             if is_wrong_kind { first.error } else { second.error }
         })
     }
@@ -135,8 +134,7 @@ impl Login {
         let tls = match tls {
             Some((config, mode)) => {
                 use tokio_postgres::config::SslMode::{Prefer, Require};
-                // With `allow`, plain text has failed already.
-                login.ssl_mode(if *mode == SslMode::Prefer { Prefer } else { Require });
+                login.ssl_mode(if matches!(mode, SslMode::Allow | SslMode::Prefer) { Prefer } else { Require });
                 let name = self.config.server_name(server).map_err(unreachable)?;
                 let needs_1_3 = self.extras.needs_tls_1_3;
                 Some(Tls { config: Arc::clone(config), name, needs_1_3, began: Arc::clone(&began) })

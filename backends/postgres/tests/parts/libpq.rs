@@ -239,7 +239,7 @@ fn no_variable_weakens_or_redirects_a_uri() {
 async fn prefer_and_allow_use_the_kind_of_connection_that_the_server_accepts() {
     let endpoint = &strict().endpoint;
     assert_eq!(session(endpoint, "sslmode=prefer", "", "ssl").await, "t");
-    assert_eq!(session(endpoint, "sslmode=allow", "", "ssl").await, "f");
+    assert_eq!(session(endpoint, "sslmode=allow", "", "ssl").await, "t");
     for mode in ["prefer", "allow"] {
         for user in ["plain", "secure"] {
             works(endpoint, &format!("sslmode={mode}&user={user}&password=secret"), "").await;
