@@ -1,7 +1,7 @@
 //! Opens a store by name or by URI.
 
-use kvdb_core::registry::BackendFactory;
-use kvdb_core::{Error, Handle, Operation, Options, Result};
+use kvdb_core::registry::{BackendFactory, Environment};
+use kvdb_core::{Error, ErrorKind, Handle, Operation, Options, Result};
 
 use crate::uri::StoreUri;
 use crate::{linked, password};
@@ -10,7 +10,8 @@ use crate::{linked, password};
 ///
 /// [`crate::backends`] returns the known names; those of portworx/kvdb work, too. Without endpoints, the default of the store
 /// is used: localhost, or a private store in memory. A user without a password gets the one in the file `password_file`, or
-/// in the environment variable `KVDB_PASSWORD`.
+/// in the environment variable `KVDB_PASSWORD`. With the option `read_env=true`, the variables of the store's own tools, such as
+/// `PGPASSWORD`, fill the options that are not set.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -51,7 +52,8 @@ pub async fn new(name: &str, domain: &str, endpoints: &[&str], options: Options)
 /// | `etcd+https://h1/myapp?ca_file=/etc/etcd/ca.pem` | the same with TLS |
 /// | `postgres://me@h1/mydb?domain=myapp` | the database `mydb`, with the domain `myapp` |
 ///
-/// The URI contains the options and the domain. Consul (`consul://`) and ZooKeeper (`zk://`) have the same form as etcd. Percent-encoded bytes are decoded.
+/// The URI contains the options and the domain. Consul (`consul://`) and ZooKeeper (`zk://`) have the same form as etcd.
+/// [`StoreUri`] has the rules.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -87,7 +89,7 @@ pub async fn connect(uri: &str) -> Result<Handle> {
 pub async fn connect_with(uri: &str, options: Options) -> Result<Handle> {
     let (uri, options) = read(uri, options).map_err(|error| error.with_operation(Operation::Connect))?;
     let domain = options.get("domain").unwrap_or_default().to_owned();
-    open(&uri.backend, &domain, uri.endpoints, options.without("domain")).await
+    open(uri.conventions().factory.name, &domain, uri.endpoints(), options.without("domain")).await
 }
 
 fn read(uri: &str, options: Options) -> Result<(StoreUri, Options)> {
@@ -100,10 +102,22 @@ async fn open(name: &str, domain: &str, endpoints: Vec<String>, options: Options
     linked::register_wrappers()?;
     let factory = linked::find(name).map_err(|error| error.with_operation(Operation::Connect))?;
     let opened = async {
-        let options = password::fill(options)?;
+        let options = complete(factory, &endpoints, options)?;
         Handle::connect(factory, endpoints, domain, &options).await
     };
     opened.await.map_err(|error| named(error, factory))
+}
+
+/// Adds the password, and with `read_env=true` the settings that the store's own tools read from the environment.
+fn complete(factory: &'static BackendFactory, endpoints: &[String], options: Options) -> Result<Options> {
+    let read_env = options.get("read_env").map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
+    let read_env = read_env.map_err(|_| Error::new(ErrorKind::InvalidConfig, "`read_env` is true or false"))?;
+    let options = password::fill(options.without("read_env"))?;
+    if !read_env {
+        return Ok(options);
+    }
+    // The environment may name a user or a password file.
+    password::fill((linked::conventions(factory).environment)(endpoints, options, &Environment::of_process())?)
 }
 
 fn named(error: Error, factory: &BackendFactory) -> Error {
@@ -135,8 +149,8 @@ pub struct Version {
 /// If the future is dropped, nothing is left.
 pub async fn version_at(uri: &str, options: Options) -> Result<Version> {
     let (uri, options) = read(uri, options).map_err(|error| error.with_operation(Operation::Connect))?;
-    let endpoint = uri.endpoints.first().map_or("", String::as_str);
-    version(&uri.backend, endpoint, options.without("domain")).await
+    let endpoint = uri.endpoints().into_iter().next().unwrap_or_default();
+    version(uri.conventions().factory.name, &endpoint, options.without("domain")).await
 }
 
 /// Returns the version of the store behind one endpoint. Opens no handle.
@@ -156,7 +170,8 @@ pub async fn version_at(uri: &str, options: Options) -> Result<Version> {
 pub async fn version(name: &str, url: &str, options: Options) -> Result<Version> {
     let factory = linked::find(name).map_err(|error| error.with_operation(Operation::Connect))?;
     let asked = async {
-        let options = password::fill(options)?;
+        let endpoints = Vec::from_iter((!url.is_empty()).then(|| url.to_owned()));
+        let options = complete(factory, &endpoints, options)?;
         Handle::version_of(factory, url, options).await
     };
     let server = asked.await.map_err(|error| named(error, factory))?;

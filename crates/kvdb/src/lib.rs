@@ -33,4 +33,5 @@ pub use kvdb_core::{
     TxnReply, TxnResult, UserGrant, Watch, WatchOptions, WatchStart, backend, builders, contract, key_text, options,
     recipes, txn, wrapper,
 };
-pub use linked::{backends, feature_of, wrappers};
+pub use linked::{backends, conventions, feature_of, wrappers};
+pub use uri::StoreUri;

@@ -1,24 +1,28 @@
 //! The backends and wrappers in this build, and a hint for those that are missing.
 
-use kvdb_core::registry::{self, BackendFactory};
+use kvdb_core::registry::{self, BackendFactory, Conventions};
 use kvdb_core::wrapper::{WrapperFactory, register_wrapper, wrapper_factories};
 use kvdb_core::{Error, ErrorKind, Result};
 
 /// They are listed here in addition to `inventory`, because a linker drops a crate that nothing names.
-static LINKED: &[&BackendFactory] = &[
+static LINKED: &[Conventions] = &[
     #[cfg(feature = "consul")]
-    &kvdb_consul::FACTORY,
+    kvdb_consul::CONVENTIONS,
     #[cfg(feature = "etcd")]
-    &kvdb_etcd::FACTORY,
+    kvdb_etcd::CONVENTIONS,
     #[cfg(feature = "memory")]
-    &kvdb_memory::FACTORY,
+    kvdb_memory::CONVENTIONS,
     #[cfg(feature = "postgres")]
-    &kvdb_postgres::FACTORY,
+    kvdb_postgres::CONVENTIONS,
     #[cfg(feature = "redb")]
-    &kvdb_redb::FACTORY,
+    kvdb_redb::CONVENTIONS,
     #[cfg(feature = "zookeeper")]
-    &kvdb_zookeeper::FACTORY,
+    kvdb_zookeeper::CONVENTIONS,
 ];
+
+fn linked() -> Vec<&'static BackendFactory> {
+    LINKED.iter().map(|conventions| conventions.factory).collect()
+}
 
 /// The wrappers, listed for the same reason.
 static WRAPPERS: &[&WrapperFactory] = &[
@@ -60,7 +64,13 @@ pub(crate) fn register_wrappers() -> Result<()> {
 /// ```
 #[must_use]
 pub fn backends() -> Vec<&'static BackendFactory> {
-    registry::factories(LINKED)
+    registry::factories(&linked())
+}
+
+/// Returns how a backend's URIs and environment are read, and its help.
+#[must_use]
+pub fn conventions(backend: &'static BackendFactory) -> Conventions {
+    Conventions::find(backend, LINKED)
 }
 
 /// All backends of the project with their names and cargo features, also those that are not linked in.
@@ -79,13 +89,29 @@ const KNOWN: &[(&[&str], &str)] = &[
 /// `UnknownBackend` with the known names, and the cargo feature that adds the missing one; `InvalidConfig` if two backends
 /// have the name.
 pub(crate) fn find(name: &str) -> Result<&'static BackendFactory> {
-    registry::find(name, LINKED).map_err(|error| match (error.kind(), hint(name)) {
+    registry::find(name, &linked()).map_err(|error| match (error.kind(), hint(name)) {
         (ErrorKind::UnknownBackend, Some(hint)) => {
             Error::new(ErrorKind::UnknownBackend, format!("{}; {hint}", error.message()))
         }
         _ => error,
     })
 }
+
+/// Returns the backend with this scheme, in any case. `hosts` are those of the URI, for a hint.
+pub(crate) fn find_scheme(scheme: &str, hosts: Option<&str>) -> Result<&'static BackendFactory> {
+    let mut names = backends().into_iter().flat_map(|factory| factory.aliases.iter().chain([&factory.name]));
+    let lower = scheme.to_ascii_lowercase();
+    let name = names.find(|name| name.eq_ignore_ascii_case(scheme)).map_or(lower.as_str(), |name| name);
+    find(scheme).or_else(|_| find(name)).map_err(|error| {
+        let (Some(hosts), Some((_, ours))) = (hosts, CLIENT_URLS.iter().find(|(theirs, _)| *theirs == lower)) else {
+            return error;
+        };
+        Error::new(error.kind().clone(), format!("{}; for etcd, write {ours}://{hosts}", error.message()))
+    })
+}
+
+/// The schemes of etcd's client URLs, and ours. The hint is needed in a build without etcd, too.
+const CLIENT_URLS: &[(&str, &str)] = &[("http", "etcd"), ("https", "etcd+https")];
 
 /// Returns the cargo feature that adds the backend with this name.
 #[doc(hidden)] // For the command `kvdb`, whose features have the same names.

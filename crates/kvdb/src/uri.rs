@@ -2,61 +2,84 @@
 //!
 //! This does not use the crate `url`, because it refuses a URI with several hosts.
 
-use kvdb_core::{Error, ErrorKind, Options, Result, Secret};
+use std::fmt::{self, Write as _};
 
-/// Backends with a path as their endpoint. A host is a mistake there: `redb://dir/app.redb` would open `dir`.
-const FILES: &[&str] = &["redb", "file", "boltv1", "bolt-kv"];
+use kvdb_core::options::is_secret;
+use kvdb_core::registry::{Conventions, UriPath};
+use kvdb_core::{Error, ErrorKind, Options, Result};
 
-/// Backends whose servers have several databases. The path is the database, as in every `DATABASE_URL`, and not the domain.
-const DATABASES: &[&str] = &["postgres", "postgresql", "pg"];
+use crate::linked;
 
-/// The parts of a URI.
-#[derive(Debug)]
-pub(crate) struct StoreUri {
-    /// The scheme: a name of a backend.
-    pub(crate) backend: String,
-    /// Hosts with their transport, a path, or a name. Empty means the default one.
-    pub(crate) endpoints: Vec<String>,
-    /// The options of the query, the user, and the path after the hosts as `domain` or `database`.
-    pub(crate) options: Vec<(String, String)>,
+/// The parts of a store's URI. `Debug` and `Display` leave out its options, which may have secrets.
+///
+/// ```
+/// let uri = kvdb::StoreUri::parse("MEM:cache?domain=app\n")?;
+/// assert_eq!(uri.option("domain"), Some("app"));
+/// assert_eq!(uri.to_string(), "mem:cache");
+/// assert_eq!(uri.set("timeout", "3s").reveal(), "mem:cache?domain=app&timeout=3s");
+/// # Ok::<(), kvdb::Error>(())
+/// ```
+#[derive(Clone)]
+pub struct StoreUri {
+    /// The name of the backend that the URI uses, in lower case.
+    scheme: String,
+    conventions: Conventions,
+    transport: Option<String>,
+    hosts: Vec<String>,
+    /// The path or the name of a store without hosts. Empty means the default one.
+    name: String,
+    /// The options of the query, the user, and the path after the hosts.
+    options: Vec<(String, String)>,
 }
 
 impl StoreUri {
-    /// Reads `scheme:endpoint`, `scheme:///path` or `scheme[+transport]://[user@]host[,host..]/domain`, each with
-    /// `?option=value&..`. Percent-encoded bytes are decoded everywhere except in the scheme and the hosts.
+    /// Reads `scheme:endpoint`, `scheme:///path` or `scheme[+transport]://[user@]host[,host..]/path`, each with
+    /// `?option=value&..`. The [conventions](crate::conventions) of the store decide what the path means.
+    ///
+    /// The scheme may have any case. Blanks and line breaks around the URI are ignored. Percent-encoded bytes are decoded
+    /// everywhere except in the scheme and the hosts.
     ///
     /// # Errors
-    /// `InvalidConfig` with an explanation. It never shows a password.
-    pub(crate) fn parse(text: &str) -> Result<Self> {
+    /// `UnknownBackend`, or `InvalidConfig` with an explanation. It never shows a password.
+    pub fn parse(text: &str) -> Result<Self> {
+        let text = text.trim_start_matches('\u{feff}').trim();
         let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| is_scheme(scheme)) else {
             return Err(invalid(
                 "a store URI begins with its kind, such as `mem:`, `redb:app.redb` or `redb:///var/lib/app.redb`",
             ));
         };
         let (backend, transport) = match scheme.split_once('+') {
-            Some((backend, transport)) => (backend, Some(transport)),
+            Some((backend, transport)) => (backend, Some(transport.to_ascii_lowercase())),
             None => (scheme, None),
         };
         let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let mut uri = Self { backend: backend.to_owned(), endpoints: Vec::new(), options: Vec::new() };
+        // Any text before an `@` may be a part of a password.
+        let harmless =
+            place.strip_prefix("//").filter(|_| !query.contains('@')).and_then(|hosts| hosts.rsplit('@').next());
+        let conventions = linked::conventions(linked::find_scheme(backend, harmless)?);
+        let scheme = backend.to_ascii_lowercase();
+        let mut uri =
+            Self { scheme, conventions, transport, hosts: Vec::new(), name: String::new(), options: Vec::new() };
         match place.strip_prefix("//") {
-            Some(place) if !place.is_empty() && !place.starts_with('/') => uri.read_hosts(place, transport)?,
-            Some(place) if DATABASES.contains(&backend) => uri.read_path(place.strip_prefix('/').unwrap_or(place))?,
-            place_after_slashes => {
-                if let Some(transport) = transport {
-                    return Err(invalid(format!("`+{transport}` needs hosts: `{scheme}://host:port/domain`")));
-                }
-                let endpoint = decode(place_after_slashes.unwrap_or(place))?;
-                uri.endpoints.extend(Some(endpoint).filter(|endpoint| !endpoint.is_empty()));
+            Some(place) if !place.is_empty() && !place.starts_with('/') => uri.read_hosts(place)?,
+            Some(place) if matches!(conventions.path, UriPath::Option(_)) => {
+                uri.read_path(place.strip_prefix('/').unwrap_or(place))?;
             }
+            place_after_slashes => uri.name = decode(place_after_slashes.unwrap_or(place))?,
+        }
+        if let Some(transport) = uri.transport.as_ref().filter(|_| uri.hosts.is_empty()) {
+            return Err(invalid(format!("`+{transport}` needs hosts: `{backend}+{transport}://host:port/domain`")));
         }
         uri.read_query(query)?;
         Ok(uri)
     }
 
-    fn read_hosts(&mut self, place: &str, transport: Option<&str>) -> Result<()> {
-        if FILES.contains(&self.backend.as_str()) {
-            return Err(invalid("a file has no host; write `redb:app.redb` or `redb:///var/lib/app.redb`"));
+    fn read_hosts(&mut self, place: &str) -> Result<()> {
+        if self.is_file() {
+            let scheme = &self.scheme;
+            return Err(invalid(format!(
+                "a file has no host; write `{scheme}:app.{scheme}` or `{scheme}:///var/lib/app.{scheme}`"
+            )));
         }
         let (authority, path) = place.split_once('/').unwrap_or((place, ""));
         let mut has_password = false;
@@ -72,6 +95,10 @@ impl StoreUri {
             }
             None => authority,
         };
+        // As in a database's URL without a user, no host means the default one.
+        if hosts.is_empty() && !path.contains('@') && matches!(self.conventions.path, UriPath::Option(_)) {
+            return self.read_path(path);
+        }
         for host in hosts.split(',') {
             if host.is_empty() {
                 return Err(invalid("a store URI has an empty host between its commas"));
@@ -85,19 +112,22 @@ impl StoreUri {
                      `@` as `%40`. If hosts have ports or there is a password, write `@` in a domain as `%40`, too",
                 ));
             }
-            self.endpoints.push(match transport {
-                Some(transport) => format!("{transport}://{host}"),
-                None => host.to_owned(),
-            });
+            self.hosts.push(host.to_owned());
         }
         self.read_path(path)
     }
 
     fn read_path(&mut self, path: &str) -> Result<()> {
-        let option = if DATABASES.contains(&self.backend.as_str()) { "database" } else { "domain" };
         match decode(path)? {
             path if path.is_empty() => Ok(()),
-            path => self.add_option(option, path),
+            path => self.add_option(self.path_option(), path),
+        }
+    }
+
+    const fn path_option(&self) -> &'static str {
+        match self.conventions.path {
+            UriPath::Option(name) => name,
+            _ => "domain",
         }
     }
 
@@ -112,19 +142,129 @@ impl StoreUri {
     }
 
     fn add_option(&mut self, name: &str, value: String) -> Result<()> {
-        if self.options.iter().any(|(known, _)| known == name) {
+        if self.option(name).is_some() {
             return Err(invalid(format!("a store URI names the option `{}` twice", name.escape_debug())));
         }
         self.options.push((name.to_owned(), value));
         Ok(())
     }
 
+    /// Returns the conventions of the store, with its factory.
+    #[must_use]
+    pub const fn conventions(&self) -> &Conventions {
+        &self.conventions
+    }
+
+    /// Returns whether the store is a file.
+    #[must_use]
+    pub fn is_file(&self) -> bool {
+        self.conventions.path == UriPath::File
+    }
+
+    /// Returns the hosts with their transport, or the path or name. No endpoint means the default one.
+    #[must_use]
+    pub fn endpoints(&self) -> Vec<String> {
+        let transport = self.transport.as_ref().map(|transport| format!("{transport}://")).unwrap_or_default();
+        let hosts = self.hosts.iter().map(|host| format!("{transport}{host}"));
+        hosts.chain((!self.name.is_empty()).then(|| self.name.clone())).collect()
+    }
+
+    /// Returns the store as a message names it: `etcd 10.0.0.1:2379`, `redb app.redb`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        format!("{} {}{}", self.scheme, self.hosts.join(","), self.name).trim_end().to_owned()
+    }
+
+    /// Returns an option. The user, the password and the path after the hosts are options, too.
+    #[must_use]
+    pub fn option(&self, name: &str) -> Option<&str> {
+        self.options.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Sets an option. An earlier value is replaced.
+    #[must_use]
+    pub fn set(self, name: &str, value: &str) -> Self {
+        let mut uri = self.without(name);
+        uri.options.push((name.to_owned(), value.to_owned()));
+        uri
+    }
+
+    /// Removes an option.
+    #[must_use]
+    pub fn without(mut self, name: &str) -> Self {
+        self.options.retain(|(known, _)| known != name);
+        self
+    }
+
+    /// Removes passwords and tokens.
+    #[must_use]
+    pub fn without_secrets(mut self) -> Self {
+        self.options.retain(|(name, _)| !is_secret(name));
+        self
+    }
+
+    /// Makes the paths of the store and of its options absolute, for a process in another directory.
+    #[must_use]
+    pub fn with_absolute_paths(mut self) -> Self {
+        let absolute = |path: &mut String| {
+            if let Some(found) =
+                std::path::absolute(&*path).ok().and_then(|path| path.into_os_string().into_string().ok())
+            {
+                *path = found;
+            }
+        };
+        if self.is_file() {
+            absolute(&mut self.name);
+        }
+        for (name, value) in &mut self.options {
+            let is_path = name.ends_with("_file")
+                || name.ends_with("File")
+                || self.conventions.file_options.contains(&name.as_str());
+            // Some of these options also take a keyword.
+            if is_path && std::path::Path::new(value).exists() {
+                absolute(value);
+            }
+        }
+        self
+    }
+
+    /// Returns the whole URI, with its secrets.
+    #[must_use]
+    pub fn reveal(&self) -> String {
+        let in_path = |name: &str| !self.hosts.is_empty() && name == self.path_option();
+        let options = self.options.iter().filter(|(name, value)| !in_path(name) || value.is_empty());
+        let query: Vec<String> = options.map(|(name, value)| format!("{}={}", encode(name), encode(value))).collect();
+        format!("{self}{}{}", if query.is_empty() { "" } else { "?" }, query.join("&"))
+    }
+
     /// Adds the options of the URI to `options`. Those of the URI win.
     pub(crate) fn options_over(&self, options: Options) -> Options {
-        self.options.iter().fold(options, |options, (name, value)| match name.as_str() {
-            "password" => options.password(&Secret::new(value.as_str())),
-            _ => options.set(name, value),
-        })
+        self.options.iter().fold(options, |options, (name, value)| options.set(name, value))
+    }
+}
+
+/// Shows the URI up to its path, without the user.
+impl fmt::Display for StoreUri {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.scheme)?;
+        if let Some(transport) = &self.transport {
+            write!(f, "+{transport}")?;
+        }
+        if self.hosts.is_empty() {
+            // Two slashes would begin a host.
+            return write!(f, ":{}", encode(&self.name).replacen("//", "/%2F", 1));
+        }
+        write!(f, "://{}", self.hosts.join(","))?;
+        match self.option(self.path_option()) {
+            Some(path) if !path.is_empty() => write!(f, "/{}", encode(path)),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl fmt::Debug for StoreUri {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StoreUri({self})")
     }
 }
 
@@ -165,113 +305,17 @@ fn decode(text: &str) -> Result<String> {
     String::from_utf8(bytes).map_err(|_| invalid("a store URI decodes to bytes that are not UTF-8"))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parsed(text: &str) -> StoreUri {
-        StoreUri::parse(text).unwrap()
-    }
-
-    #[test]
-    fn embedded_stores_are_named_by_a_name_or_a_path() {
-        for (text, backend, endpoints) in [
-            ("mem:", "mem", &[][..]),
-            ("mem:shared", "mem", &["shared"]),
-            ("redb:app.redb", "redb", &["app.redb"]),
-            ("redb:dir/app.redb", "redb", &["dir/app.redb"]),
-            ("redb:/var/lib/app.redb", "redb", &["/var/lib/app.redb"]),
-            ("redb:///var/lib/app.redb", "redb", &["/var/lib/app.redb"]),
-            ("redb:///a%20b%3F.redb", "redb", &["/a b?.redb"]),
-        ] {
-            let uri = parsed(text);
-            assert_eq!((uri.backend.as_str(), uri.endpoints.as_slice()), (backend, &*owned(endpoints)), "{text}");
-            assert!(uri.options.is_empty(), "{text}");
+/// Percent-encodes what has a meaning in a URI or cannot be seen.
+fn encode(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for char in text.chars() {
+        if char.is_control() || char.is_whitespace() || "%?&=@".contains(char) {
+            for byte in char.encode_utf8(&mut [0; 4]).bytes() {
+                let _ = write!(encoded, "%{byte:02X}");
+            }
+        } else {
+            encoded.push(char);
         }
     }
-
-    fn owned(texts: &[&str]) -> Vec<String> {
-        texts.iter().map(|text| (*text).to_owned()).collect()
-    }
-
-    #[test]
-    fn hosts_are_endpoints_and_the_path_is_the_domain() {
-        let uri = parsed("etcd+https://me:p%40ss@h1:2379,[::1]:2379/my/app?ca_file=%2Fetc%2Fca.pem");
-        assert_eq!(uri.backend, "etcd");
-        assert_eq!(uri.endpoints, ["https://h1:2379", "https://[::1]:2379"]);
-        let options = uri.options_over(Options::new());
-        assert_eq!(options.get("domain"), Some("my/app"));
-        assert_eq!(options.get("username"), Some("me"));
-        assert_eq!(options.get("password"), Some("p@ss"));
-        assert_eq!(options.get("ca_file"), Some("/etc/ca.pem"));
-        assert_eq!(parsed("etcd://h1,h2").endpoints, ["h1", "h2"]);
-        assert!(parsed("etcd://h1/").options.is_empty());
-    }
-
-    #[test]
-    fn a_database_url_names_the_database() {
-        for (text, endpoints, database, domain) in [
-            ("postgres://me:pw@h:5432/shop?domain=app&sslmode=require", &["h:5432"][..], Some("shop"), Some("app")),
-            ("postgresql://h1,h2/shop", &["h1", "h2"], Some("shop"), None),
-            ("postgres:///shop", &[], Some("shop"), None),
-            ("postgres://h", &["h"], None, None),
-        ] {
-            let uri = parsed(text);
-            let options = uri.options_over(Options::new());
-            assert_eq!(uri.endpoints, owned(endpoints), "{text}");
-            assert_eq!((options.get("database"), options.get("domain")), (database, domain), "{text}");
-        }
-    }
-
-    #[test]
-    fn the_query_has_the_domain_and_options_by_name() {
-        let uri = parsed("redb:///var/lib/app.redb?domain=my%2Fapp&durability=none&timeout=3s");
-        let options = uri.options_over(Options::new().set("history_revisions", 5).set("timeout", "2s"));
-        assert_eq!(options.get("domain"), Some("my/app"));
-        assert_eq!(options.get("durability"), Some("none"));
-        assert_eq!(options.get("timeout"), Some("3s"));
-        assert_eq!(options.get("history_revisions"), Some("5"));
-    }
-
-    #[test]
-    fn invalid_uris_are_refused() {
-        for text in [
-            "",
-            "app.redb",
-            "/var/lib/app.redb",
-            ":x",
-            "1:x",
-            "mem:?x",
-            "mem:%",
-            "mem:%zz",
-            "mem:%ff",
-            "etcd+https:x",
-            "etcd://h1,,h2/x",
-            "mem:?domain=a&domain=b",
-            "mem:?timeout=1s&timeout=2s",
-            "etcd://h/x?domain=y",
-            "etcd://me@h/?username=you",
-            "redb://dir/app.redb",
-            "etcd://h:port/x",
-        ] {
-            let error = StoreUri::parse(text).unwrap_err();
-            assert_eq!(*error.kind(), ErrorKind::InvalidConfig, "{text}");
-        }
-        // The message repeats no part of a password that was not encoded.
-        for text in [
-            "etcd://me:can/ary@h",
-            "etcd://me:c@can/ary@h",
-            "etcd://me:12/34@h:1",
-            "etcd://me:can?ary@h",
-            "etcd://me:ca/n?ary=@h/x",
-        ] {
-            let error = StoreUri::parse(text).unwrap_err();
-            let text = format!("{error} {error:?}");
-            assert!(
-                text.contains("%2F") && !["can", "ary", "12", "34"].iter().any(|part| text.contains(part)),
-                "{text}"
-            );
-        }
-        assert_eq!(parsed("etcd://[::1]:2379,[::2]/a").endpoints, ["[::1]:2379", "[::2]"]);
-    }
+    encoded
 }

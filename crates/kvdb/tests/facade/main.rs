@@ -3,6 +3,7 @@
 #![cfg(feature = "memory")]
 
 mod first_steps;
+mod uris;
 
 use kvdb::CallOptions;
 use kvdb::prelude::*;
