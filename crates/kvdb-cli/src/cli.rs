@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::styling::Styles;
+use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 
 use crate::arguments;
@@ -23,17 +24,9 @@ Examples:
   kvdb mirror redb:app.redb redb:copy.redb      keep a copy of a store up to date
 
 Stores (--store URI, or the variable KVDB_URL):
-  redb:app.redb            a file; one process at a time can open it
-  mem:                     in memory; lost when the command ends
-  etcd://h1:2379,h2/app    an etcd cluster; all keys begin with `app/`
-  consul://h1:8500/app     Consul
-  zk://h1:2181,h2/app      ZooKeeper
-  postgres://me@h1/db      PostgreSQL; the domain is ?domain=app
-  etcd+https://USER@h1/app?ca_file=ca.pem&password_file=app.pw
-                           with TLS and a user; also consul+https and zk+https
-
+{stores}
 Other users can see arguments by `ps`: pass secrets by password_file, by KVDB_PASSWORD, or the whole URI by KVDB_URL. \
-The guide has all options: docs/stores.md in the repository.
+The variables of a store's own tools for passwords and TLS work, too. The guide has all stores and options: docs/stores.md in the repository.
 
 Keys:
 A key is exactly what you type: `/a`, `a` and `a/` are three keys. Every key that is printed can be copied as an \
@@ -55,11 +48,13 @@ const GLOBAL: &str = "Options of every command";
 
 /// Keys with revisions, watches, leases and locks, from a shell.
 #[derive(Debug, Parser)]
-#[command(name = "kvdb", version, after_help = AFTER_HELP, max_term_width = 100)]
+#[command(name = "kvdb", version, max_term_width = 100)]
 pub(crate) struct Cli {
     /// The store, such as redb:FILE or etcd://HOST:PORT [default: redb:kvdb.redb]
     #[arg(long, env = "KVDB_URL", hide_env_values = true, global = true, value_name = "URI", help_heading = GLOBAL)]
     pub(crate) store: Option<String>,
+    #[arg(skip)]
+    pub(crate) store_is_argument: bool,
     /// Prefix of all keys; other keys are neither seen nor changed
     #[arg(long, global = true, value_name = "PREFIX", help_heading = GLOBAL)]
     pub(crate) domain: Option<String>,
@@ -88,7 +83,8 @@ pub(crate) struct Cli {
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     let mut command = command();
     let matches = command.try_get_matches_from_mut(arguments)?;
-    Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+    let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    Ok(Cli { store_is_argument: matches.value_source("store") == Some(ValueSource::CommandLine), ..cli })
 }
 
 /// The parser, whose main help lists the commands in their groups: clap has only one heading for all of them.
@@ -105,7 +101,21 @@ pub(crate) fn command() -> clap::Command {
         }
     }
     let _ = write!(template, "\n{heading}{GLOBAL}:{heading:#}\n{{options}}{{after-help}}");
-    command.help_template(template)
+    command.help_template(template).after_help(AFTER_HELP.replace("{stores}", &stores()))
+}
+
+/// The lines of the help with the URIs of the stores in this build.
+fn stores() -> String {
+    const WIDTH: usize = 25;
+    let mut lines = String::new();
+    for (uri, about) in kvdb::backends().into_iter().flat_map(|backend| kvdb::conventions(backend).examples) {
+        let _ = if uri.len() < WIDTH {
+            writeln!(lines, "  {uri:<WIDTH$}{about}")
+        } else {
+            writeln!(lines, "  {uri}\n  {:WIDTH$}{about}", "")
+        };
+    }
+    lines
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 use tokio::time::MissedTickBehavior;
 
+use crate::child::Variables;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::signals::Signals;
@@ -163,18 +164,18 @@ const fn ends(signal: i32) -> bool {
     signal != Signal::HUP.as_raw()
 }
 
-/// Runs a command, with this variable in its environment, while `held` lasts. Signals are passed on to it.
+/// Runs a command, with these variables in its environment, while `held` lasts. Signals are passed on to it.
 ///
 /// # Errors
 /// The loss of what is held, after the command has been ended.
 pub(crate) async fn run(
     command: &[OsString],
-    variable: (&str, &str),
+    variables: &Variables,
     grace: Grace,
     held: impl Held,
     signals: &mut Signals,
 ) -> Result<ExitStatus, Failure> {
-    Job::start(command, variable, grace, held.valid_until()).await?.wait(held, signals).await
+    Job::start(command, variables, grace, held.valid_until()).await?.wait(held, signals).await
 }
 
 /// A running command.
@@ -191,7 +192,7 @@ struct Job {
 impl Job {
     async fn start(
         command: &[OsString],
-        variable: (&str, &str),
+        variables: &Variables,
         grace: Grace,
         valid_until: Option<Instant>,
     ) -> Result<Self, Failure> {
@@ -206,7 +207,7 @@ impl Job {
         // `ssh` do even if their stdin is a pipe.
         let own_group = !(stdin().is_terminal() || stdout().is_terminal() || stderr().is_terminal());
         let mut command = Command::new(program);
-        command.args(arguments).envs([variable]).envs([marked(&supervisor.mark)]).kill_on_drop(true);
+        command.args(arguments).envs(variables.iter().cloned()).envs([marked(&supervisor.mark)]).kill_on_drop(true);
         if own_group {
             command.process_group(supervisor.group.as_raw_nonzero().get());
         }

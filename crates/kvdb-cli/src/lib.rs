@@ -7,6 +7,7 @@
 compile_error!("the command `kvdb` needs Linux or another Unix; the library `kvdb-client` does not");
 
 mod arguments;
+mod child;
 mod cli;
 mod commands;
 pub mod demo;
@@ -14,6 +15,8 @@ mod dry_run;
 mod failure;
 mod file_owner;
 mod files;
+mod formats;
+mod input;
 mod job;
 mod key;
 mod notices;

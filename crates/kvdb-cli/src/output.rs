@@ -106,9 +106,17 @@ pub(crate) fn print_error(line: &str) {
     let _ = writeln!(io::stderr().lock(), "{line}");
 }
 
-/// Prints a remark to stderr that is not an error.
+/// Prints a message to stderr. Control characters in it are escaped as in keys, so that they cannot reach a terminal.
 pub(crate) fn note(text: &str) {
-    print_error(&format!("kvdb: {text}"));
+    let mut line = "kvdb: ".to_owned();
+    for char in text.chars() {
+        match char {
+            // An escaped key in the text must stay as it is.
+            '\n' | '\\' => line.push(char),
+            _ => line.push_str(&kvdb::key_text::escape(char.encode_utf8(&mut [0; 4]))),
+        }
+    }
+    print_error(&line);
 }
 
 /// A number of keys: `1 key`, `1,204 keys`.

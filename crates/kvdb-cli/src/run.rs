@@ -7,10 +7,11 @@ use std::sync::{Arc, OnceLock};
 
 use kvdb::Retry;
 
+use crate::child;
 use crate::cli::{self, Cli};
 use crate::failure::{Failure, error_json};
 use crate::job::supervisor;
-use crate::output::{Output, cannot_write, print_error};
+use crate::output::{Output, cannot_write, note, print_error};
 use crate::store::Context;
 
 /// Runs the command with these arguments, of which the first is the program's name. Returns its exit code.
@@ -36,7 +37,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             print_error(&document.to_string());
         }
     } else if let Some(message) = message {
-        print_error(&format!("kvdb: {message}"));
+        note(&message);
     }
     ExitCode::from(failure.map_or(0, |failure| failure.exit_code()))
 }
@@ -49,8 +50,8 @@ fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
         .build()
         .map_err(|error| Failure::Io("cannot start".to_owned(), error))?;
     let context = Context {
-        // As with other commands, an empty variable counts as unset.
-        store: cli.store.filter(|uri| !uri.is_empty()),
+        store: store(&cli)?,
+        store_is_argument: cli.store_is_argument,
         domain: cli.domain,
         timeout: cli.timeout,
         log: cli.log,
@@ -61,6 +62,25 @@ fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
         hint,
     };
     runtime.block_on(cli.command.run(context))
+}
+
+/// Returns the URI of `--store` or KVDB_URL; `None` for the default store.
+fn store(cli: &Cli) -> Result<Option<String>, Failure> {
+    let refuse = |text: &str| Err(Failure::Usage(text.to_owned()));
+    match cli.store.clone() {
+        Some(uri) if !uri.trim().is_empty() && cli.store_is_argument => Ok(Some(uri)),
+        Some(uri) if !uri.trim().is_empty() => Ok(Some(child::without_overridden(
+            uri,
+            &[("domain", cli.domain.is_some()), ("timeout", cli.timeout.is_some())],
+        ))),
+        Some(_) if cli.store_is_argument => {
+            refuse("--store is empty: name a store, or leave the option out to use ./kvdb.redb")
+        }
+        Some(_) if cli.command.coordinates() => {
+            refuse("KVDB_URL is empty: name a store, or unset it to use ./kvdb.redb")
+        }
+        _ => Ok(None),
+    }
 }
 
 /// Prints the help, or what is wrong with the arguments.

@@ -1,12 +1,12 @@
 //! Opens the store that the command line names, and closes it again.
 
-use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use kvdb::{Error, ErrorKind, Handle, Kvdb as _, ListOptions, Operation, Options, Retry, Target};
+use kvdb::{Error, ErrorKind, Handle, Kvdb as _, ListOptions, Operation, Options, Retry, StoreUri, Target};
 
+use crate::child::{self, Variables};
 use crate::failure::Failure;
 use crate::output::{Output, note};
 use crate::slashes::{self, Subject};
@@ -21,96 +21,50 @@ const FILE_WAIT: Duration = Duration::from_secs(2);
 /// The pause between two attempts to open such a file.
 const FILE_RETRY: Duration = Duration::from_millis(20);
 
-/// The URI without its options and its user, which may contain secrets.
-pub(crate) fn without_secrets(uri: &str) -> Cow<'_, str> {
-    let (place, options) = uri.split_once('?').unwrap_or((uri, ""));
-    let Some((scheme, hosts)) = place.split_once("://").filter(|(_, hosts)| !hosts.starts_with('/')) else {
-        return place.into();
-    };
-    match hosts.rsplit_once('@') {
-        Some((_, hosts)) => format!("{scheme}://{hosts}").into(),
-        // The `?` may belong to a password that is not percent-encoded.
-        None if options.contains('@') => format!("{scheme}:").into(),
-        None => place.into(),
-    }
-}
-
 /// The store as messages name it: `etcd 10.0.0.1:2379`, `redb app.redb`.
 pub(crate) fn describe(uri: &str) -> String {
-    let uri = without_secrets(uri);
-    let (scheme, place) = uri.split_once(':').unwrap_or((&uri, ""));
-    let place = match place.strip_prefix("//") {
-        Some(path) if path.starts_with('/') => path,
-        Some(hosts) => hosts.split('/').next().unwrap_or_default(),
-        None => place,
-    };
-    format!("{} {place}", scheme.split('+').next().unwrap_or(scheme)).trim_end().to_owned()
+    StoreUri::parse(uri).map_or_else(|_| "the store".to_owned(), |uri| uri.describe())
 }
 
-/// The URI for an etcd whose client URL somebody gave.
-fn etcd_uri(url: &str) -> Option<String> {
-    let (scheme, place) = url.split_once("://")?;
-    match scheme {
-        "http" => Some(format!("etcd://{place}")),
-        "https" => Some(format!("etcd+https://{place}")),
-        _ => None,
-    }
+/// Reads a URI. The failure tells how to install the command with a store that this build does not have.
+pub(crate) fn parse(uri: &str) -> Result<StoreUri, Failure> {
+    StoreUri::parse(uri).map_err(|error| {
+        let name = uri.trim().split([':', '+']).next().unwrap_or_default().to_ascii_lowercase();
+        not_linked(&name, error).with_operation(Operation::Connect).into()
+    })
 }
 
-/// The failure to open a store, with the next step: how to install the command with a store that this build does not have,
-/// and which process has a file open.
-pub(crate) fn not_opened(uri: &str, error: Error) -> Failure {
-    match error.kind() {
-        ErrorKind::UnknownBackend => {}
-        ErrorKind::AlreadyOpen => return Failure::with_hint(&error, &file_owner(uri)),
-        _ => return error.into(),
-    }
-    if let Some(uri) = etcd_uri(&without_secrets(uri)) {
-        return Failure::with_hint(&error, &format!("for etcd, write {uri}"));
-    }
-    let name = uri.split([':', '+']).next().unwrap_or_default();
-    let Some(feature) = kvdb::feature_of(name) else { return error.into() };
+fn not_linked(name: &str, error: Error) -> Error {
+    let Some(feature) = kvdb::feature_of(name).filter(|_| error == ErrorKind::UnknownBackend) else { return error };
     let message = format!(
         "this kvdb was built without `{name}`; in a clone of the repository, `cargo install --path crates/kvdb-cli \
          --features {feature}` installs it with `{name}`"
     );
-    Error::new(ErrorKind::UnknownBackend, message).with_operation(Operation::Connect).into()
+    Error::new(ErrorKind::UnknownBackend, message)
+}
+
+/// The failure to open a store. It names the process that has a file open.
+fn not_opened(uri: &str, error: Error) -> Failure {
+    if error == ErrorKind::AlreadyOpen { Failure::with_hint(&error, &file_owner(uri)) } else { error.into() }
 }
 
 /// Returns a text that names the process that has the store's file open, or explains how to find it.
 fn file_owner(uri: &str) -> String {
-    let path = uri.split('?').next().and_then(|place| place.split_once(':')).map_or("", |(_, path)| path);
-    let path = Path::new(path.strip_prefix("//").unwrap_or(path));
-    match file_owner::find(path) {
+    let path = StoreUri::parse(uri).ok().and_then(|uri| uri.endpoints().pop()).unwrap_or_default();
+    match file_owner::find(Path::new(&path)) {
         Some(process) => format!("{process} has it open"),
-        None => format!("`lsof {}` shows the process that has it open", path.display()),
+        None => format!("`lsof {path}` shows the process that has it open"),
     }
 }
 
 /// Whether the store is a file.
 pub(crate) fn is_file(uri: &str) -> bool {
-    is_backend(uri, "redb")
-}
-
-fn is_backend(uri: &str, wanted: &str) -> bool {
-    let name = uri.split(':').next().unwrap_or_default();
-    kvdb::backends()
-        .iter()
-        .any(|backend| backend.name == wanted && (backend.name == name || backend.aliases.contains(&name)))
+    StoreUri::parse(uri).is_ok_and(|uri| uri.is_file())
 }
 
 /// Whether a URI sets this option.
 pub(crate) fn has_option(uri: &str, name: &str) -> bool {
-    let options = uri.split_once('?').map_or("", |(_, options)| options);
-    options.split('&').any(|option| option.split('=').next() == Some(name))
-}
-
-/// Whether a URI sets the domain: as an option, or as the path after its hosts.
-fn has_domain(uri: &str) -> bool {
-    let place = uri.split('?').next().unwrap_or_default();
-    let hosts = place.split_once("://").filter(|(_, hosts)| !hosts.starts_with('/'));
-    has_option(uri, "domain")
-        || hosts.is_some_and(|(_, hosts)| hosts.split_once('/').is_some_and(|(_, path)| !path.is_empty()))
+    StoreUri::parse(uri).is_ok_and(|uri| uri.option(name).is_some())
 }
 
 /// What to do if the store is a file that does not exist.
@@ -128,6 +82,8 @@ pub(crate) enum MissingFile {
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) store: Option<String>,
+    /// Whether `--store` named it, and not the environment.
+    pub(crate) store_is_argument: bool,
     pub(crate) domain: Option<String>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) log: Option<PathBuf>,
@@ -145,31 +101,34 @@ impl Context {
         self.store.as_deref().unwrap_or(DEFAULT_STORE)
     }
 
+    /// The variables that pass the store on to a command that kvdb runs.
+    pub(crate) fn for_child(&self) -> Variables {
+        child::store(self.uri(), self.store_is_argument, self.domain.as_deref())
+    }
+
     /// The options of the command line, which are added to those of this URI.
     ///
     /// # Errors
-    /// If the URI has one of them, too: it would override the one of the command line.
+    /// If the URI is invalid, or has one of them, too: it would override the one of the command line.
     pub(crate) fn options(&self, uri: &str) -> Result<Options, Failure> {
         let twice =
             |name: &str| Failure::Usage(format!("`--{name}` and the store's URI both set the {name}: leave one out"));
-        let mut options = Options::new();
+        let uri = parse(uri)?;
+        let mut options: Options =
+            uri.conventions().command_options.iter().copied().chain([("read_env", "true")]).collect();
         if let Some(domain) = &self.domain {
-            if has_domain(uri) {
+            if uri.option("domain").is_some() {
                 return Err(twice("domain"));
             }
             options = options.set("domain", domain);
         }
         if let Some(timeout) = self.timeout {
-            if has_option(uri, "timeout") {
+            if uri.option("timeout").is_some() {
                 return Err(twice("timeout"));
             }
             options = options.timeout(timeout);
         }
         notices::report(self.out);
-        if is_backend(uri, "postgres") && !has_option(uri, "create") {
-            // A command that only reads creates nothing.
-            options = options.set("create", "on-write");
-        }
         Ok(options)
     }
 
@@ -284,35 +243,32 @@ pub(crate) async fn close<T>(kv: &Handle, outcome: Result<T, Failure>) -> Result
     Ok(value)
 }
 
-/// What to do if [`PlainLayout::has_data`].
-pub(crate) const USE_PLAIN_LAYOUT: &str =
-    "another program stored data there: add `?layout=plain` to the URI of the store to use it";
-
-/// The same ZooKeeper store, opened so that it shows the data of other programs.
+/// The same store, opened so that it shows the data of other programs, if it hides that by default.
 #[derive(Debug)]
-pub(crate) struct PlainLayout {
+pub(crate) struct ForeignData {
     uri: String,
     options: Options,
+    setting: Option<(&'static str, &'static str)>,
 }
 
-impl PlainLayout {
+impl ForeignData {
     /// Prepares to open it; this does not connect.
     pub(crate) fn new(context: &Context) -> Result<Self, Failure> {
         let uri = context.uri().to_owned();
-        Ok(Self { options: context.options(&uri)?.set("layout", "plain"), uri })
+        Ok(Self { options: context.options(&uri)?, setting: parse(&uri)?.conventions().foreign_data, uri })
     }
 
-    /// Whether other programs stored data that `kv` does not show. Call it only if `kv` found nothing, because it
-    /// connects again.
-    pub(crate) async fn has_data(self, kv: &Handle, target: Target<'_>) -> bool {
-        if kv.info().backend != "zookeeper" {
-            return false;
-        }
-        let Ok(plain) = kvdb::connect_with(&self.uri, self.options).await else { return false };
+    /// Returns what to do if other programs stored data there. Call it only if nothing was found, because it connects again.
+    pub(crate) async fn advice(self, target: Target<'_>) -> Option<String> {
+        let (option, value) = self.setting?;
+        let plain = kvdb::connect_with(&self.uri, self.options.set(option, value)).await.ok()?;
         let found = async { plain.list_opts(target, ListOptions::default()).await?.collect().await }.await;
         // This only serves a hint, so errors do not matter.
         let _ = plain.close().await;
-        found.is_ok_and(|listing| listing.pairs.iter().any(|pair| !pair.value.is_empty()))
+        let has_data = found.ok()?.pairs.iter().any(|pair| !pair.value.is_empty());
+        has_data.then(|| {
+            format!("another program stored data there: add `?{option}={value}` to the URI of the store to use it")
+        })
     }
 }
 
@@ -321,59 +277,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_domain_is_found_in_a_uri() {
-        for (uri, has) in [
-            ("etcd://h/app", true),
-            ("etcd://h1,h2//registry?timeout=1s", true),
-            ("redb:/var/lib/app.redb?domain=app", true),
-            ("etcd://h/", false),
-            ("etcd://h", false),
-            ("redb:///var/lib/app.redb", false),
-            ("mem:", false),
-        ] {
-            assert_eq!(has_domain(uri), has, "{uri}");
-        }
-    }
-
-    #[test]
-    fn a_store_is_described_by_its_kind_and_place_without_secrets() {
-        for (uri, shown) in [
-            ("etcd://me:canary@h:1,h:2/app?timeout=1s", "etcd h:1,h:2"),
-            ("etcd+https://me:canary@h1,h2/app?ca_file=x", "etcd h1,h2"),
-            ("consul:", "consul"),
-            ("redb:kvdb.redb", "redb kvdb.redb"),
-            ("redb:///var/a.redb?create=false", "redb /var/a.redb"),
-            ("mem:", "mem"),
-        ] {
-            assert_eq!(describe(uri), shown, "{uri}");
-        }
-    }
-
-    #[test]
     fn a_store_that_this_build_does_not_have_can_be_installed() {
-        let failure = |uri| not_opened(uri, Error::new(ErrorKind::UnknownBackend, "unknown"));
-        for (uri, feature) in [("etcd://h/app", "etcd"), ("etcd+https://h", "etcd"), ("zk://h", "zookeeper")] {
-            let message = failure(uri).message().unwrap_or_default();
+        let message = |name| not_linked(name, Error::new(ErrorKind::UnknownBackend, "unknown")).to_string();
+        for (name, feature) in [("etcd", "etcd"), ("zk", "zookeeper")] {
             let command = format!("`cargo install --path crates/kvdb-cli --features {feature}`");
-            assert!(message.contains(&command), "{uri}: {message}");
+            assert!(message(name).contains(&command), "{}", message(name));
         }
-        assert!(!failure("nope:").message().unwrap_or_default().contains("cargo"));
-    }
-
-    #[test]
-    fn secrets_are_left_out_of_a_uri() {
-        for (uri, shown) in [
-            ("redb:a@b.redb?durability=none", "redb:a@b.redb"),
-            ("redb:///var/a@b.redb", "redb:///var/a@b.redb"),
-            ("etcd+https://h:1,h:2/app?username=me&password=canary", "etcd+https://h:1,h:2/app"),
-            ("consul://h?acl_token=canary", "consul://h"),
-            ("etcd://me:canary@h:1,h:2/app", "etcd://h:1,h:2/app"),
-            ("etcd://me:can/ary@h", "etcd://h"),
-            ("etcd://me:can@ary@h", "etcd://h"),
-            ("etcd://me:canary?x@h", "etcd:"),
-            ("etcd://me:can?ary=x@h", "etcd:"),
-        ] {
-            assert_eq!(without_secrets(uri), shown, "{uri}");
-        }
+        assert!(!message("nope").contains("cargo"));
     }
 }

@@ -7,12 +7,13 @@ use serde_json::json;
 
 use super::Run;
 use super::get::not_found;
+use crate::child::Fenced;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::Failure;
 use crate::key;
 use crate::output::{self, Output, count_keys};
 use crate::slashes::Subject;
-use crate::store::{Context, PlainLayout, USE_PLAIN_LAYOUT, describe};
+use crate::store::{Context, ForeignData, describe};
 use crate::terminal::confirm;
 
 /// Delete a key, a directory, or everything
@@ -42,6 +43,8 @@ pub(crate) struct Del {
     /// Print the keys, and delete nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    fenced: Fenced,
 }
 
 impl Run for Del {
@@ -57,7 +60,8 @@ impl Run for Del {
     async fn run(self, context: Context) -> Result<(), Failure> {
         let key = self.key.as_deref().unwrap_or_default();
         self.refuse_whole_domain(key)?;
-        let (store, plain) = (describe(context.uri()), PlainLayout::new(&context)?);
+        let fence = self.fenced.fence()?;
+        let (store, foreign) = (describe(context.uri()), ForeignData::new(&context)?);
         context
             .with_store(async |kv, out| {
                 // With `trim_slashes`, `/` is the whole domain, too.
@@ -69,20 +73,26 @@ impl Run for Del {
                     if !self.yes {
                         self.ask(kv, key, &store).await?;
                     }
-                    let deleted = kv.delete_tree(key).await?;
+                    let deleted = match fence {
+                        Some(fence) => kv.delete_tree(key).fenced_by(fence).await?,
+                        None => kv.delete_tree(key).await?,
+                    };
                     return out.print(
                         || json!({ "deleted": deleted, "removed": deleted }),
                         || format!("deleted {}", count_keys(deleted)),
                     );
                 }
-                let pair = match kv.delete(key).await {
-                    Err(error)
-                        if *error.kind() == ErrorKind::NotFound && plain.has_data(kv, Target::Key(key)).await =>
-                    {
-                        return Err(Failure::with_hint(&error, USE_PLAIN_LAYOUT));
-                    }
-                    deleted => deleted?,
+                let deleted = match fence {
+                    Some(fence) => kv.delete(key).fenced_by(fence).await,
+                    None => kv.delete(key).await,
                 };
+                if let Err(error) = &deleted
+                    && *error.kind() == ErrorKind::NotFound
+                    && let Some(advice) = foreign.advice(Target::Key(key)).await
+                {
+                    return Err(Failure::with_hint(error, &advice));
+                }
+                let pair = deleted?;
                 out.print(
                     || output::pair_json(&pair),
                     || format!("deleted {} at revision {}", key::shown(&pair.key), pair.modified_index),

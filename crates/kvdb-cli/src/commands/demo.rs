@@ -6,7 +6,7 @@ use super::Run;
 use crate::demo;
 use crate::failure::{Failure, error_json};
 use crate::output::print_error;
-use crate::store::{Context, MissingFile, without_secrets};
+use crate::store::{self, Context, MissingFile};
 
 /// Check what a store promises, on a new file or on --store
 #[derive(Debug, Args)]
@@ -38,7 +38,7 @@ impl Run for Demo {
             format!("redb:{}", path.to_string_lossy().replace('%', "%25").replace('?', "%3F"))
         };
         if !context.out.is_json() {
-            context.out.line(&format!("kvdb demo on {}", without_secrets(&uri)))?;
+            context.out.line(&format!("kvdb demo on {}", store::parse(&uri)?))?;
         }
         let options = context.options(&uri)?;
         let open = || kvdb::connect_with(&uri, options.clone());

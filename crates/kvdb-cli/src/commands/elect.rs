@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::Run;
 use super::lock::this_process;
+use crate::child::{self, Variables};
 use crate::failure::Failure;
 use crate::job::{self, Grace, Held};
 use crate::output::{self, Output, note};
@@ -65,6 +66,7 @@ pub(crate) struct Elect {
 }
 
 impl Run for Elect {
+    const COORDINATES: bool = true;
     const OUTLASTS_OUTAGES: bool = true;
 
     fn missing_file(&self) -> MissingFile {
@@ -84,13 +86,13 @@ impl Run for Elect {
         let mut signals = Signals::listen()?;
         // Waits for a file that another process has open, because that process usually leads.
         let kv = signals.interrupt(context.open_within(Duration::MAX)).await?;
-        let outcome = self.campaign(&kv, &mut signals).await;
+        let outcome = self.campaign(&kv, &context.for_child(), &mut signals).await;
         store::close(&kv, outcome).await
     }
 }
 
 impl Elect {
-    async fn campaign(&self, kv: &Handle, signals: &mut Signals) -> Result<(), Failure> {
+    async fn campaign(&self, kv: &Handle, store: &Variables, signals: &mut Signals) -> Result<(), Failure> {
         use std::os::unix::ffi::OsStrExt as _;
         let mut options = ElectionOptions::new();
         options.id = Some(self.id.clone().unwrap_or_else(this_process));
@@ -100,7 +102,7 @@ impl Elect {
         loop {
             let mut campaign = Election::new(kv, &self.name).campaign(value.clone(), options.clone()).await?;
             let ended = match signals.interrupt(async { Ok(campaign.elected().await?) }).await {
-                Ok(fence) => self.lead(&mut campaign, fence.token(), grace, signals).await,
+                Ok(fence) => self.lead(&mut campaign, &child::under_lock(store, &fence), grace, signals).await,
                 Err(failure) => Err(failure),
             };
             let resigned = campaign.resign().await;
@@ -124,12 +126,12 @@ impl Elect {
     async fn lead(
         &self,
         campaign: &mut Campaign,
-        token: Revision,
+        variables: &Variables,
         grace: Grace,
         signals: &mut Signals,
     ) -> Result<(), Failure> {
-        let (token, held) = (token.to_string(), Leadership { name: &self.name, campaign });
-        let status = job::run(&self.command, ("KVDB_FENCING_TOKEN", &token), grace, held, signals).await?;
+        let held = Leadership { name: &self.name, campaign };
+        let status = job::run(&self.command, variables, grace, held, signals).await?;
         // If leadership expired before the command ended by itself, the command was not protected.
         if !campaign.is_leader() {
             return Err(lost(&self.name));

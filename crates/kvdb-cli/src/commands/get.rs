@@ -6,7 +6,7 @@ use kvdb::prelude::*;
 use super::Run;
 use crate::failure::Failure;
 use crate::slashes::Subject;
-use crate::store::{Context, PlainLayout, USE_PLAIN_LAYOUT};
+use crate::store::{Context, ForeignData};
 use crate::{arguments, key, output};
 
 /// Print the value of a key
@@ -33,7 +33,7 @@ impl Run for Get {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        let plain = PlainLayout::new(&context)?;
+        let foreign = ForeignData::new(&context)?;
         context
             .with_store(async |kv, out| {
                 let get = kv.get(&self.key);
@@ -44,10 +44,8 @@ impl Run for Get {
                 let Some(pair) = get.await? else {
                     let why = if !kv.list(&self.key).limit(1).await?.is_empty() {
                         format!("it is a directory; `kvdb ls {}` lists its keys", key::shown(&self.key)).into()
-                    } else if plain.has_data(kv, Target::Key(&self.key)).await {
-                        USE_PLAIN_LAYOUT.into()
                     } else {
-                        Cow::default()
+                        foreign.advice(Target::Key(&self.key)).await.unwrap_or_default().into()
                     };
                     return Err(not_found(kv, &self.key, why).into());
                 };

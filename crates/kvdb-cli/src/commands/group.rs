@@ -6,6 +6,7 @@ use kvdb::recipes::{MemberRecord, Membership};
 use serde_json::{Value, json};
 
 use super::Run;
+use crate::child::Variables;
 use crate::failure::Failure;
 use crate::job::{self, Grace};
 use crate::key;
@@ -80,6 +81,7 @@ struct Join {
 }
 
 impl Run for Group {
+    const COORDINATES: bool = true;
     const OUTLASTS_OUTAGES: bool = true;
 
     fn missing_file(&self) -> MissingFile {
@@ -93,10 +95,11 @@ impl Run for Group {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
+        let variables = context.for_child();
         // Signals are received only once the store is open: until then they end the process by themselves.
         context
             .with_store(async |kv, out| match self.action {
-                Action::Join(join) => join.run(kv, &mut Signals::listen()?).await,
+                Action::Join(join) => join.run(kv, variables, &mut Signals::listen()?).await,
                 Action::List(GroupName { group }) => {
                     for member in Membership::new(kv, &group).members().await? {
                         out.print(|| member_json(&member), || member_line(&member))?;
@@ -112,7 +115,7 @@ impl Run for Group {
 }
 
 impl Join {
-    async fn run(self, kv: &Handle, signals: &mut Signals) -> Result<(), Failure> {
+    async fn run(self, kv: &Handle, mut variables: Variables, signals: &mut Signals) -> Result<(), Failure> {
         use std::os::unix::ffi::OsStringExt as _;
         let group = Membership::new(kv, &self.group);
         let join = async {
@@ -124,7 +127,8 @@ impl Join {
         };
         let member = signals.interrupt(join).await?;
         let key = held(member.states(), member.id());
-        let ended = job::run(&self.command, ("KVDB_MEMBER_ID", member.id()), Grace::SELF_HEALING, key, signals).await;
+        variables.push(("KVDB_MEMBER_ID", member.id().to_owned()));
+        let ended = job::run(&self.command, &variables, Grace::SELF_HEALING, key, signals).await;
         let left = member.leave().await;
         let status = ended?;
         if let Err(error) = left {

@@ -6,6 +6,7 @@ use kvdb::Operation;
 use kvdb::prelude::*;
 
 use super::Run;
+use crate::child::{self, Variables};
 use crate::failure::Failure;
 use crate::job::{self, Grace};
 use crate::output::note;
@@ -22,10 +23,15 @@ Examples:
   kvdb lock nightly --wait 5s -- ./backup.sh    give up after 5 seconds
   kvdb lock nightly --wait 0s -- ./backup.sh    only if the lock is free now
   kvdb lock nightly -- sh -c 'echo token $KVDB_FENCING_TOKEN'
+  kvdb lock nightly -- kvdb put last-run today --fenced
+                                                writes only while the lock is held
   kvdb --store 'etcd://host?lock_layout=etcd' lock nightly -- ./backup.sh
                                                 shares the lock with `etcdctl lock`
 
 Exits with the code of the command, and with 5 if the lock was not free in time.
+
+The command gets the store and the domain in KVDB_URL, without a password that only --store had. If you set KVDB_URL and \
+--store, the command keeps your KVDB_URL.
 
 KVDB_FENCING_TOKEN rises with every holder. A service that the command writes to can reject a smaller token than the last.
 
@@ -67,6 +73,7 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 
 impl Run for Lock {
     const OUTLASTS_OUTAGES: bool = true;
+    const COORDINATES: bool = true;
 
     fn missing_file(&self) -> MissingFile {
         MissingFile::Create
@@ -80,7 +87,7 @@ impl Run for Lock {
         let mut signals = Signals::listen()?;
         let started = Instant::now();
         let kv = signals.interrupt(self.open(&context)).await?;
-        let outcome = self.run_command(&kv, started, &mut signals).await;
+        let outcome = self.run_command(&kv, &context.for_child(), started, &mut signals).await;
         store::close(&kv, outcome).await
     }
 }
@@ -99,11 +106,17 @@ impl Lock {
         }
     }
 
-    async fn run_command(&self, kv: &Handle, started: Instant, signals: &mut Signals) -> Result<(), Failure> {
+    async fn run_command(
+        &self,
+        kv: &Handle,
+        store: &Variables,
+        started: Instant,
+        signals: &mut Signals,
+    ) -> Result<(), Failure> {
         let grace = Grace::of_lock(kv, self.ttl, self.grace)?;
         let lock = signals.interrupt(self.acquire(kv, started)).await?;
-        let token = lock.fencing_token().to_string();
-        let ended = job::run(&self.command, ("KVDB_FENCING_TOKEN", &token), grace, &lock, signals).await;
+        let variables = child::under_lock(store, &lock.fence());
+        let ended = job::run(&self.command, &variables, grace, &lock, signals).await;
         // If the lock expired before the command ended by itself, the command was not protected.
         let expired = !lock.is_held();
         let released = lock.release().await;

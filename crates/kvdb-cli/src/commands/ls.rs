@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::key;
 use crate::output::{self, Output, note};
 use crate::slashes::Subject;
-use crate::store::{Context, PlainLayout, USE_PLAIN_LAYOUT};
+use crate::store::{Context, ForeignData};
 
 /// List the keys below a directory with their values
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ impl Run for Ls {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        let plain = PlainLayout::new(&context)?;
+        let foreign = ForeignData::new(&context)?;
         context
             .with_store(async |kv, out| {
                 let mut options = ListOptions::default();
@@ -61,8 +61,10 @@ impl Run for Ls {
                     count += page.count;
                     self.print(&page, out)?;
                 }
-                if count == 0 && plain.has_data(kv, self.target()).await {
-                    note(USE_PLAIN_LAYOUT);
+                if count == 0
+                    && let Some(advice) = foreign.advice(self.target()).await
+                {
+                    note(&advice);
                 }
                 Ok(())
             })

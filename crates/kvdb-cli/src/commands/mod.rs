@@ -49,6 +49,9 @@ pub(crate) trait Run {
     /// Whether it keeps running while the store cannot be reached, for as long as that takes.
     const OUTLASTS_OUTAGES: bool = false;
 
+    /// Whether its purpose is to exclude or inform other processes, which fails silently on the wrong store.
+    const COORDINATES: bool = false;
+
     /// What to do if the store is a file that does not exist.
     fn missing_file(&self) -> MissingFile {
         MissingFile::Refuse
@@ -76,6 +79,12 @@ macro_rules! commands {
             pub(crate) const fn outlasts_outages(&self) -> bool {
                 match self {
                     $($(Self::$name(_) => $module::$name::OUTLASTS_OUTAGES,)+)+
+                }
+            }
+
+            pub(crate) const fn coordinates(&self) -> bool {
+                match self {
+                    $($(Self::$name(_) => $module::$name::COORDINATES,)+)+
                 }
             }
 

@@ -1,3 +1,4 @@
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -6,12 +7,15 @@ use kvdb::Target;
 use kvdb::prelude::*;
 
 use super::Run;
-use super::import::read_file;
+use crate::child::Fenced;
 use crate::failure::Failure;
 use crate::output::{self, note};
 use crate::slashes::Subject;
-use crate::store::{Context, MissingFile, PlainLayout, USE_PLAIN_LAYOUT};
-use crate::{arguments, key};
+use crate::store::{Context, ForeignData, MissingFile};
+use crate::{arguments, input, key, store};
+
+/// The most bytes of a value that are read before the store is opened, unless its URI allows more.
+const MOST_BYTES: usize = 256 << 20;
 
 /// Write a key
 #[derive(Debug, Args)]
@@ -53,6 +57,8 @@ pub(crate) struct Put {
     /// Only if the key has exactly this value
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     if_value: Option<String>,
+    #[command(flatten)]
+    fenced: Fenced,
 }
 
 impl Run for Put {
@@ -65,14 +71,21 @@ impl Run for Put {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
+        let fence = self.fenced.fence()?;
         // Before the store is opened, so that a file is not blocked while somebody types.
-        let value = self.read_value()?;
-        let plain = PlainLayout::new(&context)?;
+        let value = self.read_value(&context)?;
+        let foreign = ForeignData::new(&context)?;
         context
             .with_store(async |kv, out| {
-                let pair = self.add_options(kv.put(&self.key, value)).await?;
-                if pair.action == KvAction::Create && plain.has_data(kv, Target::Key(&self.key)).await {
-                    note(&format!("this key is a new one beside the existing data; {USE_PLAIN_LAYOUT}"));
+                let mut put = self.add_options(kv.put(&self.key, value));
+                if let Some(fence) = fence {
+                    put = put.fenced_by(fence);
+                }
+                let pair = put.await?;
+                if pair.action == KvAction::Create
+                    && let Some(advice) = foreign.advice(Target::Key(&self.key)).await
+                {
+                    note(&format!("this key is a new one beside the existing data; {advice}"));
                 }
                 out.print(
                     || output::pair_json(&pair),
@@ -109,11 +122,21 @@ impl Put {
         put
     }
 
-    fn read_value(&self) -> Result<Bytes, Failure> {
-        match (&self.file, self.value.as_deref()) {
-            (Some(path), _) => Ok(read_file(path)?.into()),
-            (None, None | Some("-")) => Ok(read_file(Path::new("-"))?.into()),
-            (None, Some(value)) => Ok(Bytes::copy_from_slice(value.as_bytes())),
-        }
+    fn read_value(&self, context: &Context) -> Result<Bytes, Failure> {
+        let path = match (&self.file, self.value.as_deref()) {
+            (Some(path), _) => path,
+            (None, None | Some("-")) => Path::new("-"),
+            (None, Some(value)) => return Ok(Bytes::copy_from_slice(value.as_bytes())),
+        };
+        let allowed = store::parse(context.uri())?.option("max_value_bytes").and_then(|bytes| bytes.parse().ok());
+        let limit = MOST_BYTES.max(allowed.unwrap_or(0));
+        let (name, read) = if path.as_os_str() == "-" {
+            ("stdin".to_owned(), input::read_at_most(std::io::stdin().lock(), limit))
+        } else {
+            (path.display().to_string(), File::open(path).and_then(|file| input::read_at_most(file, limit)))
+        };
+        let value = read.map_err(|error| Failure::Io(format!("cannot read {name}"), error))?;
+        let message = || format!("{name} has more than {} MiB; store a smaller value", limit >> 20);
+        Ok(value.ok_or_else(|| Error::new(ErrorKind::TooLarge { limit }, message()).with_key(&self.key))?.into())
     }
 }

@@ -46,6 +46,7 @@ pub(crate) struct Temp {
 }
 
 impl Run for Temp {
+    const COORDINATES: bool = true;
     const OUTLASTS_OUTAGES: bool = true;
 
     fn missing_file(&self) -> MissingFile {
@@ -59,6 +60,7 @@ impl Run for Temp {
     async fn run(self, context: Context) -> Result<(), Failure> {
         use std::os::unix::ffi::OsStringExt as _;
         let value = Bytes::from(self.value.into_vec());
+        let mut variables = context.for_child();
         context
             .with_store(async |kv, _| {
                 // Signals are caught only once the store is open. An earlier signal ends the process directly.
@@ -70,9 +72,9 @@ impl Run for Temp {
                     Ok(lease)
                 };
                 let lease = signals.interrupt(async { create.await.map_err(OwnedKeyOptions::explain) }).await?;
-                let (variable, key) = (key::shown(lease.key()), held(lease.states(), lease.key()));
-                let ended =
-                    job::run(&self.command, ("KVDB_KEY", &variable), Grace::SELF_HEALING, key, &mut signals).await;
+                variables.push(("KVDB_KEY", key::shown(lease.key()).into_owned()));
+                let key = held(lease.states(), lease.key());
+                let ended = job::run(&self.command, &variables, Grace::SELF_HEALING, key, &mut signals).await;
                 let closed = lease.close().await;
                 let status = ended?;
                 if let Err(error) = closed {

@@ -21,7 +21,8 @@ Examples:
   kvdb tree --json           nested objects
 
 A name that ends with a slash is a directory. Join the names on the path to a value to get its key. In JSON, the value \
-of a key that itself ends with the slash is under \"\" in the object of its directory.")]
+of a key that itself ends with the slash is under \"\" in the object of its directory. On level 1,000 the rest of a \
+key is one name.")]
 pub(crate) struct Tree {
     /// The directory [default: all keys]
     #[arg(default_value = "", hide_default_value = true, value_parser = key::parse)]
@@ -56,6 +57,9 @@ impl Run for Tree {
     }
 }
 
+/// The most levels of a tree. They bound the stack of its recursion.
+const LEVELS: usize = 1_000;
+
 /// A key with its value, or a directory. The name of a directory ends with a slash, so `a` and `a/` are two nodes.
 #[derive(Debug, Default)]
 struct Node<'a> {
@@ -67,12 +71,15 @@ impl<'a> Node<'a> {
     /// Adds a key; `name` is its part below this node.
     fn add(&mut self, name: &'a str, pair: &'a KvPair) {
         let (mut node, mut rest) = (self, name);
-        while !rest.is_empty() {
+        for level in (1..=LEVELS).take_while(|_| !name.is_empty()) {
             // A leading slash belongs to the first name: `/a/b` is `b` in `/a/`.
             let first = rest.chars().next().map_or(0, char::len_utf8);
             let end = rest.get(first..).and_then(|rest| rest.find('/')).map_or(rest.len(), |at| first + at + 1);
-            let (name, left) = rest.split_at_checked(end).unwrap_or((rest, ""));
+            let (name, left) = rest.split_at_checked(end).filter(|_| level < LEVELS).unwrap_or((rest, ""));
             (node, rest) = (node.children.entry(name).or_default(), left);
+            if rest.is_empty() {
+                break;
+            }
         }
         node.pair = Some(pair);
     }

@@ -6,10 +6,11 @@ use kvdb::{CallOptions, Txn as Transaction};
 use serde_json::{Value, json};
 
 use super::Run;
+use crate::child::Fenced;
 use crate::failure::Failure;
-use crate::key;
 use crate::output::{self, Output, print_error};
 use crate::store::{Context, MissingFile};
+use crate::{input, key};
 
 mod form;
 mod text;
@@ -35,7 +36,8 @@ if not. It is the form that `etcdctl txn` reads.
 Conditions compare value(KEY), mod(KEY), create(KEY), ver(KEY) or lease(KEY) by =, !=, < or > with a text in quotes. \
 Revisions and versions of a key that does not exist are 0; a condition on its value never holds.
 
-Operations are put KEY VALUE [--ttl DURATION | --lease ID], get KEY and del KEY. Parts can be empty, and the last ones \
+Operations are put KEY VALUE [--ttl DURATION | --lease ID], get KEY and del KEY. Except on Consul and ZooKeeper, get and \
+del also take TEXT --prefix, KEY --from-key, or a range KEY END without its end. Parts can be empty, and the last ones \
 left out. Text with blanks needs quotes: "\n \t \" \\ \x00 \u00fc are escapes", 'no escapes'.
 
 Examples:
@@ -45,7 +47,13 @@ Examples:
 
 Prints SUCCESS or FAILURE for the part that ran, then each result: OK, a key and its value, or the number of deleted \
 keys. Exits with 0 in both cases."#)]
-pub(crate) struct Txn {}
+pub(crate) struct Txn {
+    #[command(flatten)]
+    fenced: Fenced,
+}
+
+/// The most bytes of the input: the largest batch of a store, with every byte escaped.
+const MOST_BYTES: usize = 128 << 20;
 
 impl Run for Txn {
     fn missing_file(&self) -> MissingFile {
@@ -53,8 +61,10 @@ impl Run for Txn {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
+        let fence = self.fenced.fence()?;
         // Before the store is opened, so that a file is not blocked while somebody types.
-        let txn = read()?;
+        let mut txn = if std::io::stdin().is_terminal() { ask() } else { read() }?;
+        txn.fence = fence;
         let (then, otherwise) = (txn.then.clone(), txn.otherwise.clone());
         context
             .with_store(async |kv, out| {
@@ -65,22 +75,34 @@ impl Run for Txn {
     }
 }
 
-/// Reads the whole form. At a terminal, it asks for each part and returns after the last one.
+fn cannot_read(error: std::io::Error) -> Failure {
+    Failure::Io("cannot read stdin".to_owned(), error)
+}
+
+/// Reads the whole form from a file or a pipe.
 fn read() -> Result<Transaction, Failure> {
-    let stdin = std::io::stdin().lock();
-    let at_terminal = stdin.is_terminal();
+    let too_long =
+        || Failure::Usage(format!("the input has more than {} MiB, the limit of a transaction", MOST_BYTES >> 20));
+    let bytes = input::read_at_most(std::io::stdin().lock(), MOST_BYTES).map_err(cannot_read)?.ok_or_else(too_long)?;
     let mut form = Form::default();
-    let ask = |form: &Form| at_terminal.then(|| print_error(form.prompt()));
-    ask(&form);
-    for line in stdin.split(b'\n') {
-        let line = line.map_err(|error| Failure::Io("cannot read stdin".to_owned(), error))?;
+    input::text(bytes)
+        .and_then(|text| text.lines().try_for_each(|line| form.line(line.as_bytes())))
+        .map_err(Failure::Usage)?;
+    Ok(form.finish())
+}
+
+/// Asks for each part at a terminal, and returns after the last one.
+fn ask() -> Result<Transaction, Failure> {
+    let mut form = Form::default();
+    print_error(form.prompt());
+    for line in std::io::stdin().lock().split(b'\n') {
         let part = form.part();
-        form.line(&line).map_err(Failure::Usage)?;
+        form.line(&line.map_err(cannot_read)?).map_err(Failure::Usage)?;
+        if form.is_complete() {
+            break;
+        }
         if part != form.part() {
-            if at_terminal && form.is_complete() {
-                break;
-            }
-            ask(&form);
+            print_error(form.prompt());
         }
     }
     Ok(form.finish())
@@ -98,10 +120,10 @@ fn print(reply: &TxnReply, operations: &[TxnOp], out: Output) -> Result<(), Fail
         match result {
             TxnResult::Put(_) => text.push_str("OK"),
             TxnResult::Deleted(pair) => text.push_str(if pair.is_some() { "1" } else { "0" }),
-            TxnResult::Get(Some(pair)) => {
-                text.push_str(&key::shown(&pair.key));
-                text.push('\n');
-                text.push_str(&output::inline(&pair.value));
+            TxnResult::DeletedAll(count) => text.push_str(&count.to_string()),
+            TxnResult::Get(Some(pair)) => text.push_str(&lines(pair)),
+            TxnResult::List(pairs) if !pairs.is_empty() => {
+                text.push_str(&pairs.iter().map(lines).collect::<Vec<_>>().join("\n"));
             }
             _ => text.push_str("(absent)"),
         }
@@ -109,8 +131,17 @@ fn print(reply: &TxnReply, operations: &[TxnOp], out: Output) -> Result<(), Fail
     out.line(&text)
 }
 
+fn lines(pair: &KvPair) -> String {
+    format!("{}\n{}", key::shown(&pair.key), output::inline(&pair.value))
+}
+
 fn result_json((op, result): (&TxnOp, &TxnResult)) -> Value {
     let name = match result {
+        TxnResult::DeletedAll(count) => return json!({ "op": "del", "key": key::shown(op.key()), "deleted": count }),
+        TxnResult::List(pairs) => {
+            let pairs: Vec<Value> = pairs.iter().map(output::pair_json).collect();
+            return json!({ "op": "get", "key": key::shown(op.key()), "pairs": pairs });
+        }
         TxnResult::Put(_) => "put",
         TxnResult::Deleted(_) => "del",
         _ => "get",

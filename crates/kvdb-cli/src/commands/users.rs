@@ -38,8 +38,8 @@ pub(crate) struct Users {
 enum Action {
     /// Add a user without permissions; exits with 4 if it exists
     #[command(after_help = "\
-The password is read from --password-file, else from the variable KVDB_NEW_PASSWORD, else from stdin. A line break at its \
-end is removed.")]
+The password is read from --password-file, else from the variable KVDB_NEW_PASSWORD, else from stdin. A byte order mark, \
+and line breaks and blank lines at the end of a file or stdin are removed.")]
     Add {
         name: String,
         /// The file that holds the password; - is stdin

@@ -3,7 +3,7 @@ use serde_json::json;
 
 use super::Run;
 use crate::failure::Failure;
-use crate::store::{Context, not_opened};
+use crate::store::Context;
 
 /// Print the versions of kvdb and of the store
 #[derive(Debug, Args)]
@@ -21,7 +21,7 @@ impl Run for Version {
         let backends = kvdb::backends();
         // Only if a store is named: the default file need not exist.
         let store = match &context.store {
-            Some(uri) => kvdb::version_at(uri, context.options(uri)?).await.map(Some),
+            Some(uri) => async { Ok(Some(kvdb::version_at(uri, context.options(uri)?).await?)) }.await,
             None => Ok(None),
         };
         let (store, error) = match store {
@@ -43,6 +43,6 @@ impl Run for Version {
                 lines.join("\n")
             },
         )?;
-        error.map_or(Ok(()), |error| Err(not_opened(context.uri(), error)))
+        error.map_or(Ok(()), Err)
     }
 }

@@ -8,6 +8,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::Run;
 use crate::arguments;
+use crate::child::Variables;
 use crate::failure::Failure;
 use crate::key;
 use crate::output::{self, Output, note};
@@ -70,12 +71,13 @@ impl Run for Watch {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        context.with_store(async |kv, out| Signals::listen()?.end(self.watch(kv, out)).await).await
+        let store = context.for_child();
+        context.with_store(async |kv, out| Signals::listen()?.end(self.watch(kv, &store, out)).await).await
     }
 }
 
 impl Watch {
-    async fn watch(&self, kv: &Handle, out: Output) -> Result<(), Failure> {
+    async fn watch(&self, kv: &Handle, store: &Variables, out: Output) -> Result<(), Failure> {
         let key = self.key.as_deref().unwrap_or_default();
         let target = if self.prefix {
             Target::TextPrefix(key)
@@ -95,7 +97,7 @@ impl Watch {
             let event = event?;
             out.print(|| event_json(&event), || event_line(&event, out))?;
             if let (Some(command), Some(pair)) = (&self.exec, event.pair()) {
-                execute(command, name(&event), pair).await?;
+                execute(command, store, name(&event), pair).await?;
             }
         }
         Ok(())
@@ -144,10 +146,10 @@ pub(super) fn event_line(event: &Event, out: Output) -> String {
 }
 
 /// Runs the command for an event and waits for it. Its failure is reported and does not end the watch.
-async fn execute(command: &str, event: &str, pair: &KvPair) -> Result<(), Failure> {
+async fn execute(command: &str, store: &Variables, event: &str, pair: &KvPair) -> Result<(), Failure> {
     let failed = |error| Failure::Io(format!("cannot run `{command}`"), error);
     let mut shell = tokio::process::Command::new("sh");
-    shell.arg("-c").arg(command).stdin(Stdio::piped()).kill_on_drop(true);
+    shell.arg("-c").arg(command).envs(store.iter().cloned()).stdin(Stdio::piped()).kill_on_drop(true);
     shell.env("KVDB_KEY", &*key::shown(&pair.key)).env("KVDB_EVENT", event).env("KVDB_ACTION", event);
     shell.env("KVDB_REVISION", pair.modified_index.to_string()).env_remove("KVDB_VALUE");
     if pair.value.len() <= VARIABLE_BYTES && !pair.value.contains(&0) {

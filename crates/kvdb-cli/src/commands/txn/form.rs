@@ -1,11 +1,14 @@
 //! The text form of a transaction, as etcdctl reads it: three parts, each ended by an empty line.
 
 use kvdb::prelude::*;
-use kvdb::txn::Comparison;
+use kvdb::txn::{Comparison, Span};
 use kvdb::{Txn, key_text};
 
 use super::text::{Line, Word};
 use crate::arguments;
+
+/// The most conditions and operations, far more than any store takes.
+const MOST_LINES: usize = 100_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Part {
@@ -55,6 +58,9 @@ impl Form {
         let text =
             std::str::from_utf8(bytes).map_err(|_| "expected UTF-8; write other bytes as \"\\xff\"".to_owned())?;
         let empty = text.trim().is_empty();
+        if !empty && self.txn.when.len() + self.txn.then.len() + self.txn.otherwise.len() >= MOST_LINES {
+            return Err(format!("a transaction has at most {MOST_LINES} conditions and operations"));
+        }
         match self.part {
             Part::Compares if empty => self.part = Part::Success,
             Part::Success if empty => self.part = Part::Failure,
@@ -126,8 +132,24 @@ fn operation(text: &str) -> Result<TxnOp, String> {
         ("put", rest) => put_op(rest),
         ("get", [key]) => Ok(TxnOp::Get { key: key_of(key) }),
         ("del" | "delete", [key]) => Ok(TxnOp::Delete { key: key_of(key) }),
-        ("get" | "del" | "delete", _) => Err(format!("expected one key: {verb} KEY")),
+        ("get", rest) => span(&verb, rest).map(TxnOp::List),
+        ("del" | "delete", rest) => span(&verb, rest).map(TxnOp::DeleteAll),
         _ => Err(format!("expected put KEY VALUE, get KEY, del KEY or an empty line, found {}", found(text))),
+    }
+}
+
+/// Reads `TEXT --prefix`, `KEY --from-key` or `KEY END`.
+fn span(verb: &str, words: &[Word]) -> Result<Span, String> {
+    let (flags, keys): (Vec<&Word>, Vec<&Word>) =
+        words.iter().partition(|word| !word.quoted && word.bytes.starts_with(b"-"));
+    let flags: Vec<&[u8]> = flags.iter().map(|flag| flag.bytes.as_slice()).collect();
+    match (keys.as_slice(), flags.as_slice()) {
+        ([text], [b"--prefix" | b"--prefix=true"]) => Ok(Span::TextPrefix(key_of(text))),
+        ([start], [b"--from-key" | b"--from-key=true"]) => Ok(Span::Range(key_of(start), None)),
+        ([start, end], []) => Ok(Span::Range(key_of(start), Some(key_of(end)))),
+        _ => Err(format!(
+            "expected one key, `{verb} TEXT --prefix`, `{verb} KEY --from-key` or `{verb} KEY END`, and no other option"
+        )),
     }
 }
 
@@ -278,7 +300,8 @@ mod tests {
             ("\nput a b --ttl soon", 2, "duration"),
             ("\nput a b --ttl 1s --lease 1", 2, "not both"),
             ("\nget", 2, "one key"),
-            ("\n\ndel a b", 3, "one key"),
+            ("\n\ndel a b c", 3, "one key"),
+            ("\ndel a --prev-kv", 2, "no other option"),
             ("\nfrob a", 2, "put KEY VALUE, get KEY, del KEY"),
             ("\nput a \"b", 2, "quote"),
             ("\nput a 'b", 2, "quote"),

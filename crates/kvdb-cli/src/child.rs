@@ -1,0 +1,70 @@
+//! What a command that kvdb runs gets in its environment: the store, and the lock around it.
+
+use clap::Args;
+use kvdb::{Fence, StoreUri};
+
+use crate::failure::Failure;
+
+/// The variable that names the store.
+pub(crate) const URL: &str = "KVDB_URL";
+
+/// The store that an outer kvdb has passed on, without secrets. It tells that [`URL`] is not the user's own setting.
+const OUTER: &str = "KVDB_JOB_STORE";
+
+/// The fence of the innermost lock.
+const FENCE: &str = "KVDB_FENCE";
+
+/// Names and values of environment variables.
+pub(crate) type Variables = Vec<(&'static str, String)>;
+
+/// Returns whether an outer kvdb has set this value of [`URL`].
+fn is_inherited(uri: &StoreUri) -> bool {
+    std::env::var(OUTER).is_ok_and(|outer| outer == uri.clone().without_secrets().reveal())
+}
+
+/// Removes the options that this command's own arguments set from a store that it has inherited.
+pub(crate) fn without_overridden(uri: String, arguments: &[(&str, bool)]) -> String {
+    let Some(inherited) = StoreUri::parse(&uri).ok().filter(is_inherited) else { return uri };
+    arguments.iter().filter(|(_, is_set)| *is_set).fold(inherited, |uri, (name, _)| uri.without(name)).reveal()
+}
+
+/// Returns the variables that pass the store and the domain on. `is_argument`: the store was named by `--store`.
+pub(crate) fn store(uri: &str, is_argument: bool, domain: Option<&str>) -> Variables {
+    let Ok(mut uri) = StoreUri::parse(uri) else { return Vec::new() };
+    if is_argument {
+        let own = std::env::var(URL).unwrap_or_default();
+        if !own.trim().is_empty() && !StoreUri::parse(&own).is_ok_and(|own| is_inherited(&own)) {
+            // The user keeps the lock in one store and the data in another.
+            return Vec::new();
+        }
+        uri = uri.without_secrets();
+    }
+    if let Some(domain) = domain {
+        uri = uri.set("domain", domain);
+    }
+    let uri = uri.with_absolute_paths();
+    vec![(URL, uri.reveal()), (OUTER, uri.without_secrets().reveal())]
+}
+
+/// Returns the variables of a command that runs under the lock of this fence.
+pub(crate) fn under_lock(store: &Variables, fence: &Fence) -> Variables {
+    let lock = [("KVDB_FENCING_TOKEN", fence.token().to_string()), (FENCE, fence.to_string())];
+    store.iter().cloned().chain(lock).collect()
+}
+
+/// The option `--fenced`.
+#[derive(Debug, Args)]
+pub(crate) struct Fenced {
+    /// Only while the `kvdb lock` or `kvdb elect` around this command holds its lock
+    #[arg(long)]
+    fenced: bool,
+}
+
+impl Fenced {
+    /// Returns the fence if the option is set.
+    pub(crate) fn fence(&self) -> Result<Option<Fence>, Failure> {
+        let no_lock =
+            || Failure::Usage("--fenced needs a lock: run this command by `kvdb lock NAME -- COMMAND`".to_owned());
+        self.fenced.then(|| Ok(std::env::var(FENCE).map_err(|_| no_lock())?.parse()?)).transpose()
+    }
+}
