@@ -27,6 +27,6 @@ mod under;
 pub mod wrappers;
 
 pub use memory::Memory;
-pub use redb::Redb;
+pub use redb::{Redb, RedbPeer};
 pub use run::{is_long, runtime, seed};
 pub use stores::{Stores, WITHOUT_USERS_AND_MEMBERS, Way, stores};

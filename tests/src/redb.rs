@@ -41,9 +41,19 @@ impl Store for Redb {
     }
 
     async fn fixture(&self) -> Result<Box<dyn Fixture>> {
+        Ok(Box::new(File::new()?))
+    }
+}
+
+impl File {
+    fn new() -> Result<Self> {
         let directory = tempfile::tempdir()
             .map_err(|source| Error::new(ErrorKind::Internal, "no temporary directory").with_source(source))?;
-        Ok(Box::new(File { directory, open: Mutex::new(None) }))
+        Ok(Self { directory, open: Mutex::new(None) })
+    }
+
+    fn path(&self) -> String {
+        self.directory.path().join("kvdb.redb").to_string_lossy().into_owned()
     }
 }
 
@@ -53,10 +63,7 @@ impl Fixture for File {
         let mut open = self.open.lock().await;
         let backend = match &*open {
             Some(backend) => Arc::clone(backend),
-            None => {
-                let path = self.directory.path().join("kvdb.redb").to_string_lossy().into_owned();
-                Arc::clone(open.insert((kvdb_redb::FACTORY.connect)(vec![path], options.clone()).await?))
-            }
+            None => Arc::clone(open.insert((kvdb_redb::FACTORY.connect)(vec![self.path()], options.clone()).await?)),
         };
         Ok(Arc::new(Shared::new(backend)))
     }
@@ -66,5 +73,57 @@ impl Fixture for File {
             Some(backend) => backend.close().await,
             None => Ok(()),
         }
+    }
+}
+
+/// The redb store with `shared=true`. A handle of the fixture owns the file, and every client is its peer.
+#[derive(Clone, Copy, Debug)]
+pub struct RedbPeer;
+
+#[derive(Debug)]
+struct SharedFile(File);
+
+#[async_trait]
+impl Store for RedbPeer {
+    fn name(&self) -> &'static str {
+        Redb.name()
+    }
+
+    fn label(&self) -> String {
+        "redb peer".to_owned()
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Redb.capabilities() | Capabilities::SHARED
+    }
+
+    fn limits(&self) -> Limits {
+        Redb.limits()
+    }
+
+    fn unsupported(&self) -> &'static [&'static str] {
+        Redb.unsupported()
+    }
+
+    fn counts_exactly(&self) -> bool {
+        true
+    }
+
+    async fn fixture(&self) -> Result<Box<dyn Fixture>> {
+        Ok(Box::new(SharedFile(File::new()?)))
+    }
+}
+
+#[async_trait]
+impl Fixture for SharedFile {
+    async fn connect(&self, options: &Options) -> Result<Arc<dyn Backend>> {
+        // A test's short timeout is for its calls, and not for opening on a busy machine.
+        let patient = options.clone().set("shared", true).without("timeout");
+        self.0.connect(&patient).await?;
+        (kvdb_redb::FACTORY.connect)(vec![self.0.path()], patient).await
+    }
+
+    async fn restart(&self) -> Result<()> {
+        self.0.restart().await
     }
 }

@@ -5,7 +5,7 @@ use kvdb_testsuite::{Coverage, Store};
 
 use crate::network::Network;
 use crate::under::wrapped;
-use crate::{Memory, Redb, engine};
+use crate::{Memory, Redb, RedbPeer, engine};
 
 /// The calls that memory and redb do not support: those for users and members.
 pub const WITHOUT_USERS_AND_MEMBERS: &[&str] = &[
@@ -111,7 +111,14 @@ pub fn stores() -> Stores {
     for name in NAMES.iter().filter(|name| wanted.is_empty() || wanted.contains(name)) {
         match *name {
             "memory" => stores.add(Arc::new(Memory)),
-            "redb" => stores.add(Arc::new(Redb)),
+            "redb" => {
+                stores.add(Arc::new(Redb));
+                stores.ways.push(Way {
+                    store: Arc::new(RedbPeer),
+                    backend: Coverage::Whole,
+                    engine: Coverage::EachStatement,
+                });
+            }
             name => {
                 let ways: Vec<Way> = Network::ways(name).collect();
                 stores.plain.extend(ways.first().map(|way| Arc::clone(&way.store)));

@@ -10,19 +10,18 @@ use kvdb_core::backend::{
     Read, Registration, Result, Revision, Scan, WatchSpec, async_trait, check_batch, check_txn, inventory,
 };
 use kvdb_mvcc::{Clock, SystemClock};
-use tempfile::TempDir;
 
 use crate::backup;
-use crate::config::RedbConfig;
+use crate::config::{RedbConfig, Sharing};
 use crate::error::Failure;
 use crate::file::{self, Opened};
-use crate::format::FORMAT;
 use crate::journal::Storage;
 use crate::request::Request;
 use crate::store::FileStore;
 use crate::writer::{self, Thread};
 
-const CAPABILITIES: Capabilities = kvdb_mvcc::CAPABILITIES.union(Capabilities::BACKUP).union(Capabilities::DURABLE);
+pub(crate) const CAPABILITIES: Capabilities =
+    kvdb_mvcc::CAPABILITIES.union(Capabilities::BACKUP).union(Capabilities::DURABLE);
 
 /// The file of a store that is opened without a path.
 const DEFAULT_PATH: &str = "./kvdb.redb";
@@ -42,17 +41,27 @@ pub static FACTORY: BackendFactory = BackendFactory {
 inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let config: RedbConfig = options.for_local_use().backend_config()?;
+    let config: RedbConfig = options.for_local_use().without("shared").backend_config()?;
+    let sharing = Sharing::read(options.get("shared"), &config)?;
     let path = match endpoints.as_slice() {
         [] => DEFAULT_PATH,
         [path] if path.is_empty() => DEFAULT_PATH,
         [path] => path,
         _ => return Err(Error::new(ErrorKind::InvalidConfig, "a file store has one path")),
     };
-    Ok(Arc::new(RedbBackend::open(path, config).await?))
+    match sharing {
+        #[cfg(target_os = "linux")]
+        Sharing::On | Sharing::IfPossible => {
+            // The engine has checked the option, and has the same default.
+            let timeout = options.get("timeout").and_then(|text| kvdb_core::options::duration::parse(text).ok());
+            let timeout = timeout.unwrap_or(Duration::from_secs(10));
+            Ok(Arc::new(crate::shared::SharedBackend::open(path.as_ref(), config, sharing, timeout).await?))
+        }
+        _ => Ok(Arc::new(RedbBackend::open(path, config).await?)),
+    }
 }
 
-/// The only handle of a store in a file.
+/// The only handle of a store in a file. For several handles, open the store by name or URI with the option `shared=true`.
 ///
 /// One thread writes. It puts all waiting requests into one transaction (group commit). A write is on disk before it is
 /// acknowledged and before readers and watches see it, and takes exactly the next revision. Keys are in memory, values
@@ -65,8 +74,8 @@ pub struct RedbBackend {
     store: Arc<FileStore>,
     gate: Arc<Gate>,
     thread: Thread,
-    /// The directory of the private copy, with [`RedbConfig::copy`].
-    copy: Option<TempDir>,
+    /// See [`RedbConfig::copy`].
+    is_copy: bool,
 }
 
 impl RedbBackend {
@@ -92,15 +101,9 @@ impl RedbBackend {
         let path: PathBuf = path.as_ref().to_owned();
         let (cache, create, at) = (config.cache_bytes, config.create, path.clone());
         if config.copy {
-            let directory = TempDir::new().map_err(|source| Failure::of(redb::Error::Io(source)).error())?;
-            let copied = directory.path().join("copy.redb");
-            let open = move || {
-                backup::copy(&at, &copied)
-                    .map_err(|error| Failure::new(error.kind().clone(), error.message().to_owned()))?;
-                file::open(&copied, cache, false)
-            };
+            let open = move || backup::open_copy(&at, cache).map_err(|error| Failure::from(&error));
             let mut backend = Self::start(open, Some(path), config, clock).await?;
-            backend.copy = Some(directory);
+            backend.is_copy = true;
             return Ok(backend);
         }
         Self::start(move || file::open(&at, cache, create), Some(path), config, clock).await
@@ -122,16 +125,50 @@ impl RedbBackend {
         clock: Arc<dyn Clock>,
     ) -> Result<Self> {
         let (store, thread) = writer::start(open, path, config, clock).await?;
-        Ok(Self { store, gate: Arc::default(), thread, copy: None })
+        Ok(Self { store, gate: Arc::default(), thread, is_copy: false })
     }
 
     /// Refuses writes to a closed handle and to a copy.
     fn check_write(&self) -> Result<()> {
         self.gate.check()?;
-        match &self.copy {
-            Some(_) => Err(Error::new(ErrorKind::ReadOnly, "it is a copy: open the store without `copy` to write")),
-            None => Ok(()),
+        if self.is_copy {
+            return Err(Error::new(ErrorKind::ReadOnly, "it is a copy: open the store without `copy` to write"));
         }
+        Ok(())
+    }
+
+    /// Ends the writer thread, and waits until it has closed the file.
+    pub(crate) async fn join_writer(&self) -> Result<()> {
+        if let Some(handle) = self.thread.end(&self.store) {
+            let joined = tokio::task::spawn_blocking(move || handle.join()).await;
+            if !matches!(joined, Ok(Ok(()))) {
+                return Err(Error::new(ErrorKind::Internal, "the writer thread broke off: report this"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// For the owner of a shared file.
+#[cfg(target_os = "linux")]
+impl RedbBackend {
+    /// See [`file::open_if_free`].
+    pub(crate) async fn open_if_free(
+        path: &Path,
+        config: RedbConfig,
+        when_locked: impl FnOnce(&std::fs::File) -> Result<(), Failure> + Send + 'static,
+    ) -> Result<Self> {
+        let (at, cache, create) = (path.to_owned(), config.cache_bytes, config.create);
+        let open = move || file::open_if_free(&at, cache, create, when_locked);
+        Self::start(open, Some(path.to_owned()), config, Arc::new(SystemClock::default())).await
+    }
+
+    pub(crate) const fn store(&self) -> &Arc<FileStore> {
+        &self.store
+    }
+
+    pub(crate) fn gate(&self) -> &Gate {
+        &self.gate
     }
 }
 
@@ -216,33 +253,18 @@ impl Backend for RedbBackend {
         let AdminRequest::Backup { path } = request else { return Err(Error::unsupported(request.needs())) };
         let (store, path) = (Arc::clone(&self.store), path.clone());
         let written = tokio::task::spawn_blocking(move || backup::write(&store, &path)).await;
-        written.map_err(|source| Error::new(ErrorKind::Internal, "the backup broke off").with_source(source))??;
+        written.map_err(backup::broke_off)??;
         Ok(AdminReply::Done)
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        let facts = self.store.facts();
-        let mut details = vec![
-            ("store", format!("{:032x}", facts.store)),
-            ("epoch", facts.epoch.to_string()),
-            ("format", FORMAT.to_string()),
-        ];
-        if let Some(path) = &facts.path {
-            details.insert(0, ("path", path.clone()));
-        }
-        details
+        self.store.facts().details()
     }
 
     /// Finishes the waiting requests and closes the file.
     async fn close(&self) -> Result<()> {
         self.gate.close();
-        if let Some(handle) = self.thread.end(&self.store) {
-            let joined = tokio::task::spawn_blocking(move || handle.join()).await;
-            if !matches!(joined, Ok(Ok(()))) {
-                return Err(Error::new(ErrorKind::Internal, "the writer thread broke off: report this"));
-            }
-        }
-        Ok(())
+        self.join_writer().await
     }
 }
 

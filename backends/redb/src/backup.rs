@@ -11,6 +11,7 @@ use redb::{Database, ReadableTable as _};
 use tempfile::NamedTempFile;
 
 use crate::error::Failure;
+use crate::file::Opened;
 use crate::format::{
     FORMAT, LEASES, LOG, META, META_COMPACTED, META_EPOCH, META_FORMAT, META_REVISION, META_STORE, millis, since_epoch,
 };
@@ -22,12 +23,60 @@ const CACHE_BYTES: usize = 16 << 20;
 
 /// Writes the store as it is now to a new file, history and leases included.
 pub(crate) fn write(store: &FileStore, to: &Path) -> Result<()> {
-    let place = |failure: Failure| failure.at(&to.display().to_string()).error();
     let target = Target::new(to)?;
-    let database = file::database(target.reopen()?, None, CACHE_BYTES).map_err(|error| place(Failure::of(error)))?;
-    fill(store, &database).map_err(place)?;
-    drop(database);
+    write_into(store, target.reopen()?).map_err(|failure| failure.at(&to.display().to_string()).error())?;
     target.finish()
+}
+
+fn write_into(store: &FileStore, file: File) -> Result<(), Failure> {
+    fill(store, &file::database(file, None, CACHE_BYTES).map_err(Failure::of)?)
+}
+
+/// Writes the store as [`write`] does, to a file without a name. Returns it for reading from its start.
+#[cfg(target_os = "linux")]
+pub(crate) fn to_scratch(store: &FileStore) -> Result<File> {
+    let mut file = scratch(0).map_err(in_scratch)?;
+    write_into(store, file.try_clone().map_err(in_scratch)?).map_err(|failure| failure.at(SCRATCH).error())?;
+    file.rewind().map_err(in_scratch)?;
+    Ok(file)
+}
+
+/// Writes the bytes of a backup to a new file.
+#[cfg(target_os = "linux")]
+pub(crate) fn receive(chunks: impl Iterator<Item = Result<kvdb_core::Bytes>>, to: &Path) -> Result<()> {
+    let mut target = Target::new(to)?;
+    for chunk in chunks {
+        io::Write::write_all(&mut target.file, &chunk?).map_err(|source| target.failed(source))?;
+    }
+    target.finish()
+}
+
+pub(crate) fn broke_off(source: tokio::task::JoinError) -> Error {
+    Error::new(ErrorKind::Internal, "the backup broke off").with_source(source)
+}
+
+const SCRATCH: &str = "a temporary copy of the store";
+
+fn in_scratch(source: io::Error) -> Error {
+    Failure::of(redb::Error::Io(source)).at(SCRATCH).error()
+}
+
+/// Returns a file without a name for this many bytes. It is in memory if the temporary directory has no room.
+#[cfg(target_os = "linux")]
+fn scratch(bytes: u64) -> io::Result<File> {
+    let has_room = |file: &File| {
+        rustix::fs::fstatvfs(file)
+            .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) / 2 > bytes + CACHE_BYTES as u64)
+    };
+    match tempfile::tempfile() {
+        Ok(file) if has_room(&file) => Ok(file),
+        _ => Ok(rustix::fs::memfd_create("kvdb-copy", rustix::fs::MemfdFlags::CLOEXEC)?.into()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn scratch(_bytes: u64) -> io::Result<File> {
+    tempfile::tempfile()
 }
 
 fn fill(store: &FileStore, database: &Database) -> Result<(), Failure> {
@@ -68,17 +117,16 @@ fn fill(store: &FileStore, database: &Database) -> Result<(), Failure> {
     transaction.commit().map_err(Failure::of)
 }
 
-/// Copies the file of a store that another process may have open. A copy that was made during a write can be damaged.
+/// Opens a private copy of a file that another process may have open. A copy that was made during a write can be damaged.
 /// Then the file is copied again. Blocks the thread.
 ///
 /// # Errors
 /// `Contention` when writes are faster than the copy; `Corrupt` when the file itself is damaged or not a store.
-pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn open_copy(from: &Path, cache_bytes: usize) -> Result<Opened> {
     const TRIES: u32 = 20;
     let modified = || from.metadata().and_then(|found| found.modified()).ok();
     let mut before = None;
     let reading = |source| Failure::of(redb::Error::Io(source)).at(&from.display().to_string()).error();
-    let target = Target::new(to)?;
     for tries in 1..=TRIES {
         let now = modified();
         let mut source = match File::open(from) {
@@ -89,10 +137,13 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
             }
             opened => opened.map_err(reading)?,
         };
-        let mut file = target.reopen()?;
-        file.set_len(0).and_then(|()| file.rewind()).map_err(|source| target.failed(source))?;
-        io::copy(&mut source, &mut file).map_err(|source| target.failed(source))?;
-        let Some(damage) = damage(file)? else { return target.finish() };
+        let mut file = scratch(source.metadata().map_err(reading)?.len()).map_err(in_scratch)?;
+        io::copy(&mut source, &mut file).map_err(in_scratch)?;
+        let Some(damage) = damage(file.try_clone().map_err(in_scratch)?)? else {
+            let database =
+                file::database(file, None, cache_bytes).map_err(|error| Failure::of(error).at(SCRATCH).error())?;
+            return Ok(Opened { database, place: None });
+        };
         // The file has not changed since the last attempt began, so the next copy would be the same.
         if before.is_some() && modified() == before {
             return Err(damage.at(&from.display().to_string()).error());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvdb_core::backend::Limits;
+use kvdb_core::backend::{Error, ErrorKind, Limits, Result};
 use kvdb_core::options::duration;
 use kvdb_mvcc::Retention;
 use serde::Deserialize;
@@ -81,5 +81,37 @@ impl RedbConfig {
 
     pub(crate) fn retention(&self) -> Retention {
         Retention::new(self.history_revisions, self.history_age, self.history_bytes)
+    }
+}
+
+/// The option `shared`. It is no field of [`RedbConfig`], because programs list all of those.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sharing {
+    Off,
+    On,
+    /// As `On`; but where that would fail, the handle has the file alone.
+    IfPossible,
+}
+
+impl Sharing {
+    pub(crate) fn read(option: Option<&str>, config: &RedbConfig) -> Result<Self> {
+        let obstacle = if config.durability == Durability::None {
+            Some("`durability=none` could lose writes that other processes have seen")
+        } else if cfg!(not(target_os = "linux")) {
+            Some("it needs Linux")
+        } else {
+            None
+        };
+        let invalid = |message: String| Err(Error::new(ErrorKind::InvalidConfig, message));
+        match (option.map(str::to_ascii_lowercase).as_deref(), obstacle) {
+            (Some("true" | "auto"), _) if config.copy => Ok(Self::Off),
+            (None | Some("false"), _) | (Some("auto"), Some(_)) => Ok(Self::Off),
+            (Some("auto"), None) => Ok(Self::IfPossible),
+            (Some("true"), None) => Ok(Self::On),
+            (Some("true"), Some(obstacle)) => {
+                invalid(format!("the file cannot be shared: {obstacle}; remove `shared=true`"))
+            }
+            (Some(_), _) => invalid("`shared` is true, false or auto".to_owned()),
+        }
     }
 }

@@ -7,6 +7,7 @@ use crate::backend::FACTORY;
 /// The conventions of this store in the registry.
 pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
     .with_path(UriPath::File)
-    .with_examples(&[("redb:app.redb", "a file; one process at a time can open it")]);
+    .with_examples(&[("redb:app.redb", "a file, which the processes of this machine share")])
+    .with_command_options(&[("shared", "auto")]);
 
 kvdb_core::inventory::submit! { CONVENTIONS }

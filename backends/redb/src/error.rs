@@ -73,12 +73,20 @@ impl Failure {
     }
 }
 
+impl From<&Error> for Failure {
+    fn from(error: &Error) -> Self {
+        let source = std::error::Error::source(error).map(|source| Arc::from(Box::from(source.to_string())));
+        Self { kind: error.kind().clone(), message: error.message().to_owned(), source }
+    }
+}
+
 fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
     use redb::Error as E;
     match error {
         E::DatabaseAlreadyOpen => (
             ErrorKind::AlreadyOpen,
-            "another handle or process has the file open: close it first, share its handle, or read a copy with `copy=true`",
+            "another handle or process has the file open: close it first, open it everywhere with `shared=true`, or read a copy with \
+             `copy=true`",
         ),
         E::Corrupted(_) | E::RepairAborted => {
             (ErrorKind::Corrupt, "the file is damaged: move it away and keep it, then restore the store from a copy")

@@ -45,7 +45,7 @@ pub(crate) fn open(path: &Path, cache_bytes: usize, create: bool) -> Result<Open
     loop {
         // This is read before the attempt, because the other handle may close the file right after it.
         let is_shared = Here::is_shared(path);
-        match open_once(path, cache_bytes, create) {
+        match open_once(path, cache_bytes, create, |_| Ok(())) {
             Err(failure) if *failure.kind() == ErrorKind::AlreadyOpen && is_shared && Instant::now() < until => {
                 Here::wait(path);
             }
@@ -54,7 +54,28 @@ pub(crate) fn open(path: &Path, cache_bytes: usize, create: bool) -> Result<Open
     }
 }
 
-fn open_once(path: &Path, cache_bytes: usize, create: bool) -> Result<Opened, Failure> {
+/// Opens the database without waiting, and calls `when_locked` as soon as this handle has the file's lock.
+#[cfg(target_os = "linux")]
+pub(crate) fn open_if_free(
+    path: &Path,
+    cache_bytes: usize,
+    create: bool,
+    when_locked: impl FnOnce(&File) -> Result<(), Failure>,
+) -> Result<Opened, Failure> {
+    // The storage library takes the same lock again.
+    open_once(path, cache_bytes, create, |file| match file.try_lock() {
+        Ok(()) => when_locked(file),
+        Err(TryLockError::WouldBlock) => Err(Failure::of(redb::Error::DatabaseAlreadyOpen)),
+        Err(TryLockError::Error(_)) => Err(Failure::of(redb::Error::Unsupported)),
+    })
+}
+
+fn open_once(
+    path: &Path,
+    cache_bytes: usize,
+    create: bool,
+    prepare: impl FnOnce(&File) -> Result<(), Failure>,
+) -> Result<Opened, Failure> {
     let name = |failure: Failure| failure.at(&path.display().to_string());
     if let Some(found) = path.metadata().ok().filter(|found| !found.is_file()) {
         let what = if found.is_dir() { "it is a directory: name a file" } else { "it is no regular file: name a file" };
@@ -64,7 +85,7 @@ fn open_once(path: &Path, cache_bytes: usize, create: bool) -> Result<Opened, Fa
         io::ErrorKind::NotFound if !create => name(absent("there is no such file")),
         _ => name(Failure::of(redb::Error::Io(source))),
     })?;
-    refuse_foreign(&file, create).map_err(name)?;
+    refuse_foreign(&file, create).and_then(|()| prepare(&file)).map_err(name)?;
     if file.metadata().is_ok_and(|found| found.len() == 0) {
         sync_name(path);
     }

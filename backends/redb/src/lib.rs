@@ -1,4 +1,4 @@
-//! The embedded file store of kvdb, on redb: one file, one process, every acknowledged write on disk.
+//! The embedded file store of kvdb, on redb: one file, every acknowledged write on disk.
 
 mod backend;
 mod backup;
@@ -15,6 +15,8 @@ mod request;
 mod restore;
 mod rollback;
 mod row_cache;
+#[cfg(target_os = "linux")]
+mod shared;
 mod store;
 mod writer;
 

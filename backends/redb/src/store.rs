@@ -7,10 +7,11 @@ use std::time::Duration;
 use kvdb_core::backend::{Batch, Bytes, Error, ErrorKind, Gate, Limits, NativeReply, NativeTxn, Outcome, Result};
 use kvdb_mvcc::{Clock, Index, Meta, Store, Watchers};
 use redb::ReadOnlyTable;
+use tokio::sync::watch;
 
 use crate::config::RedbConfig;
 use crate::error::Failure;
-use crate::format::{Stored, value_of};
+use crate::format::{FORMAT, Stored, value_of};
 use crate::request::{Lost, Queue, Reply, Request};
 use crate::row_cache::RowCache;
 
@@ -31,6 +32,7 @@ pub(crate) struct FileStore {
     limits: Limits,
     list_life: Duration,
     facts: Facts,
+    ended: watch::Sender<bool>,
 }
 
 /// The index and the view of the log that belongs to it.
@@ -52,6 +54,17 @@ pub(crate) struct Facts {
     pub(crate) path: Option<String>,
     pub(crate) store: u128,
     pub(crate) epoch: u128,
+}
+
+impl Facts {
+    pub(crate) fn details(&self) -> Vec<(&'static str, String)> {
+        let always = [
+            ("store", format!("{:032x}", self.store)),
+            ("epoch", self.epoch.to_string()),
+            ("format", FORMAT.to_string()),
+        ];
+        self.path.clone().map(|path| ("path", path)).into_iter().chain(always).collect()
+    }
 }
 
 impl fmt::Debug for FileStore {
@@ -82,6 +95,7 @@ impl FileStore {
             limits: config.limits(),
             list_life: config.list_life,
             facts,
+            ended: watch::Sender::new(false),
         }
     }
 
@@ -145,6 +159,13 @@ impl FileStore {
         drop(old);
         self.queue.close();
         self.watchers.wake_all();
+        self.ended.send_replace(true);
+    }
+
+    /// Waits until the store is closed or has failed.
+    #[cfg(target_os = "linux")]
+    pub(crate) async fn ended(&self) {
+        drop(self.ended.subscribe().wait_for(|ended| *ended).await);
     }
 }
 

@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use futures_util::stream;
 use kvdb_core::backend::{Change, Changes, Entry, Error, ErrorKind, Feed, Gate, Result, Revision, WatchSpec};
 
@@ -30,6 +32,24 @@ const QUIET: u64 = 1000;
 /// # Errors
 /// `Compacted` and `FutureRevision` when `after` is not in the history, `Closed`, and errors of the store.
 pub fn watch<S: Store>(store: &Arc<S>, gate: &Gate, spec: &WatchSpec) -> Result<Feed> {
+    start(store, gate, spec, None)
+}
+
+/// Registers a watch as [`watch`] does. While only other keys change, it sends `Progress` at this interval: for a reader that may
+/// have to resume.
+///
+/// # Errors
+/// The errors of [`watch`].
+pub fn watch_with_progress<S: Store>(
+    store: &Arc<S>,
+    gate: &Gate,
+    spec: &WatchSpec,
+    interval: Duration,
+) -> Result<Feed> {
+    start(store, gate, spec, Some(interval))
+}
+
+fn start<S: Store>(store: &Arc<S>, gate: &Gate, spec: &WatchSpec, progress: Option<Duration>) -> Result<Feed> {
     gate.check()?;
     let closed = gate.subscribe();
     let (revision, subscriber) = store.read(|index, _| {
@@ -44,6 +64,7 @@ pub fn watch<S: Store>(store: &Arc<S>, gate: &Gate, spec: &WatchSpec) -> Result<
         subscriber,
         closed,
         previous: spec.previous,
+        progress,
         position: spec.after.unwrap_or(revision),
         behind: spec.after.is_some(),
         backlog: spec.after.is_some().then_some(revision),
@@ -65,6 +86,7 @@ struct Cursor<S> {
     subscriber: Subscriber,
     closed: tokio::sync::watch::Receiver<bool>,
     previous: bool,
+    progress: Option<Duration>,
     /// All changes at or below this revision were read.
     position: Revision,
     /// Whether the history may have unread changes that did not mark the subscriber: those from before it subscribed,
@@ -79,6 +101,7 @@ struct Cursor<S> {
 impl<S: Store> Cursor<S> {
     /// The next item of the feed. Dropping the future loses nothing: changes are in `ready` before any wait.
     async fn next(&mut self) -> Result<Changes> {
+        let (sent, mut is_due) = (self.position, false);
         loop {
             if *self.closed.borrow() {
                 return Err(Gate::closed_error());
@@ -92,8 +115,13 @@ impl<S: Store> Cursor<S> {
             }
             if self.behind {
                 tokio::task::yield_now().await;
+            } else if is_due && self.position > sent {
+                return Ok(Changes::Progress(self.position));
             } else {
+                // Boxed, so that a watch without it needs no memory for a timer.
+                let timer = OptionFuture::from(self.progress.map(|interval| Box::pin(tokio::time::sleep(interval))));
                 tokio::select! {
+                    Some(()) = timer => is_due = true,
                     () = poll_fn(|context| self.subscriber.poll_marked(context)) => {}
                     _ = self.closed.wait_for(|closed| *closed) => {}
                 }

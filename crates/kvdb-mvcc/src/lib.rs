@@ -26,7 +26,7 @@ mod watchers;
 
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use compaction::{Pin, Pins, Retention};
-pub use feed::watch;
+pub use feed::{watch, watch_with_progress};
 pub use index::{Found, Index};
 pub use leases::{LeaseNumber, Leases};
 pub use list::list;

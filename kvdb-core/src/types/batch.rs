@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Consistency, Key, KeyRange, LeaseId, Revision};
 
 /// How to read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Read {
     /// Reads at this past revision (REVISION_READS). `None`: now.
@@ -17,7 +17,7 @@ pub struct Read {
 }
 
 /// How to list.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Scan {
     /// The revision, and how fresh the result must be.
@@ -55,7 +55,7 @@ impl Default for Scan {
 }
 
 /// A stored key with its value and revisions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Entry {
     /// The absolute key.
     pub key: Key,
@@ -74,7 +74,7 @@ pub struct Entry {
 }
 
 /// The result of a read of one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Fetched {
     /// The entry, if the key is present.
     pub entry: Option<Entry>,
@@ -83,7 +83,7 @@ pub struct Fetched {
 }
 
 /// One page of a listing, in key order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Page {
     /// The entries. Empty if only names or the count were requested.
     pub entries: Vec<Entry>,
@@ -96,7 +96,7 @@ pub struct Page {
 }
 
 /// A condition of a batch.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Guard {
     /// The key does not exist.
     Absent(Key),
@@ -117,7 +117,7 @@ impl Guard {
 }
 
 /// A write of a batch. A batch writes each key at most once, ranges included.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Op {
     /// Writes a key, and attaches it to `lease` or to none.
     Put {
@@ -145,7 +145,7 @@ pub enum Op {
 }
 
 /// Conditions and writes that are committed together or not at all. Without writes it only checks the conditions.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Batch {
     /// The conditions. All must hold.
     pub guards: Vec<Guard>,
@@ -154,7 +154,7 @@ pub struct Batch {
 }
 
 /// The result of a commit.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Outcome {
     /// All conditions held.
     Committed {
@@ -168,7 +168,7 @@ pub enum Outcome {
 }
 
 /// The result of one write.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum OpResult {
     /// Result of a put.
     Put {

@@ -10,7 +10,7 @@ use crate::key_text;
 ///
 /// The engine checks the rules for keys ([contract 1.2](crate::contract#1.2), [1.6](crate::contract#1.6)). A
 /// backend only compares, stores and returns bytes. A clone shares the bytes.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Key(Bytes);
 
 impl Key {
@@ -89,7 +89,7 @@ impl fmt::Debug for Key {
 }
 
 /// A range of complete keys, in the order of their bytes.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct KeyRange {
     /// The first key, or the bound before it.
     pub start: Bound<Key>,

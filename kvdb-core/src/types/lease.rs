@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The id of a lease: a 64-bit number, on Consul a text.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum LeaseId {
     /// A number (memory, redb, etcd, ZooKeeper).
@@ -93,7 +93,7 @@ impl Deref for Lease {
 }
 
 /// The state of a lease ([contract 6.10](crate::contract#6.10)).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct LeaseInfo {
     /// The granted time to live.

@@ -6,7 +6,7 @@ use super::{Comparison, Entry, Guard, Key, KeyRange, LeaseId, Op, OpResult, Page
 
 /// A transaction that the store evaluates itself, in one step. Branches may contain transactions. Operations run in order
 /// and see earlier writes. One run writes each key at most once.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NativeTxn {
     /// The conditions.
     pub compares: Vec<NativeCompare>,
@@ -18,7 +18,7 @@ pub struct NativeTxn {
 
 /// A condition on every key of a range. An empty range compares like a key with revision and version 0 and without a
 /// lease; a condition on its value does not hold.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NativeCompare {
     /// The keys.
     pub range: KeyRange,
@@ -71,7 +71,7 @@ impl From<&Guard> for NativeCompare {
 }
 
 /// The data that a condition compares, and the value to compare it with.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum NativeSubject {
     /// The value.
     Value(Bytes),
@@ -86,7 +86,7 @@ pub enum NativeSubject {
 }
 
 /// One operation of a branch.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum NativeOp {
     /// Writes as a batch does.
     Write(Op),
@@ -119,7 +119,7 @@ pub enum NativeOp {
 }
 
 /// What a [`NativeOp::PutKeeping`] does to the key's lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum LeaseChange {
     /// Attaches the key to this lease, or to none.
     Set(Option<LeaseId>),
@@ -128,7 +128,7 @@ pub enum LeaseChange {
 }
 
 /// The result of a native transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NativeReply {
     /// `true` if the branch `then` ran.
     pub succeeded: bool,
@@ -139,7 +139,7 @@ pub struct NativeReply {
 }
 
 /// The result of one operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum NativeResult {
     /// Result of a write.
     Written(OpResult),

@@ -9,7 +9,7 @@ use super::{Fence, Key, KvPair, LeaseId, Revision, Target};
 use crate::{Error, ErrorKind, Operation, Result};
 
 /// How two things are compared. Values are compared by their bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Comparison {
     /// `=`

@@ -8,7 +8,7 @@ use super::{Entry, Key, KeyRange, KvPair, Revision};
 use crate::Result;
 
 /// The watch that a backend is to start.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct WatchSpec {
     /// The keys.
@@ -43,7 +43,7 @@ impl fmt::Debug for Feed {
 }
 
 /// One item of a feed. Revisions rise from item to item; only `Progress` may repeat one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Changes {
     /// All changes of one revision. Stores without ORDERED_UPDATES combine several revisions into one batch.
     Batch {
@@ -65,7 +65,7 @@ pub enum Changes {
 }
 
 /// One change of a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Change {
     /// The key was written.
     Put {

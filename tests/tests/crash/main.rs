@@ -13,6 +13,7 @@ mod history;
 mod kill;
 mod model;
 mod note;
+mod owners;
 mod power;
 mod transfers;
 mod work;
@@ -23,7 +24,7 @@ use kvdb_tests::seed;
 use libtest_mimic::{Arguments, Failed, Trial};
 
 fn main() -> ExitCode {
-    if let Some(child) = kill::child().or_else(transfers::child).or_else(full::child) {
+    if let Some(child) = kill::child().or_else(transfers::child).or_else(full::child).or_else(owners::child) {
         return child;
     }
     let seed = seed();
@@ -39,6 +40,10 @@ fn main() -> ExitCode {
     let tests = vec![
         test("F1 kill -9 loses no acknowledged write and leaves no partial one [redb]", kill::rounds),
         test("F1 kill -9 leaves no partial transaction, and transactions stay serializable [redb]", transfers::rounds),
+        test(
+            "F1 kill -9 of the owner of a shared file loses no write and admits no second holder [redb]",
+            owners::rounds,
+        ),
         test("F2 power loss at 512 B sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 512)),
         test("F2 power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 4096)),
         test("F2 power loss at any sync of the journal leaves a file that opens [redb]", power::at_every_sync),

@@ -1,0 +1,313 @@
+//! The handle of a shared file: it sends each call to the file or to its owner.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use kvdb_core::backend::{
+    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Capabilities, Error, ErrorKind, Feed, Fetched, Gate,
+    Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Retry,
+    Revision, Scan, WatchSpec, async_trait, check_batch, check_txn,
+};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::link::{Link, Replies};
+use super::role::{Role, Seeker, State};
+use super::wire::{self, Call, Reply};
+use crate::backend::CAPABILITIES;
+use crate::config::Sharing;
+use crate::store::Facts;
+use crate::{RedbBackend, RedbConfig, backup};
+
+/// One of several handles of a file, in any process.
+pub(crate) struct SharedBackend {
+    state: Arc<State>,
+    path: String,
+    limits: Limits,
+    task: Mutex<Option<JoinHandle<Result<()>>>>,
+}
+
+/// Where a call goes.
+enum Route {
+    File(Arc<RedbBackend>),
+    Owner(Arc<Link>),
+}
+
+impl SharedBackend {
+    /// Opens the file or connects to its owner. Another process gets `timeout` to reply.
+    pub(crate) async fn open(path: &Path, config: RedbConfig, sharing: Sharing, timeout: Duration) -> Result<Self> {
+        let (role, mut roles) = watch::channel(Role::Idle);
+        let state = State {
+            role,
+            wanted: Notify::new(),
+            owned: OnceLock::new(),
+            first: OnceLock::new(),
+            gate: Gate::default(),
+        };
+        let (state, limits) = (Arc::new(state), config.limits());
+        let seeker = Seeker { state: Arc::clone(&state), path: path.to_owned(), config, sharing, file: None };
+        let task = Mutex::new(Some(tokio::spawn(seeker.run())));
+        let backend = Self { state, path: path.display().to_string(), limits, task };
+        // As in a call, the last tenth is left, so that this error comes before one that does not name the process.
+        let deadline = Instant::now() + timeout - timeout / 10;
+        loop {
+            let role = roles.borrow_and_update().clone();
+            match role {
+                Role::Ended(failure) => return Err(failure.error()),
+                _ if backend.state.first.get().is_some() => return Ok(backend),
+                Role::Owner | Role::Peer(_) => return Ok(backend),
+                Role::Seeking(failure) => {
+                    drop(tokio::time::timeout_at(deadline, roles.changed()).await.map_err(|_| failure.error())?)
+                }
+                // Reading a large file takes as long as it takes.
+                Role::Idle | Role::Loading => drop(roles.changed().await),
+            }
+        }
+    }
+}
+
+impl State {
+    /// Returns where a call goes. Waits while the file has no owner; an error means that nothing was sent.
+    async fn route(&self) -> Result<Route> {
+        self.gate.check()?;
+        if let Some(backend) = self.owned.get() {
+            return Ok(Route::File(Arc::clone(backend)));
+        }
+        let mut roles = self.role.subscribe();
+        loop {
+            let role = roles.borrow_and_update().clone();
+            let late = match (role, self.owned.get()) {
+                (_, Some(backend)) => return Ok(Route::File(Arc::clone(backend))),
+                (Role::Peer(link), _) => return Ok(Route::Owner(link)),
+                (Role::Ended(failure), _) => return Err(failure.error()),
+                (Role::Seeking(failure), _) => failure.error(),
+                (Role::Idle, _) => {
+                    self.wanted.notify_one();
+                    wire::handed_over()
+                }
+                (Role::Loading | Role::Owner, _) => wire::handed_over(),
+            };
+            match Gate::queue_deadline() {
+                Some(deadline) => {
+                    drop(
+                        tokio::time::timeout_at(deadline, roles.changed())
+                            .await
+                            .map_err(|_| late.with_retry(Retry::Safe))?,
+                    );
+                }
+                None => drop(roles.changed().await),
+            }
+        }
+    }
+
+    /// Starts a list at the present owner.
+    async fn pages(&self, range: &KeyRange, scan: &Scan) -> Result<BoxStream<'static, Result<Page>>> {
+        let replies = match self.route().await? {
+            Route::File(backend) => return Ok(backend.list(range, scan)),
+            Route::Owner(link) => link.start(Call::List(range.clone(), scan.clone()))?,
+        };
+        let next = |mut replies: Replies| async move {
+            match replies.in_time().await? {
+                Reply::Page(page) => Ok(Some((page, replies))),
+                Reply::Done => Ok(None),
+                _ => Err(mismatched()),
+            }
+        };
+        Ok(stream::try_unfold(replies, next).boxed())
+    }
+}
+
+/// A list that goes on at the next owner, at the same revision.
+struct Listing {
+    state: Arc<State>,
+    /// The keys that are still to come, and how to list them.
+    range: KeyRange,
+    scan: Scan,
+    pages: Option<BoxStream<'static, Result<Page>>>,
+    /// The count of the first page, once that was returned.
+    first: Option<Option<u64>>,
+}
+
+impl Listing {
+    async fn next(mut self) -> Result<Option<(Page, Self)>> {
+        loop {
+            self.state.gate.check()?;
+            let pages = match &mut self.pages {
+                Some(pages) => pages,
+                None => self.pages.insert(self.state.pages(&self.range, &self.scan).await?),
+            };
+            let mut page = match pages.try_next().await {
+                Ok(Some(page)) => page,
+                Ok(None) => return Ok(None),
+                // The engine repeats a list whose first page fails.
+                Err(error)
+                    if self.first.is_none() || error != ErrorKind::Unavailable || error.retry() != Retry::Safe =>
+                {
+                    return Err(error);
+                }
+                Err(_) if self.scan.count_only => return Ok(None),
+                Err(_) => {
+                    self.pages = None;
+                    continue;
+                }
+            };
+            page.count = *self.first.get_or_insert(page.count);
+            (self.scan.read.at, self.scan.total) = (Some(page.revision), false);
+            self.scan.limit = self.scan.limit.map(|limit| limit.saturating_sub(page.entries.len() + page.names.len()));
+            if let Some(last) = page.names.last().or(page.entries.last().map(|entry| &entry.key)) {
+                self.range = self.range.beyond(last.clone(), self.scan.reverse);
+            }
+            return Ok(Some((page, self)));
+        }
+    }
+}
+
+fn mismatched() -> Error {
+    Error::new(ErrorKind::Internal, "the process that serves the file sent the reply to another call: report this")
+}
+
+/// Makes a call with one reply: on the file, or as a message whose reply fits the pattern.
+macro_rules! call {
+    ($self:ident.$method:ident($($argument:expr),*), $call:expr, $reply:pat => $result:expr) => {
+        match $self.state.route().await? {
+            Route::File(backend) => Backend::$method(&*backend, $($argument),*).await,
+            Route::Owner(link) => match link.start($call)?.in_time().await? {
+                $reply => Ok($result),
+                _ => Err(mismatched()),
+            },
+        }
+    };
+}
+
+#[async_trait]
+impl Backend for SharedBackend {
+    fn capabilities(&self) -> Capabilities {
+        CAPABILITIES | Capabilities::SHARED
+    }
+
+    fn limits(&self) -> Limits {
+        self.limits.clone()
+    }
+
+    async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
+        call!(self.get(key, read), Call::Get(key.clone(), *read), Reply::Fetched(fetched) => fetched)
+    }
+
+    fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
+        if let (Some(backend), Ok(())) = (self.state.owned.get(), self.state.gate.check()) {
+            return backend.list(range, scan);
+        }
+        let listing = Listing {
+            state: Arc::clone(&self.state),
+            range: range.clone(),
+            scan: scan.clone(),
+            pages: None,
+            first: None,
+        };
+        stream::try_unfold(listing, Listing::next).boxed()
+    }
+
+    async fn commit(&self, batch: &Batch) -> Result<Outcome> {
+        let message = || check_batch(batch, &self.limits).map(|()| Call::Commit(batch.clone()));
+        call!(self.commit(batch), message()?, Reply::Outcome(outcome) => outcome)
+    }
+
+    async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
+        let mut replies = match self.state.route().await? {
+            Route::File(backend) => return backend.watch(spec).await,
+            Route::Owner(link) => link.start(Call::Watch(spec.clone()))?,
+        };
+        let Reply::Watching(revision) = replies.in_time().await? else { return Err(mismatched()) };
+        let next = |(mut replies, state): (Replies, Arc<State>)| async move {
+            state.gate.check()?;
+            let Reply::Changes(changes) = replies.next().await? else { return Err(mismatched()) };
+            Ok(Some((changes, (replies, state))))
+        };
+        Ok(Feed { revision, changes: stream::try_unfold((replies, Arc::clone(&self.state)), next).boxed() })
+    }
+
+    async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        call!(self.grant(ttl), Call::Grant(ttl), Reply::Lease(lease, ttl) => (lease, ttl))
+    }
+
+    async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
+        call!(self.keep_alive(lease), Call::KeepAlive(lease.clone()), Reply::Ttl(ttl) => ttl)
+    }
+
+    async fn revoke(&self, lease: &LeaseId) -> Result<()> {
+        call!(self.revoke(lease), Call::Revoke(lease.clone()), Reply::Done => ())
+    }
+
+    async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
+        call!(self.lease_info(lease), Call::LeaseInfo(lease.clone()), Reply::LeaseInfo(info) => info)
+    }
+
+    async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
+        let message = || check_txn(txn, &self.limits).map(|()| Call::Txn(txn.clone()));
+        call!(self.native_txn(txn), message()?, Reply::Txn(reply) => reply)
+    }
+
+    async fn compact(&self, before: Revision) -> Result<()> {
+        call!(self.compact(before), Call::Compact(before), Reply::Done => ())
+    }
+
+    /// A peer has no pins: one would not survive a take-over. Its snapshots are copies.
+    fn pin(&self) -> Option<Pin> {
+        self.state.owned.get()?.pin()
+    }
+
+    fn at_once(&self) -> Option<&dyn AtOnce> {
+        self.state.owned.get()?.at_once()
+    }
+
+    async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
+        let AdminRequest::Backup { path } = request else { return Err(Error::unsupported(request.needs())) };
+        let mut replies = match self.state.route().await? {
+            Route::File(backend) => return backend.admin(request).await,
+            Route::Owner(link) => link.start(Call::Backup)?,
+        };
+        let (path, runtime): (PathBuf, _) = (path.clone(), tokio::runtime::Handle::current());
+        let chunks = std::iter::from_fn(move || match runtime.block_on(replies.next()) {
+            Ok(Reply::Chunk(chunk)) => Some(Ok(chunk)),
+            Ok(Reply::Done) => None,
+            other => Some(other.and(Err(mismatched()))),
+        });
+        tokio::task::spawn_blocking(move || backup::receive(chunks, &path)).await.map_err(backup::broke_off)??;
+        Ok(AdminReply::Done)
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        match (self.state.owned.get(), self.state.first.get()) {
+            (Some(backend), _) => backend.details(),
+            (None, Some(&(store, epoch))) => Facts { path: Some(self.path.clone()), store, epoch }.details(),
+            (None, None) => Vec::new(),
+        }
+    }
+
+    /// An owner finishes the calls of its peers, and closes the file.
+    async fn close(&self) -> Result<()> {
+        self.state.gate.close();
+        let task = self.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match task {
+            Some(task) => task.await.unwrap_or(Ok(())),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Drop for SharedBackend {
+    fn drop(&mut self) {
+        self.state.gate.close();
+    }
+}
+
+impl fmt::Debug for SharedBackend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_owner = self.state.owned.get().is_some();
+        f.debug_struct("SharedBackend").field("path", &self.path).field("is_owner", &is_owner).finish_non_exhaustive()
+    }
+}

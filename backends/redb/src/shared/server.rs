@@ -1,0 +1,252 @@
+//! The owner's end: a thread that carries out the calls of peers.
+//!
+//! It has a runtime of its own, so that an app that blocks its runtime does not stop other processes. Each peer has its own task and
+//! queue of replies, so a peer that does not read delays only itself.
+
+use std::collections::HashMap;
+use std::fs::Metadata;
+use std::io::{self, Read as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use kvdb_core::backend::{Backend as _, BoxStream, Bytes, Error, ErrorKind, Gate, Result, check_batch, check_txn};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::socket::{self, Socket};
+use super::wire::{self, Call, Frames, Reply, Request, Response, VERSION, WINDOW, Welcome};
+use crate::error::Failure;
+use crate::{RedbBackend, RedbConfig, backup};
+
+/// How long a peer may take for its proof, and how long an owner that closes waits for peers to read their last replies.
+const ADMISSION: Duration = Duration::from_secs(10);
+const LINGER: Duration = Duration::from_secs(2);
+
+/// The most calls of one peer that are carried out at once, and the most replies that wait for it.
+const CALLS: usize = 1_024;
+const REPLIES: usize = 16;
+
+/// How often a watch without changes reports its revision. After a take-over it resumes there, so that revision must still be in
+/// the history.
+const PROGRESS: Duration = Duration::from_millis(200);
+
+/// Serves peers until `closed` or until the store fails, then closes the file. The receiver gets the result of that.
+pub(super) fn start(
+    backend: Arc<RedbBackend>,
+    socket: Socket,
+    closed: watch::Receiver<bool>,
+) -> io::Result<oneshot::Receiver<Result<()>>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (file, listener) = (socket.file.metadata()?, socket.listener.try_clone()?);
+    let (done, result) = oneshot::channel();
+    let listener = {
+        let _context = runtime.enter();
+        UnixListener::from_std(listener)
+    };
+    // A runtime must not be dropped in async code, which an error would do.
+    let runtime = Background(Some(runtime));
+    let listener = listener?;
+    let serve = move || {
+        let served = runtime.0.as_ref().map(|runtime| runtime.block_on(serve(backend, socket, listener, file, closed)));
+        drop(done.send(served.unwrap_or(Ok(()))));
+    };
+    std::thread::Builder::new().name("kvdb-redb-peers".to_owned()).spawn(serve)?;
+    Ok(result)
+}
+
+/// A runtime that can be dropped anywhere.
+struct Background(Option<tokio::runtime::Runtime>);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+async fn serve(
+    backend: Arc<RedbBackend>,
+    socket: Socket,
+    listener: UnixListener,
+    file: Metadata,
+    mut closed: watch::Receiver<bool>,
+) -> Result<()> {
+    let mut peers = JoinSet::new();
+    let closing = async {
+        tokio::select! {
+            () = async { drop(closed.wait_for(|closed| *closed).await) } => backend.close().await,
+            // The owner's own calls go on to return the reason.
+            () = backend.store().ended() => backend.join_writer().await,
+        }
+    };
+    let mut closing = std::pin::pin!(closing);
+    let result = loop {
+        tokio::select! {
+            result = &mut closing => break result,
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => drop(peers.spawn(serve_peer(Arc::clone(&backend), stream, file.clone()))),
+                // No descriptor is left. Peers wait in the backlog.
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            },
+            Some(_) = peers.join_next() => {}
+        }
+    };
+    drop((listener, socket));
+    let _ = timeout(LINGER, async { while peers.join_next().await.is_some() {} }).await;
+    result
+}
+
+async fn serve_peer(backend: Arc<RedbBackend>, stream: UnixStream, file: Metadata) -> io::Result<()> {
+    let store = Arc::clone(backend.store());
+    tokio::select! {
+        biased;
+        () = store.ended() => return Ok(()),
+        admitted = timeout(ADMISSION, socket::admit(&stream, &file)) => admitted??,
+    }
+    let (read, write) = stream.into_split();
+    let (replies, mut queue) = mpsc::channel(REPLIES);
+    let mut peer = Peer { backend, replies, calls: JoinSet::new(), streams: JoinSet::new(), windows: HashMap::new() };
+    let calls = async move {
+        let welcome = Welcome { version: VERSION, store: store.facts().store, epoch: store.facts().epoch };
+        let _ = peer.replies.send(wire::encode(&welcome)).await;
+        tokio::select! {
+            biased;
+            () = store.ended() => {}
+            // The peer has gone, or has sent something that is no request.
+            _ = peer.read(wire::frames(read)) => {}
+        }
+        peer.streams.shutdown().await;
+        let mut are_all_answered = true;
+        while let Some(call) = peer.calls.join_next().await {
+            are_all_answered &= call.is_ok();
+        }
+        if are_all_answered {
+            let _ = peer.replies.send(wire::encode(&Response::Goodbye)).await;
+        }
+    };
+    let written = async move { wire::write(write, |context| queue.poll_recv(context)).await };
+    tokio::join!(calls, written).1
+}
+
+/// The calls of one peer that are under way.
+struct Peer {
+    backend: Arc<RedbBackend>,
+    replies: mpsc::Sender<Bytes>,
+    calls: JoinSet<()>,
+    /// Each returns its number.
+    streams: JoinSet<u64>,
+    windows: HashMap<u64, (Arc<Semaphore>, tokio::task::AbortHandle)>,
+}
+
+impl Peer {
+    /// Starts calls in the order of their requests. If this is cancelled, a call either is in `calls` or has written nothing.
+    async fn read(&mut self, mut frames: Frames) -> io::Result<()> {
+        while let Some(frame) = frames.try_next().await? {
+            while self.calls.try_join_next().transpose()?.is_some() {}
+            while let Some(ended) = self.streams.try_join_next() {
+                ended.iter().for_each(|id| drop(self.windows.remove(id)));
+            }
+            match wire::decode(&frame)? {
+                Request::Call(id, call) if call.is_stream() => self.start_stream(id, call),
+                // A read does not wait, so it needs no task. Its value is loaded only when there is room for it.
+                Request::Call(id, call @ Call::Get(..)) => {
+                    let room = self.replies.reserve().await.map_err(io::Error::other)?;
+                    room.send(encode(id, single(&self.backend, call).await));
+                }
+                Request::Call(id, call) => {
+                    if self.calls.len() >= CALLS {
+                        self.calls.join_next().await.transpose()?;
+                    }
+                    let (backend, replies) = (Arc::clone(&self.backend), self.replies.clone());
+                    self.calls.spawn(async move { drop(replies.send(encode(id, single(&backend, call).await)).await) });
+                }
+                Request::More(id, bytes) => {
+                    self.windows.get(&id).iter().for_each(|(window, _)| window.add_permits(bytes.min(WINDOW)))
+                }
+                Request::Cancel(id) => self.windows.remove(&id).iter().for_each(|(_, task)| task.abort()),
+            }
+        }
+        Ok(())
+    }
+
+    fn start_stream(&mut self, id: u64, call: Call) {
+        let window = Arc::new(Semaphore::new(WINDOW));
+        let (backend, replies, left) = (Arc::clone(&self.backend), self.replies.clone(), Arc::clone(&window));
+        let task = self.streams.spawn(async move {
+            let mut items = several(backend, call).await.unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
+            loop {
+                let item = items.next().await.unwrap_or(Ok(Reply::Done));
+                let is_last = matches!(item, Ok(Reply::Done) | Err(_));
+                let frame = encode(id, item);
+                let cost = u32::try_from(wire::cost(&frame)).unwrap_or(u32::MAX);
+                let has_room = left.acquire_many(cost).await.map(tokio::sync::SemaphorePermit::forget).is_ok();
+                if !has_room || replies.send(frame).await.is_err() || is_last {
+                    return id;
+                }
+            }
+        });
+        self.windows.insert(id, (window, task));
+    }
+}
+
+fn encode(id: u64, result: Result<Reply>) -> Bytes {
+    wire::encode(&Response::Reply(id, result.unwrap_or_else(Reply::from)))
+}
+
+fn wrong_call() -> Error {
+    Error::new(ErrorKind::Internal, "the call has another number of replies: report this")
+}
+
+/// Carries out a call with one reply.
+async fn single(backend: &RedbBackend, call: Call) -> Result<Reply> {
+    // The peer has applied its own limit for values.
+    let limits = || RedbConfig { max_value_bytes: usize::MAX, ..RedbConfig::default() }.limits();
+    Ok(match call {
+        Call::Get(key, read) => Reply::Fetched(backend.get(&key, &read).await?),
+        Call::Commit(batch) => {
+            check_batch(&batch, &limits())?;
+            Reply::Outcome(backend.store().commit(&batch).await?)
+        }
+        Call::Txn(txn) => {
+            check_txn(&txn, &limits())?;
+            Reply::Txn(backend.store().txn(&txn).await?)
+        }
+        Call::Grant(ttl) => backend.grant(ttl).await.map(|(lease, ttl)| Reply::Lease(lease, ttl))?,
+        Call::KeepAlive(lease) => Reply::Ttl(backend.keep_alive(&lease).await?),
+        Call::Revoke(lease) => backend.revoke(&lease).await.map(|()| Reply::Done)?,
+        Call::LeaseInfo(lease) => Reply::LeaseInfo(backend.lease_info(&lease).await?),
+        Call::Compact(before) => backend.compact(before).await.map(|()| Reply::Done)?,
+        Call::List(..) | Call::Watch(_) | Call::Backup => return Err(wrong_call()),
+    })
+}
+
+/// Starts a call with several replies.
+async fn several(backend: Arc<RedbBackend>, call: Call) -> Result<BoxStream<'static, Result<Reply>>> {
+    match call {
+        Call::List(range, scan) => Ok(backend.list(&range, &scan).map_ok(Reply::Page).boxed()),
+        Call::Watch(spec) => {
+            let gate: &Gate = backend.gate();
+            let feed = kvdb_mvcc::watch_with_progress(backend.store(), gate, &spec, PROGRESS)?;
+            Ok(stream::iter([Ok(Reply::Watching(feed.revision))]).chain(feed.changes.map_ok(Reply::Changes)).boxed())
+        }
+        // The peer writes the new file, with its own rights.
+        Call::Backup => {
+            let written = tokio::task::spawn_blocking(move || backup::to_scratch(backend.store())).await;
+            let file = written.map_err(backup::broke_off)??;
+            let chunks = std::iter::from_fn(move || {
+                let mut chunk = Vec::new();
+                match (&file).take(1 << 20).read_to_end(&mut chunk) {
+                    Ok(0) => None,
+                    Ok(_) => Some(Ok(Reply::Chunk(chunk.into()))),
+                    Err(error) => Some(Err(Failure::of(redb::Error::Io(error)).error())),
+                }
+            });
+            Ok(stream::iter(chunks).boxed())
+        }
+        _ => Err(wrong_call()),
+    }
+}

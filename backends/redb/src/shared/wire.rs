@@ -1,0 +1,257 @@
+//! The messages between a peer and the owner: frames with their length in front, encoded by postcard.
+//!
+//! The owner's first frame is a [`Welcome`]. Then the peer sends [`Request`]s, and the owner [`Response`]s.
+
+use std::io;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use kvdb_core::backend::{
+    Batch, Bytes, Changes, Error, ErrorKind, Fetched, Key, KeyRange, LeaseId, LeaseInfo, NativeReply, NativeTxn,
+    Outcome, Page, Read, Retry, Revision, Scan, WatchSpec,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
+
+/// The version of the protocol. It rises with every change of a message, also of a type of `kvdb_core` in one.
+pub(super) const VERSION: u32 = 1;
+
+/// How many bytes of a list, watch or backup the owner sends ahead of its reader.
+pub(super) const WINDOW: usize = 64 << 10;
+
+/// Returns the part of the window that a frame takes. A reader returns it when half the window is used, so any frame fits.
+pub(super) fn cost(frame: &[u8]) -> usize {
+    frame.len().min(WINDOW / 2)
+}
+
+/// The version comes first in every version.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Welcome {
+    pub(super) version: u32,
+    pub(super) store: u128,
+    pub(super) epoch: u128,
+}
+
+/// Each one has the number that the peer gave to its call.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Request {
+    Call(u64, Call),
+    /// Returns this many bytes of the window.
+    More(u64, usize),
+    Cancel(u64),
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Call {
+    Get(Key, Read),
+    Commit(Batch),
+    Txn(NativeTxn),
+    Grant(Duration),
+    KeepAlive(LeaseId),
+    Revoke(LeaseId),
+    LeaseInfo(LeaseId),
+    Compact(Revision),
+    List(KeyRange, Scan),
+    Watch(WatchSpec),
+    Backup,
+}
+
+impl Call {
+    /// Whether it has several replies, of which `Done` or `Failed` is the last.
+    pub(super) const fn is_stream(&self) -> bool {
+        matches!(self, Self::List(..) | Self::Watch(_) | Self::Backup)
+    }
+
+    /// The retry class of the call if its reply is lost.
+    pub(super) const fn if_lost(&self) -> Retry {
+        match self {
+            Self::Commit(_) | Self::Txn(_) | Self::Revoke(_) => Retry::Ambiguous,
+            // A lease that was granted twice expires without keys.
+            _ => Retry::Safe,
+        }
+    }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Response {
+    Reply(u64, Reply),
+    /// The owner closes the file. Every call that it has carried out has its reply.
+    Goodbye,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Reply {
+    Done,
+    Failed(Refusal),
+    Fetched(Fetched),
+    Outcome(Outcome),
+    Txn(NativeReply),
+    Lease(LeaseId, Duration),
+    Ttl(Duration),
+    LeaseInfo(LeaseInfo),
+    Page(Page),
+    Watching(Revision),
+    Changes(Changes),
+    Chunk(Bytes),
+}
+
+/// An error of the owner.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Refusal {
+    kind: Kind,
+    retry: Retry,
+    message: String,
+}
+
+/// Declares the kinds of errors that a file store returns.
+macro_rules! kinds {
+    ($($name:ident $({ $($field:ident: $type:ty),+ })?),+) => {
+        #[derive(Debug, Deserialize, Serialize)]
+        enum Kind {
+            $($name $({ $($field: $type),+ })?),+
+        }
+
+        impl From<&ErrorKind> for Kind {
+            fn from(kind: &ErrorKind) -> Self {
+                match *kind {
+                    $(ErrorKind::$name $({ $($field),+ })? => Self::$name $({ $($field),+ })?,)+
+                    _ => Self::Internal,
+                }
+            }
+        }
+
+        impl From<Kind> for ErrorKind {
+            fn from(kind: Kind) -> Self {
+                match kind {
+                    $(Kind::$name $({ $($field),+ })? => Self::$name $({ $($field),+ })?,)+
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    Internal, NotFound, InvalidArgument, InvalidConfig, Unavailable, StoreGone, Corrupt, StorageFull, PermissionDenied, LeaseNotFound,
+    TtlNotSupported { min: Duration, max: Option<Duration> }, Compacted { oldest: Revision }, FutureRevision { current: Revision },
+    TooLarge { limit: usize }
+}
+
+impl From<Error> for Reply {
+    fn from(error: Error) -> Self {
+        // The peer's handle is not closed, and the next owner takes the call.
+        let error = if error == ErrorKind::Closed { handed_over() } else { error };
+        let cause = std::error::Error::source(&error).map(|cause| format!(" ({cause})")).unwrap_or_default();
+        let message = format!("{}{cause}", error.message());
+        Self::Failed(Refusal { kind: error.kind().into(), retry: error.retry(), message })
+    }
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::new(refusal.kind.into(), refusal.message).with_retry(refusal.retry)
+    }
+}
+
+/// The error of a call that the owner has not carried out, because it closes the file.
+pub(super) fn handed_over() -> Error {
+    Error::new(ErrorKind::Unavailable, "the file passes to another process: try again")
+}
+
+pub(super) type Frames = FramedRead<OwnedReadHalf, LengthDelimitedCodec>;
+
+/// Both ends have proved that they may write the file, so a frame is as long as its four bytes of length allow.
+fn codec() -> LengthDelimitedCodec {
+    LengthDelimitedCodec::builder().max_frame_length(u32::MAX as usize).new_codec()
+}
+
+pub(super) fn frames(read: OwnedReadHalf) -> Frames {
+    FramedRead::new(read, codec())
+}
+
+/// Writes the frames of a queue until it is closed. Frames that wait go out together.
+pub(super) async fn write(
+    to: OwnedWriteHalf,
+    next: impl FnMut(&mut std::task::Context<'_>) -> std::task::Poll<Option<Bytes>>,
+) -> io::Result<()> {
+    stream::poll_fn(next).map(Ok).forward(FramedWrite::new(to, codec())).await
+}
+
+pub(super) fn encode(message: &impl Serialize) -> Bytes {
+    // Only a sequence of unknown length fails, and no message has one.
+    postcard::to_stdvec(message).unwrap_or_default().into()
+}
+
+pub(super) fn decode<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(frame).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvdb_core::backend::{
+        Change, Comparison, Entry, Guard, LeaseChange, NativeCompare, NativeOp, NativeResult, NativeSubject, Op,
+        OpResult,
+    };
+
+    use super::*;
+
+    /// Processes of different releases meet on one file. If this fails, restore the encoding or raise `VERSION`.
+    #[test]
+    fn the_messages_of_this_version_keep_their_bytes() {
+        let (key, value, lease) = (Key::from("k"), Bytes::from("v"), LeaseId::Number(7));
+        let (range, revision, ttl) = (KeyRange::prefix(b"k"), Revision::new(3), Duration::from_millis(1_500));
+        let ops = vec![
+            Op::Put { key: key.clone(), value: value.clone(), lease: Some(lease.clone()), previous: true },
+            Op::Delete { key: key.clone(), previous: false },
+            Op::DeleteRange { range: range.clone() },
+        ];
+        let guards =
+            vec![Guard::Absent(key.clone()), Guard::Present(key.clone()), Guard::Unchanged(key.clone(), revision)];
+        let subjects = [NativeSubject::Value(value.clone()), NativeSubject::Version(2), NativeSubject::Lease(None)];
+        let compare = |subject| NativeCompare { range: range.clone(), comparison: Comparison::Greater, subject };
+        let txn = NativeTxn {
+            compares: subjects.map(compare).into_iter().chain(guards.iter().map(NativeCompare::from)).collect(),
+            then: vec![NativeOp::Get { key: key.clone() }, NativeOp::Txn(NativeTxn::default())],
+            otherwise: vec![NativeOp::PutKeeping {
+                key: key.clone(),
+                value: None,
+                lease: LeaseChange::Keep,
+                previous: true,
+            }],
+        };
+        let calls = [
+            Call::Get(key.clone(), Read::default()),
+            Call::Commit(Batch { guards, ops }),
+            Call::Txn(txn),
+            Call::KeepAlive(lease.clone()),
+            Call::List(range.clone(), Scan::default()),
+            Call::Watch(WatchSpec::new(range, Some(revision), true)),
+            Call::Backup,
+        ];
+        let (created, version, entry_lease) = (Revision::new(2), Some(4), Some(lease));
+        let entry =
+            Entry { key: key.clone(), value, created, modified: revision, version, lease: entry_lease, ttl: Some(ttl) };
+        let results = vec![
+            OpResult::Put { entry: entry.clone(), previous: None },
+            OpResult::Deleted { removed: 1, previous: None },
+        ];
+        let changes = vec![
+            Change::Put { entry: entry.clone(), previous: None },
+            Change::Delete { key, revision, expired: true, previous: None },
+        ];
+        let replies = [
+            Error::new(ErrorKind::Compacted { oldest: revision }, "x").with_retry(Retry::Ambiguous).into(),
+            Reply::Fetched(Fetched { entry: Some(entry), revision }),
+            Reply::Outcome(Outcome::Committed { revision, results }),
+            Reply::Txn(NativeReply { succeeded: true, revision, results: vec![NativeResult::List(Page::default())] }),
+            Reply::LeaseInfo(LeaseInfo::new(ttl, ttl / 2, vec!["k".to_owned()])),
+            Reply::Changes(Changes::Batch { revision, changes }),
+            Reply::Chunk(Bytes::new()),
+        ];
+        let requests = (calls.map(|call| Request::Call(1, call)), Request::More(1, 2), Request::Cancel(1));
+        let responses = (replies.map(|reply| Response::Reply(1, reply)), Response::Goodbye);
+        let bytes = encode(&(Welcome { version: VERSION, store: 5, epoch: 6 }, requests, responses));
+        assert_eq!((VERSION, bytes.len(), crc32fast::hash(&bytes)), (1, 0, 0));
+    }
+}

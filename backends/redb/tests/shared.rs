@@ -1,0 +1,231 @@
+//! The option `shared`: hand-overs, the socket, and peers that misbehave. The conformance suite also runs through a peer.
+
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic in a helper fails the test")]
+
+use std::fs::File;
+use std::io::IoSlice;
+use std::mem::MaybeUninit;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use kvdb_core::backend::{KeyRange, Scan};
+use kvdb_core::prelude::*;
+use kvdb_redb::FACTORY;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{UnixListener, UnixStream};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn shared() -> Options {
+    Options::new().set("shared", true).timeout(PATIENCE)
+}
+
+async fn open_with(path: &Path, options: Options) -> Result<Handle> {
+    Handle::connect(&FACTORY, vec![path.to_str().unwrap().to_owned()], "", &options).await
+}
+
+async fn open(path: &Path) -> Handle {
+    open_with(path, shared()).await.unwrap()
+}
+
+fn file() -> (TempDir, PathBuf) {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.redb");
+    (directory, path)
+}
+
+fn socket(path: &Path) -> PathBuf {
+    path.with_file_name(format!(".kvdb-{}.sock", path.metadata().unwrap().ino()))
+}
+
+/// Connects as a peer does, with this file as its proof. Returns the stream if the owner admits it.
+async fn knock(path: &Path, proof: Option<File>) -> Option<UnixStream> {
+    let mut stream = UnixStream::connect(socket(path)).await.unwrap();
+    let (mut space, files) =
+        ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))], Vec::from_iter(proof.iter().map(File::as_fd)));
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&files));
+    rustix::net::sendmsg(&stream, &[IoSlice::new(b"k")], &mut control, SendFlags::empty()).unwrap();
+    let mut welcome = vec![0; stream.read_u32().await.ok()? as usize];
+    stream.read_exact(&mut welcome).await.unwrap();
+    Some(stream)
+}
+
+fn writable(path: &Path) -> Option<File> {
+    Some(File::options().read(true).write(true).open(path).unwrap())
+}
+
+#[tokio::test]
+async fn a_file_is_shared_only_if_all_handles_ask_for_it() {
+    let (directory, path) = file();
+    let owner = open(&path).await;
+    assert_eq!(open_with(&path, Options::new()).await.unwrap_err(), ErrorKind::AlreadyOpen);
+    owner.close().await.unwrap();
+    assert_eq!(directory.path().read_dir().unwrap().count(), 1, "the socket is left");
+    let _alone = open_with(&path, Options::new()).await.unwrap();
+    let error = open_with(&path, shared()).await.unwrap_err();
+    assert!(error == ErrorKind::AlreadyOpen && error.to_string().contains("does not share it"), "{error}");
+}
+
+#[tokio::test]
+async fn a_file_without_durability_is_not_shared() {
+    let (_directory, path) = file();
+    let unsynced = shared().set("durability", "none");
+    assert_eq!(open_with(&path, unsynced.clone()).await.unwrap_err(), ErrorKind::InvalidConfig);
+    let _alone = open_with(&path, unsynced.set("shared", "auto")).await.unwrap();
+    assert!(!socket(&path).exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn owners_that_close_fail_no_call_and_apply_none_twice() {
+    let (_directory, path) = file();
+    let mut writers = tokio::task::JoinSet::new();
+    for _ in 0..6 {
+        let path = path.clone();
+        writers.spawn(async move {
+            for _ in 0..10 {
+                let kv = open(&path).await;
+                let puts = (0..5).map(|_| kv.put("a", "1").into_future());
+                futures_util::future::try_join_all(puts).await.unwrap();
+                kv.close().await.unwrap();
+            }
+        });
+    }
+    writers.join_all().await;
+    assert_eq!(open(&path).await.get("a").await.unwrap().unwrap().version, Some(300));
+}
+
+#[tokio::test]
+async fn a_watch_and_a_list_go_on_at_the_next_owner() {
+    let (_directory, path) = file();
+    let (owner, other) = (open(&path).await, open(&path).await);
+    for key in 0..20 {
+        owner.put(&format!("d/{key:02}"), vec![0; 50_000]).await.unwrap();
+    }
+    let peer = (FACTORY.connect)(vec![path.to_str().unwrap().to_owned()], shared()).await.unwrap();
+    let mut scan = Scan::default();
+    (scan.page_bytes, scan.limit, scan.total) = (1, Some(15), true);
+    let mut pages = peer.list(&KeyRange::prefix(b"d/"), &scan);
+    let first = pages.next().await.unwrap().unwrap();
+    let mut changes = other.watch_tree("d").await.unwrap();
+    owner.close().await.unwrap();
+    other.delete("d/10").await.unwrap();
+
+    let rest: Vec<_> = pages.try_collect().await.unwrap();
+    assert!(rest.iter().all(|page| (page.revision, page.count) == (first.revision, Some(20))));
+    let keys: Vec<String> =
+        [first].iter().chain(&rest).flat_map(|page| &page.entries).map(|entry| entry.key.to_string()).collect();
+    assert_eq!(keys, (0..15).map(|key| format!("d/{key:02}")).collect::<Vec<_>>());
+    assert!(matches!(changes.next().await, Some(Ok(Event::Delete(pair))) if pair.key == "d/10"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn take_overs_keep_a_living_lease_and_do_not_renew_a_dead_one() {
+    let (_directory, path) = file();
+    let (mut owner, holder) = (open(&path).await, open(&path).await);
+    let lock = holder.lock("job").await.unwrap();
+    let dead = owner.lease(Duration::from_secs(1)).await.unwrap();
+    owner.put("dead", "").lease(&dead).await.unwrap();
+    let renewed_for_ever = async {
+        while owner.get("dead").await.unwrap().is_some() {
+            owner.close().await.unwrap();
+            owner = open(&path).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, renewed_for_ever).await.unwrap();
+    holder.put("done", "").fence(&lock).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_peer_never_takes_another_file_over() {
+    let (_directory, path) = file();
+    let (owner, peer) = (open(&path).await, open(&path).await);
+    owner.close().await.unwrap();
+    std::fs::remove_file(&path).unwrap();
+    let _new = open(&path).await;
+    assert_eq!(peer.put("a", "1").await.unwrap_err(), ErrorKind::StoreGone);
+}
+
+#[tokio::test]
+async fn a_long_path_a_link_and_a_stale_socket_work() {
+    let directory = tempfile::tempdir().unwrap();
+    let (deep, link) = (directory.path().join("d".repeat(200)), directory.path().join("link"));
+    std::fs::create_dir(&deep).unwrap();
+    std::os::unix::fs::symlink(deep.join("a.redb"), &link).unwrap();
+    open_with(&link, Options::new()).await.unwrap().close().await.unwrap();
+    File::create(socket(&deep.join("a.redb"))).unwrap();
+    let (owner, peer) = (open(&link).await, open(&deep.join("a.redb")).await);
+    peer.put("a", "1").await.unwrap();
+    assert!(owner.get("a").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn without_a_place_for_the_socket_only_auto_opens_the_file() {
+    let (_directory, path) = file();
+    open(&path).await.close().await.unwrap();
+    std::fs::create_dir(socket(&path)).unwrap();
+    let error = open_with(&path, shared()).await.unwrap_err();
+    assert!(error == ErrorKind::InvalidConfig && error.to_string().contains("needs a socket"), "{error}");
+    open_with(&path, shared().set("shared", "auto")).await.unwrap().put("a", "1").await.unwrap();
+}
+
+#[tokio::test]
+async fn only_a_descriptor_that_can_write_the_file_admits_a_peer() {
+    let (directory, path) = file();
+    let _owner = open(&path).await;
+    assert_eq!(socket(&path).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let other = directory.path().join("other");
+    File::create(&other).unwrap();
+    for proof in [None, File::open(&path).ok(), writable(&other)] {
+        assert!(knock(&path, proof).await.is_none());
+    }
+    assert!(knock(&path, writable(&path)).await.is_some());
+}
+
+#[tokio::test]
+async fn peers_that_are_silent_broken_or_do_not_read_delay_nobody() {
+    let (_directory, path) = file();
+    let (owner, peer) = (open(&path).await, open(&path).await);
+    peer.put("k", vec![0; 1 << 20]).await.unwrap();
+    let _silent = UnixStream::connect(socket(&path)).await.unwrap();
+    let mut broken = knock(&path, writable(&path)).await.unwrap();
+    broken.write_all(b"\0\0\0\x02\xff\xff").await.unwrap();
+    broken.read_to_end(&mut Vec::new()).await.unwrap();
+    let mut deaf = knock(&path, writable(&path)).await.unwrap();
+    // A hundred times: call 1 gets `k`.
+    deaf.write_all(&b"\0\0\0\x07\0\x01\0\x01k\0\0".repeat(100)).await.unwrap();
+    assert!(deaf.read_u32().await.unwrap() > 1 << 20);
+    peer.put("a", "1").await.unwrap();
+    owner.close().await.unwrap();
+    peer.put("a", "2").await.unwrap();
+}
+
+#[tokio::test]
+async fn an_owner_of_another_version_is_named() {
+    let (_directory, path) = file();
+    let _owner = open_with(&path, Options::new()).await.unwrap();
+    let mock = UnixListener::bind(socket(&path)).unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = mock.accept().await {
+            let _ = (stream.read_u8().await, stream.write_all(b"\0\0\0\x01\x63").await);
+        }
+    });
+    let error = open_with(&path, shared()).await.unwrap_err();
+    assert!(error == ErrorKind::AlreadyOpen && error.to_string().contains("version 99"), "{error}");
+}
+
+#[tokio::test]
+async fn a_peer_writes_a_backup_and_has_its_own_limit_for_values() {
+    let (directory, path) = file();
+    let _owner = open_with(&path, shared().set("max_value_bytes", 10)).await.unwrap();
+    let (peer, copy) = (open(&path).await, directory.path().join("copy.redb"));
+    peer.put("a", vec![7; 3 << 20]).await.unwrap();
+    peer.backup(&copy).await.unwrap();
+    assert_eq!(open(&copy).await.get("a").await.unwrap().unwrap().value, vec![7; 3 << 20]);
+}
