@@ -58,6 +58,9 @@ struct Arguments {
     /// --tool=callgrind target/release/kvdb-bench --count-gets 3`
     #[arg(long, value_name = "WRAPPERS", value_parser = clap::value_parser!(u8).range(..=3))]
     count_gets: Option<u8>,
+    /// Be the other process of a row: keep this shared file open
+    #[arg(long, hide = true)]
+    own: Option<PathBuf>,
     /// Print JSON, which has the ratio of every round
     #[arg(long)]
     json: bool,
@@ -82,6 +85,9 @@ fn main() -> ExitCode {
 }
 
 fn measure(arguments: &Arguments) -> Result<(), rows::Failure> {
+    if let Some(path) = &arguments.own {
+        return rows::own(path);
+    }
     if cfg!(debug_assertions) {
         eprintln!("kvdb-bench: the results of a debug build are useless; use `cargo run --release -p kvdb-bench`");
     }

@@ -90,6 +90,8 @@ pub(crate) enum Target {
     AtMost(f64),
     /// The most nanoseconds that our side may take longer.
     AddsAtMost(f64),
+    /// The most milliseconds that our side may take.
+    Milliseconds(f64),
     /// How many times faster our side must be.
     Faster(f64),
     /// The most bytes per object, whatever the other side uses.
@@ -102,6 +104,7 @@ impl Target {
             Self::AtLeast(least) | Self::ByDisk(least, _) => ratio >= least,
             Self::AtMost(most) => ratio <= most,
             Self::AddsAtMost(most) => ours - raw <= most,
+            Self::Milliseconds(most) => ours <= most * 1e6,
             Self::Faster(times) => ratio * times <= 1.0,
             Self::Bytes(most) => ours <= most,
         }
@@ -115,6 +118,7 @@ impl fmt::Display for Target {
             Self::ByDisk(quiet, slow) => write!(f, ">= {quiet} quiet disk, >= {slow} slow"),
             Self::AtMost(most) => write!(f, "<= {most}"),
             Self::AddsAtMost(most) => write!(f, "<= {most} ns more"),
+            Self::Milliseconds(most) => write!(f, "<= {most} ms"),
             Self::Faster(times) => write!(f, ">= {times}x faster"),
             Self::Bytes(most) => write!(f, "<= {most} bytes"),
         }

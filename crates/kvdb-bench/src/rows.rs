@@ -15,6 +15,7 @@ mod postgres;
 mod redb_get;
 mod redb_put;
 mod resident;
+mod shared_file;
 mod snapshot;
 mod stores;
 #[cfg(any(feature = "consul", feature = "etcd", feature = "postgres", feature = "zookeeper"))]
@@ -24,6 +25,7 @@ mod wrappers;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
+pub(crate) use shared_file::own;
 pub(crate) use wrappers::count_gets;
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -272,6 +274,32 @@ pub(crate) const ROWS: &[Row] = &[
         what: "put until watch_prefix has the new state, 10,000 keys against 100, last state dropped or kept",
         goals: &[Goal::of(Target::AtLeast(0.8)), Goal::of(Target::AtLeast(0.8))],
         open: Some(watches::directories),
+    },
+    Row {
+        name: "file-peer",
+        server: "etcd",
+        what: "put and get by a second process of a shared file, 1 and 16 tasks, against an etcd that syncs",
+        goals: &[
+            Goal::of(Target::AtLeast(1.0)),
+            Goal::of(Target::AtLeast(1.0)),
+            Goal::of(Target::AtLeast(2.0)),
+            Goal::of(Target::AtLeast(2.0)),
+        ],
+        open: etcd!(etcd::file_peer),
+    },
+    Row {
+        name: "file-take-over",
+        server: "-",
+        what: "from the kill of a shared file's owner to the next put, 10,000 keys, against opening the file",
+        goals: &[Goal::of(Target::Milliseconds(300.0))],
+        open: Some(shared_file::take_over),
+    },
+    Row {
+        name: "file-shared-alone",
+        server: "-",
+        what: "put and get by the only process of a shared file, against an unshared one",
+        goals: &[WITHIN, WITHIN],
+        open: Some(shared_file::alone),
     },
 ];
 

@@ -2,6 +2,7 @@
 
 mod calls;
 mod fan_out;
+mod file_peer;
 mod fixture;
 mod locks;
 mod snapshot;
@@ -9,6 +10,7 @@ mod watch;
 
 pub(super) use calls::{get, put, put_alone};
 pub(super) use fan_out::fan_out;
+pub(super) use file_peer::file_peer;
 pub(super) use locks::{acquire, hand_over};
 pub(super) use snapshot::snapshot;
 pub(super) use watch::watch;

@@ -66,7 +66,7 @@ fn kv(client: &Client) -> KvClient {
     client.kv_client()
 }
 
-async fn our_puts(kv: Handle, task: usize, end: Instant) -> Result<u64, Failure> {
+pub(super) async fn our_puts(kv: Handle, task: usize, end: Instant) -> Result<u64, Failure> {
     let (keys, value, mut at, mut operations) = (own_keys(task), value(), 0, 0);
     while Instant::now() < end {
         kv.put(next(&keys, &mut at), &value).await?;
@@ -85,7 +85,7 @@ async fn raw_puts(mut kv: KvClient, task: usize, end: Instant) -> Result<u64, Fa
     Ok(operations)
 }
 
-async fn our_gets(kv: Handle, task: usize, end: Instant) -> Result<u64, Failure> {
+pub(super) async fn our_gets(kv: Handle, task: usize, end: Instant) -> Result<u64, Failure> {
     let (keys, mut at, mut operations) = (own_keys(task), 0, 0);
     while Instant::now() < end {
         kv.get(next(&keys, &mut at)).await?.ok_or("a key is missing")?;
