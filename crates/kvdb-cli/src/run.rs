@@ -57,6 +57,7 @@ fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
         log: cli.log,
         missing_file: cli.command.missing_file(),
         outlasts_outages: cli.command.outlasts_outages(),
+        reads_once: cli.command.reads_once(),
         out: Output::new(cli.json),
         subject: cli.command.subject(),
         hint,

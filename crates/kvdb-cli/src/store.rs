@@ -15,7 +15,7 @@ use crate::{file_owner, notices, outage};
 /// The store if neither `--store` nor KVDB_URL names one.
 const DEFAULT_STORE: &str = "redb:kvdb.redb";
 
-/// How long a command waits for a file that another process has open: longer than short commands take.
+/// How long a command waits for a file that another process has open and does not share: longer than short commands take.
 const FILE_WAIT: Duration = Duration::from_secs(2);
 
 /// The pause between two attempts to open such a file.
@@ -90,6 +90,8 @@ pub(crate) struct Context {
     pub(crate) missing_file: MissingFile,
     /// Whether the command keeps running while the store cannot be reached.
     pub(crate) outlasts_outages: bool,
+    /// Whether the command reads a copy of a file that it cannot write.
+    pub(crate) reads_once: bool,
     pub(crate) out: Output,
     pub(crate) subject: Option<Subject>,
     /// The hint about stray slashes. With `--json` it is printed last, so that an error stays one document.
@@ -132,7 +134,7 @@ impl Context {
         Ok(options)
     }
 
-    /// Opens the store. Short commands that use one file at the same time wait for each other.
+    /// Opens the store.
     pub(crate) async fn open(&self) -> Result<Handle, Failure> {
         self.open_within(FILE_WAIT).await
     }
@@ -179,6 +181,14 @@ impl Context {
                 }
                 Err(error) if *error.kind() == ErrorKind::StoreNotFound && missing_file == MissingFile::Empty => {
                     break kvdb::connect_with("mem:", self.options("mem:")?).await?;
+                }
+                // Opening a file writes to it.
+                Err(error)
+                    if self.reads_once
+                        && is_file(uri)
+                        && matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::StorageFull) =>
+                {
+                    break self.connect(uri, options.set("copy", true)).await.map_err(|_| error)?;
                 }
                 opened => break opened.map_err(|error| not_opened(uri, error))?,
             }

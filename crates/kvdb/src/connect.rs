@@ -48,6 +48,7 @@ pub async fn new(name: &str, domain: &str, endpoints: &[&str], options: Options)
 /// | `mem:` | in memory, only for this handle |
 /// | `mem:name` | in memory, shared by all handles of this process with this name |
 /// | `redb:app.redb`, `redb:///var/lib/app.redb?domain=myapp` | a file |
+/// | `redb:app.redb?shared=true` | a file that the processes of this machine share |
 /// | `etcd://h1,h2:2379/myapp?username=me` | a cluster, with the domain `myapp` |
 /// | `etcd+https://h1/myapp?ca_file=/etc/etcd/ca.pem` | the same with TLS |
 /// | `postgres://me@h1/mydb?domain=myapp` | the database `mydb`, with the domain `myapp` |

@@ -25,6 +25,8 @@ pub(crate) struct Backup {
 }
 
 impl Run for Backup {
+    const READS_ONCE: bool = true;
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let kv = match context.open().await {
             Err(Failure::Store(error)) if *error.kind() == ErrorKind::AlreadyOpen => context.open_copy().await?,

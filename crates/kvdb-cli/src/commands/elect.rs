@@ -37,10 +37,7 @@ can reject a smaller token than the last.
 
 Two commands never run as leaders at the same time: the command is ended as described in `kvdb lock --help`. kvdb then \
 exits with 1, or campaigns again with --again. INT (Ctrl-C), TERM and HUP are passed on to the command; a second INT or TERM kills \
-it.
-
-Only one process at a time can open a file store. While the command runs, `kvdb elect` and `kvdb lock` on the same file \
-wait, and other commands fail.")]
+it.")]
 pub(crate) struct Elect {
     /// The name of the election; it is also the name of a lock that the leader holds
     #[arg(value_parser = key::parse)]

@@ -54,6 +54,8 @@ pub(crate) struct Export {
 }
 
 impl Run for Export {
+    const READS_ONCE: bool = true;
+
     fn subject(&self) -> Option<Subject> {
         Some(Subject::Directory(self.prefix.first().cloned().unwrap_or_default()))
     }

@@ -28,6 +28,8 @@ pub(crate) struct Get {
 }
 
 impl Run for Get {
+    const READS_ONCE: bool = true;
+
     fn subject(&self) -> Option<Subject> {
         Some(Subject::Key(self.key.clone()))
     }

@@ -27,6 +27,8 @@ pub(crate) struct History {
 }
 
 impl Run for History {
+    const READS_ONCE: bool = true;
+
     fn subject(&self) -> Option<Subject> {
         Some(Subject::Key(self.key.clone()))
     }

@@ -43,10 +43,7 @@ A second process, `kvdb __supervise`, does the same if kvdb itself is killed or 
 as by `pkill -9 -f kvdb`, the command runs on. Processes of the command are found by the variable KVDB_JOB: on Linux \
 `env -u KVDB_JOB setsid -f COMMAND` starts one that may continue without the lock.
 
-INT (Ctrl-C), TERM and HUP are passed on to the command; a second INT or TERM kills it.
-
-Only one process at a time can open a file store. While the command runs, `kvdb lock` on the same file waits, whatever the \
-name of its lock, and other commands fail.")]
+INT (Ctrl-C), TERM and HUP are passed on to the command; a second INT or TERM kills it.")]
 pub(crate) struct Lock {
     /// The name of the lock
     #[arg(value_parser = key::parse)]

@@ -40,6 +40,8 @@ pub(crate) struct Ls {
 }
 
 impl Run for Ls {
+    const READS_ONCE: bool = true;
+
     fn subject(&self) -> Option<Subject> {
         (!self.prefix).then(|| Subject::Directory(self.directory.clone()))
     }

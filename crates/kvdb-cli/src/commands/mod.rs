@@ -52,6 +52,9 @@ pub(crate) trait Run {
     /// Whether its purpose is to exclude or inform other processes, which fails silently on the wrong store.
     const COORDINATES: bool = false;
 
+    /// Whether it reads the present state and ends, so that a copy of a file serves it, too.
+    const READS_ONCE: bool = false;
+
     /// What to do if the store is a file that does not exist.
     fn missing_file(&self) -> MissingFile {
         MissingFile::Refuse
@@ -85,6 +88,12 @@ macro_rules! commands {
             pub(crate) const fn coordinates(&self) -> bool {
                 match self {
                     $($(Self::$name(_) => $module::$name::COORDINATES,)+)+
+                }
+            }
+
+            pub(crate) const fn reads_once(&self) -> bool {
+                match self {
+                    $($(Self::$name(_) => $module::$name::READS_ONCE,)+)+
                 }
             }
 

@@ -32,6 +32,8 @@ pub(crate) struct Snapshot {
 }
 
 impl Run for Snapshot {
+    const READS_ONCE: bool = true;
+
     fn subject(&self) -> Option<Subject> {
         Some(Subject::Directory(self.prefix.first().cloned().unwrap_or_default()))
     }

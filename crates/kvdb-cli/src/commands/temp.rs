@@ -29,9 +29,7 @@ If the key exists already, the command does not run: exit code 4. --force takes 
 command does not need --force: it waits until the old key has expired.
 
 Exits with the code of the command. INT (Ctrl-C), TERM and HUP are passed on to it; a second INT or TERM kills it. If kvdb itself \
-is killed, the command gets TERM, and KILL 5 seconds later.
-
-Only one process at a time can open a file store: while the command runs on one, other commands fail.")]
+is killed, the command gets TERM, and KILL 5 seconds later.")]
 pub(crate) struct Temp {
     #[arg(value_parser = key::parse)]
     key: String,

@@ -33,6 +33,8 @@ pub(crate) struct Tree {
 }
 
 impl Run for Tree {
+    const READS_ONCE: bool = true;
+
     fn subject(&self) -> Option<Subject> {
         Some(Subject::Directory(self.directory.clone()))
     }

@@ -25,10 +25,7 @@ Examples:
   kvdb wait config/version --after 120   until a write after revision 120
 
 Returns at once if the condition already holds. Prints the key, a tab and its value; with --absent, nothing. Exits with 5 \
-after --timeout; without it, the command waits forever.
-
-Only one process at a time can open a file store, so nobody else can change it during the wait: on a file, the wait can \
-only end by a TTL.")]
+after --timeout; without it, the command waits forever.")]
 pub(crate) struct Wait {
     #[arg(value_parser = key::parse)]
     key: String,

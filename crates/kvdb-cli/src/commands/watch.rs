@@ -14,7 +14,7 @@ use crate::key;
 use crate::output::{self, Output, note};
 use crate::signals::Signals;
 use crate::slashes::Subject;
-use crate::store::Context;
+use crate::store::{Context, MissingFile};
 
 /// Print every change of a key or directory
 #[derive(Debug, Args)]
@@ -34,10 +34,7 @@ Some events have no key:
               been printed
 
 --exec runs the command with `sh -c`, for one event at a time. It gets KVDB_EVENT, KVDB_KEY, KVDB_REVISION and \
-KVDB_VALUE. The value is also on its stdin, because a variable cannot hold binary or very long values.
-
-Only one process at a time can open a file store. While a watch runs on one, other commands fail, also those that --exec \
-runs.")]
+KVDB_VALUE. The value is also on its stdin, because a variable cannot hold binary or very long values.")]
 pub(crate) struct Watch {
     /// The key; with --tree, the directory; with --prefix, the text [default: all keys]
     #[arg(required_unless_present_any = ["tree", "prefix"], value_parser = key::parse)]
@@ -64,6 +61,10 @@ const VARIABLE_BYTES: usize = 100 << 10;
 
 impl Run for Watch {
     const OUTLASTS_OUTAGES: bool = true;
+
+    fn missing_file(&self) -> MissingFile {
+        MissingFile::Create
+    }
 
     fn subject(&self) -> Option<Subject> {
         let name = self.key.clone().unwrap_or_default();

@@ -173,11 +173,11 @@ fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
 fn invalid_stores_are_refused() {
     let kvdb = Kvdb::new();
     kvdb.ok(&["--store", ONE, "put", "a", "1"]);
+    assert!(kvdb.fails(2, &["mirror", ONE, ONE]).contains("the same keys of one store"));
     for (command, kind) in [("mirror", "InvalidConfig"), ("diff", "StoreNotFound")] {
         assert!(kvdb.fails(2, &[command]).contains("Usage"));
         assert!(kvdb.fails(2, &[command, ONE]).contains("required"));
         assert!(kvdb.fails(2, &[command, "nosuch:x", ONE]).contains("nosuch"));
-        assert!(kvdb.fails(1, &[command, ONE, ONE]).contains("already open"));
         assert!(kvdb.fails(2, &[command, ONE, OTHER, "--prefix", "a/_kvdb/b"]).contains("invalid argument"));
         let ran = kvdb.run(&[command, ONE, "redb:no/such/place.redb", "--json"]);
         assert_eq!((ran.code, &ran.error()["kind"]), (2, &json!(kind)), "{ran:?}");

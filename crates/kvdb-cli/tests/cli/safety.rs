@@ -11,7 +11,7 @@ fn a_command_that_reads_or_deletes_does_not_create_a_store() {
         ["get", "a"].as_slice(),
         &["ls"],
         &["tree"],
-        &["watch", "--tree"],
+        &["--store", "redb:kvdb.redb?create=false", "watch", "--tree"],
         &["wait", "a"],
         &["elect", "leader"],
         &["group", "list", "workers"],

@@ -56,7 +56,7 @@ fn an_interrupt_ends_the_wait() {
     let wait = kvdb.command(&["wait", "b", "--log"]).spawn().unwrap();
     // It handles signals before it opens the store, and the lock on the file shows that the store is open.
     crate::command::until("it has the file", || {
-        let ran = kvdb.run(&["get", "a"]);
+        let ran = kvdb.run(&["--store", "redb:kvdb.redb?shared=false", "get", "a"]);
         (ran.code == 1 && ran.err.contains("already open")).then_some(())
     });
     rustix::process::kill_process(rustix::process::Pid::from_child(&wait), Signal::INT).unwrap();
