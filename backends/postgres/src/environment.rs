@@ -78,11 +78,10 @@ fn tls(mut options: Options, given: &Options, environment: &Environment) -> Resu
     };
     if !has_authority && ENCRYPTED.contains(&mode) {
         match file("PGSSLROOTCERT", ".postgresql/root.crt") {
-            Some(root) if root == Path::new("system") => {
-                if inherited.is_some() && mode != "verify-full" {
-                    return Err(invalid("PGSSLROOTCERT=system needs PGSSLMODE=verify-full: change one of them"));
-                }
+            Some(root) if root == Path::new("system") && inherited.is_some() && mode != "verify-full" => {
+                return Err(invalid("PGSSLROOTCERT=system needs PGSSLMODE=verify-full: change one of them"));
             }
+            Some(root) if root == Path::new("system") => {}
             // With `require`, libpq checks the certificate only if the file exists.
             Some(root) if mode != "require" || root.exists() => {
                 options = options.without("sslrootcert").set("ca_file", root.display())
