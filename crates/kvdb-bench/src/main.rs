@@ -1,5 +1,7 @@
 //! Compares kvdb with raw clients. `--help` explains the numbers.
 
+mod growth;
+mod page;
 mod pairs;
 mod report;
 mod rows;
@@ -10,6 +12,9 @@ use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
 
+/// The windows of a report are this many times shorter than the default ones.
+const SHORTER: u32 = 14;
+
 /// Compares kvdb with the raw client or database below it.
 ///
 /// The speed of disks and shared machines can change tenfold within an hour, so only ratios are meaningful: both sides run one
@@ -17,8 +22,8 @@ use clap::{CommandFactory, FromArgMatches, Parser};
 /// result of a row is `ours / raw`. The control (A/A) is `raw / raw` of the same round: if its quartiles are not close to 1.00,
 /// the machine is too noisy for the row.
 ///
-/// For throughput, more than 1 is better, and for latency less than 1. Each row has a target. CPU is the user and system time
-/// of this process per operation, without that of the servers.
+/// For throughput, more than 1 is better, and for latency less than 1. A target counts as met if the result falls short by less
+/// than the noise of the control. CPU is the user and system time of this process per operation, without that of the servers.
 ///
 /// Servers are real and have one node. Each row starts its own; crates/kvdb-servers/fetch.sh downloads them. etcd does not sync
 /// to disk without --fsync, so that the cost of the client is most visible. Consul, PostgreSQL and ZooKeeper always sync.
@@ -27,11 +32,11 @@ use clap::{CommandFactory, FromArgMatches, Parser};
     name = "kvdb-bench",
     after_help = "Examples:\n  \
     cargo run --release -p kvdb-bench -- --list\n  \
-    cargo run --release -p kvdb-bench -- P1 P2 P3 P6 P7 P8 P9 P13 P17 P18\n  \
-    cargo run --release -p kvdb-bench -- P10 P11 P14 P15 P16\n  \
-    cargo run --release -p kvdb-bench -- P1 P7 --fsync\n  \
-    cargo run --release -p kvdb-bench --no-default-features -- P10\n  \
-    cargo run --release -p kvdb-bench -- P14 --pairs 40 --window 2s --dir /mnt/disk --json > p14.json"
+    cargo run --release -p kvdb-bench -- --report docs\n  \
+    cargo run --release -p kvdb-bench -- memory-get file-put consul-calls\n  \
+    cargo run --release -p kvdb-bench -- etcd-put etcd-lock --fsync\n  \
+    cargo run --release -p kvdb-bench --no-default-features -- memory-get\n  \
+    cargo run --release -p kvdb-bench -- file-put --pairs 40 --window 2s --dir /mnt/disk --json > put.json"
 )]
 struct Arguments {
     /// The rows to measure [default: all in this build]
@@ -39,6 +44,15 @@ struct Arguments {
     /// List the rows
     #[arg(long)]
     list: bool,
+    /// Measure the rows and the growth, and write performance.md and its plots into this directory; 20 rounds end within 5 minutes
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["json", "only", "window", "fsync"])]
+    report: Option<PathBuf>,
+    /// Use the short windows of a report
+    #[arg(long, conflicts_with = "window")]
+    short: bool,
+    /// Be a process of a report: count this curve of the plots, and print it as JSON
+    #[arg(long, hide = true)]
+    curve: Option<String>,
     /// Rounds for each row; use at least 20 for a report
     #[arg(long, default_value_t = 20)]
     pairs: usize,
@@ -51,7 +65,7 @@ struct Arguments {
     /// Let etcd sync every write to disk, as in production; then the disk takes most of the time on both sides
     #[arg(long)]
     fsync: bool,
-    /// Run only one side of each row, for a profiler: `perf record -g target/release/kvdb-bench P1 --only ours`
+    /// Run only one side of each row, for a profiler: `perf record -g target/release/kvdb-bench etcd-put --only ours`
     #[arg(long, value_name = "SIDE", value_enum)]
     only: Option<pairs::Which>,
     /// Only run 200,000 gets from memory through 0 to 3 wrappers that do nothing, to count instructions: `valgrind
@@ -94,28 +108,51 @@ fn measure(arguments: &Arguments) -> Result<(), rows::Failure> {
     if let Some(wrappers) = arguments.count_gets {
         return rows::count_gets(wrappers.into(), 200_000);
     }
+    if let Some(name) = &arguments.curve {
+        return report::json(&growth::count(name)?);
+    }
     let chosen = rows::choose(&arguments.rows)?;
     let directory = match &arguments.dir {
         Some(dir) => tempfile::tempdir_in(dir)?,
         None => tempfile::Builder::new().prefix("kvdb-bench-").tempdir_in(".")?,
     };
     let setup = rows::Setup { dir: directory.path(), fsync: arguments.fsync };
-    let mut results = Vec::new();
+    if let Some(docs) = &arguments.report {
+        return page::write(docs, &chosen, &arguments.rows, &setup, arguments.pairs);
+    }
     if !arguments.json && arguments.only.is_none() {
         report::head(&setup, arguments.pairs)?;
     }
+    let (mut results, mut failed) = (Vec::new(), Vec::new());
     for row in chosen {
-        for (pair, goal) in row.pairs(&setup)? {
-            if let Some(which) = arguments.only {
-                report::alone(row.name, pair.what, &pairs::alone(pair, which, arguments.pairs, arguments.window)?);
-                continue;
-            }
-            let result = pairs::run(row.name, pair, goal, arguments.pairs, arguments.window)?;
-            if !arguments.json {
-                report::row(&result);
-            }
-            results.push(result);
+        if let Err(error) = measure_row(row, &setup, arguments, &mut results) {
+            eprintln!("{}: {error}", row.name);
+            failed.extend((!error.is::<rows::Skipped>()).then_some(row.name));
         }
     }
-    if arguments.json && arguments.only.is_none() { report::json(&results) } else { Ok(()) }
+    if arguments.json && arguments.only.is_none() {
+        report::json(&results)?;
+    }
+    if failed.is_empty() { Ok(()) } else { Err(format!("these rows failed: {}", failed.join(", ")).into()) }
+}
+
+fn measure_row(
+    row: &rows::Row,
+    setup: &rows::Setup<'_>,
+    arguments: &Arguments,
+    results: &mut Vec<pairs::Measured>,
+) -> Result<(), rows::Failure> {
+    for (pair, goal) in row.pairs(setup)? {
+        let window = if arguments.short { Some(pair.window / SHORTER) } else { arguments.window };
+        if let Some(which) = arguments.only {
+            report::alone(row.name, pair.what, &pairs::alone(pair, which, arguments.pairs, window)?);
+            continue;
+        }
+        let result = pairs::run(row.name, pair, goal, arguments.pairs, window)?;
+        if !arguments.json {
+            report::row(&result);
+        }
+        results.push(result);
+    }
+    Ok(())
 }

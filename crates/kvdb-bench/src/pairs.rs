@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
-use serde::Serialize;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::rows::Failure;
 
@@ -12,6 +12,16 @@ use crate::rows::Failure;
 pub(crate) trait Side {
     /// Runs for about `window`.
     fn run(&mut self, window: Duration) -> Result<Work, Failure>;
+
+    /// Prepares the next run. It is not measured.
+    fn prepare(&mut self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// The CPU time so far of the process that does the work, if that is another one.
+    fn other_cpu(&self) -> Option<Duration> {
+        None
+    }
 }
 
 impl<F: FnMut(Duration) -> Result<Work, Failure>> Side for F {
@@ -36,7 +46,7 @@ pub(crate) enum Work {
 }
 
 /// The unit of a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Unit {
     /// Operations per second.
@@ -79,9 +89,11 @@ impl fmt::Display for Goal {
 }
 
 /// The target for the median ratio, or for the values behind it.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Target {
+    /// The pair is only reported.
+    None,
     /// The least ratio.
     AtLeast(f64),
     /// The least ratio on a quiet disk, and on a slow one.
@@ -99,8 +111,19 @@ pub(crate) enum Target {
 }
 
 impl Target {
+    /// Whether it would be met if our side were better by this factor.
+    fn is_met_within(self, noise: f64, ratio: f64, ours: f64, raw: f64) -> bool {
+        match self {
+            Self::AtLeast(_) | Self::ByDisk(..) => self.is_met(ratio * noise, ours, raw),
+            // The speed of the machine does not change sizes.
+            Self::Bytes(_) => self.is_met(ratio, ours, raw),
+            _ => self.is_met(ratio / noise, ours / noise, raw),
+        }
+    }
+
     pub(crate) fn is_met(self, ratio: f64, ours: f64, raw: f64) -> bool {
         match self {
+            Self::None => true,
             Self::AtLeast(least) | Self::ByDisk(least, _) => ratio >= least,
             Self::AtMost(most) => ratio <= most,
             Self::AddsAtMost(most) => ours - raw <= most,
@@ -114,6 +137,7 @@ impl Target {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::None => write!(f, "none"),
             Self::AtLeast(least) => write!(f, ">= {least}"),
             Self::ByDisk(quiet, slow) => write!(f, ">= {quiet} quiet disk, >= {slow} slow"),
             Self::AtMost(most) => write!(f, "<= {most}"),
@@ -144,14 +168,27 @@ struct Sample {
     operations: u64,
 }
 
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct Quartiles {
+    #[serde(deserialize_with = "number")]
     pub(crate) lower: f64,
+    #[serde(deserialize_with = "number")]
     pub(crate) median: f64,
+    #[serde(deserialize_with = "number")]
     pub(crate) upper: f64,
 }
 
+/// JSON has `null` for a ratio to zero.
+fn number<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
+    Ok(Option::deserialize(from)?.unwrap_or(f64::NAN))
+}
+
 impl Quartiles {
+    /// The noise of a control, as a factor: 1.05 if its farther quartile is 0.95 or 1.05.
+    fn noise(self) -> f64 {
+        1.0 + (self.lower - 1.0).abs().max((self.upper - 1.0).abs())
+    }
+
     fn of(values: &[f64]) -> Self {
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -166,11 +203,11 @@ impl Quartiles {
 }
 
 /// The result for a pair.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Measured {
-    pub(crate) row: &'static str,
-    pub(crate) what: &'static str,
-    pub(crate) against: &'static str,
+    pub(crate) row: String,
+    pub(crate) what: String,
+    pub(crate) against: String,
     pub(crate) target: Target,
     pub(crate) cpu_target: Option<f64>,
     pub(crate) met: bool,
@@ -185,9 +222,53 @@ pub(crate) struct Measured {
     pub(crate) raw_cpu: Quartiles,
     pub(crate) cpu_ratio: Quartiles,
     pub(crate) cpu_control: Quartiles,
+    #[serde(skip_deserializing)]
     pub(crate) ratios: Vec<f64>,
+    #[serde(skip_deserializing)]
     pub(crate) controls: Vec<f64>,
+    #[serde(skip_deserializing)]
     pub(crate) cpu_ratios: Vec<f64>,
+}
+
+/// How a result compares with its target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Met,
+    /// It falls short by less than the noise of the control.
+    WithinNoise,
+    Missed,
+}
+
+impl Verdict {
+    const fn of(met: bool, met_within_noise: bool) -> Self {
+        match (met, met_within_noise) {
+            (true, _) => Self::Met,
+            (false, true) => Self::WithinNoise,
+            (false, false) => Self::Missed,
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Met => "met",
+            Self::WithinNoise => "met within noise",
+            Self::Missed => "MISSED",
+        })
+    }
+}
+
+impl Measured {
+    pub(crate) fn verdict(&self) -> Verdict {
+        let Self { target, control, ratio, ours, raw, .. } = self;
+        Verdict::of(self.met, target.is_met_within(control.noise(), ratio.median, ours.median, raw.median))
+    }
+
+    pub(crate) fn cpu_verdict(&self) -> Verdict {
+        let best = self.cpu_ratio.median / self.cpu_control.noise();
+        Verdict::of(self.cpu_met, self.cpu_target.is_some_and(|most| best <= most))
+    }
 }
 
 pub(crate) fn run(
@@ -229,9 +310,9 @@ pub(crate) fn run(
     let (ratio, cpu_ratio) = (Quartiles::of(&ratios), Quartiles::of(&cpu_ratios));
     let (ours_values, raw_values) = (values(&ours), values(&raw));
     Ok(Measured {
-        row,
-        what: pair.what,
-        against: pair.against,
+        row: row.to_owned(),
+        what: pair.what.to_owned(),
+        against: pair.against.to_owned(),
         target: goal.target,
         cpu_target: goal.cpu,
         met: goal.target.is_met(ratio.median, ours_values.median, raw_values.median),
@@ -280,11 +361,12 @@ pub(crate) fn alone(mut pair: Pair, which: Which, rounds: usize, window: Option<
 }
 
 fn sample(side: &mut dyn Side, window: Duration) -> Result<Sample, Failure> {
-    let cpu = cpu_seconds();
+    side.prepare()?;
+    let cpu = cpu_seconds(side);
     let started = Instant::now();
     let work = side.run(window)?;
     let seconds = started.elapsed().as_secs_f64();
-    let cpu = cpu_seconds() - cpu;
+    let cpu = cpu_seconds(side) - cpu;
     let (operations, value, unit) = match work {
         Work::Operations(operations) => (operations, operations as f64 / seconds, Unit::PerSecond),
         Work::Latency(operations, latency) => (operations, latency.as_secs_f64() * 1e9, Unit::Nanoseconds),
@@ -296,8 +378,11 @@ fn sample(side: &mut dyn Side, window: Duration) -> Result<Sample, Failure> {
     Ok(Sample { value, cpu: cpu * 1e6 / operations as f64, unit, operations })
 }
 
-/// User and system time of this process, including threads that have ended.
-fn cpu_seconds() -> f64 {
+/// User and system time of the side's process, including threads that have ended.
+fn cpu_seconds(side: &dyn Side) -> f64 {
+    if let Some(time) = side.other_cpu() {
+        return time.as_secs_f64();
+    }
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
@@ -326,6 +411,26 @@ mod tests {
         let measured = run("P0", pair, Goal::of(Target::AtLeast(0.9)), 3, None).unwrap();
         assert_eq!((measured.ratio.median, measured.control.median, measured.ratios.len()), (0.5, 1.0, 3));
         assert!(!measured.met && measured.cpu_met && measured.unit == Unit::Nanoseconds);
+    }
+
+    #[test]
+    fn a_target_is_missed_only_beyond_the_noise_of_the_control() {
+        let verdict = |ours, target| {
+            // The first sample is dropped, and the control of the round is 1.1.
+            let mut raw = [100, 100, 110].into_iter();
+            let pair = Pair {
+                what: "steady",
+                against: "noisy",
+                window: Duration::ZERO,
+                ours: side(move |_| Ok(Work::Memory(1, ours))),
+                raw: side(move |_| Ok(Work::Memory(1, raw.next().unwrap()))),
+            };
+            run("row", pair, Goal::of(target), 1, None).unwrap().verdict()
+        };
+        let all = [Verdict::Met, Verdict::WithinNoise, Verdict::Missed];
+        assert_eq!([100, 92, 90].map(|ours| verdict(ours, Target::AtLeast(1.0))), all);
+        assert_eq!([100, 109, 111].map(|ours| verdict(ours, Target::AtMost(1.0))), all);
+        assert_eq!(verdict(101, Target::Bytes(100.0)), Verdict::Missed);
     }
 
     #[test]

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use crate::pairs::{Alone, Measured, Quartiles, Unit};
 use crate::rows::{Failure, ROWS, Setup};
 
-/// The rows with their servers and goals.
+/// The rows with their goals.
 pub(crate) fn rows() -> String {
     let mut text = "Rows:\n".to_owned();
     for row in ROWS {
         let goals = row.goals.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-        let _ = writeln!(text, "  {:4} {:6} {}\n              {goals}", row.name, row.server, row.what);
+        let _ = writeln!(text, "  {:19} {}\n                      target: {goals}", row.name, row.what);
     }
     text
 }
@@ -44,10 +44,10 @@ pub(crate) fn head(setup: &Setup<'_>, rounds: usize) -> Result<(), Failure> {
 pub(crate) fn row(measured: &Measured) {
     let Measured { row, what, against, target, unit, .. } = measured;
     println!("\n{row}  {what}, against {against}");
-    println!("     ratio {}   target {target}: {}", ratio(measured.ratio), verdict(measured.met));
+    println!("     ratio {}   target {target}: {}", ratio(measured.ratio), measured.verdict());
     println!("     A/A   {}", ratio(measured.control));
     if let Some(limit) = measured.cpu_target {
-        println!("     cpu   {}   target <= {limit}: {}", ratio(measured.cpu_ratio), verdict(measured.cpu_met));
+        println!("     cpu   {}   target <= {limit}: {}", ratio(measured.cpu_ratio), measured.cpu_verdict());
         println!("     A/A   {}", ratio(measured.cpu_control));
     }
     println!("     ours  {}   cpu {}", value(*unit, measured.ours), cpu(measured.ours_cpu));
@@ -59,14 +59,10 @@ pub(crate) fn alone(row: &str, what: &str, alone: &Alone) {
     println!("{row}  {what}: {} operations, cpu {}", alone.operations, cpu(alone.cpu));
 }
 
-/// Prints all rows as JSON.
-pub(crate) fn json(results: &[Measured]) -> Result<(), Failure> {
+/// Prints results as JSON.
+pub(crate) fn json(results: &impl serde::Serialize) -> Result<(), Failure> {
     println!("{}", serde_json::to_string_pretty(results)?);
     Ok(())
-}
-
-const fn verdict(met: bool) -> &'static str {
-    if met { "met" } else { "MISSED" }
 }
 
 /// Small ratios need more digits, to distinguish 50 times from 60 times faster.
@@ -89,7 +85,7 @@ fn value(unit: Unit, of: Quartiles) -> String {
 }
 
 /// How many small writes the disk can sync per second, measured for 250 ms.
-fn syncs_per_second(setup: &Setup<'_>) -> Result<f64, Failure> {
+pub(crate) fn syncs_per_second(setup: &Setup<'_>) -> Result<f64, Failure> {
     let mut file = File::create(setup.dir.join("probe"))?;
     let started = Instant::now();
     let mut syncs = 0_u32;
@@ -106,10 +102,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_is_listed_with_its_server_and_goals() {
+    fn every_row_is_listed_with_its_goals() {
         let text = rows();
         for row in ROWS {
-            assert!(text.contains(&format!("  {:4} {:6} {}\n", row.name, row.server, row.what)), "{text}");
+            assert!(text.contains(&format!("  {:19} {}\n", row.name, row.what)), "{text}");
         }
         assert!(
             text.contains(">= 0.97, cpu <= 1.03; >= 0.97, cpu <= 1.03") && text.contains(">= 50x faster"),

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::pairs::{Goal, Pair, Target};
 
+mod bolt;
 #[cfg(feature = "consul")]
 mod consul;
 #[cfg(feature = "etcd")]
@@ -12,6 +13,8 @@ mod keys;
 mod memory;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+pub(crate) mod queue;
 mod redb_get;
 mod redb_put;
 mod resident;
@@ -30,6 +33,18 @@ pub(crate) use wrappers::count_gets;
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+/// The reason why a row cannot run on this machine. It is not a failure of the run.
+#[derive(Debug)]
+pub(crate) struct Skipped(pub(crate) &'static str);
+
+impl std::fmt::Display for Skipped {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "skipped, because {}", self.0)
+    }
+}
+
+impl std::error::Error for Skipped {}
+
 /// How the stores are set up.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup<'a> {
@@ -44,7 +59,10 @@ type Open = fn(&Setup<'_>) -> Result<Vec<Pair>, Failure>;
 /// A row of the report.
 #[derive(Debug)]
 pub(crate) struct Row {
+    /// It begins with the store.
     pub(crate) name: &'static str,
+    /// Another name that selects it.
+    alias: Option<&'static str>,
     /// The server that it starts, which is also the cargo feature; `-` if it needs none.
     pub(crate) server: &'static str,
     pub(crate) what: &'static str,
@@ -55,6 +73,10 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    fn is_called(&self, name: &str) -> bool {
+        self.name.eq_ignore_ascii_case(name) || self.alias.is_some_and(|alias| alias.eq_ignore_ascii_case(name))
+    }
+
     fn not_built(&self) -> Failure {
         format!("{} is not in this build; build with `--features {}`", self.name, self.server).into()
     }
@@ -125,158 +147,165 @@ macro_rules! zookeeper {
 const WITHIN_1: Goal = Goal::of(Target::AtLeast(0.98));
 const WITHIN: Goal = Goal::of(Target::AtLeast(0.97));
 const WITHIN_MANY: Goal = Goal::with_cpu(Target::AtLeast(0.97), 1.03);
+const BATCHED: [Goal; 4] = [Goal::of(Target::AtLeast(3.0)), Goal::of(Target::AtLeast(3.0)), WITHIN, WITHIN];
 
-/// All rows, named by the numbers of the performance goals.
+/// All rows, store by store.
 pub(crate) const ROWS: &[Row] = &[
     Row {
-        name: "P1",
+        name: "etcd-put-alone",
+        alias: Some("P1"),
         server: "etcd",
         what: "etcd put, 1 task, against etcd-client",
         goals: &[WITHIN_1],
         open: etcd!(etcd::put_alone),
     },
     Row {
-        name: "P2",
+        name: "etcd-put",
+        alias: Some("P2"),
         server: "etcd",
         what: "etcd put, 16 and 128 tasks, against etcd-client",
         goals: &[WITHIN_MANY, WITHIN_MANY],
         open: etcd!(etcd::put),
     },
     Row {
-        name: "P3",
+        name: "etcd-get",
+        alias: Some("P3"),
         server: "etcd",
         what: "etcd linearizable get, 16 and 128 tasks, against etcd-client",
         goals: &[WITHIN_MANY, WITHIN_MANY],
         open: etcd!(etcd::get),
     },
     Row {
-        name: "P6",
+        name: "etcd-batch",
+        alias: None,
         server: "etcd",
-        what: "lock hand-over to a waiter of 5, 20, 150 ms, against etcd's Lock call",
-        goals: &[Goal::of(Target::Faster(50.0)), Goal::of(Target::Faster(20.0)), Goal::of(Target::Faster(1.0))],
-        open: etcd!(etcd::hand_over),
+        what: "etcd put and get with batch=true, 128 tasks and 1, against single calls of etcd-client",
+        goals: &BATCHED,
+        open: etcd!(etcd::batch),
     },
     Row {
-        name: "P7",
+        name: "etcd-queue",
+        alias: None,
+        server: "etcd",
+        what: "jobs of a queue, 20 workers with one handle and with one each, against puts of etcd-client",
+        goals: &[Goal::of(Target::AtLeast(0.25)); 2],
+        open: etcd!(etcd::queue),
+    },
+    Row {
+        name: "etcd-lock",
+        alias: Some("P7"),
         server: "etcd",
         what: "uncontended lock, the handle's lease warm, against one put by etcd-client, and the same transaction",
         goals: &[Goal::of(Target::AtMost(1.1)), Goal::of(Target::AtMost(1.1))],
         open: etcd!(etcd::acquire),
     },
     Row {
-        name: "P8",
+        name: "etcd-lock-hand-over",
+        alias: Some("P6"),
+        server: "etcd",
+        what: "lock hand-over to a waiter of 5, 20, 150 ms, against etcd's Lock call",
+        goals: &[Goal::of(Target::Faster(50.0)), Goal::of(Target::Faster(20.0)), Goal::of(Target::Faster(1.0))],
+        open: etcd!(etcd::hand_over),
+    },
+    Row {
+        name: "etcd-watch",
+        alias: Some("P8"),
         server: "etcd",
         what: "put to watch event, p50; first event after a resume, against a watch opened at the last revision it saw",
         goals: &[Goal::of(Target::AtMost(1.05)), Goal::of(Target::Faster(50.0))],
         open: etcd!(etcd::watch),
     },
     Row {
-        name: "P9",
+        name: "etcd-fan-out",
+        alias: Some("P9"),
         server: "etcd",
         what: "1,000 watches of one tree: events per second, and memory of one, against 1,000 watches of etcd-client",
         goals: &[Goal::of(Target::AtLeast(20.0)), Goal::of(Target::Bytes(1024.0))],
         open: etcd!(etcd::fan_out),
     },
     Row {
-        name: "P10",
-        server: "-",
-        what: "memory get, against a locked BTreeMap",
-        goals: &[Goal::of(Target::AtLeast(0.75))],
-        open: Some(memory::get),
-    },
-    Row {
-        name: "P11",
-        server: "-",
-        what: "memory put with revision and history, against a locked BTreeMap",
-        goals: &[Goal::of(Target::AtLeast(0.6))],
-        open: Some(memory::put),
-    },
-    Row {
-        name: "P12",
-        server: "-",
-        what: "memory snapshot and short list, against a clone and a scan",
-        goals: &[Goal::of(Target::AtLeast(10_000.0)), Goal::of(Target::AtLeast(100.0))],
-        open: Some(snapshot::snapshot),
-    },
-    Row {
-        name: "P13",
+        name: "etcd-snapshot",
+        alias: Some("P13"),
         server: "etcd",
         what: "etcd consistent snapshot of 10,000 keys, against one range call",
         goals: &[Goal::of(Target::AtMost(1.1))],
         open: etcd!(etcd::snapshot),
     },
     Row {
-        name: "P14",
-        server: "-",
-        what: "redb durable put, 64 writers, against one transaction each",
-        goals: &[Goal::of(Target::ByDisk(5.0, 30.0))],
-        open: Some(redb_put::many),
-    },
-    Row {
-        name: "P15",
-        server: "-",
-        what: "redb durable put, 1 writer, against a raw transaction",
-        goals: &[Goal::of(Target::AtLeast(0.9))],
-        open: Some(redb_put::one),
-    },
-    Row {
-        name: "P16",
-        server: "-",
-        what: "redb get, against a raw read; its p99 while 64 writers commit, against idle",
-        goals: &[Goal::of(Target::AtLeast(0.85)), Goal::of(Target::AtMost(3.0))],
-        open: Some(redb_get::get),
-    },
-    Row {
-        name: "P17",
+        name: "consul-calls",
+        alias: Some("P17"),
         server: "consul",
         what: "Consul put and get, 64 tasks, against the same requests over pooled HTTP",
         goals: &[WITHIN_1, WITHIN_1],
         open: consul!(consul::calls),
     },
     Row {
-        name: "P18",
+        name: "consul-batch",
+        alias: None,
+        server: "consul",
+        what: "Consul put and get with batch=true, 128 tasks and 1, against single requests over pooled HTTP",
+        goals: &BATCHED,
+        open: consul!(consul::batch),
+    },
+    Row {
+        name: "zookeeper-calls",
+        alias: Some("P18"),
         server: "zookeeper",
         what: "ZooKeeper put and get, 16 and 128 tasks, against the same requests by zookeeper-client",
         goals: &[WITHIN, WITHIN, WITHIN, WITHIN],
         open: zookeeper!(zookeeper::calls),
     },
     Row {
-        name: "P18",
-        server: "-",
-        what: "memory get through 3 wrappers that do nothing, against none",
-        goals: &[Goal::of(Target::AddsAtMost(100.0))],
-        open: Some(wrappers::get),
-    },
-    Row {
-        name: "P19",
-        server: "-",
-        what: "watches of a key each on one memory store: memory of one, and a put beside 100,000 of them",
-        goals: &[Goal::of(Target::Bytes(2048.0)), Goal::of(Target::AtLeast(0.9))],
-        open: Some(watches::watches),
-    },
-    Row {
-        name: "P20",
-        server: "-",
-        what: "memory left per put after 3,000 puts of 1 MiB to one key, against a map",
-        goals: &[Goal::of(Target::Bytes(65536.0))],
-        open: Some(watches::overwrites),
-    },
-    Row {
-        name: "P21",
+        name: "postgres-put",
+        alias: Some("P21"),
         server: "postgres",
-        what: "PostgreSQL durable put by 1, 16 and 64 tasks, then by 16 and 64 handles, against raw inserts",
-        goals: &[Goal::of(Target::AtLeast(0.6)); 5],
+        what: "PostgreSQL durable put by 1, 16 and 64 tasks, then by 16 and 64 handles, against bare SQL that orders commits, and against inserts",
+        goals: &[Goal::of(Target::None); 6],
         open: postgres!(postgres::puts),
     },
     Row {
-        name: "P22",
+        name: "postgres-queue",
+        alias: None,
+        server: "postgres",
+        what: "jobs of a queue on PostgreSQL at a backlog of 10,000, against one of 1,000",
+        goals: &[Goal::of(Target::AtLeast(0.67))],
+        open: postgres!(postgres::queue),
+    },
+    Row {
+        name: "file-put-alone",
+        alias: Some("P15"),
         server: "-",
-        what: "put until watch_prefix has the new state, 10,000 keys against 100, last state dropped or kept",
-        goals: &[Goal::of(Target::AtLeast(0.8)), Goal::of(Target::AtLeast(0.8))],
-        open: Some(watches::directories),
+        what: "redb durable put, 1 writer, against a raw transaction",
+        goals: &[Goal::of(Target::AtLeast(0.9))],
+        open: Some(redb_put::one),
+    },
+    Row {
+        name: "file-bolt",
+        alias: None,
+        server: "-",
+        what: "redb durable put, 1 writer, against Go's bbolt; needs Go",
+        goals: &[Goal::of(Target::AtLeast(1.0))],
+        open: Some(redb_put::bolt),
+    },
+    Row {
+        name: "file-put",
+        alias: Some("P14"),
+        server: "-",
+        what: "redb durable put, 64 writers, against one transaction each",
+        goals: &[Goal::of(Target::ByDisk(5.0, 30.0))],
+        open: Some(redb_put::many),
+    },
+    Row {
+        name: "file-get",
+        alias: Some("P16"),
+        server: "-",
+        what: "redb get, against a raw read; its p99 while 64 writers commit, against idle",
+        goals: &[Goal::of(Target::AtLeast(0.85)), Goal::of(Target::AtMost(3.0))],
+        open: Some(redb_get::get),
     },
     Row {
         name: "file-peer",
+        alias: None,
         server: "etcd",
         what: "put and get by a second process of a shared file, 1 and 16 tasks, against an etcd that syncs",
         goals: &[
@@ -289,6 +318,7 @@ pub(crate) const ROWS: &[Row] = &[
     },
     Row {
         name: "file-take-over",
+        alias: None,
         server: "-",
         what: "from the kill of a shared file's owner to the next put, 10,000 keys, against opening the file",
         goals: &[Goal::of(Target::Milliseconds(300.0))],
@@ -296,10 +326,67 @@ pub(crate) const ROWS: &[Row] = &[
     },
     Row {
         name: "file-shared-alone",
+        alias: None,
         server: "-",
         what: "put and get by the only process of a shared file, against an unshared one",
         goals: &[WITHIN, WITHIN],
         open: Some(shared_file::alone),
+    },
+    Row {
+        name: "memory-get",
+        alias: Some("P10"),
+        server: "-",
+        what: "memory get, against a locked BTreeMap",
+        goals: &[Goal::of(Target::AtLeast(0.75))],
+        open: Some(memory::get),
+    },
+    Row {
+        name: "memory-put",
+        alias: Some("P11"),
+        server: "-",
+        what: "memory put with revision and history, against a locked BTreeMap",
+        goals: &[Goal::of(Target::AtLeast(0.6))],
+        open: Some(memory::put),
+    },
+    Row {
+        name: "memory-snapshot",
+        alias: Some("P12"),
+        server: "-",
+        what: "memory snapshot and short list, against a clone and a scan",
+        goals: &[Goal::of(Target::AtLeast(10_000.0)), Goal::of(Target::AtLeast(100.0))],
+        open: Some(snapshot::snapshot),
+    },
+    Row {
+        name: "memory-wrappers",
+        alias: Some("P18"),
+        server: "-",
+        what: "memory get through 3 wrappers that do nothing, against none",
+        goals: &[Goal::of(Target::AddsAtMost(100.0))],
+        open: Some(wrappers::get),
+    },
+    Row {
+        name: "memory-watches",
+        alias: Some("P19"),
+        server: "-",
+        what: "watches of a key each on one memory store: memory of one, and a put beside 100,000 of them",
+        goals: &[Goal::of(Target::Bytes(2048.0)), Goal::of(Target::AtLeast(0.9))],
+        open: Some(watches::watches),
+    },
+    Row {
+        name: "memory-watch-prefix",
+        alias: Some("P22"),
+        server: "-",
+        what: "put until watch_prefix has the new state, 10,000 keys against 100, last state dropped or kept",
+        goals: &[Goal::of(Target::AtLeast(0.8)), Goal::of(Target::AtLeast(0.8))],
+        open: Some(watches::directories),
+    },
+    Row {
+        name: "memory-history",
+        alias: Some("P20"),
+        server: "-",
+        what: "memory left per put after 3,000 puts of 1 MiB to one key, against a map",
+        goals: &[Goal::of(Target::Bytes(65536.0))],
+        open: Some(watches::overwrites),
     },
 ];
 
@@ -310,13 +397,12 @@ pub(crate) fn choose(names: &[String]) -> Result<Vec<&'static Row>, Failure> {
     }
     let mut chosen = Vec::new();
     for name in names {
-        let named: Vec<&Row> = ROWS.iter().filter(|row| row.name.eq_ignore_ascii_case(name)).collect();
+        let named: Vec<&Row> = ROWS.iter().filter(|row| row.is_called(name)).collect();
         let built: Vec<&Row> = named.iter().copied().filter(|row| row.open.is_some()).collect();
         // Here and not later, because measuring can take an hour.
         match named.first() {
             None => {
-                let mut known: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
-                known.dedup();
+                let known: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
                 return Err(
                     format!("no row is called `{}`; there are {}", name.escape_debug(), known.join(", ")).into()
                 );
@@ -335,12 +421,13 @@ mod tests {
     #[test]
     fn the_error_about_an_unknown_row_lists_all() {
         let error = choose(&["P99".to_owned()]).unwrap_err().to_string();
-        assert!(
-            error.contains("`P99`")
-                && error.contains("P9, P10, P11, P12, P13, P14, P15, P16, P17, P18, P19, P20, P21, P22"),
-            "{error}"
-        );
-        assert_eq!(choose(&["p10".to_owned()]).unwrap().len(), 1);
+        assert!(error.contains("`P99`") && ROWS.iter().all(|row| error.contains(row.name)), "{error}");
+    }
+
+    #[test]
+    fn a_row_is_chosen_by_its_name_or_its_number() {
+        assert_eq!(choose(&["memory-get".to_owned()]).unwrap()[0].name, "memory-get");
+        assert_eq!(choose(&["p10".to_owned()]).unwrap()[0].name, "memory-get");
         assert_eq!(choose(&["P18".to_owned()]).unwrap().len(), 1 + usize::from(cfg!(feature = "zookeeper")));
     }
 
@@ -359,7 +446,7 @@ mod tests {
 
     #[test]
     fn the_error_about_a_row_that_is_not_built_names_its_feature() {
-        let row = Row { name: "P0", server: "etcd", what: "nothing", goals: &[], open: None };
+        let row = Row { name: "P0", alias: None, server: "etcd", what: "nothing", goals: &[], open: None };
         let setup = Setup { dir: Path::new("."), fsync: false };
         let error = row.pairs(&setup).map(|_| ()).unwrap_err().to_string();
         assert!(error.contains("P0") && error.contains("--features etcd"), "{error}");

@@ -1,4 +1,4 @@
-//! P17: Consul, compared with the same requests over pooled HTTP.
+//! Consul, compared with the same requests over pooled HTTP.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +18,6 @@ use crate::pairs::{Pair, side};
 
 /// Enough for some hundred writes; Consul always syncs them to disk.
 const WINDOW: Duration = Duration::from_millis(500);
-const TASKS: usize = 64;
 
 /// The fields are dropped in this order: clients, runtime, server.
 struct Fixture {
@@ -74,39 +73,53 @@ struct Item {
 }
 
 pub(super) fn calls(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
-    let fixture = Arc::new(open()?);
-    let pair = |what, against, reads| {
-        let (ours, raw) = (Arc::clone(&fixture), Arc::clone(&fixture));
-        Pair {
-            what,
-            against,
-            window: WINDOW,
-            ours: side(move |window| {
-                run_tasks(&ours.runtime, TASKS, window, |task, end| our_calls(ours.kv.clone(), task, end, reads))
-            }),
-            raw: side(move |window| {
-                run_tasks(&raw.runtime, TASKS, window, |task, end| raw_calls(raw.raw.clone(), task, end, reads))
-            }),
-        }
-    };
+    let fixture = Arc::new(open(64, Options::new())?);
+    Ok(vec![pair(&fixture, "Consul put, 64 tasks", 64, false), pair(&fixture, "Consul get, 64 tasks", 64, true)])
+}
+
+pub(super) fn batch(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
+    let fixture = Arc::new(open(128, Options::new().set("batch", true))?);
     Ok(vec![
-        pair("Consul put, 64 tasks", "the same transaction over pooled HTTP", false),
-        pair("Consul get, 64 tasks", "the same query (`?consistent`) over pooled HTTP", true),
+        pair(&fixture, "Consul put with `batch=true`, 128 tasks", 128, false),
+        pair(&fixture, "Consul get with `batch=true`, 128 tasks", 128, true),
+        pair(&fixture, "Consul put with `batch=true`, 1 task", 1, false),
+        pair(&fixture, "Consul get with `batch=true`, 1 task", 1, true),
     ])
 }
 
+fn pair(fixture: &Arc<Fixture>, what: &'static str, tasks: usize, reads: bool) -> Pair {
+    let (ours, raw) = (Arc::clone(fixture), Arc::clone(fixture));
+    Pair {
+        what,
+        against: if reads {
+            "a `?consistent` query for each over pooled HTTP"
+        } else {
+            "a transaction for each over pooled HTTP"
+        },
+        window: WINDOW,
+        ours: side(move |window| {
+            run_tasks(&ours.runtime, tasks, window, |task, end| our_calls(ours.kv.clone(), task, end, reads))
+        }),
+        raw: side(move |window| {
+            run_tasks(&raw.runtime, tasks, window, |task, end| raw_calls(raw.raw.clone(), task, end, reads))
+        }),
+    }
+}
+
 /// Writes every key with kvdb. The handle then knows the keys, like one that runs for long.
-fn open() -> Result<Fixture, Failure> {
+fn open(tasks: usize, options: Options) -> Result<Fixture, Failure> {
     // A server in memory would indent its JSON.
-    let server = Consul::start(ConsulSetup::default().durable())?;
+    let setup = ConsulSetup::default().durable();
+    // Each side has a connection for each task.
+    let server = Consul::start(setup.config(serde_json::json!({"limits": {"http_max_conns_per_client": 1000}})))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let endpoints = server.endpoints();
     let base = endpoints.first().ok_or("a server without an endpoint")?.clone();
     let http = Client::builder().no_proxy().http1_only().tcp_nodelay(true).build()?;
     let kv = runtime.block_on(async {
-        let backend = (kvdb_consul::FACTORY.connect)(endpoints, Options::new()).await?;
+        let backend = (kvdb_consul::FACTORY.connect)(endpoints, options).await?;
         let kv = Handle::open("consul", backend, DOMAIN, &Options::new())?;
-        let filled = (0..TASKS).map(|task| {
+        let filled = (0..tasks).map(|task| {
             let kv = kv.clone();
             tokio::spawn(async move {
                 for key in own_keys(task) {

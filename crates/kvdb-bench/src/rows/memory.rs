@@ -1,4 +1,4 @@
-//! P10 and P11: the memory store, compared with a locked map.
+//! The memory store, compared with a locked map.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,37 +1,74 @@
-//! P21: puts to PostgreSQL, compared with `INSERT .. ON CONFLICT` by connections of their own.
+//! Puts to PostgreSQL, compared with bare SQL, and a queue at two sizes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvdb_core::recipes::Queue;
 use kvdb_core::{Handle, KvdbExt, Options};
 use kvdb_servers::{Postgres, PostgresSetup};
 use tokio::runtime::Runtime;
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, NoTls, Statement};
 
 use super::keys::{DOMAIN, next, value};
+use super::queue::Workers;
 use super::tasks::{own_keys, run_tasks};
 use super::{Failure, Setup};
-use crate::pairs::{Pair, side};
+use crate::pairs::{Pair, Side, side};
 
 const WINDOW: Duration = Duration::from_millis(500);
 /// Each handle has its own connections, as a process of its own would.
 const HANDLES: usize = 64;
 
+/// `raw_put` is the least that gives revisions in the order of commits: it draws the number under a lock that the commit ends.
+const SCHEMA: &str = "
+    CREATE TABLE raw (key bytea PRIMARY KEY, value bytea);
+    CREATE TABLE raw_log (revision bigserial PRIMARY KEY, key bytea, value bytea);
+    CREATE INDEX ON raw_log (key, revision);
+    CREATE FUNCTION raw_put(k bytea, v bytea, sync text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+        PERFORM set_config('synchronous_commit', sync, true), pg_advisory_xact_lock(1);
+        INSERT INTO raw_log (key, value) VALUES (k, v);
+    END $$";
+const INSERT: &str = "INSERT INTO raw VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = excluded.value";
+/// Its commit waits until all earlier ones are on disk.
+const FLUSH: &str = "SELECT pg_logical_emit_message(true, '', '')";
+
+/// How the raw side writes.
+#[derive(Clone, Copy)]
+enum Sql {
+    /// Without revisions.
+    Insert,
+    /// In order, and waits for the disk under the lock, which is fastest for one writer.
+    Alone,
+    /// In order, and waits for the disk after the lock, so that writers share a sync.
+    Ordered,
+}
+
+/// A connection with its prepared statements.
+struct Raw {
+    client: Client,
+    insert: Statement,
+    put: Statement,
+    flush: Statement,
+}
+
 /// The fields are dropped in this order: clients, runtime, server.
 struct Fixture {
     handles: Vec<Handle>,
-    raw: Vec<Arc<Client>>,
+    raw: Vec<Arc<Raw>>,
     runtime: Runtime,
     _server: Postgres,
 }
 
 pub(super) fn puts(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     let fixture = Arc::new(open()?);
-    let pair = |what, tasks: usize, handles: usize| {
+    let pair = |what, tasks: usize, handles: usize, sql| {
         let (ours, raw) = (Arc::clone(&fixture), Arc::clone(&fixture));
         Pair {
             what,
-            against: "INSERT .. ON CONFLICT DO UPDATE, one connection for each task",
+            against: match sql {
+                Sql::Insert => "inserts in any order, a connection for each task",
+                Sql::Alone | Sql::Ordered => "bare SQL that orders commits, a connection for each task",
+            },
             window: WINDOW,
             ours: side(move |window| {
                 let handle = |task: usize| ours.handles.get(task % handles).cloned();
@@ -39,17 +76,41 @@ pub(super) fn puts(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
             }),
             raw: side(move |window| {
                 let client = |task: usize| raw.raw.get(task).cloned();
-                run_tasks(&raw.runtime, tasks, window, |task, end| raw_puts(client(task), task, end))
+                run_tasks(&raw.runtime, tasks, window, |task, end| raw_puts(client(task), sql, task, end))
             }),
         }
     };
     Ok(vec![
-        pair("PostgreSQL put, 1 task", 1, 1),
-        pair("PostgreSQL put, 16 tasks of one handle", 16, 1),
-        pair("PostgreSQL put, 64 tasks of one handle", 64, 1),
-        pair("PostgreSQL put, 16 handles", 16, 16),
-        pair("PostgreSQL put, 64 handles", 64, 64),
+        pair("PostgreSQL put, 1 task", 1, 1, Sql::Alone),
+        pair("PostgreSQL put, 16 tasks of one handle", 16, 1, Sql::Ordered),
+        pair("PostgreSQL put, 64 tasks of one handle", 64, 1, Sql::Ordered),
+        pair("PostgreSQL put, 16 handles", 16, 16, Sql::Ordered),
+        pair("PostgreSQL put, 64 handles", 64, 64, Sql::Ordered),
+        pair("PostgreSQL put, 64 handles", 64, 64, Sql::Insert),
     ])
+}
+
+/// Each backlog has its own server, so that the tables differ in size, too.
+pub(super) fn queue(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
+    let backlog = |jobs| -> Result<Box<dyn Side>, Failure> {
+        let (server, runtime) = (Postgres::start(PostgresSetup::default().fsync())?, Runtime::new()?);
+        let queue = Queue::new(&runtime.block_on(connect(&server))?, "jobs");
+        Ok(Box::new(Workers::new(vec![queue], jobs, runtime.handle().clone(), (runtime, server))))
+    };
+    Ok(vec![Pair {
+        what: "jobs of one worker at a backlog of 10,000",
+        against: "the same at a backlog of 1,000",
+        window: Duration::from_secs(1),
+        ours: backlog(10_000)?,
+        raw: backlog(1_000)?,
+    }])
+}
+
+async fn connect(server: &Postgres) -> Result<Handle, Failure> {
+    let options = Options::new().username(Postgres::OWNER.0).set("database", "postgres");
+    let kv = Handle::connect(&kvdb_postgres::FACTORY, server.endpoints(), DOMAIN, &options).await?;
+    kv.check().await?;
+    Ok(kv)
 }
 
 fn open() -> Result<Fixture, Failure> {
@@ -58,19 +119,21 @@ fn open() -> Result<Fixture, Failure> {
     let port = server.member(0)?.port();
     let (handles, raw) = runtime.block_on(async {
         let (mut handles, mut raw) = (Vec::new(), Vec::new());
-        let options = Options::new().username(Postgres::OWNER.0).set("database", "postgres");
         for _ in 0..HANDLES {
-            let backend = (kvdb_postgres::FACTORY.connect)(server.endpoints(), options.clone()).await?;
-            let kv = Handle::open("postgres", backend, DOMAIN, &Options::new())?;
-            kv.check().await?;
-            handles.push(kv);
+            handles.push(connect(&server).await?);
             let address = format!("host=127.0.0.1 port={port} user={} dbname=postgres", Postgres::OWNER.0);
             let (client, connection) = tokio_postgres::connect(&address, NoTls).await?;
             tokio::spawn(connection);
-            raw.push(Arc::new(client));
+            if raw.is_empty() {
+                client.batch_execute(SCHEMA).await?;
+            }
+            raw.push(Arc::new(Raw {
+                insert: client.prepare(INSERT).await?,
+                put: client.prepare("SELECT raw_put($1, $2, $3)").await?,
+                flush: client.prepare(FLUSH).await?,
+                client,
+            }));
         }
-        let create = "CREATE TABLE raw (key bytea PRIMARY KEY, value bytea)";
-        raw.first().ok_or("no connection")?.batch_execute(create).await?;
         Ok::<_, Failure>((handles, raw))
     })?;
     Ok(Fixture { handles, raw, runtime, _server: server })
@@ -86,13 +149,19 @@ async fn our_puts(kv: Option<Handle>, task: usize, end: Instant) -> Result<u64, 
     Ok(operations)
 }
 
-async fn raw_puts(client: Option<Arc<Client>>, task: usize, end: Instant) -> Result<u64, Failure> {
-    let client = client.ok_or("no connection")?;
-    let insert = "INSERT INTO raw VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = excluded.value";
-    let insert = client.prepare(insert).await?;
+async fn raw_puts(raw: Option<Arc<Raw>>, sql: Sql, task: usize, end: Instant) -> Result<u64, Failure> {
+    let Raw { client, insert, put, flush } = &*raw.ok_or("no connection")?;
     let (keys, value, mut at, mut operations) = (own_keys(task), value(), 0, 0);
     while Instant::now() < end {
-        client.execute(&insert, &[&next(&keys, &mut at).as_bytes(), &&*value]).await?;
+        let (key, value) = (next(&keys, &mut at).as_bytes(), &*value);
+        match sql {
+            Sql::Insert => client.execute(insert, &[&key, &value]).await?,
+            Sql::Alone => client.execute(put, &[&key, &value, &"on"]).await?,
+            Sql::Ordered => {
+                let written = async { client.execute(put, &[&key, &value, &"off"]).await };
+                tokio::try_join!(biased; written, client.execute(flush, &[]))?.0
+            }
+        };
         operations += 1;
     }
     Ok(operations)

@@ -1,4 +1,4 @@
-//! P16: reads from the file store, idle and while it commits.
+//! Reads from the file store, idle and while it commits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,9 +17,9 @@ const LATENCY_WINDOW: Duration = Duration::from_millis(500);
 const WRITERS: usize = 64;
 
 pub(super) fn get(setup: &Setup) -> Result<Vec<Pair>, Failure> {
-    let ours = Arc::new(Ours::open(&setup.dir.join("p16-ours.redb"))?);
+    let ours = Arc::new(Ours::open(&setup.dir.join("get-ours.redb"))?);
     ours.fill()?;
-    let raw = raw_filled(&setup.dir.join("p16-raw.redb"))?;
+    let raw = raw_filled(&setup.dir.join("get-raw.redb"))?;
     let (keys, mut at) = (shuffled(), 0);
     let (raw_keys, mut raw_at) = (keys.clone(), 0);
     let (reader, idle, loaded) = (Arc::clone(&ours), Arc::clone(&ours), ours);

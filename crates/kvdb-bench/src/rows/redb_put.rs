@@ -1,4 +1,4 @@
-//! P14 and P15: durable puts, compared with raw transactions.
+//! Durable puts, compared with raw transactions and with Go's bbolt.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,18 +7,19 @@ use std::time::{Duration, Instant};
 use kvdb_core::KvdbExt;
 use redb::{Database, Durability};
 
+use super::bolt::Bolt;
 use super::keys::{key, value};
 use super::stores::{Ours, TABLE, raw};
 use super::{Failure, Setup};
-use crate::pairs::{Pair, Work, side};
+use crate::pairs::{Pair, Side, Work, side};
 
 /// Enough for some hundred commits, even on a slow disk.
 const WINDOW: Duration = Duration::from_secs(1);
 const WRITERS: usize = 64;
 
 pub(super) fn many(setup: &Setup) -> Result<Vec<Pair>, Failure> {
-    let ours = Ours::open(&setup.dir.join("p14-ours.redb"))?;
-    let raw = Arc::new(raw(&setup.dir.join("p14-raw.redb"))?);
+    let ours = Ours::open(&setup.dir.join("many-ours.redb"))?;
+    let raw = Arc::new(raw(&setup.dir.join("many-raw.redb"))?);
     Ok(vec![Pair {
         what: "redb durable put, 64 writers",
         against: "64 raw writers, one transaction per put",
@@ -72,23 +73,13 @@ pub(super) fn many(setup: &Setup) -> Result<Vec<Pair>, Failure> {
 }
 
 pub(super) fn one(setup: &Setup) -> Result<Vec<Pair>, Failure> {
-    let ours = Ours::open(&setup.dir.join("p15-ours.redb"))?;
-    let raw = raw(&setup.dir.join("p15-raw.redb"))?;
+    let ours = Ours::open(&setup.dir.join("one-ours.redb"))?;
+    let raw = raw(&setup.dir.join("one-raw.redb"))?;
     Ok(vec![Pair {
         what: "redb durable put, 1 writer",
         against: "a raw transaction",
         window: WINDOW,
-        ours: side(move |window| {
-            ours.runtime.block_on(async {
-                let end = Instant::now() + window;
-                let mut operations = 0;
-                while Instant::now() < end {
-                    ours.kv.put(&own_key(0, operations), value()).await?;
-                    operations += 1;
-                }
-                Ok(Work::Operations(operations))
-            })
-        }),
+        ours: one_writer(ours),
         raw: side(move |window| {
             let end = Instant::now() + window;
             let mut operations = 0;
@@ -99,6 +90,26 @@ pub(super) fn one(setup: &Setup) -> Result<Vec<Pair>, Failure> {
             Ok(Work::Operations(operations))
         }),
     }])
+}
+
+pub(super) fn bolt(setup: &Setup) -> Result<Vec<Pair>, Failure> {
+    let raw = Box::new(Bolt::start(&setup.dir.join("bolt"))?);
+    let ours = one_writer(Ours::open(&setup.dir.join("bolt-ours.redb"))?);
+    Ok(vec![Pair { what: "redb durable put, 1 writer", against: "Go's bbolt", window: WINDOW, ours, raw }])
+}
+
+fn one_writer(ours: Ours) -> Box<dyn Side> {
+    side(move |window| {
+        ours.runtime.block_on(async {
+            let end = Instant::now() + window;
+            let mut operations = 0;
+            while Instant::now() < end {
+                ours.kv.put(&own_key(0, operations), value()).await?;
+                operations += 1;
+            }
+            Ok(Work::Operations(operations))
+        })
+    })
 }
 
 /// Each writer has its own keys and repeats them, because a store that runs for long mostly overwrites keys.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use kvdb_core::{Handle, Kvdb as _, KvdbExt as _, Options};
 use tokio::runtime::Runtime;
 
-use super::keys::{DOMAIN, busy_async, key, value};
+use super::keys::{DOMAIN, busy_async, key, next, value};
 use super::{Failure, Setup};
 use crate::pairs::{Pair, Side, Work, side};
 
@@ -92,15 +92,17 @@ pub(super) fn alone(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
         let kv = runtime.block_on(filled(&setup.dir.join(format!("alone-{puts}-{shared}.redb")), shared))?;
         let (keys, mut at): (Vec<String>, _) = ((0..KEYS).map(key).collect(), 0);
         Ok(side(move |window| {
-            runtime.block_on(busy_async(window, async || {
-                let key = super::keys::next(&keys, &mut at);
-                if puts {
-                    drop(kv.put(key, value()).await?)
-                } else {
-                    drop(kv.get(key).await?)
+            runtime.block_on(async {
+                if !puts {
+                    return busy_async(window, async || Ok(kv.get(next(&keys, &mut at)).await.map(drop)?)).await;
                 }
-                Ok(())
-            }))
+                let (end, mut operations) = (Instant::now() + window, 0);
+                while Instant::now() < end {
+                    kv.put(next(&keys, &mut at), value()).await?;
+                    operations += 1;
+                }
+                Ok(Work::Operations(operations))
+            })
         }))
     };
     let pair = |what, puts| {

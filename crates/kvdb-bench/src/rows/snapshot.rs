@@ -1,11 +1,11 @@
-//! P12: a snapshot, compared with a clone of all keys, and a short list, compared with a scan of all keys.
+//! A snapshot, compared with a clone of all keys, and a short list, compared with a scan of all keys.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use kvdb_core::KvdbExt;
 
-use super::keys::{busy, busy_async, key, value};
+use super::keys::{busy_async, key, value};
 use super::memory::open;
 use super::{Failure, Setup};
 use crate::pairs::{Pair, Work, side};
@@ -69,13 +69,18 @@ pub(super) fn snapshot(_: &Setup) -> Result<Vec<Pair>, Failure> {
             })
         }),
         raw: side(move |window| {
-            let scan = || {
+            let scan = || -> Result<(), Failure> {
                 let map = list_map.lock().unwrap_or_else(PoisonError::into_inner);
                 let found = map.iter().filter(|(key, _)| key.starts_with("short/"));
                 let found: Vec<_> = found.map(|(key, value)| (key.clone(), value.clone())).collect();
                 if found.len() == LISTED { Ok(()) } else { Err("the scan is incomplete".into()) }
             };
-            busy(window, scan)
+            let (end, mut operations) = (Instant::now() + window, 0);
+            while Instant::now() < end {
+                scan()?;
+                operations += 1;
+            }
+            Ok(Work::Operations(operations))
         }),
     };
     Ok(vec![snapshots, lists])

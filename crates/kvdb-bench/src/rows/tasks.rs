@@ -9,8 +9,8 @@ use super::Failure;
 use super::keys::key;
 use crate::pairs::Work;
 
-/// How many keys each task uses.
-const KEYS: usize = 100;
+/// How many keys each task uses. They are few, because a task builds them within its window.
+const KEYS: usize = 10;
 
 /// Runs `worker` in this many tasks for the window. Each returns the number of its operations.
 pub(super) fn run_tasks<F>(

@@ -1,4 +1,4 @@
-//! P19, P20 and P22: the memory of watches and of history, the cost of watches for a put, and of a change in a directory.
+//! The memory of watches and of history, the cost of watches for a put, and of a change in a directory.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

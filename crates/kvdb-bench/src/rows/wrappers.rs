@@ -1,4 +1,4 @@
-//! P18, second part: the cost of wrappers that do nothing.
+//! The cost of wrappers that do nothing.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

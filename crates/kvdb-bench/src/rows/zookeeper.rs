@@ -1,4 +1,4 @@
-//! P18, first part: ZooKeeper, compared with the same requests by `zookeeper-client`.
+//! ZooKeeper, compared with the same requests by `zookeeper-client`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

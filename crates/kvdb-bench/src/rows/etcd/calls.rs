@@ -1,10 +1,10 @@
-//! P1 to P3: single calls, compared with the same calls of etcd-client. Each task has its own clone of the client.
+//! Single calls, compared with the same calls of etcd-client. Each task has its own clone of the client.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, KvClient};
-use kvdb_core::{Handle, KvdbExt};
+use kvdb_core::{Handle, KvdbExt, Options};
 
 use super::fixture::{Fixture, absolute};
 use crate::pairs::{Pair, side};
@@ -27,17 +27,32 @@ pub(in crate::rows) fn put(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
 
 pub(in crate::rows) fn get(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     let fixture = Fixture::open(setup)?;
+    fill(&fixture)?;
+    Ok(vec![
+        gets(&fixture, 16, "etcd linearizable get, 16 tasks"),
+        gets(&fixture, 128, "etcd linearizable get, 128 tasks"),
+    ])
+}
+
+pub(in crate::rows) fn batch(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
+    let fixture = Fixture::open_with(setup, Options::new().set("batch", true))?;
+    fill(&fixture)?;
+    Ok(vec![
+        puts(&fixture, 128, "etcd put with `batch=true`, 128 tasks"),
+        gets(&fixture, 128, "etcd get with `batch=true`, 128 tasks"),
+        puts(&fixture, 1, "etcd put with `batch=true`, 1 task"),
+        gets(&fixture, 1, "etcd get with `batch=true`, 1 task"),
+    ])
+}
+
+fn fill(fixture: &Fixture) -> Result<(), Failure> {
     fixture.runtime.block_on(async {
         let mut raw = fixture.raw.kv_client();
         for key in (0..128).flat_map(own_keys) {
             raw.put(absolute(&key), value(), None).await?;
         }
-        Ok::<_, Failure>(())
-    })?;
-    Ok(vec![
-        gets(&fixture, 16, "etcd linearizable get, 16 tasks"),
-        gets(&fixture, 128, "etcd linearizable get, 128 tasks"),
-    ])
+        Ok(())
+    })
 }
 
 fn puts(fixture: &Arc<Fixture>, tasks: usize, what: &'static str) -> Pair {
@@ -75,7 +90,7 @@ pub(super) async fn our_puts(kv: Handle, task: usize, end: Instant) -> Result<u6
     Ok(operations)
 }
 
-async fn raw_puts(mut kv: KvClient, task: usize, end: Instant) -> Result<u64, Failure> {
+pub(super) async fn raw_puts(mut kv: KvClient, task: usize, end: Instant) -> Result<u64, Failure> {
     let keys: Vec<String> = own_keys(task).iter().map(|key| absolute(key)).collect();
     let (value, mut at, mut operations) = (value(), 0, 0);
     while Instant::now() < end {

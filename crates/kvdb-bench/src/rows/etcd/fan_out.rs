@@ -1,4 +1,4 @@
-//! P9: many watches of one directory in one process.
+//! Many watches of one directory in one process.
 
 use std::future::IntoFuture;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::rows::{Failure, Setup};
 const WINDOW: Duration = Duration::from_millis(500);
 const READERS: usize = 1_000;
 /// Puts before the next wait for the readers. It is below the size of every queue, so no reader falls behind.
-const BURST: usize = 256;
+const BURST: usize = 32;
 const WRITERS: usize = 16;
 /// Watches that our side adds in a round to measure their memory.
 const ADDED: usize = 2_000;

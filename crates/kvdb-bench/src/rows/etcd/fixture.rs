@@ -26,18 +26,23 @@ pub(super) struct Fixture {
 impl Fixture {
     /// Starts the server. It keeps all revisions; no row writes more than the quota of 8 GiB.
     pub(super) fn open(setup: &Setup<'_>) -> Result<Arc<Self>, Failure> {
+        Self::open_with(setup, Options::new())
+    }
+
+    /// Does the same, with options for the first handle.
+    pub(super) fn open_with(setup: &Setup<'_>, options: Options) -> Result<Arc<Self>, Failure> {
         let etcd = EtcdSetup::default().extra_args(["--quota-backend-bytes=8589934592"]);
         let server = Etcd::start(if setup.fsync { etcd.fsync() } else { etcd })?;
         let endpoints = server.endpoints();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         let (kv, raw) =
-            runtime.block_on(async { Ok::<_, Failure>((ours(&endpoints).await?, raw(&endpoints).await?)) })?;
+            runtime.block_on(async { Ok::<_, Failure>((ours(&endpoints, options).await?, raw(&endpoints).await?)) })?;
         Ok(Arc::new(Self { kv, raw, runtime, endpoints, _server: server }))
     }
 
     /// Opens another handle with its own connection.
     pub(super) fn handle(&self) -> Result<Handle, Failure> {
-        self.runtime.block_on(ours(&self.endpoints))
+        self.runtime.block_on(ours(&self.endpoints, Options::new()))
     }
 
     /// Opens another raw client with its own connection.
@@ -74,8 +79,8 @@ impl Fixture {
     }
 }
 
-async fn ours(endpoints: &[String]) -> Result<Handle, Failure> {
-    let backend = (kvdb_etcd::FACTORY.connect)(endpoints.to_vec(), Options::new()).await?;
+async fn ours(endpoints: &[String], options: Options) -> Result<Handle, Failure> {
+    let backend = (kvdb_etcd::FACTORY.connect)(endpoints.to_vec(), options).await?;
     Ok(Handle::open("etcd", backend, DOMAIN, &Options::new())?)
 }
 

@@ -1,4 +1,4 @@
-//! P6 and P7: locks, compared with etcd's own Lock call and with a put.
+//! Locks, compared with etcd's own Lock call and with a put.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

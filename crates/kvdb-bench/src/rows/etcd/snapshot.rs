@@ -1,4 +1,4 @@
-//! P13: a snapshot, compared with one range call.
+//! A snapshot, compared with one range call.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! P8: the latency of events, on a running watch and on a resumed one.
+//! The latency of events, on a running watch and on a resumed one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

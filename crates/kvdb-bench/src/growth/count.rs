@@ -1,0 +1,164 @@
+//! Counts bytes at a proxy, and requests at the proxy or the server.
+
+use std::time::Duration;
+
+use kvdb_core::backend::BackendFactory;
+use kvdb_core::recipes::{Queue, Semaphore};
+use kvdb_core::{Handle, Kvdb as _, KvdbExt as _, LockGuard, Options};
+use kvdb_servers::{
+    Cluster, Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup, Proxy, ZooKeeper, ZooKeeperSetup,
+};
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+
+use super::{Point, QUEUE, WAITERS};
+use crate::rows::Failure;
+use crate::rows::queue::fill;
+
+const POLL: Duration = Duration::from_millis(10);
+
+enum Server {
+    Etcd(Etcd),
+    Consul(Consul),
+    ZooKeeper(ZooKeeper),
+    Postgres(Postgres),
+}
+
+/// A server that its clients reach through a proxy.
+struct Counted {
+    proxy: Proxy,
+    server: Server,
+}
+
+/// Counts the curve `PLOT/CURVE`.
+pub(crate) fn count(name: &str) -> Result<Vec<Point>, Failure> {
+    let server = match name {
+        "queue/etcd" | "waiters/lock" | "waiters/semaphore" => Server::Etcd(Etcd::start(EtcdSetup::default())?),
+        // A server in memory would indent its JSON.
+        "queue/Consul" => Server::Consul(Consul::start(ConsulSetup::default().durable())?),
+        "queue/ZooKeeper" => Server::ZooKeeper(ZooKeeper::start(ZooKeeperSetup::default())?),
+        "queue/PostgreSQL" => Server::Postgres(Postgres::start(PostgresSetup::default())?),
+        _ => return Err(format!("no curve is called `{}`", name.escape_debug()).into()),
+    };
+    let counted = Counted { proxy: Proxy::start(server.parts().0.member(0)?.port())?, server };
+    let waiters = name.strip_prefix("waiters/");
+    Runtime::new()?.block_on(async {
+        let mut points = Vec::new();
+        for size in if waiters.is_some() { WAITERS.sizes } else { QUEUE.sizes } {
+            let [bytes, requests] = match waiters {
+                Some(kind) => counted.waiters(size, kind == "semaphore").await?,
+                None => counted.queue(size).await?,
+            };
+            points.push(Point { size, bytes: bytes / f64::from(size), requests: requests / f64::from(size) });
+        }
+        Ok(points)
+    })
+}
+
+impl Server {
+    fn parts(&self) -> (&Cluster, &'static BackendFactory) {
+        match self {
+            Self::Etcd(server) => (server, &kvdb_etcd::FACTORY),
+            Self::Consul(server) => (server, &kvdb_consul::FACTORY),
+            Self::ZooKeeper(server) => (server, &kvdb_zookeeper::FACTORY),
+            Self::Postgres(server) => (server, &kvdb_postgres::FACTORY),
+        }
+    }
+}
+
+impl Counted {
+    async fn connect(&self) -> Result<Handle, Failure> {
+        let (cluster, factory) = self.server.parts();
+        let member = cluster.member(0)?;
+        let endpoint = member.endpoint().replace(&format!(":{}", member.port()), &format!(":{}", self.proxy.port()));
+        let options = match self.server {
+            Server::Postgres(_) => Options::new().username(Postgres::OWNER.0).set("database", "postgres"),
+            _ => Options::new(),
+        };
+        let kv = Handle::connect(factory, vec![endpoint], "bench", &options).await?;
+        kv.check().await?;
+        Ok(kv)
+    }
+
+    /// The bytes and the requests so far.
+    async fn totals(&self) -> Result<[f64; 2], Failure> {
+        let requests = match &self.server {
+            Server::Etcd(server) => server.member(0)?.metric_sum("grpc_server_msg_received_total", &[])?,
+            Server::Consul(_) => {
+                ["GET", "PUT", "DELETE"].iter().map(|method| self.proxy.requests(method, "/") as f64).sum()
+            }
+            Server::ZooKeeper(server) => {
+                let status = server.member(0)?.word("srvr")?;
+                status.lines().find_map(|line| line.strip_prefix("Received: ")).ok_or("`srvr` has no count")?.parse()?
+            }
+            Server::Postgres(server) => {
+                // A session may keep its counts to itself until it ends.
+                let sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'postgres'";
+                while server.psql(0, "template1", sessions)?.trim() != "0" {
+                    tokio::time::sleep(POLL).await;
+                }
+                let sum = "SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = 'postgres'";
+                server.psql(0, "template1", sum)?.trim().parse()?
+            }
+        };
+        Ok([(self.proxy.bytes_up() + self.proxy.bytes_down()) as f64, requests])
+    }
+
+    async fn cost(&self, work: impl Future<Output = Result<(), Failure>>) -> Result<[f64; 2], Failure> {
+        let before = self.totals().await?;
+        work.await?;
+        Ok(minus(self.totals().await?, before))
+    }
+
+    /// The cost of emptying a queue, without that of opening and closing the handle.
+    async fn queue(&self, size: u32) -> Result<[f64; 2], Failure> {
+        let (name, producer) = (format!("queue-{size}"), self.connect().await?);
+        fill(&Queue::new(&producer, &name), size.into()).await?;
+        producer.close().await?;
+        drop(producer);
+        let work = async |jobs| {
+            let kv = self.connect().await?;
+            let queue = Queue::new(&kv, &name);
+            for _ in 0..jobs {
+                queue.next().await?.finish().await?;
+            }
+            Ok(kv.close().await?)
+        };
+        Ok(minus(self.cost(work(size)).await?, self.cost(work(0)).await?))
+    }
+
+    /// The cost from the first waiter's request to the last one's release.
+    async fn waiters(&self, size: u32, is_semaphore: bool) -> Result<[f64; 2], Failure> {
+        let mut handles = Vec::new();
+        for _ in 0..=size {
+            handles.push(self.connect().await?);
+        }
+        let (holder, waiters) = handles.split_first().ok_or("no handle")?;
+        // Its watch shows the keys of the waiters. It goes past the proxy, and the server counts no request for an event.
+        let mut observer = etcd_client::Client::connect(self.server.parts().0.endpoints(), None).await?;
+        let held = acquire(holder, is_semaphore).await?;
+        let mut keys = observer.watch("", Some(etcd_client::WatchOptions::new().with_all_keys())).await?;
+        let cost = self.cost(async {
+            let mut turns = JoinSet::new();
+            for kv in waiters.iter().cloned() {
+                turns.spawn(async move { Ok::<_, Failure>(acquire(&kv, is_semaphore).await?.release().await?) });
+                while keys.message().await?.ok_or("the watch has ended")?.events().is_empty() {}
+            }
+            held.release().await?;
+            turns.join_all().await.into_iter().collect()
+        });
+        let cost = cost.await?;
+        for kv in &handles {
+            kv.close().await?;
+        }
+        Ok(cost)
+    }
+}
+
+async fn acquire(kv: &Handle, is_semaphore: bool) -> kvdb_core::Result<LockGuard> {
+    if is_semaphore { Semaphore::new(kv, "turn", 1)?.acquire().await } else { kv.lock("turn").await }
+}
+
+fn minus([a, b]: [f64; 2], [c, d]: [f64; 2]) -> [f64; 2] {
+    [a - c, b - d]
+}

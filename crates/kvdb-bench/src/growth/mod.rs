@@ -1,0 +1,74 @@
+//! What one job or one waiter costs as their number grows.
+
+#[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+mod count;
+
+use serde::{Deserialize, Serialize};
+
+#[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+pub(crate) use count::count;
+
+/// The highest factor by which a cost may rise at ten times the size.
+pub(crate) const MOST_RISE: f64 = 1.5;
+
+/// Curves that are drawn together.
+#[derive(Debug)]
+pub(crate) struct Plot {
+    /// The name of its file, and the first part of the names of its curves.
+    pub(crate) name: &'static str,
+    /// What is measured, for the page.
+    pub(crate) what: &'static str,
+    pub(crate) unit: &'static str,
+    /// What the sizes count.
+    pub(crate) size: &'static str,
+    /// Each is ten times the one before.
+    pub(crate) sizes: [u32; 3],
+    pub(crate) curves: &'static [&'static str],
+}
+
+pub(crate) const QUEUE: Plot = Plot {
+    name: "queue",
+    what: "One worker empties a queue of 200-byte jobs.",
+    unit: "job",
+    size: "jobs in the queue",
+    sizes: [20, 200, 2_000],
+    curves: &["etcd", "Consul", "ZooKeeper", "PostgreSQL"],
+};
+
+pub(crate) const WAITERS: Plot = Plot {
+    name: "waiters",
+    what: "Waiters on etcd, each with its own handle, queue up behind a holder. Then each takes its turn and releases at once.",
+    unit: "waiter",
+    size: "waiters on etcd",
+    sizes: [2, 20, 200],
+    curves: &["lock", "semaphore"],
+};
+
+/// The cost of one unit at one size.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Point {
+    pub(crate) size: u32,
+    /// Both directions together.
+    pub(crate) bytes: f64,
+    pub(crate) requests: f64,
+}
+
+/// The points of one line, from the smallest size.
+#[derive(Debug)]
+pub(crate) struct Curve {
+    pub(crate) name: &'static str,
+    pub(crate) points: Vec<Point>,
+}
+
+impl Curve {
+    /// The largest factor by which bytes or requests rise from one size to the next.
+    pub(crate) fn rise(&self) -> f64 {
+        let steps = self.points.iter().zip(self.points.iter().skip(1));
+        steps.flat_map(|(a, b)| [b.bytes / a.bytes, b.requests / a.requests]).fold(0.0, f64::max)
+    }
+}
+
+#[cfg(not(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "zookeeper")))]
+pub(crate) fn count(_: &str) -> Result<Vec<Point>, crate::rows::Failure> {
+    Err("the plots need all servers; build with the default features".into())
+}

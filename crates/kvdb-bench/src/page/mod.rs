@@ -1,0 +1,100 @@
+//! `--report`: measures everything, and writes the page and its plots.
+
+mod child;
+mod plot;
+mod text;
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::growth::{Curve, Plot, QUEUE, WAITERS};
+use crate::pairs::Measured;
+use crate::rows::{Failure, Row, Setup};
+use child::Child;
+
+/// The time limit of a run of up to 20 rounds.
+const RUN: Duration = Duration::from_secs(295);
+/// The same for one row, and for all curves.
+const PART: Duration = Duration::from_secs(50);
+/// It needs gigabytes of memory and has no ratio, so it only runs when it is named.
+const LEFT_OUT: &str = "memory-history";
+
+/// The results of a run.
+#[derive(Debug, Default)]
+struct Run {
+    command: String,
+    machine: String,
+    rounds: usize,
+    pairs: Vec<Measured>,
+    plots: Vec<(&'static Plot, Vec<Curve>)>,
+    /// The rows and curves without a full result, and why.
+    absent: Vec<(String, &'static str)>,
+}
+
+/// Each row and each curve runs in its own process, so that one that fails or hangs does not lose the others.
+pub(crate) fn write(
+    docs: &Path,
+    rows: &[&Row],
+    named: &[String],
+    setup: &Setup<'_>,
+    rounds: usize,
+) -> Result<(), Failure> {
+    let plots = docs.join("plots");
+    fs::create_dir_all(&plots).map_err(|error| format!("cannot create {}: {error}", plots.display()))?;
+    let scale = (rounds as f64 / 20.0).max(1.0);
+    let end = Instant::now() + RUN.mul_f64(scale);
+    let named_rows: String = named.iter().map(|name| format!(" {name}")).collect();
+    let command = format!("cargo run --release -p kvdb-bench -- --report docs --pairs {rounds}{named_rows}");
+    let mut run = Run { command, machine: machine(setup)?, rounds, ..Run::default() };
+    run.count_curves(setup.dir)?;
+    for row in rows.iter().filter(|row| row.name != LEFT_OUT || !named.is_empty()) {
+        let arguments = [row.name, "--json", "--short", "--pairs", &rounds.to_string()];
+        let child = Child::start(setup.dir, row.name, &arguments)?;
+        let (pairs, problem) = child.finish(end.min(Instant::now() + PART.mul_f64(scale)))?;
+        run.pairs.extend(pairs);
+        run.absent.extend(problem.map(|problem| (row.name.to_owned(), problem)));
+    }
+    for (plot, curves) in &run.plots {
+        fs::write(plots.join(plot.name).with_extension("svg"), plot::svg(plot, curves)?)?;
+    }
+    Ok(fs::write(docs.join("performance.md"), text::page(&run)?)?)
+}
+
+impl Run {
+    /// The curves run at the same time, because counts do not need a quiet machine.
+    fn count_curves(&mut self, dir: &Path) -> Result<(), Failure> {
+        let end = Instant::now() + PART;
+        let start = |plot: &'static Plot| {
+            let curves = plot.curves.iter().map(|&curve| {
+                let name = format!("{}/{curve}", plot.name);
+                Ok((curve, Child::start(dir, &name, &["--curve", &name])?))
+            });
+            Ok::<_, Failure>((plot, curves.collect::<Result<Vec<_>, Failure>>()?))
+        };
+        for (plot, children) in [start(&QUEUE)?, start(&WAITERS)?] {
+            let mut curves = Vec::new();
+            for (name, child) in children {
+                match child.finish(end)? {
+                    (points, None) => curves.push(Curve { name, points }),
+                    (_, Some(problem)) => self.absent.push((format!("{}/{name}", plot.name), problem)),
+                }
+            }
+            self.plots.push((plot, curves));
+        }
+        Ok(())
+    }
+}
+
+fn machine(setup: &Setup<'_>) -> Result<String, Failure> {
+    let field = |file, name| {
+        let text = fs::read_to_string(file).ok()?;
+        Some(text.lines().find(|line| line.starts_with(name))?.split_once(':')?.1.trim().to_owned())
+    };
+    let cores = std::thread::available_parallelism()?;
+    let model = field("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.to_owned());
+    let memory = field("/proc/meminfo", "MemTotal").and_then(|size| size.strip_suffix(" kB")?.parse::<f64>().ok());
+    let memory = memory.map(|kib| format!(", {:.0} GiB of memory", kib / 1024.0 / 1024.0)).unwrap_or_default();
+    let syncs = crate::report::syncs_per_second(setup)?;
+    Ok(format!("{cores} cores ({model}){memory} and a disk that did {syncs:.0} syncs a second"))
+}
