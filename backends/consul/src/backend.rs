@@ -57,7 +57,13 @@ async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Bac
     let config = Settings::read(&options)?;
     let backend = ConsulBackend::open_with(&endpoints, &config).await?;
     backend.0.gate.observe(&options);
-    Ok(Arc::new(backend))
+    if !config.batch {
+        return Ok(Arc::new(backend));
+    }
+    let shared = Arc::clone(&backend.0);
+    Ok(kvdb_net::batched(Arc::new(backend), config.sizes.max_txn_ops, move |key, fetched| {
+        shared.queries.sightings.note(&KeyRange::single(key.clone()), fetched.revision, fetched.entry.as_slice());
+    }))
 }
 
 async fn version(endpoint: String, options: Options) -> Result<String> {

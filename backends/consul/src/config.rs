@@ -18,7 +18,8 @@ pub(crate) const LONGEST: Duration = Duration::from_secs(24 * 3600);
 pub(crate) const BOUNDS: (Duration, Duration) = (Duration::from_secs(10), LONGEST);
 
 /// The options of a Consul store. A URI or [`Options`] can also set `acl_token_file`, `session_node`, `lock_delay`,
-/// `path_prefix`, `username`, `password`, `namespace`, `partition`, `max_request_bytes`, `max_value_bytes` and `max_txn_ops`.
+/// `path_prefix`, `username`, `password`, `namespace`, `partition`, `max_request_bytes`, `max_value_bytes`, `max_txn_ops`
+/// and `batch`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsulConfig {
@@ -145,6 +146,8 @@ pub(crate) struct Settings {
     pub(crate) session_node: Option<String>,
     /// Whether a successor waits for a holder whose session has ended early.
     pub(crate) lock_delay: bool,
+    /// Whether concurrent puts and gets share transactions.
+    pub(crate) batch: bool,
     /// The path below which a gateway serves Consul.
     pub(crate) path_prefix: String,
     /// The user of a gateway.
@@ -185,7 +188,7 @@ const NAMES: &[&str] = &[
     "acl_token", "ca_file", "cert_file", "cert_key_file", "server_name", "ca_auth_address", "insecure_skip_verify",
     "transport_scheme", "datacenter", "dial_timeout", "watch_wait", "watch_rate", "username", "password",
     MORE, "session_node", "lock_delay", "path_prefix", "namespace", "partition", "max_request_bytes", "max_value_bytes",
-    "max_txn_ops",
+    "max_txn_ops", "batch",
 ];
 const MORE: &str = "acl_token_file";
 
@@ -222,6 +225,7 @@ impl From<&ConsulConfig> for Settings {
             acl_token_file: None,
             session_node: None,
             lock_delay: true,
+            batch: false,
             path_prefix: String::new(),
             username: None,
             password: None,

@@ -57,7 +57,8 @@ kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
     let config = EtcdConfig::read(&options)?;
-    Ok(Arc::new(EtcdBackend::connect(&endpoints, &config).await?))
+    let backend = Arc::new(EtcdBackend::connect(&endpoints, &config).await?);
+    Ok(if config.batch { kvdb_net::batched(backend, config.max_txn_ops, |_, _| ()) } else { backend })
 }
 
 /// The longest time between two requests for a watch's progress, whatever is configured.

@@ -54,6 +54,8 @@ pub struct EtcdConfig {
     pub max_request_bytes: usize,
     /// The servers' `--max-txn-ops`. Each operation reserves 64 bytes of a request. Default 128.
     pub max_txn_ops: usize,
+    /// Whether concurrent puts and gets share transactions. Only a handle from a URI or [`Options`] does that.
+    pub(crate) batch: bool,
     /// The option `timeout`, which every store has. It limits authenticating and asking for the version.
     #[serde(skip)]
     pub(crate) timeout: Duration,
@@ -82,6 +84,7 @@ impl Default for EtcdConfig {
             watch_progress_interval: Duration::from_secs(5),
             max_request_bytes: REQUEST_BYTES,
             max_txn_ops: BATCH_OPS,
+            batch: false,
             timeout: Duration::from_secs(10),
             password_file: None,
         }

@@ -4,8 +4,10 @@
 //! A backend reads its options with [`user`], [`TlsOptions`], [`uses_tls`] and [`parse_endpoints`], reaches a server with a
 //! [`Connector`] or the store's own client, chooses one with a [`Pool`], and describes each failure by a [`Failure`]. Calls that
 //! need the same connection share [`Attempts`] to open it; writes that wait for each other are [`Grouped`].
+//! [`batched`] makes concurrent puts and gets of a backend share transactions.
 
 mod attempt;
+mod batch;
 mod connect;
 mod credential;
 mod endpoint;
@@ -24,6 +26,7 @@ mod verify;
 mod x509;
 
 pub use attempt::{Attempts, SharedError};
+pub use batch::batched;
 pub use connect::{ConnectError, Connection, Connector, Io, within};
 pub use credential::Credential;
 pub use endpoint::{Endpoint, parse_endpoints, uses_tls};

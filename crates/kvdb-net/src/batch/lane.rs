@@ -1,0 +1,187 @@
+//! The way of a get or a write from its caller into a group, and of its result back.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use kvdb_core::backend::Gate;
+use kvdb_core::{Backend, Error, ErrorKind, Key, Result, Retry};
+use tokio::sync::oneshot;
+use tokio::task::unconstrained;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::order::{Order, Turn};
+use super::request::Request;
+use crate::{Call, Grouped, Grouping, SharedError};
+
+/// The most calls of a group. Where a store takes fewer, more groups are open at a time.
+const CALLS: usize = 128;
+/// The most bytes of a group. Large values gain nothing from a shared request, and delay the small ones.
+const BYTES: usize = 256 << 10;
+/// How long a group without a reply holds back the next one, which may find a better server.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// The gets or the writes of a handle.
+pub(super) struct Lane<R: Request> {
+    store: Arc<dyn Backend>,
+    order: Arc<Order>,
+    groups: Grouped<(Job<R>, Turn)>,
+    /// Each open call that can join a group has a clone.
+    open: Arc<()>,
+    /// When the last write left the queue at its deadline.
+    overdue: Mutex<Option<Instant>>,
+}
+
+struct Job<R: Request> {
+    request: R,
+    done: oneshot::Sender<Result<R::Reply>>,
+    /// Set by the sender before it sends, or by the caller when it cancels. The first of them wins.
+    taken: Arc<AtomicBool>,
+    open: Option<Arc<()>>,
+}
+
+impl<R: Request> Lane<R> {
+    pub(super) fn start(store: &Arc<dyn Backend>, order: &Arc<Order>, max_calls: usize) -> Arc<Self> {
+        let calls = max_calls.clamp(1, CALLS);
+        // Half of the limit leaves room for a store that repeats or escapes keys.
+        let bytes = BYTES.min(store.limits().batch_bytes / 2);
+        let sender = Arc::clone(store);
+        let groups = Grouped::start(Grouping { calls, bytes, groups: (CALLS / calls).max(2) }, move |jobs| {
+            let mut sent = send(Arc::clone(&sender), jobs).boxed();
+            async move {
+                if timeout(SILENCE, &mut sent).await.is_err() {
+                    tokio::spawn(sent);
+                }
+            }
+        });
+        let (store, order) = (Arc::clone(store), Arc::clone(order));
+        Arc::new(Self { store, order, groups, open: Arc::default(), overdue: Mutex::default() })
+    }
+
+    /// Makes a call on `key`.
+    ///
+    /// # Cancel safety
+    /// A call that was not sent yet is never sent. One that was sent goes on while its group has another caller.
+    pub(super) async fn call(self: &Arc<Self>, key: &Key, request: R) -> Result<R::Reply> {
+        let open = request.bytes().map(|_| Arc::clone(&self.open));
+        let is_alone = open.as_ref().is_none_or(|open| Arc::strong_count(open) == 2);
+        let (done, mut reply) = oneshot::channel();
+        let taken = Arc::new(AtomicBool::new(false));
+        let mut job = Job { request, done, taken: Arc::clone(&taken), open };
+        let mut next = self.order.turn(key, R::CALL);
+        let turn = match (&mut next).now_or_never() {
+            Some(turn) if is_alone => {
+                let inline = send(Arc::clone(&self.store), vec![(job, turn)]).boxed().shared();
+                self.order.keep_running(key, &inline);
+                inline.await;
+                return reply.await.unwrap_or_else(|_| Err(interrupted(R::CALL)));
+            }
+            turn => turn,
+        };
+
+        // The timeout of a read is safe to retry anyway.
+        let deadline = Gate::queue_deadline().filter(|_| R::CALL == Call::Write);
+        // The retry of a write that has left the queue would have no time for its reply.
+        if deadline.is_some() && *self.overdue() >= deadline {
+            return Err(not_sent());
+        }
+        let deadline = deadline.filter(|deadline| Instant::now() < *deadline);
+        if let Some(turn) = turn {
+            self.enqueue(job, turn);
+        } else {
+            let lane = Arc::clone(self);
+            // In a task, because a caller that stops polling must not keep its turn.
+            tokio::spawn(async move {
+                tokio::select! {
+                    turn = next => lane.enqueue(job, turn),
+                    () = job.done.closed() => {}
+                }
+            });
+        }
+        if let Some(deadline) = deadline {
+            match unconstrained(timeout_at(deadline, &mut reply)).await {
+                Ok(reply) => return reply.unwrap_or_else(|_| Err(interrupted(R::CALL))),
+                Err(_) if taken.swap(true, Ordering::AcqRel) => {}
+                Err(_) => {
+                    *self.overdue() = Some(Instant::now());
+                    return Err(not_sent());
+                }
+            }
+        }
+        reply.await.unwrap_or_else(|_| Err(interrupted(R::CALL)))
+    }
+
+    fn enqueue(&self, job: Job<R>, turn: Turn) {
+        match job.request.bytes() {
+            // If the runtime has ended, the job is dropped, and its caller notices that.
+            Some(bytes) => drop(self.groups.add((job, turn), bytes)),
+            None => drop(tokio::spawn(send(Arc::clone(&self.store), vec![(job, turn)]))),
+        }
+    }
+
+    fn overdue(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.overdue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<R: Request> Job<R> {
+    /// Delivers the result last, so that the caller's next call finds the key and the lane free.
+    fn finish(self, turn: Turn, result: Result<R::Reply>) {
+        drop((turn, self.open));
+        let _ = self.done.send(result);
+    }
+}
+
+/// Sends calls in one transaction, or each alone if the store refuses that. Ends early when no caller is left.
+async fn send<R: Request>(store: Arc<dyn Backend>, mut jobs: Vec<(Job<R>, Turn)>) {
+    let store = &*store;
+    jobs.retain(|(job, _)| !job.done.is_closed() && !job.taken.swap(true, Ordering::AcqRel));
+    if jobs.len() > 1 {
+        let (requests, callers): (Vec<_>, Vec<_>) =
+            jobs.iter_mut().map(|(job, _)| (&job.request, &mut job.done)).unzip();
+        let abandoned = async {
+            for caller in callers {
+                caller.closed().await;
+            }
+        };
+        let replies = tokio::select! {
+            replies = R::together(store, &requests) => replies,
+            () = abandoned => return,
+        };
+        match replies {
+            Ok(Some(replies)) => {
+                return jobs.into_iter().zip(replies).for_each(|((job, turn), reply)| job.finish(turn, Ok(reply)));
+            }
+            Err(error) => {
+                let error = SharedError::new(error);
+                return jobs.into_iter().for_each(|(job, turn)| job.finish(turn, Err(error.error())));
+            }
+            Ok(None) => jobs.retain(|(job, _)| !job.done.is_closed()),
+        }
+    }
+    join_all(jobs.into_iter().map(|(job, turn)| send_alone(store, job, turn))).await;
+}
+
+async fn send_alone<R: Request>(store: &dyn Backend, mut job: Job<R>, turn: Turn) {
+    let result = tokio::select! {
+        biased;
+        result = job.request.alone(store) => result,
+        () = job.done.closed() => return,
+    };
+    job.finish(turn, result);
+}
+
+fn not_sent() -> Error {
+    Error::new(ErrorKind::Timeout, "the write waited for earlier calls and was not sent; try again, or raise `timeout`")
+        .with_retry(Retry::Safe)
+}
+
+/// Returns the error of a call whose runtime has ended.
+fn interrupted(call: Call) -> Error {
+    match call {
+        Call::Read => Gate::closed_error(),
+        Call::Write => Gate::closed_error().with_retry(Retry::Ambiguous),
+    }
+}
