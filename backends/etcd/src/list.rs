@@ -49,6 +49,12 @@ fn shape(mut options: GetOptions, scan: &Scan, limit: Option<usize>) -> GetOptio
     if scan.keys_only {
         options = options.with_keys_only();
     }
+    if let Some((keys, until)) = newest(scan) {
+        // etcd filters and sorts the whole range before it applies the limit.
+        let options = options.with_max_create_revision(crate::convert::number(until).max(1));
+        let options = options.with_sort(SortTarget::Create, SortOrder::Descend);
+        return options.with_limit(i64::try_from(keys).unwrap_or(i64::MAX));
+    }
     if scan.reverse {
         // etcd reads all remaining keys before it sorts them, whatever the limit is.
         options = options.with_sort(SortTarget::Key, SortOrder::Descend);
@@ -56,8 +62,16 @@ fn shape(mut options: GetOptions, scan: &Scan, limit: Option<usize>) -> GetOptio
     options.with_limit(limit.map_or(0, |limit| i64::try_from(limit).unwrap_or(i64::MAX)))
 }
 
+/// Returns the hint [`Scan::newest`], if it is followed. Such a list is one page.
+fn newest(scan: &Scan) -> Option<(usize, Revision)> {
+    scan.newest.filter(|(keys, _)| *keys > 0 && scan.limit.is_none() && !scan.reverse)
+}
+
 /// Converts a reply to a page.
-pub(crate) fn page_of(response: PbRangeResponse, scan: &Scan, revision: Revision) -> Page {
+pub(crate) fn page_of(mut response: PbRangeResponse, scan: &Scan, revision: Revision) -> Page {
+    if newest(scan).is_some() {
+        response.kvs.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+    }
     let count = (scan.total || scan.count_only).then_some(u64::try_from(response.count).unwrap_or_default());
     let mut page = Page { count, revision, ..Page::default() };
     if scan.keys_only {
@@ -123,7 +137,7 @@ impl Lister {
         };
         self.shared.client()?;
         let Reply { response, span, asked } = asked;
-        let more = response.more && !response.kvs.is_empty();
+        let more = response.more && !response.kvs.is_empty() && newest(&self.scan).is_none();
         let revision = match self.scan.read.at {
             Some(at) => at,
             None => shown(response.header.as_ref())?,

@@ -37,6 +37,10 @@ pub struct Scan {
     pub limit: Option<usize>,
     /// The approximate size of a page in bytes of keys and values. A page has at least one entry.
     pub page_bytes: usize,
+    /// A hint that a backend may ignore: the caller needs only this many keys, the ones that were created last at or before
+    /// this revision. A backend that follows it returns exactly those, in key order. It is not serialized.
+    #[serde(skip)]
+    pub newest: Option<(usize, Revision)>,
 }
 
 impl Default for Scan {
@@ -50,6 +54,7 @@ impl Default for Scan {
             reverse: false,
             limit: None,
             page_bytes: 1 << 20,
+            newest: None,
         }
     }
 }

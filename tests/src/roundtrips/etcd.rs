@@ -48,6 +48,12 @@ impl Counted {
         Ok(Calls { range: count("Range")?, put: count("Put")?, delete: count("DeleteRange")?, txn: count("Txn")? })
     }
 
+    /// The bytes of all requests and replies.
+    pub(super) fn bytes(&self) -> Proof<u64> {
+        let sum = |way| self.member.metric_sum(&format!("etcd_network_client_grpc_{way}_bytes_total"), &[]);
+        Ok((sum("sent")? + sum("received")?) as u64)
+    }
+
     /// The watches that the server has open.
     pub(super) fn watches(&self) -> Proof<u64> {
         Ok(self.member.metric_sum("etcd_debugging_mvcc_watcher_total", &[])? as u64)

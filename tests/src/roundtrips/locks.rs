@@ -1,7 +1,10 @@
 //! The number of calls of locks.
 
+use futures_util::future::try_join_all;
 use kvdb::prelude::*;
-use kvdb_testsuite::{Proof, ensure_eq};
+use kvdb::recipes::Semaphore;
+use kvdb_testsuite::help::{eventually, soon};
+use kvdb_testsuite::{Failure, Proof, ensure, ensure_eq};
 use libtest_mimic::Trial;
 
 use super::etcd::{Calls, Counted, test};
@@ -12,7 +15,54 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("round trips: 100 free locks are 100 transactions, the handle's lease warm", free_locks),
         test("round trips: releasing 100 locks is 100 transactions", releases),
+        test("8.1 a waiter of a lock costs the same bytes among 10 and 100", async |on| flat(on, 1).await),
+        test("8.1 a waiter of a semaphore costs the same bytes among 10 and 100", async |on| flat(on, 3).await),
+        test("8.1 a waiter far back in a semaphore passes a permit that stays taken", passes_a_holder),
     ]
+}
+
+async fn flat(counted: Counted, permits: u32) -> Proof {
+    let few = bytes_of_a_waiter(&counted, permits, 10).await?;
+    let many = bytes_of_a_waiter(&counted, permits, 100).await?;
+    println!("permits: {permits}; bytes a waiter: {few} among 10, {many} among 100");
+    ensure!(many * 2 <= few * 3, "{few} bytes among 10, {many} among 100");
+    Ok(())
+}
+
+/// Queues waiters behind the holders, and then lets each one take and release the lock.
+async fn bytes_of_a_waiter(counted: &Counted, permits: u32, waiters: u64) -> Proof<u64> {
+    let semaphore = Semaphore::new(&counted.kv, "job", permits)?;
+    let take = async || if permits == 1 { counted.kv.lock("job").await } else { semaphore.acquire().await };
+    let held = try_join_all((0..permits).map(|_| take())).await?;
+    let (before, entered) = (counted.bytes()?, counted.calls()?.txn + waiters);
+    let wait = try_join_all((0..waiters).map(|_| async { Ok::<_, Failure>(take().await?.release().await?) }));
+    let release = async {
+        eventually("all wait", || async { Ok(counted.calls()?.txn >= entered) }).await?;
+        Ok::<_, Failure>(try_join_all(held.iter().map(LockGuard::release)).await?)
+    };
+    tokio::try_join!(wait, release)?;
+    Ok((counted.bytes()? - before) / waiters)
+}
+
+/// With one of two permits taken for good, the waiters hold the other one in their order. Every third one gives up.
+async fn passes_a_holder(counted: Counted) -> Proof {
+    let semaphore = Semaphore::new(&counted.kv, "job", 2)?;
+    let (_stays, mut held) = (semaphore.acquire().await?, semaphore.acquire().await?);
+    let mut waiters = Vec::new();
+    for _ in 0..9 {
+        let (semaphore, entered) = (semaphore.clone(), counted.calls()?.txn + 1);
+        waiters.push(tokio::spawn(async move { semaphore.acquire().await }));
+        eventually("it waits", || async { Ok(counted.calls()?.txn >= entered) }).await?;
+    }
+    for index in [7, 4, 1] {
+        waiters.remove(index).abort();
+    }
+    while !waiters.is_empty() {
+        ensure!(waiters.iter().all(|waiter| !waiter.is_finished()), "more holders than permits");
+        held.release().await?;
+        held = soon("the next waiter holds", waiters.remove(0)).await?.expect("it does not panic")?;
+    }
+    Ok(())
 }
 
 async fn free_locks(counted: Counted) -> Proof {

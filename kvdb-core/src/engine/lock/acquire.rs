@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::Locks;
@@ -12,6 +14,7 @@ use super::cancel::{Dropped, ToTheEnd};
 use super::delay::claim_of;
 use super::guard::{Held, LockGuard};
 use super::queue::{Directory, Position, Queue, WaiterKeys, lease_lost};
+use super::tail::{Tail, View};
 use super::wait::Cleared;
 use crate::engine::core::{closed_error, unique_id};
 use crate::engine::deadline::{Deadline, later, rounded};
@@ -20,7 +23,7 @@ use crate::engine::lease::SessionUse;
 use crate::types::Cancellation;
 use crate::{
     Batch, Bytes, Capabilities, Entry, Error, ErrorKind, Fetched, Guard, KvAction, LeaseId, LockLayout, LockMode,
-    LockOptions, NativeOp, NativeResult, NativeTxn, Op, OpResult, Outcome, Result, Retry, Scan,
+    LockOptions, NativeOp, NativeResult, NativeTxn, Op, OpResult, Outcome, Result, Retry, Revision, Scan,
 };
 
 /// How often a shared lease may expire before the waiter's key is written. A TTL shorter than a round trip never lasts.
@@ -57,6 +60,8 @@ pub(crate) struct Request {
     until: Instant,
     wait: Duration,
     mode: LockMode,
+    /// `None` if the waiter reads the whole queue.
+    tail: Option<Tail>,
     record: Bytes,
     cancellation: Cancellation,
 }
@@ -86,6 +91,8 @@ impl Locks {
             (options.wait.unwrap_or(settings.wait), options.hold.or(settings.hold).filter(|hold| !hold.is_zero()))
         };
         let id = options.id.unwrap_or_else(unique_id);
+        // A call that does not wait names the holder, and a claim can be anywhere in the queue.
+        let reads_tail = !wait.is_zero() && self.core.backend.lock_delay().is_none();
         let request = Request {
             locks: Arc::clone(self),
             name: name.to_owned(),
@@ -104,6 +111,7 @@ impl Locks {
             until: later(wait),
             wait,
             mode: options.mode,
+            tail: Tail::of(options.mode).filter(|_| reads_tail && self.core.has(Capabilities::NATIVE_TXN)),
             cancellation: options.cancellation,
         };
         let longest = WaiterKeys::new(request.directory.prefix(), &unique_id()).cancel;
@@ -114,13 +122,13 @@ impl Locks {
     /// Writes a waiter's key, in one attempt. Returns its entry, and the queue if the store lists it in the same step.
     async fn enter(
         &self,
-        directory: &Directory,
+        request: &Request,
         keys: &WaiterKeys,
-        record: &Bytes,
         claim: Option<&Bytes>,
         lease: &LeaseId,
         deadline: &mut Deadline,
-    ) -> Result<(Entry, Option<Queue>)> {
+    ) -> Result<(Entry, Option<View>)> {
+        let Request { directory, record, tail, .. } = request;
         let (key, value) = (keys.waiter.clone(), record.clone());
         let mut batch = Batch {
             guards: vec![Guard::Absent(key.clone()), Guard::Absent(keys.cancel.clone())],
@@ -142,7 +150,8 @@ impl Locks {
             };
         }
         let compares = batch.guards.iter().map(Into::into).collect();
-        let list = NativeOp::List { range: directory.range(), scan: Scan::default() };
+        let scan = tail.map_or_else(Scan::default, |tail| tail.scan(Revision::MAX));
+        let list = NativeOp::List { range: directory.range(), scan };
         let then = batch.ops.into_iter().map(NativeOp::Write).chain([list]).collect();
         let txn = NativeTxn { compares, then, otherwise: Vec::new() };
         let reply = deadline.write(|| self.core.backend.native_txn(&txn)).await?;
@@ -150,7 +159,8 @@ impl Locks {
         let mut results = reply.results.into_iter();
         match (results.next(), results.next_back()) {
             (Some(NativeResult::Written(OpResult::Put { entry, .. })), Some(NativeResult::List(page))) => {
-                Ok((entry, Some(Queue::new(directory, page.entries, reply.revision))))
+                let view = View::new(*tail, directory, &entry, (page.entries, reply.revision));
+                Ok((entry, Some(view)))
             }
             _ => Err(mismatched_reply()),
         }
@@ -183,7 +193,7 @@ impl Request {
     }
 
     /// Enters the queue. After an error the waiter's key does not exist, and no attempt can create it any more.
-    async fn enter(&self) -> Result<(Waiter, Option<Queue>)> {
+    async fn enter(&self) -> Result<(Waiter, Option<View>)> {
         let Locks { core, leases, waiter_ids, .. } = &*self.locks;
         let mut deadline = Deadline::new(self.timeout);
         let mut expired = 0;
@@ -197,10 +207,7 @@ impl Request {
                 let keys = self.directory.keys_of(&session.lease);
                 (session, keys)
             };
-            let entered = self
-                .locks
-                .enter(&self.directory, &keys, &self.record, claim.as_ref(), &session.lease, &mut deadline)
-                .await;
+            let entered = self.locks.enter(self, &keys, claim.as_ref(), &session.lease, &mut deadline).await;
             let error = match entered {
                 Ok((entry, queue)) => return Ok((Waiter { entry, session }, queue)),
                 Err(error) => error,
@@ -242,7 +249,7 @@ impl Request {
     }
 
     /// Resolves when the waiter holds the lock. `known` is the queue right after the waiter entered.
-    async fn acquire(&self, waiter: &Waiter, known: Option<Queue>) -> Result<Acquired> {
+    async fn acquire(&self, waiter: &Waiter, known: Option<View>) -> Result<Acquired> {
         let acquired = self.until_first(waiter, known).await?;
         if self.layout == LockLayout::Portworx {
             return self.create_portworx_key(waiter, !self.wait.is_zero()).await;
@@ -251,11 +258,23 @@ impl Request {
     }
 
     /// Resolves when no earlier waiter blocks this one.
-    async fn until_first(&self, waiter: &Waiter, mut known: Option<Queue>) -> Result<Acquired> {
+    async fn until_first(&self, waiter: &Waiter, mut known: Option<View>) -> Result<Acquired> {
         loop {
-            let queue = match known.take() {
-                Some(queue) => queue,
-                None => self.locks.queue(&self.directory, Deadline::new(self.timeout)).await?,
+            let view = match known.take() {
+                Some(view) => view,
+                None => self.view(&waiter.entry).await?,
+            };
+            let queue = match view {
+                View::Complete(queue) => queue,
+                View::Partial(tail, queue) => match tail.blockers(&queue, &self.directory, &waiter.entry, self.mode)? {
+                    Some(blockers) => {
+                        let left = blockers.into_iter().map(|one| self.locks.until_cleared(one, queue.revision));
+                        left.collect::<FuturesUnordered<_>>().next().await;
+                        self.locks.core.ensure_open()?;
+                        continue;
+                    }
+                    None => self.locks.queue(&self.directory, Deadline::new(self.timeout)).await?,
+                },
             };
             let queue = self.locks.settle_orphans(&self.directory, queue, &waiter.entry, self.timeout).await?;
             let position = queue.position(&self.directory, &waiter.entry.key, self.mode)?;
@@ -275,6 +294,18 @@ impl Request {
                 return Ok(Acquired::Deduced);
             }
         }
+    }
+
+    /// Reads the queue, or its tail.
+    async fn view(&self, waiter: &Entry) -> Result<View> {
+        let scan = self.tail.map_or_else(Scan::default, |tail| tail.scan(waiter.created));
+        let mut pages = self.locks.core.raw_pages(&self.directory.range(), &scan, Deadline::new(self.timeout));
+        let (mut listed, mut revision) = (Vec::new(), Revision::ZERO);
+        while let Some(page) = pages.next().await.transpose()? {
+            listed.extend(page.entries);
+            revision = page.revision;
+        }
+        Ok(View::new(self.tail, &self.directory, waiter, (listed, revision)))
     }
 
     async fn create_portworx_key(&self, waiter: &Waiter, wait: bool) -> Result<Acquired> {

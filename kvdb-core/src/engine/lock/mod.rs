@@ -2,6 +2,7 @@
 //!
 //! - [`queue`]: the records in the store, their order, and the position of a waiter. Pure functions.
 //! - [`acquire`]: the steps of a call through the queue, and what happens if a reply is lost or the caller gives up.
+//! - [`tail`]: the part of a long queue that a waiter reads.
 //! - [`wait`]: waiting for earlier waiters to leave.
 //! - [`guard`]: a held lock. **The loss of a lock is detected in [`guard::Held::detect_loss`]**, which also waits for
 //!   the loss of the lock's lease ([`crate::engine::lease`], `session.rs`).
@@ -32,6 +33,7 @@ mod ids;
 mod observe;
 mod portworx;
 mod queue;
+mod tail;
 mod wait;
 
 pub use guard::LockGuard;

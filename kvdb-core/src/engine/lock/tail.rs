@@ -1,0 +1,89 @@
+//! The tail of a queue: a waiter and the few before it. A waiter far back reads only these, so that its cost does not
+//! depend on the length of the queue.
+//!
+//! A tail can show that a waiter must wait, never that it holds the lock. With `n` permits, a waiter cannot hold one while
+//! the `n` waiters before it are all there. So it watches these, and reads again when one has left.
+
+use super::queue::{Directory, Position, Queue};
+use super::wait::Blockers;
+use crate::{Entry, LockMode, Result, Revision, Scan};
+
+/// With more permits, a waiter has one watch of the whole queue instead of one for each permit.
+const MOST_WATCHES: usize = 8;
+
+/// How much of its queue a waiter reads.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tail {
+    permits: usize,
+}
+
+impl Tail {
+    /// Returns `None` if waiters of this mode read the whole queue. The blocker of a shared one can be anywhere in it.
+    pub(super) fn of(mode: LockMode) -> Option<Self> {
+        let permits = match mode {
+            LockMode::Exclusive => 1,
+            LockMode::Permits(permits) => usize::try_from(permits.get()).ok()?,
+            _ => return None,
+        };
+        (permits <= MOST_WATCHES).then_some(Self { permits })
+    }
+
+    /// The waiter, its blockers, and one more key. If that one is missing, the tail begins at the front of the queue.
+    const fn keys(self) -> usize {
+        self.permits + 2
+    }
+
+    /// Lists the tail that ends with the key that was created at this revision.
+    pub(super) fn scan(self, created: Revision) -> Scan {
+        Scan { newest: Some((self.keys(), created)), ..Scan::default() }
+    }
+
+    /// Returns whether earlier keys may be missing in a list. A store that ignores the hint has returned all keys.
+    fn is_partial(self, listed: &[Entry], waiter: &Entry) -> bool {
+        listed.len() == self.keys() && listed.iter().all(|entry| entry.created <= waiter.created)
+    }
+
+    /// Returns the waiters of whom one must leave first. `None` if only the whole queue can show the position.
+    ///
+    /// # Errors
+    /// As [`Queue::position`].
+    pub(super) fn blockers(
+        self,
+        tail: &Queue,
+        directory: &Directory,
+        waiter: &Entry,
+        mode: LockMode,
+    ) -> Result<Option<Vec<Blockers>>> {
+        if !tail.claims.is_empty() || matches!(tail.position(directory, &waiter.key, mode)?, Position::Holder) {
+            return Ok(None);
+        }
+        let earlier = tail.waiters.iter().rev().skip_while(|other| other.key != waiter.key).skip(1);
+        Ok(Some(earlier.take(self.permits).map(|other| Blockers::one(other.key.clone(), other.modified)).collect()))
+    }
+}
+
+/// What a waiter has read of its queue.
+#[derive(Debug)]
+pub(super) enum View {
+    /// Has every earlier waiter.
+    Complete(Queue),
+    /// Earlier waiters may be missing.
+    Partial(Tail, Queue),
+}
+
+impl View {
+    /// `tail` is the part that was requested.
+    pub(super) fn new(
+        tail: Option<Tail>,
+        directory: &Directory,
+        waiter: &Entry,
+        (listed, revision): (Vec<Entry>, Revision),
+    ) -> Self {
+        let partial = tail.filter(|tail| tail.is_partial(&listed, waiter));
+        let queue = Queue::new(directory, listed, revision);
+        match partial {
+            Some(tail) => Self::Partial(tail, queue),
+            None => Self::Complete(queue),
+        }
+    }
+}
