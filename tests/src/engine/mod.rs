@@ -7,6 +7,7 @@ mod recipes;
 mod slashes;
 mod text_prefixes;
 mod transactions;
+mod ttl_leases;
 mod watches;
 
 use kvdb_testsuite::Test;
@@ -17,6 +18,7 @@ pub fn tests() -> impl Iterator<Item = &'static Test> {
         slashes::TESTS,
         text_prefixes::TESTS,
         transactions::TESTS,
+        ttl_leases::TESTS,
         watches::TESTS,
         locks::TESTS,
         dumps::TESTS,

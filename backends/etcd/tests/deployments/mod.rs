@@ -3,3 +3,4 @@
 mod grpc_proxy;
 mod idle;
 mod restores;
+mod rewrites;

@@ -9,6 +9,7 @@ use tokio::runtime;
 use tokio::sync::mpsc;
 
 use super::claims::Claims;
+use super::replaced::TtlLease;
 use crate::backend::Backoff;
 use crate::engine::deadline::Deadline;
 use crate::{Backend, Batch, ErrorKind, Key, LeaseId};
@@ -21,6 +22,8 @@ const ATTEMPT: Duration = Duration::from_secs(10);
 enum Job {
     Commit(Batch),
     Revoke(LeaseId),
+    /// Has one attempt: the lease expires anyway, and holds no key.
+    RevokeIfUnused(TtlLease),
     DeleteClaim(Key),
 }
 
@@ -46,6 +49,11 @@ impl Cleanup {
     /// Deletes a waiter and its claim, if it has one.
     pub(crate) fn delete_claim(&self, waiter: Key) {
         let _ = self.0.send(Job::DeleteClaim(waiter));
+    }
+
+    /// Ends a lease that a later write has replaced, unless somebody uses it.
+    pub(super) fn revoke_if_unused(&self, lease: TtlLease) {
+        let _ = self.0.send(Job::RevokeIfUnused(lease));
     }
 
     /// Ends a lease and deletes its keys.
@@ -76,6 +84,10 @@ async fn until_done(backend: Arc<dyn Backend>, claims: &Claims, job: Job) {
         let result = match &job {
             Job::Commit(batch) => deadline.write(|| backend.commit(batch)).await.map(drop),
             Job::Revoke(lease) => deadline.write(|| claims.revoke(&*backend, lease)).await,
+            Job::RevokeIfUnused(lease) => {
+                let _ = deadline.one(lease.revoke_if_unused(&*backend)).await;
+                return;
+            }
             Job::DeleteClaim(waiter) => deadline.write(|| claims.delete(&*backend, waiter)).await,
         };
         let Err(error) = result else { return };

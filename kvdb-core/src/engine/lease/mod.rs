@@ -15,11 +15,13 @@ use crate::{CallOptions, Capabilities, Error, ErrorKind, Key, Lease, LeaseId, Le
 
 mod claims;
 mod cleanup;
+mod replaced;
 mod session;
 mod ttl;
 
 use claims::Claims;
 use cleanup::Cleanup;
+use replaced::TtlLeases;
 pub(crate) use session::{LeaseSession, SessionUse};
 use session::{Sessions, renew, until_due};
 
@@ -34,6 +36,7 @@ pub(crate) struct Leases {
     pub(crate) claims: Arc<Claims>,
     sessions: Sessions,
     granted: Granted,
+    ttl_leases: TtlLeases,
 }
 
 /// The leases that were granted to users and may not have expired yet. `close` revokes them. The lock is
@@ -80,7 +83,14 @@ impl Leases {
     pub(crate) fn new(core: Arc<Core>) -> Self {
         let claims = Arc::default();
         let cleanup = Cleanup::start(&core.runtime, Arc::clone(&core.backend), Arc::clone(&claims));
-        Self { core, cleanup, claims, sessions: Sessions::default(), granted: Granted::default() }
+        Self {
+            core,
+            cleanup,
+            claims,
+            sessions: Sessions::default(),
+            granted: Granted::default(),
+            ttl_leases: TtlLeases::default(),
+        }
     }
 
     pub(crate) async fn lease_grant(&self, ttl: Duration, options: CallOptions) -> Result<Lease> {

@@ -38,6 +38,7 @@ impl Leases {
             match self.core.put_key(key, value.clone(), attached).await {
                 Ok(mut pair) => {
                     pair.ttl = Some(granted);
+                    self.note_ttl_write(&pair);
                     return Ok(pair);
                 }
                 // The lease expired before the write reached the store. Nothing was written, and the next attempt may
@@ -107,6 +108,7 @@ impl Leases {
                 let lease = leases.values().find(|(lease, _)| pair.lease.as_ref() == Some(lease));
                 if let Some((lease, granted)) = lease {
                     pair.ttl = Some(*granted);
+                    self.note_ttl_write(pair);
                     used.insert(lease.clone());
                 }
             }
