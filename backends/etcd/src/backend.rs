@@ -80,6 +80,7 @@ pub(crate) struct Shared {
     leases: Leases,
     limits: Limits,
     pub(crate) broken: watch::Broken,
+    pub(crate) turns: watch::Turns,
     interval: Duration,
 }
 
@@ -122,6 +123,7 @@ impl EtcdBackend {
             leases: Leases::default(),
             limits: config.limits(),
             broken: watch::Broken::default(),
+            turns: watch::Turns::default(),
             interval: config.watch_progress_interval.min(INTERVAL_MAX),
         };
         Ok(Self { shared: Arc::new(shared) })

@@ -3,6 +3,7 @@
 
 mod lineage;
 mod proxy;
+mod turns;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use crate::read::{present, range};
 pub(crate) use lineage::Broken;
 use lineage::{Lineage, diverged, restored};
 use proxy::Peer;
+pub(crate) use turns::Turns;
 
 /// Registers a watch.
 ///
@@ -148,7 +150,8 @@ const CATCH_UP: Duration = Duration::from_millis(110);
 ///
 /// While the stream is quiet, its progress is requested every [`Shared::interval`]. The reply proves that the member is
 /// alive. It also advances the feed's position, so that the position is not compacted when the watch reconnects. If
-/// nothing arrives for two intervals, the feed ends, and the engine registers it on another member.
+/// nothing arrives for two intervals, the feed ends, and the engine registers it on another member. Many quiet
+/// watches ask less often, see [`Turns`]; the time that one waits for its turn does not count as silence.
 ///
 /// At most one reply of etcd is queued. If the reader stops, the stream's window fills up, and the member waits.
 ///
@@ -177,6 +180,8 @@ struct Follower {
     ask_at: Instant,
     /// The pause after the next request.
     pause: Duration,
+    /// It has got a turn since the last reply.
+    has_turn: bool,
 }
 
 impl Follower {
@@ -199,6 +204,7 @@ impl Follower {
             last_reply,
             ask_at: last_reply + pause,
             pause,
+            has_turn: false,
         }
     }
 
@@ -223,11 +229,25 @@ impl Follower {
 
     async fn step(&mut self) -> Result<()> {
         if self.unfinished.is_none() {
+            let needs_turn = !self.has_turn && !self.batches.owes_progress();
+            let (shared, ask_at) = (&self.shared, self.ask_at);
+            let due = async move {
+                tokio::time::sleep_until(ask_at).await;
+                if needs_turn {
+                    // Boxed, because it is large and a busy watch never needs it.
+                    Box::pin(shared.turns.wait(shared.interval())).await;
+                }
+            };
             self.unfinished = tokio::select! {
                 biased;
                 () = self.shared.closed() => return Err(Gate::closed_error()),
                 reply = self.stream.message() => Some(reply.map_err(|source| error(Call::Read, source))?.ok_or_else(ended)?.0),
-                () = tokio::time::sleep_until(self.ask_at) => return self.tick().await,
+                () = due => {
+                    if needs_turn {
+                        self.begin_turn();
+                    }
+                    return self.tick().await.inspect_err(|_| self.shared.turns.report_silence());
+                }
             };
         }
         if let Some(refusal) = self.unfinished.take_if(|reply| self.peer == Peer::Identifying && reply.created) {
@@ -253,7 +273,7 @@ impl Follower {
             }
             _ => error,
         })?;
-        (self.last_reply, self.is_ahead) = (Instant::now(), false);
+        (self.last_reply, self.is_ahead, self.has_turn) = (Instant::now(), false, false);
         if !self.batches.owes_progress() {
             self.pause = self.shared.interval();
         } else if is_complete {
@@ -286,6 +306,13 @@ impl Follower {
             }
         }
         Ok(())
+    }
+
+    /// Leaves the member a whole interval for its reply, however long the wait for the turn was.
+    fn begin_turn(&mut self) {
+        let now = Instant::now();
+        self.last_reply = self.last_reply.max(now.checked_sub(self.shared.interval()).unwrap_or(now));
+        (self.ask_at, self.has_turn) = (now, true);
     }
 
     async fn tick(&mut self) -> Result<()> {
@@ -325,7 +352,7 @@ impl Follower {
         let current = tokio::time::timeout(interval, self.lineage.check(&client, &self.span.key, self.position));
         self.is_ahead = current.await.map_err(|_| silent(interval))?? == self.position;
         if self.is_ahead {
-            self.last_reply = Instant::now();
+            (self.last_reply, self.has_turn) = (Instant::now(), false);
             self.ask_at = self.last_reply + interval;
         }
         Ok(self.is_ahead)

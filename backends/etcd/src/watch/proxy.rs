@@ -42,7 +42,7 @@ impl Follower {
         let interval = self.shared.interval();
         if let Some(revision) = settled {
             self.batches.advance(revision);
-            (self.peer, self.ask_at) = (Peer::Proxy(None), Instant::now() + interval);
+            (self.peer, self.ask_at, self.has_turn) = (Peer::Proxy(None), Instant::now() + interval, false);
             return Ok(());
         }
         let unchanged = timeout(interval, self.unchanged_until()).await.map_err(|_| silent(interval))??;

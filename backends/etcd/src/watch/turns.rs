@@ -1,0 +1,62 @@
+//! Limits the requests for progress of a handle's quiet watches, which take turns.
+
+use std::pin::pin;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep_until};
+
+/// How many watches get a turn in one interval.
+const TURNS: usize = 20;
+
+/// After this many intervals a watch asks without a turn, so that its position is not compacted. By default that is 250 s,
+/// and Kubernetes keeps five minutes of history.
+const LONGEST: u32 = 50;
+
+/// The turns of a handle, first come, first served. No task hands them out, and a feed that nobody reads blocks no other.
+#[derive(Debug)]
+pub(crate) struct Turns {
+    free: Semaphore,
+    /// When the next turns are due.
+    due: Mutex<Instant>,
+    silence: Notify,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self { free: Semaphore::new(0), due: Mutex::new(Instant::now()), silence: Notify::new() }
+    }
+}
+
+impl Turns {
+    /// Resolves when a watch may request its progress.
+    pub(super) async fn wait(&self, interval: Duration) {
+        let latest = Instant::now() + interval.saturating_mul(LONGEST);
+        let (mut turn, mut silence) = (pin!(self.free.acquire()), pin!(self.silence.notified()));
+        while Instant::now() < latest {
+            let due = self.refill(interval);
+            tokio::select! {
+                biased;
+                Ok(turn) = &mut turn => return turn.forget(),
+                () = &mut silence => return,
+                () = sleep_until(due.min(latest)) => {}
+            }
+        }
+    }
+
+    /// Lets all waiting watches ask now: a member did not reply to one, and may serve others too.
+    pub(super) fn report_silence(&self) {
+        self.silence.notify_waiters();
+    }
+
+    /// Adds the turns that are due, and returns when the next ones are.
+    fn refill(&self, interval: Duration) -> Instant {
+        let (mut due, now) = (self.due.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        if now >= *due {
+            *due = now + interval;
+            self.free.add_permits(TURNS.saturating_sub(self.free.available_permits()));
+        }
+        *due
+    }
+}
