@@ -22,10 +22,12 @@ const PER_REMOVED_ROW: u64 = 8 << 10;
 /// The free bytes that any commit may need for the pages that it copies.
 const PER_COMMIT: u64 = 128 << 10;
 
-/// The bytes that the deletion of these keys adds to the log. Each row has 45 bytes beside its key, and pages are at least half
-/// full.
+/// The bytes of a row beside its key and its value.
+pub(crate) const ROW_BYTES: usize = 45;
+
+/// The bytes that the deletion of these keys adds to the log. Pages are at least half full.
 pub(crate) fn deletion_bytes(keys: usize, key_bytes: usize) -> u64 {
-    2 * (45 * keys as u64 + key_bytes as u64)
+    2 * (ROW_BYTES as u64 * keys as u64 + key_bytes as u64)
 }
 
 /// A write needs at most this many times the size of its keys and values: the sizes of pages are powers of two, and the
@@ -68,6 +70,20 @@ impl DiskSpace {
         self.release(RESERVE / 2);
         let free = self.place.free_bytes().unwrap_or(PLENTY);
         (free.clamp(RESERVE, PLENTY) / 2 / PER_REMOVED_ROW) as usize
+    }
+
+    /// Makes room to move this many bytes of data within the file, whose free pages may have no blocks on the disk yet.
+    /// Returns false if that is not possible, or if the store would then refuse writes that fit into its free pages now.
+    pub(crate) fn make_room_to_shrink(&mut self, data: u64) -> bool {
+        let Some(free) = self.place.free_bytes() else { return true };
+        let needed = data.saturating_mul(OVERHEAD) + RESERVE / 2;
+        let returned = self.place.allocated_bytes().saturating_sub(needed);
+        if free + self.reserved < needed || free + returned < 4 * RESERVE {
+            return false;
+        }
+        self.release(needed);
+        self.measure_again();
+        true
     }
 
     /// Measures the free space inside the file again before the next write, because rows were deleted.

@@ -17,6 +17,7 @@ mod rollback;
 mod row_cache;
 #[cfg(target_os = "linux")]
 mod shared;
+mod shrink;
 mod store;
 mod writer;
 

@@ -23,7 +23,6 @@ const HEADER: usize = 512;
 pub(crate) struct Place {
     path: PathBuf,
     /// For reading the present content of the file, which only Unix allows while the file is locked.
-    #[cfg_attr(not(unix), expect(dead_code))]
     file: File,
     /// The identity of the file: its device and its inode number.
     #[cfg(unix)]
@@ -51,6 +50,10 @@ impl Place {
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    pub(crate) fn length(&self) -> Option<u64> {
+        self.file.metadata().ok().map(|found| found.len())
     }
 
     /// The free bytes on the disk of the file for this user; `None` if the system cannot report them.

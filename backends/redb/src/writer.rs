@@ -21,6 +21,7 @@ use crate::group::{self, Garbage};
 use crate::place::notice::Notice;
 use crate::request::{Queue, Request, Response, refuse};
 use crate::restore::restore;
+use crate::shrink::{Shrinker, shrink};
 use crate::store::{FileStore, Phase};
 
 /// The file is synced after this many transactions without a sync, so that it can reuse freed pages.
@@ -113,6 +114,7 @@ struct Writer {
     garbage: Garbage,
     /// The results of compactions. They are sent when all garbage is removed, so that the next write finds room.
     compactions: Vec<Response>,
+    shrinker: Shrinker,
 }
 
 impl Writer {
@@ -153,6 +155,7 @@ impl Writer {
             space,
             garbage,
             compactions: Vec::new(),
+            shrinker: Shrinker::default(),
         };
         writer.remove_garbage().map_err(place)?;
         Ok(writer)
@@ -212,11 +215,15 @@ impl Writer {
                 self.write(requests)?;
             }
             if let Some(later) = later {
+                let shrinks = self.shrinker.is_due_at_close(&self.store, &self.opened, self.space.as_mut());
                 self.store.end(Phase::Closed);
                 later.into_iter().for_each(|request| refuse(request, Gate::closed_error));
                 // Closing writes a few pages, so the reserve is freed first.
                 self.space = None;
-                return if self.durability == Durability::None { group::sync(&self.opened.database) } else { Ok(()) };
+                if self.durability == Durability::None {
+                    group::sync(&self.opened.database)?;
+                }
+                return if shrinks { shrink(&mut self.opened).map(drop) } else { Ok(()) };
             }
             if self.durability == Durability::None {
                 self.unsynced += 1;
@@ -280,6 +287,10 @@ impl Writer {
             }
             self.garbage.shrink_to_fit();
             self.space.iter_mut().for_each(DiskSpace::measure_again);
+        }
+        // Only a compaction that was asked for: the store's own leave pages that the next writes will use.
+        if !self.compactions.is_empty() {
+            self.shrinker.after_compaction(&self.store, &mut self.opened, self.space.as_mut())?;
         }
         self.compactions.drain(..).for_each(|response| response.send(None));
         Ok(())

@@ -229,3 +229,53 @@ async fn a_peer_writes_a_backup_and_has_its_own_limit_for_values() {
     peer.backup(&copy).await.unwrap();
     assert_eq!(open(&copy).await.get("a").await.unwrap().unwrap().value, vec![7; 3 << 20]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compaction_shrinks_the_file_under_its_peers_and_readers() {
+    let (_directory, path) = file();
+    let (owner, peer) = (open(&path).await, open(&path).await);
+    for number in 0..8 {
+        peer.put(&format!("old/{number}"), vec![1; 1_000_000]).await.unwrap();
+    }
+    peer.put("stays", vec![2; 1_000]).await.unwrap();
+    let snapshot = owner.snapshot(&[]).await.unwrap();
+    peer.delete_tree("old").await.unwrap();
+    let last = peer.put("last", "1").await.unwrap().modified_index;
+    peer.compact(last).await.unwrap();
+    assert_eq!(snapshot.get("old/7").await.unwrap().unwrap().value, vec![1; 1_000_000]);
+    drop(snapshot);
+
+    let mut watch = peer.watch_tree("new").await.unwrap();
+    let reader = owner.clone();
+    let reads = tokio::spawn(async move {
+        while reader.get("new/a").await.unwrap().is_none() {
+            assert_eq!(reader.get("stays").await.unwrap().unwrap().value, vec![2; 1_000]);
+            tokio::task::yield_now().await;
+        }
+    });
+    peer.compact(last).await.unwrap();
+    let length = path.metadata().unwrap().len();
+    assert!(length < 2 << 20, "{length}");
+    peer.put("new/a", "1").await.unwrap();
+    reads.await.unwrap();
+    watch.next().await.unwrap().unwrap();
+    owner.close().await.unwrap();
+    assert_eq!(peer.count("").await.unwrap(), 3);
+}
+
+#[tokio::test]
+async fn a_file_with_much_data_shrinks_when_it_is_closed() {
+    let (_directory, path) = file();
+    let (kv, length) = (open(&path).await, || path.metadata().unwrap().len());
+    for directory in ["old/a", "old/b", "stays"] {
+        for number in 0..9 {
+            kv.put(&format!("{directory}/{number}"), vec![1; 4_000_000]).await.unwrap();
+        }
+    }
+    kv.delete_tree("old").await.unwrap();
+    kv.compact(kv.put("last", "1").await.unwrap().modified_index).await.unwrap();
+    assert!(length() > 100_000_000, "{}", length());
+    kv.close().await.unwrap();
+    assert!(length() < 60_000_000, "{}", length());
+    assert_eq!(open(&path).await.get("stays/8").await.unwrap().unwrap().value, vec![1; 4_000_000]);
+}

@@ -172,6 +172,17 @@ impl<V: Payload> Mvcc<V> {
         self.key_bytes
     }
 
+    /// The size of all known versions: their keys, their values, and `overhead` bytes for each. Visits every key.
+    #[must_use]
+    pub fn known_bytes(&self, overhead: usize) -> u64 {
+        let of_slot = |slot: &Slot<V>| {
+            let versions = slot.chain.older.iter().chain([&slot.chain.last]);
+            let sizes = versions.map(|version| overhead + slot.key.len() + version.state.as_ref().map_or(0, V::size));
+            sizes.map(|bytes| bytes as u64).sum::<u64>()
+        };
+        self.slots.iter().flatten().map(of_slot).sum()
+    }
+
     /// The last version of a key, which may be a deletion, and its slot.
     pub(crate) fn head(&self, key: &[u8]) -> Option<(usize, &Version<V>)> {
         let id = self.find(key)?;

@@ -47,6 +47,7 @@ fn main() -> ExitCode {
         test("F2 power loss at 512 B sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 512)),
         test("F2 power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 4096)),
         test("F2 power loss at any sync of the journal leaves a file that opens [redb]", power::at_every_sync),
+        test("F2 power loss while the file shrinks loses nothing [redb]", power::while_shrinking),
         test("F3 a failed write or fsync poisons the store and never acknowledges [redb]", faults::rounds),
         on_full_disk("refuses writes, and takes deletions and compaction", "large_values"),
         on_full_disk("refuses writes in time with durability=none", "unsynced"),

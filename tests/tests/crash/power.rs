@@ -147,6 +147,42 @@ pub(crate) fn at_every_sync(seed: u64) -> Result<(), Failed> {
     })
 }
 
+/// Cuts the power at every sync while a compaction shrinks a file that has a journal.
+pub(crate) fn while_shrinking(seed: u64) -> Result<(), Failed> {
+    let mut rng = StdRng::seed_from_u64(seed);
+    runtime().block_on(async {
+        let disk = Disk::with(Vec::new());
+        let store = open(&disk).await?;
+        for number in 0..40 {
+            store.kv.put(&format!("old/{number}"), vec![1; 30_000]).await?;
+            store.kv.put(&format!("stays/{number}"), vec![2; 1_000]).await?;
+        }
+        store.kv.delete_tree("old").await?;
+        let mut last = Revision::ZERO;
+        for _ in 0..20 {
+            last = store.kv.put("last", "1").await?.modified_index;
+        }
+        let (expected, before) = (store.kv.list("").await?, disk.live().len());
+        disk.before_syncs();
+        store.kv.compact(last).await?;
+        let after = disk.live().len();
+        if after > before / 2 {
+            return Err(format!("the file had {before} bytes, and has {after}").into());
+        }
+        for (sync, copy) in disk.before_syncs().into_iter().chain([disk]).enumerate() {
+            for _ in 0..if copy.is_resizing() { 8 } else { 2 } {
+                let torn = Disk::with(copy.after_power_loss(&mut rng, 512));
+                let recovered = open(&torn).await.map_err(|error| format!("sync {sync}: {error:?}"))?;
+                if recovered.kv.list("").await? != expected {
+                    return Err(format!("sync {sync}: the keys have changed").into());
+                }
+                recovered.kv.close().await?;
+            }
+        }
+        Ok(())
+    })
+}
+
 /// Opens and writes until the power goes; `None` if it went before the store was open.
 fn run_until_dark(disk: &Disk, round: u64) -> Result<Option<Vec<Note>>, Failed> {
     runtime().block_on(async {

@@ -16,7 +16,8 @@ Examples:
   kvdb compact 1200    keep the history since revision 1200
 
 Older revisions can no longer be read, and watches cannot start there. Current keys and values stay. On etcd this also \
-affects other domains and programs, because the whole cluster has one history.")]
+affects other domains and programs, because the whole cluster has one history. A file shrinks if its data then takes less \
+than half of it.")]
 pub(crate) struct Compact {
     /// The oldest revision to keep [default: the current one]
     #[arg(value_parser = arguments::revision)]
