@@ -19,7 +19,7 @@ mod tx;
 
 use builders::{Delete, DeleteTree, Get, Grant, Keys, List, Lock, Put, Transact, TxnBuilder, WatchBuilder};
 
-pub use dump::deserialize;
+pub use dump::{DumpWriter, deserialize, deserialize_from};
 pub(crate) use dump::serialize_for_go;
 pub use kept_lease::KeptLease;
 pub use tx::{Tx, TxPut};

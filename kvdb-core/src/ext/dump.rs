@@ -1,11 +1,13 @@
 //! Writes a whole domain as JSON, and reads it back (contract 9.7 to 9.10).
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::types::in_json::{from_base64, to_base64};
@@ -20,15 +22,6 @@ const FORMAT: &str = "kvdb-dump";
 const VERSION: u32 = 1;
 /// The most pairs in one transaction of an import. Fewer if the store takes less.
 const IMPORT_PAIRS: usize = 1_000;
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Dump {
-    format: String,
-    version: u32,
-    revision: Revision,
-    pairs: Vec<Pair>,
-}
 
 /// The first fields, which are the same in every version of the format.
 #[derive(Deserialize)]
@@ -94,17 +87,71 @@ fn from_base64_or_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Byte
 /// Returns the whole domain as JSON. It shows one revision if the store has ATOMIC_LIST.
 pub(crate) async fn serialize<K: Kvdb + ?Sized>(kv: &K) -> Result<Vec<u8>> {
     let listing = kv.list_opts(Target::Tree(""), ListOptions::default()).await?.collect().await?;
-    let pairs = listing.pairs.into_iter().map(|pair| Pair {
-        key: pair.key,
-        value: pair.value,
-        created_revision: pair.created_index,
-        modified_revision: pair.modified_index,
-        version: pair.version,
-        ttl: pair.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
-        lease: pair.lease.map(|lease| lease.to_string()),
-    });
-    let dump = Dump { format: FORMAT.to_owned(), version: VERSION, revision: listing.revision, pairs: pairs.collect() };
-    serde_json::to_vec(&dump).map_err(|source| invalid_dump("the dump cannot be written as JSON").with_source(source))
+    let write = || {
+        let mut dump = DumpWriter::new(Vec::new(), listing.revision)?;
+        listing.pairs.into_iter().try_for_each(|pair| dump.write(pair))?;
+        dump.finish()
+    };
+    write().map_err(|source| invalid_dump("the dump cannot be written as JSON").with_source(source))
+}
+
+/// Writes the same JSON as [`KvdbExt::serialize`](crate::KvdbExt::serialize) pair by pair, for a dump that is too large for
+/// memory. It makes many small writes, so give it a buffered writer.
+///
+/// ```
+/// use kvdb::recipes::{DumpWriter, deserialize_from};
+///
+/// let mut dump = DumpWriter::new(Vec::new(), 7.into())?;
+/// dump.write(kvdb::KvPair::new("a", "1"))?;
+/// let mut keys = Vec::new();
+/// deserialize_from(dump.finish()?.as_slice(), |pair| keys.push(pair.key))?;
+/// assert_eq!(keys, ["a"]);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct DumpWriter<W> {
+    to: W,
+    is_empty: bool,
+}
+
+impl<W: Write> DumpWriter<W> {
+    /// Begins the dump of a store at this revision.
+    ///
+    /// # Errors
+    /// The errors of the writer.
+    pub fn new(mut to: W, revision: Revision) -> io::Result<Self> {
+        write!(to, r#"{{"format":"{FORMAT}","version":{VERSION},"revision":{},"pairs":["#, revision.get())?;
+        Ok(Self { to, is_empty: true })
+    }
+
+    /// Adds a pair.
+    ///
+    /// # Errors
+    /// The errors of the writer.
+    pub fn write(&mut self, pair: KvPair) -> io::Result<()> {
+        if !std::mem::take(&mut self.is_empty) {
+            self.to.write_all(b",")?;
+        }
+        let pair = Pair {
+            key: pair.key,
+            value: pair.value,
+            created_revision: pair.created_index,
+            modified_revision: pair.modified_index,
+            version: pair.version,
+            ttl: pair.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+            lease: pair.lease.map(|lease| lease.to_string()),
+        };
+        Ok(serde_json::to_writer(&mut self.to, &pair)?)
+    }
+
+    /// Ends the dump and returns the writer, without flushing it. A dump without its end is refused as cut short.
+    ///
+    /// # Errors
+    /// The errors of the writer.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.to.write_all(b"]}")?;
+        Ok(self.to)
+    }
 }
 
 /// Returns the pairs as the array that `Deserialize` of portworx/kvdb reads.
@@ -136,31 +183,172 @@ pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
 /// `Serialization` if the dump is damaged, cut short or of a newer format. Also if a pair has an unknown field in place of
 /// `Value`.
 pub fn deserialize(dump: &[u8]) -> Result<Vec<KvPair>> {
-    // Editors on Windows add a byte order mark.
-    let dump = dump.strip_prefix("\u{feff}".as_bytes()).unwrap_or(dump);
-    let begin = dump.iter().find(|byte| !byte.is_ascii_whitespace());
-    if begin != Some(&b'{') {
-        let pairs: Option<Vec<PortworxPair>> = serde_json::from_slice(dump).map_err(|source| {
-            invalid_dump("this is neither a dump of kvdb nor an array of pairs; it may be cut short")
-                .with_source(source)
-        })?;
-        return pairs.unwrap_or_default().into_iter().map(from_portworx).collect();
+    let dump = dump.strip_prefix(BYTE_ORDER_MARK).unwrap_or(dump);
+    let mut pairs = Vec::new();
+    let is_own = dump.trim_ascii_start().starts_with(b"{");
+    let revision = read(serde_json::Deserializer::from_slice(dump), is_own, &mut |pair| pairs.push(pair));
+    // A tool may have moved the header behind the pairs.
+    match revision {
+        Ok(revision) if is_own => pairs.iter_mut().for_each(|pair| pair.kvdb_index = revision),
+        Ok(_) => {}
+        Err(error) => {
+            let header = serde_json::from_slice::<Header>(dump).ok().filter(|_| is_own);
+            return Err(header.and_then(|header| header.check().err()).unwrap_or(error));
+        }
     }
-    let damaged = |source| invalid_dump("the dump is damaged or cut short; make a new one").with_source(source);
-    let header: Header = serde_json::from_slice(dump).map_err(damaged)?;
-    if header.format != FORMAT {
-        return Err(invalid_dump("this JSON is not a dump of kvdb"));
+    Ok(pairs)
+}
+
+/// Reads what [`deserialize`] reads, and calls `each` with one pair after the other. It buffers the reader.
+///
+/// The pairs before an error have been passed to `each` by then, so act on them only after it has returned `Ok`.
+/// [`KvPair::kvdb_index`] is zero if a tool has moved the dump's revision behind its pairs.
+///
+/// # Errors
+/// Those of [`deserialize`]. An error of the reader is `Serialization`, too, with that error as its source.
+pub fn deserialize_from(dump: impl Read, mut each: impl FnMut(KvPair)) -> Result<()> {
+    let failed = |source| invalid_dump("the dump cannot be read").with_source(source);
+    let mut dump = BufReader::new(dump);
+    let mut head = Vec::new();
+    dump.by_ref().take(BYTE_ORDER_MARK.len() as u64).read_to_end(&mut head).map_err(failed)?;
+    if head == BYTE_ORDER_MARK {
+        head.clear();
     }
-    if header.version > VERSION {
-        let message = format!(
-            "the dump has format {}, but this version reads only up to {VERSION}; read it with a newer version",
-            header.version
-        );
-        return Err(Error::new(ErrorKind::Serialization, message));
+    while head.iter().next_back().is_none_or(u8::is_ascii_whitespace) {
+        let Some(byte) = dump.fill_buf().map_err(failed)?.first().copied() else { break };
+        head.push(byte);
+        dump.consume(1);
     }
-    let dump: Dump = serde_json::from_slice(dump).map_err(damaged)?;
-    let revision = dump.revision;
-    Ok(dump.pairs.into_iter().map(|pair| own_pair(pair, revision)).collect())
+    let is_own = head.trim_ascii_start().starts_with(b"{");
+    let dump = BufReader::new(head.as_slice().chain(dump));
+    read(serde_json::Deserializer::from_reader(dump), is_own, &mut each).map(drop)
+}
+
+/// Editors on Windows add it.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// Reads a dump of kvdb, or else one of portworx/kvdb. Returns the revision of the first kind.
+fn read<'de, R: serde_json::de::Read<'de>>(
+    mut json: serde_json::Deserializer<R>,
+    is_own: bool,
+    each: &mut dyn FnMut(KvPair),
+) -> Result<Revision> {
+    let mut reader = Reader { each, is_own, revision: Revision::ZERO, refusal: None };
+    let (read, message) = if is_own {
+        (json.deserialize_map(&mut reader), "the dump is damaged or cut short; make a new one")
+    } else {
+        let message = "this is neither a dump of kvdb nor an array of pairs; it may be cut short";
+        (json.deserialize_option(Pairs(&mut reader)), message)
+    };
+    match read.and_then(|()| json.end()) {
+        Ok(()) => Ok(reader.revision),
+        Err(source) => Err(reader.refusal.unwrap_or_else(|| invalid_dump(message).with_source(source))),
+    }
+}
+
+impl Header {
+    fn check(&self) -> Result<()> {
+        if self.format != FORMAT {
+            return Err(invalid_dump("this JSON is not a dump of kvdb"));
+        }
+        if self.version > VERSION {
+            let message = format!(
+                "the dump has format {}, but this version reads only up to {VERSION}; read it with a newer version",
+                self.version
+            );
+            return Err(Error::new(ErrorKind::Serialization, message));
+        }
+        Ok(())
+    }
+}
+
+/// Visits the fields of a dump.
+struct Reader<'a> {
+    each: &'a mut dyn FnMut(KvPair),
+    is_own: bool,
+    revision: Revision,
+    /// Why valid JSON was refused. The errors of serde hold only text.
+    refusal: Option<Error>,
+}
+
+impl Reader<'_> {
+    fn accept<T, E: de::Error>(&mut self, result: Result<T>) -> Result<T, E> {
+        result.map_err(|error| {
+            self.refusal = Some(error);
+            E::custom("refused")
+        })
+    }
+}
+
+impl<'de> Visitor<'de> for &mut Reader<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a dump")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        const FIELDS: &[&str] = &["format", "version", "revision", "pairs"];
+        let mut header = Header { format: FORMAT.to_owned(), version: VERSION };
+        let mut seen = Vec::new();
+        while let Some(name) = map.next_key::<String>()? {
+            let field = FIELDS.iter().find(|field| **field == name);
+            let field = *field.ok_or_else(|| de::Error::unknown_field(&name, FIELDS))?;
+            if seen.contains(&field) {
+                return Err(de::Error::duplicate_field(field));
+            }
+            seen.push(field);
+            match field {
+                "format" => header.format = map.next_value()?,
+                "version" => header.version = map.next_value()?,
+                "revision" => self.revision = map.next_value()?,
+                _ => map.next_value_seed(Pairs(&mut *self))?,
+            }
+            self.accept::<_, A::Error>(header.check())?;
+        }
+        FIELDS.iter().find(|field| !seen.contains(field)).map_or(Ok(()), |field| Err(de::Error::missing_field(field)))
+    }
+}
+
+/// Visits the array of pairs. Go writes an empty one as `null`.
+struct Pairs<'r, 'a>(&'r mut Reader<'a>);
+
+impl<'de> DeserializeSeed<'de> for Pairs<'_, '_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
+        from.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Pairs<'_, '_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_none<E: de::Error>(self) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
+        from.deserialize_seq(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut pairs: A) -> Result<(), A::Error> {
+        let Self(reader) = self;
+        loop {
+            let pair = if reader.is_own {
+                pairs.next_element()?.map(|pair| Ok(own_pair(pair, reader.revision)))
+            } else {
+                pairs.next_element()?.map(from_portworx)
+            };
+            let Some(pair) = pair else { return Ok(()) };
+            let pair = reader.accept::<_, A::Error>(pair)?;
+            (reader.each)(pair);
+        }
+    }
 }
 
 fn own_pair(dumped: Pair, revision: Revision) -> KvPair {

@@ -22,7 +22,7 @@ mod value_watch;
 mod wait_for;
 
 pub use crate::engine::Engine;
-pub use crate::ext::{KeptLease, Tx, TxPut, deserialize};
+pub use crate::ext::{DumpWriter, KeptLease, Tx, TxPut, deserialize, deserialize_from};
 pub use crate::types::{Cancellation, Note};
 pub use callback::{CallbackWatch, call_back};
 pub use collector::{Replay, ReplayCallback, UpdatesCollector};
