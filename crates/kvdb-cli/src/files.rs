@@ -1,9 +1,11 @@
 //! Keys as files: `export` writes a store to files, and `import` reads them.
 
+mod compare;
 mod exclude;
 mod import;
 mod name;
 mod scan;
+mod spool;
 mod staging;
 mod write;
 
@@ -11,12 +13,14 @@ use std::path::Path;
 
 use serde_json::json;
 
+pub(crate) use compare::{Extent, compare};
 pub(crate) use exclude::Exclude;
 pub use import::import_directory;
 pub(crate) use import::{Item, Source, load};
 pub(crate) use name::refusal;
 pub(crate) use scan::{BadName, Scan, Selection, scan};
-pub(crate) use write::{write_file, write_tree};
+pub(crate) use spool::Spool;
+pub(crate) use write::{write_file, write_stdout, write_tree};
 
 use crate::output::{Output, note, print_error};
 

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::Run;
 use crate::failure::Failure;
-use crate::files::{remark, shown, write_file, write_tree};
+use crate::files::{remark, shown, write_file, write_stdout, write_tree};
 use crate::formats::Format;
 use crate::key;
 use crate::output::{Output, count_keys, note};
@@ -118,7 +118,7 @@ async fn write_to(
         );
     }
     let (path, (keys, bytes)) = match destination {
-        Destination::Stdout(format) => return out.value(&format.write(&snapshot).await?),
+        Destination::Stdout(format) => return write_stdout(&snapshot, *format, out).await,
         Destination::File(path, format) => (path, write_file(&snapshot, path, *format, force).await?),
         Destination::Directory(path) => {
             let progress = progress_bar(None, "keys");

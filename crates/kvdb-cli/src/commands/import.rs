@@ -1,9 +1,7 @@
-use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
-use futures_util::{StreamExt as _, stream};
 use kvdb::prelude::*;
 use kvdb::{Limits, Retry};
 use serde_json::json;
@@ -11,7 +9,9 @@ use serde_json::json;
 use super::Run;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::{Failure, error_json};
-use crate::files::{BadName, Exclude, Item, Scan, Selection, Source, load, refusal, remark, scan, shown};
+use crate::files::{
+    BadName, Exclude, Extent, Item, Scan, Selection, Spool, compare, load, refusal, remark, scan, shown,
+};
 use crate::formats::{self, Format};
 use crate::key;
 use crate::output::{Output, count_keys, note, print_error};
@@ -87,25 +87,23 @@ impl Run for Import {
         };
         context
             .with_store(async |kv, out| {
-                let (items, skipped) = self.check_names(items, bad, &kv.limits(), &kv.info(), out)?;
+                let mut plan = self.check_names(items, bad, &kv.limits(), &kv.info(), out)?;
+                let skipped = plan.skipped;
                 if self.dry_run {
                     let mut dry_run = DryRun::new(out);
-                    compare(kv, &items, |item, change| {
-                        dry_run.change_with(change, &item.key, &[("bytes", item.bytes)])
+                    compare(kv, selected(&mut plan.items, &plan.good), &plan.extent, |item, change| {
+                        change.map_or(Ok(()), |change| dry_run.change_with(change, &item.key, &[("bytes", item.bytes)]))
                     })
                     .await?;
-                    let (keys, bytes) = (items.len() as u64, items.iter().map(|item| item.bytes).sum());
                     return dry_run.finish_with(&[
-                        ("would_import", keys),
-                        ("bytes", bytes),
-                        ("skipped", skipped as u64),
+                        ("would_import", plan.extent.keys),
+                        ("bytes", plan.extent.bytes),
+                        ("skipped", skipped),
                     ]);
                 }
-                let all = items.len();
-                let items = without_unchanged(kv, items, self.force).await?;
-                let unchanged = (all - items.len()) as u64;
-                let progress = progress_bar(Some(items.len() as u64), "keys");
-                let loaded = load(kv, items, self.force, &progress).await;
+                let unchanged = plan.leave_out_unchanged(kv, self.force).await?;
+                let progress = progress_bar(Some(plan.extent.keys - unchanged), "keys");
+                let loaded = load(kv, selected(&mut plan.items, &plan.good), self.force, &progress).await;
                 progress.finish_and_clear();
                 let (keys, bytes) = loaded?;
                 out.print(
@@ -127,7 +125,7 @@ impl Run for Import {
 }
 
 impl Import {
-    fn read_directory(&self, out: Output) -> Result<(Vec<Item>, Vec<BadName>), Failure> {
+    fn read_directory(&self, out: Output) -> Result<(Spool, Vec<BadName>), Failure> {
         /// How many paths the note names.
         const EXAMPLES: usize = 3;
         if self.format.is_some() {
@@ -142,115 +140,118 @@ impl Import {
             }
             remark(out, &format!("left out {paths}; --all imports the files of Git and Kubernetes, too"));
         }
-        Ok((items, bad))
+        let mut spool = Spool::default();
+        items.into_iter().for_each(|item| spool.push(item));
+        Ok((spool, bad))
     }
 
-    fn read_file(&self, out: Output) -> Result<Vec<Item>, Failure> {
-        let content = formats::read(&self.path, self.format, formats::Limits { megabytes: self.max_size })?;
-        for text in &content.notes {
+    fn read_file(&self, out: Output) -> Result<Spool, Failure> {
+        let mut items = Spool::default();
+        let limits = formats::Limits { megabytes: self.max_size };
+        let notes = formats::read(&self.path, self.format, limits, &mut |key, value| {
+            if !self.exclude.iter().any(|pattern| pattern.matches_key(&key)) {
+                items.push(Item::new(key, value));
+            }
+        })?;
+        for text in &notes {
             remark(out, text);
         }
-        let pairs = content.pairs.into_iter();
-        let pairs = pairs.filter(|(key, _)| !self.exclude.iter().any(|pattern| pattern.matches_key(key)));
-        Ok(pairs.map(|(key, value)| Item { key, bytes: value.len() as u64, source: Source::Value(value) }).collect())
+        Ok(items)
     }
 
-    /// Reports items that cannot be keys. Returns the others, and how many were skipped.
+    /// Sorts the items by their keys in the store, and reports those that cannot be keys.
     fn check_names(
         &self,
-        items: Vec<Item>,
-        mut bad: Vec<BadName>,
+        mut read: Spool,
+        bad: Vec<BadName>,
         limits: &Limits,
         info: &kvdb::Info,
         out: Output,
-    ) -> Result<(Vec<Item>, usize), Failure> {
-        let mut good = Vec::with_capacity(items.len());
-        let mut names: HashMap<String, String> = HashMap::new();
-        for mut item in items {
-            item.key = info.stored_name(&format!("{}{}", key::directory(&self.under), item.key)).into_owned();
-            let error = match names.get(&item.key) {
-                Some(other) => Some(format!("it is the same key as {}", key::shown(other))),
+    ) -> Result<Plan, Failure> {
+        let (mut items, under) = (Spool::sorted(), key::directory(&self.under));
+        for item in read.items() {
+            let item = item?;
+            items.push(Item { key: info.stored_name(&format!("{under}{}", item.key)).into_owned(), ..item });
+        }
+        drop(read);
+        let mut skipped = 0;
+        let mut report = |BadName { name, error }| {
+            skipped += 1;
+            if out.is_json() {
+                print_error(&error_json("BadName", &error, Some(&name), Retry::Never).to_string());
+            } else {
+                note(&format!("{}: {error}", key::shown(&name)));
+            }
+        };
+        bad.into_iter().for_each(&mut report);
+        let (mut good, mut extent, mut last_good) = (Vec::new(), Extent::default(), None::<Item>);
+        for item in items.items() {
+            let item = item?;
+            let error = match last_good.as_ref().filter(|other| other.key == item.key) {
+                Some(other) => Some(format!("it is the same key as {}", key::shown(&other.name()))),
                 None => refusal(&item.key, item.bytes, limits, &info.domain),
             };
+            good.push(error.is_none());
             match error {
-                None => {
-                    names.insert(item.key.clone(), item.name());
-                    good.push(item);
-                }
-                Some(error) => bad.push(BadName { name: item.name(), error }),
+                None => extent.add(last_good.insert(item)),
+                Some(error) => report(BadName { name: item.name(), error }),
             }
         }
-        for BadName { name, error } in &bad {
-            if out.is_json() {
-                print_error(&error_json("BadName", error, Some(name), Retry::Never).to_string());
-            } else {
-                note(&format!("{}: {error}", key::shown(name)));
-            }
-        }
-        if !bad.is_empty() && !self.skip_bad {
-            let message = format!(
-                "{} cannot be imported, so nothing was; --skip-bad imports the rest",
-                count_keys(bad.len() as u64)
-            );
+        if skipped > 0 && !self.skip_bad {
+            let message =
+                format!("{} cannot be imported, so nothing was; --skip-bad imports the rest", count_keys(skipped));
             return Err(Failure::Refused { kind: "BadNames", message });
         }
-        Ok((good, bad.len()))
+        Ok(Plan { items, good, extent, skipped })
     }
 }
 
-/// Calls `each` for every key that an import would change.
-async fn compare(
-    kv: &Handle,
-    items: &[Item],
-    mut each: impl FnMut(&Item, Change) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    /// Concurrent reads.
-    const READS: usize = 16;
-    let reads = items.iter().map(|item| async move { (item, kv.get(&item.key).await) });
-    let mut reads = stream::iter(reads).buffered(READS);
-    while let Some((item, found)) = reads.next().await {
-        match found? {
-            None => each(item, Change::Create)?,
-            Some(pair) if pair.value.len() as u64 != item.bytes || pair.value != item.value()? => {
-                each(item, Change::Overwrite)?;
-            }
-            Some(_) => {}
-        }
-    }
-    Ok(())
+/// What an import is about to write.
+struct Plan {
+    items: Spool,
+    /// For each item, whether to write it.
+    good: Vec<bool>,
+    /// The items that can be keys.
+    extent: Extent,
+    skipped: u64,
 }
 
-/// Returns the items that change the store. Keys that already have their value are not written again, because that would
-/// detach them from the lease of another program.
-///
-/// # Errors
-/// If keys of the store have other values, unless `force` is set.
-async fn without_unchanged(kv: &Handle, mut items: Vec<Item>, force: bool) -> Result<Vec<Item>, Failure> {
-    /// How many keys the error names.
-    const EXAMPLES: usize = 3;
-    if kv.list("").limit(1).await?.is_empty() {
-        return Ok(items);
-    }
-    let (mut changed, mut overwritten, mut examples) = (HashSet::new(), 0, Vec::new());
-    compare(kv, &items, |Item { key, .. }, change| {
-        changed.insert(key.to_owned());
-        if matches!(change, Change::Overwrite) {
-            overwritten += 1;
-            if examples.len() < EXAMPLES {
-                examples.push(format!("`{}`", key::short(key)));
+fn selected(items: &mut Spool, good: &[bool]) -> impl Iterator<Item = Result<Item, Failure>> {
+    items.items().zip(good).filter_map(|(item, good)| (*good || item.is_err()).then_some(item))
+}
+
+impl Plan {
+    /// Leaves out the keys that already have their value, and returns their number. Writing them again would detach them
+    /// from the lease of another program.
+    ///
+    /// # Errors
+    /// If keys of the store have other values, unless `force` is set.
+    async fn leave_out_unchanged(&mut self, kv: &Handle, force: bool) -> Result<u64, Failure> {
+        /// How many keys the error names.
+        const EXAMPLES: usize = 3;
+        let (mut changed, mut overwritten, mut examples) = (Vec::new(), 0, Vec::new());
+        compare(kv, selected(&mut self.items, &self.good), &self.extent, |Item { key, .. }, change| {
+            changed.push(change.is_some());
+            if matches!(change, Some(Change::Overwrite)) {
+                overwritten += 1;
+                if examples.len() < EXAMPLES {
+                    examples.push(format!("`{}`", key::short(key)));
+                }
             }
+            Ok(())
+        })
+        .await?;
+        if overwritten > 0 && !force {
+            let (keys, examples) = (count_keys(overwritten), examples.join(", "));
+            let message = format!(
+                "{keys} in the store would be overwritten, such as {examples}; nothing was imported. Add --force to \
+                 overwrite, or --dry-run to see all"
+            );
+            return Err(Failure::Refused { kind: "KeysExist", message });
         }
-        Ok(())
-    })
-    .await?;
-    if overwritten > 0 && !force {
-        let (keys, examples) = (count_keys(overwritten), examples.join(", "));
-        let message = format!(
-            "{keys} in the store would be overwritten, such as {examples}; nothing was imported. Add --force to \
-             overwrite, or --dry-run to see all"
-        );
-        return Err(Failure::Refused { kind: "KeysExist", message });
+        for (good, is_changed) in self.good.iter_mut().filter(|good| **good).zip(&changed) {
+            *good = *is_changed;
+        }
+        Ok(changed.iter().filter(|is_changed| !**is_changed).count() as u64)
     }
-    items.retain(|item| changed.contains(&item.key));
-    Ok(items)
 }

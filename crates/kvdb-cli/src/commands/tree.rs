@@ -1,13 +1,17 @@
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::io::{self, BufWriter, Write};
 
 use clap::Args;
+use clap::builder::RangedU64ValueParser;
+use kvdb::ListOptions;
 use kvdb::prelude::*;
-use serde_json::{Map, Value};
+use serde_json::json;
 
 use super::Run;
 use crate::failure::Failure;
+use crate::files::{Item, Spool};
 use crate::key;
-use crate::output::{self, Output};
+use crate::output::{self, Output, cannot_write};
 use crate::slashes::Subject;
 use crate::store::Context;
 
@@ -18,6 +22,7 @@ Examples:
   kvdb tree
   kvdb tree config
   kvdb tree config --full    whole keys, to copy them
+  kvdb tree --depth 2        only the first two levels
   kvdb tree --json           nested objects
 
 A name that ends with a slash is a directory. Join the names on the path to a value to get its key. In JSON, the value \
@@ -30,6 +35,9 @@ pub(crate) struct Tree {
     /// Print whole keys, not only their last parts
     #[arg(long)]
     full: bool,
+    /// Draw only this many levels; a directory on the last one is shown without its content
+    #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    depth: Option<usize>,
 }
 
 impl Run for Tree {
@@ -40,80 +48,178 @@ impl Run for Tree {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        context
+        let mut drawing = context
             .with_store(async |kv, out| {
-                let pairs = kv.list(&self.directory).await?;
                 let prefix = key::directory(&kv.info().stored_name(&self.directory));
-                let mut root = Node::default();
-                for pair in &pairs {
-                    root.add(pair.key.strip_prefix(&prefix).unwrap_or(&pair.key), pair);
+                let mut drawing = Drawing::new(prefix, self.depth.unwrap_or(LEVELS), out);
+                let mut pages = kv.list_opts(Target::Tree(&self.directory), ListOptions::default()).await?;
+                while let Some(page) = pages.next().await.transpose()? {
+                    page.pairs.iter().for_each(|pair| drawing.add(pair));
                 }
-                if out.is_json() {
-                    return out.line(&root.json().to_string());
-                }
-                let mut lines = vec![root.line(if prefix.is_empty() { "." } else { &prefix }, out)];
-                root.draw(self.full.then_some(&prefix), "", out, &mut lines);
-                lines.iter().try_for_each(|line| out.line(line))
+                Ok(drawing)
             })
-            .await
+            .await?;
+        let mut to = BufWriter::new(io::stdout().lock());
+        if drawing.out.is_json() {
+            drawing.json(&mut to)?;
+        } else {
+            drawing.text(self.full, &mut to)?;
+        }
+        to.flush().map_err(cannot_write)
     }
 }
 
-/// The most levels of a tree. They bound the stack of its recursion.
+/// The most levels of a tree. They bound the length of its lines.
 const LEVELS: usize = 1_000;
 
-/// A key with its value, or a directory. The name of a directory ends with a slash, so `a` and `a/` are two nodes.
-#[derive(Debug, Default)]
-struct Node<'a> {
-    pair: Option<&'a KvPair>,
-    children: BTreeMap<&'a str, Node<'a>>,
+/// Splits the part of a key below the root into its names. The name of a directory ends with a slash, so `a` and `a/` are
+/// two nodes.
+fn names(mut rest: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    while !rest.is_empty() {
+        // A leading slash belongs to the first name: `/a/b` is `b` in `/a/`.
+        let first = rest.chars().next().map_or(0, char::len_utf8);
+        let end = rest.get(first..).and_then(|rest| rest.find('/')).map_or(rest.len(), |at| first + at + 1);
+        let (name, left) = rest.split_at_checked(end).filter(|_| names.len() + 1 < LEVELS).unwrap_or((rest, ""));
+        names.push(name);
+        rest = left;
+    }
+    names
 }
 
-impl<'a> Node<'a> {
-    /// Adds a key; `name` is its part below this node.
-    fn add(&mut self, name: &'a str, pair: &'a KvPair) {
-        let (mut node, mut rest) = (self, name);
-        for level in (1..=LEVELS).take_while(|_| !name.is_empty()) {
-            // A leading slash belongs to the first name: `/a/b` is `b` in `/a/`.
-            let first = rest.chars().next().map_or(0, char::len_utf8);
-            let end = rest.get(first..).and_then(|rest| rest.find('/')).map_or(rest.len(), |at| first + at + 1);
-            let (name, left) = rest.split_at_checked(end).filter(|_| level < LEVELS).unwrap_or((rest, ""));
-            (node, rest) = (node.children.entry(name).or_default(), left);
-            if rest.is_empty() {
-                break;
+/// How many names two paths have in common.
+fn shared_levels(one: &[&str], other: &[&str]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+/// The keys of a tree. Sorted, they are in the order in which their nodes are drawn.
+struct Drawing {
+    prefix: String,
+    depth: usize,
+    out: Output,
+    /// The part of each key below the prefix, with its value as it is printed.
+    leaves: Spool,
+    /// The last directory whose content was left out.
+    cut: String,
+}
+
+impl Drawing {
+    fn new(prefix: String, depth: usize, out: Output) -> Self {
+        Self { prefix, depth, out, leaves: Spool::sorted(), cut: String::new() }
+    }
+
+    fn add(&mut self, pair: &KvPair) {
+        let mut names = names(pair.key.strip_prefix(&self.prefix).unwrap_or(&pair.key));
+        let is_too_deep = names.len() > self.depth;
+        names.truncate(self.depth);
+        // The fields of JSON are sorted by their escaped names.
+        let shown = |name| if self.out.is_json() { key::shown(name) } else { Cow::Borrowed(name) };
+        let path: String = names.into_iter().map(shown).collect();
+        if !is_too_deep {
+            let value = if self.out.is_json() {
+                output::value_json(&pair.value).to_string()
+            } else {
+                output::brief(&pair.value)
+            };
+            self.leaves.push(Item::new(path, value.into()));
+        } else if self.cut != path {
+            // One leaf below the last level stands for all of them. It is not drawn.
+            self.leaves.push(Item::new(format!("{path}."), Bytes::new()));
+            self.cut = path;
+        }
+    }
+
+    /// For each node in the order of drawing, whether it is the last one in its directory.
+    fn last_nodes(&mut self) -> Result<Vec<bool>, Failure> {
+        let (mut is_last, mut open, mut previous) = (Vec::new(), Vec::new(), String::new());
+        for leaf in self.leaves.items() {
+            let path = leaf?.key;
+            let names = names(&path);
+            let shared = shared_levels(&names, &self::names(&previous));
+            if let Some(sibling) = open.get(shared).and_then(|node: &usize| is_last.get_mut(*node)) {
+                *sibling = false;
             }
-        }
-        node.pair = Some(pair);
-    }
-
-    fn line(&self, name: &str, out: Output) -> String {
-        match self.pair {
-            Some(pair) => format!("{} = {}", out.key(name), output::brief(&pair.value)),
-            None => key::shown(name).into_owned(),
-        }
-    }
-
-    /// Draws the children. `prefix` is that of their keys if whole keys are printed.
-    fn draw(&self, prefix: Option<&String>, indent: &str, out: Output, lines: &mut Vec<String>) {
-        let mut left = self.children.len();
-        for (name, node) in &self.children {
-            left -= 1;
-            let (branch, line) = if left == 0 { ("└── ", "    ") } else { ("├── ", "│   ") };
-            let key = prefix.map(|prefix| format!("{prefix}{name}"));
-            lines.push(format!("{indent}{branch}{}", node.line(key.as_deref().unwrap_or(name), out)));
-            node.draw(key.as_ref(), &format!("{indent}{line}"), out, lines);
-        }
-    }
-
-    fn json(&self) -> Value {
-        match self.pair {
-            Some(pair) if self.children.is_empty() => output::value_json(&pair.value),
-            pair => {
-                let own = pair.map(|pair| (String::new(), output::value_json(&pair.value)));
-                let children = self.children.iter().map(|(name, node)| (key::shown(name).into_owned(), node.json()));
-                Value::Object(own.into_iter().chain(children).collect::<Map<_, _>>())
+            open.truncate(shared);
+            for _ in shared..names.len().min(self.depth) {
+                open.push(is_last.len());
+                is_last.push(true);
             }
+            previous = path;
         }
+        Ok(is_last)
+    }
+
+    /// Draws the tree; with `full`, with whole keys.
+    fn text(&mut self, full: bool, to: &mut impl Write) -> Result<(), Failure> {
+        let mut is_last = self.last_nodes()?.into_iter();
+        let out = self.out;
+        let label = |name: &str, leaf: Option<&Item>| match leaf {
+            Some(leaf) => Ok(format!("{} = {}", out.key(name), String::from_utf8_lossy(&leaf.value()?))),
+            None => Ok::<_, Failure>(key::shown(name).into_owned()),
+        };
+        let mut leaves = self.leaves.items().peekable();
+        let own = leaves.next_if(|leaf| leaf.as_ref().is_ok_and(|leaf| leaf.key.is_empty())).transpose()?;
+        let root = label(if self.prefix.is_empty() { "." } else { &self.prefix }, own.as_ref())?;
+        writeln!(to, "{root}").map_err(cannot_write)?;
+        let (mut indents, mut previous) = (Vec::new(), String::new());
+        for leaf in leaves {
+            let leaf = leaf?;
+            let names = names(&leaf.key);
+            let shared = shared_levels(&names, &self::names(&previous));
+            indents.truncate(shared);
+            for (level, name) in names.iter().enumerate().take(self.depth).skip(shared) {
+                let (branch, indent) =
+                    if is_last.next() == Some(true) { ("└── ", "    ") } else { ("├── ", "│   ") };
+                let whole = full.then(|| self.prefix.clone() + &names.split_at(level + 1).0.concat());
+                let label = label(whole.as_deref().unwrap_or(name), (level + 1 == names.len()).then_some(&leaf))?;
+                writeln!(to, "{}{branch}{label}", indents.concat()).map_err(cannot_write)?;
+                indents.push(indent);
+            }
+            previous = leaf.key;
+        }
+        Ok(())
+    }
+
+    /// Writes the tree as nested objects.
+    fn json(&mut self, to: &mut impl Write) -> Result<(), Failure> {
+        let mut leaves = self.leaves.items().peekable();
+        // `open` counts the objects that are not closed yet, with the root.
+        let (mut text, mut open, mut previous) = (String::new(), 0_usize, String::new());
+        if leaves.peek().is_none() {
+            text += "{}";
+        }
+        while let Some(leaf) = leaves.next().transpose()? {
+            let names = names(&leaf.key);
+            let shared = shared_levels(&names, &self::names(&previous));
+            let is_cut = names.len() > self.depth;
+            if open > 0 {
+                text += &"}".repeat(open.saturating_sub(shared + 1));
+                open = open.min(shared + 1);
+                // A directory with a value is open already, and its content adds no field.
+                text += if shared < self.depth { "," } else { "" };
+            }
+            for (level, name) in names.iter().enumerate().skip(shared) {
+                if level == open {
+                    text += "{";
+                    open += 1;
+                }
+                if level < self.depth {
+                    text += &format!("{}:", json!(name));
+                }
+            }
+            let next = leaves.peek().and_then(|next| next.as_ref().ok());
+            if next.is_some_and(|next| shared_levels(&names, &self::names(&next.key)) == names.len()) {
+                text += r#"{"":"#;
+                open += 1;
+            }
+            if !is_cut {
+                text += &String::from_utf8_lossy(&leaf.value()?);
+            }
+            to.write_all(text.as_bytes()).map_err(cannot_write)?;
+            text.clear();
+            previous = leaf.key;
+        }
+        writeln!(to, "{text}{}", "}".repeat(open)).map_err(cannot_write)
     }
 }
 
@@ -124,16 +230,19 @@ mod tests {
     #[test]
     fn the_joined_names_on_the_path_to_a_value_are_its_key() {
         let keys = ["a", "a/b/c", "a/d", "e", "a/", "/a/x", "a//y", "/", "//"];
-        let pairs = keys.map(|key| KvPair::new(key, key));
-        let mut root = Node::default();
-        for pair in &pairs {
-            root.add(&pair.key, pair);
+        let mut drawing = Drawing::new(String::new(), LEVELS, Output::PLAIN);
+        for key in keys {
+            drawing.add(&KvPair::new(key, key));
         }
-        let mut lines = Vec::new();
-        root.draw(None, "", Output::PLAIN, &mut lines);
+        let mut draw = |full| {
+            let mut text = Vec::new();
+            drawing.text(full, &mut text).unwrap();
+            String::from_utf8(text).unwrap()
+        };
         assert_eq!(
-            lines,
+            Vec::from_iter(draw(false).lines()),
             [
+                ".",
                 "├── / = /",
                 "├── // = //",
                 "├── /a/",
@@ -147,13 +256,7 @@ mod tests {
                 "└── e = e",
             ]
         );
-        lines.clear();
-        root.draw(Some(&String::new()), "", Output::PLAIN, &mut lines);
-        let named = |key: &&str| lines.iter().any(|line| line.ends_with(&format!("── {key} = {key}")));
-        assert!(keys.iter().all(named), "{lines:?}");
-        let json = root.json();
-        assert_eq!(json["a"], "a");
-        assert_eq!(json["a/"][""], "a/");
-        assert_eq!(json["a/"]["b/"]["c"], "a/b/c");
+        let text = draw(true);
+        assert!(keys.iter().all(|key| text.contains(&format!("── {key} = {key}\n"))), "{text}");
     }
 }

@@ -24,13 +24,17 @@ pub(crate) struct Item {
     pub(crate) source: Source,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Source {
     File(PathBuf),
     Value(Bytes),
 }
 
 impl Item {
+    pub(crate) fn new(key: String, value: Bytes) -> Self {
+        Self { key, bytes: value.len() as u64, source: Source::Value(value) }
+    }
+
     /// The name for messages: the path of the file, or the key.
     pub(crate) fn name(&self) -> String {
         match &self.source {
@@ -51,18 +55,16 @@ impl Item {
 }
 
 /// Writes all items, many in one transaction. Returns the number of keys and bytes. Replaces existing keys only with
-/// `replace`.
+/// `replace`. The items are sorted, because ZooKeeper with `layout=plain` creates missing parents.
 ///
 /// # Errors
 /// If a file cannot be read or a transaction fails. Earlier transactions stay written.
 pub(crate) async fn load<K: Kvdb + ?Sized>(
     kv: &K,
-    mut items: Vec<Item>,
+    items: impl Iterator<Item = Result<Item, Failure>>,
     replace: bool,
     progress: &ProgressBar,
 ) -> Result<(u64, u64), Failure> {
-    // Parents first: ZooKeeper with `layout=plain` creates the missing ones.
-    items.sort_by(|one, other| one.key.cmp(&other.key));
     let max_bytes = BATCH_BYTES.min(kv.limits().batch_bytes / 2);
     // A new key needs a condition, too.
     let max_keys = if replace { BATCH_KEYS } else { BATCH_KEYS.min(kv.limits().batch_ops / 2).max(1) };
@@ -70,6 +72,7 @@ pub(crate) async fn load<K: Kvdb + ?Sized>(
     let mut batch: Vec<KvPair> = Vec::new();
     let mut size = 0;
     for item in items {
+        let item = item?;
         let pair = KvPair::new(&item.key, item.value()?);
         let room = pair.value.len() + 2 * pair.key.len();
         if batch.len() == max_keys || (size + room > max_bytes && !batch.is_empty()) {
@@ -120,12 +123,13 @@ async fn create<K: Kvdb + ?Sized>(kv: &K, batch: &[KvPair]) -> Result<u64, Failu
 /// # Errors
 /// If a file cannot be a key; nothing is written then. If a file cannot be read, or the store fails.
 pub async fn import_directory<K: Kvdb + ?Sized>(kv: &K, directory: &Path) -> Result<u64, Failure> {
-    let Scan { items, bad, .. } = scan(directory, &Selection { all: true, ..Selection::default() })?;
+    let Scan { mut items, bad, .. } = scan(directory, &Selection { all: true, ..Selection::default() })?;
     if let Some(bad) = bad.first() {
         return Err(Failure::Refused {
             kind: "BadNames",
             message: format!("{}: {}", key::shown(&bad.name), bad.error),
         });
     }
-    Ok(load(kv, items, true, &ProgressBar::hidden()).await?.0)
+    items.sort_by(|one, other| one.key.cmp(&other.key));
+    Ok(load(kv, items.into_iter().map(Ok), true, &ProgressBar::hidden()).await?.0)
 }

@@ -65,11 +65,15 @@ impl Staging {
 
     /// Writes the content of the file at `path`.
     pub(crate) fn file(&mut self, path: &Path, content: &[u8]) -> Result<(), Failure> {
-        let failed = |error| Failure::Io(format!("cannot write {}", shown(path)), error);
-        let mut file = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(directory_of(path)).map_err(failed)?;
-        file.write_all(content).map_err(failed)?;
-        self.files.push((file.into_temp_path(), path.to_owned()));
-        Ok(())
+        self.create(path)?.write_all(content).map_err(|error| cannot_write(path, error))
+    }
+
+    /// Returns an empty file for the content of the file at `path`.
+    pub(crate) fn create(&mut self, path: &Path) -> Result<File, Failure> {
+        let file = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(directory_of(path));
+        let (file, name) = file.map_err(|error| cannot_write(path, error))?.into_parts();
+        self.files.push((name, path.to_owned()));
+        Ok(file)
     }
 
     /// Syncs every file to disk and renames it to its final path.
@@ -87,7 +91,7 @@ impl Staging {
                 }
                 return Err(match failed.error.kind() {
                     io::ErrorKind::AlreadyExists => exists(&path),
-                    _ => Failure::Io(format!("cannot write {}", shown(&path)), failed.error),
+                    _ => cannot_write(&path, failed.error),
                 });
             }
             renamed.push(path);
@@ -116,7 +120,7 @@ fn sync(paths: &[&Path]) -> Result<(), Failure> {
 
 fn sync_one(path: &Path) -> Result<(), Failure> {
     let synced = File::open(path).and_then(|file| file.sync_all());
-    synced.map_err(|error| Failure::Io(format!("cannot write {}", shown(path)), error))
+    synced.map_err(|error| cannot_write(path, error))
 }
 
 impl Drop for Staging {
@@ -131,6 +135,10 @@ impl Drop for Staging {
 
 fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+pub(super) fn cannot_write(path: &Path, error: io::Error) -> Failure {
+    Failure::Io(format!("cannot write {}", shown(path)), error)
 }
 
 fn exists(path: &Path) -> Failure {

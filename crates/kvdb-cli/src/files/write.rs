@@ -1,6 +1,7 @@
 //! Writes a snapshot as one file or as a directory with one file per key.
 
 use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
@@ -9,12 +10,12 @@ use kvdb::prelude::*;
 
 use super::exclude::looks_internal;
 use super::name::path_of;
-use super::staging::Staging;
+use super::staging::{Staging, cannot_write};
 use super::{parents, remark};
 use crate::failure::Failure;
 use crate::formats::Format;
 use crate::key;
-use crate::output::Output;
+use crate::output::{self, Output};
 
 /// The longest path on Linux, including the NUL at its end.
 const MAX_PATH: usize = 4096;
@@ -31,11 +32,23 @@ pub(crate) async fn write_file(
 ) -> Result<(u64, u64), Failure> {
     let mut staging = Staging::new(force);
     staging.check(path)?;
-    let content = format.write(snapshot).await?;
-    let keys = snapshot.count("").await?;
-    staging.file(path, &content)?;
+    let file = staging.create(path)?;
+    let failed = |error| cannot_write(path, error);
+    let keys = format.write(snapshot, &file, &failed).await?;
+    let bytes = file.metadata().map_err(failed)?.len();
     staging.publish()?;
-    Ok((keys, content.len() as u64))
+    Ok((keys, bytes))
+}
+
+/// Writes a snapshot to stdout.
+pub(crate) async fn write_stdout(snapshot: &Snapshot, format: Format, out: Output) -> Result<(), Failure> {
+    if !io::stdout().is_terminal() {
+        return format.write(snapshot, io::stdout(), &output::cannot_write).await.map(drop);
+    }
+    // All of it is checked before a terminal gets any.
+    let mut content = Vec::new();
+    format.write(snapshot, &mut content, &output::cannot_write).await?;
+    out.value(&content)
 }
 
 /// Writes every key of a snapshot as a file below `root`, either all or none. Returns the number of keys and bytes.

@@ -1,6 +1,7 @@
 //! The array that `consul kv export` writes and `consul kv import` reads.
 
 use std::collections::BTreeMap;
+use std::io::{BufReader, Read};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +10,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::tree::quoted;
-use super::{Content, Unfit, key_as_text, value_from_base64};
+use super::{Sink, Unfit, array, key_as_text, value_from_base64};
 use crate::key;
 use crate::output::count_keys;
 
@@ -27,25 +28,31 @@ struct Entry {
     _others: BTreeMap<String, IgnoredAny>,
 }
 
-pub(super) fn read(text: &str) -> Result<Content, String> {
-    let entries: Vec<Entry> = serde_json::from_str(text)
-        .map_err(|error| format!("it is not a whole output of `consul kv export`: {error}"))?;
-    let mut content = Content::default();
-    let mut flagged = entries.iter().filter(|entry| entry.flags != 0);
-    if let Some(first) = flagged.next() {
-        let (keys, first) = (count_keys(1 + flagged.count() as u64), key::short(&first.key));
-        content.notes.push(format!("Consul's flags are not kept; they are set on {keys}, such as `{first}`"));
-    }
-    for Entry { key, value, .. } in entries {
+/// Returns the notes.
+pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<String>, String> {
+    let damaged = |error| format!("it is not a whole output of `consul kv export`: {error}");
+    let (mut flagged, mut first) = (0, None);
+    array::read(BufReader::new(from), damaged, &mut |Entry { key, flags, value, .. }| {
+        if flags != 0 {
+            flagged += 1;
+            first.get_or_insert_with(|| key::short(&key));
+        }
         let value = value_from_base64(&key, &value.unwrap_or_default())?;
-        content.pairs.push((key_text::from_bytes(key.as_bytes()).into_owned(), value));
-    }
-    Ok(content)
+        each(key_text::from_bytes(key.as_bytes()).into_owned(), value);
+        Ok(())
+    })?;
+    let keys = count_keys(flagged);
+    Ok(Vec::from_iter(
+        first.map(|first| format!("Consul's flags are not kept; they are set on {keys}, such as `{first}`")),
+    ))
 }
 
-pub(super) fn write(pairs: &[KvPair]) -> Result<String, Unfit> {
-    let mut text = "[".to_owned();
-    for (index, pair) in pairs.iter().enumerate() {
+pub(super) const HEAD: &str = "[";
+pub(super) const TAIL: &str = "\n]\n";
+
+pub(super) fn write(pairs: &[KvPair], before: usize) -> Result<String, Unfit> {
+    let mut text = String::new();
+    for (index, pair) in (before..).zip(pairs) {
         let key = key_as_text(&pair.key)?;
         // `consul kv import` of 1.8.7 stops at such a key, after it has written those before it.
         if key.strip_suffix('/').unwrap_or(&key).split('/').any(|name| matches!(name, "" | "." | "..")) {
@@ -65,5 +72,5 @@ pub(super) fn write(pairs: &[KvPair]) -> Result<String, Unfit> {
             "\"\n\t}",
         ]);
     }
-    Ok(text + "\n]\n")
+    Ok(text)
 }

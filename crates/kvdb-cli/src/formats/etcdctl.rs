@@ -62,9 +62,17 @@ pub(super) fn read(text: &str) -> Result<Content, String> {
     Ok(content)
 }
 
-pub(super) fn write(pairs: &[KvPair], revision: Revision) -> Result<String, Unfit> {
-    let mut text = format!(r#"{{"header":{{"revision":{revision}}},"kvs":["#);
-    for (index, pair) in pairs.iter().enumerate() {
+pub(super) fn head(revision: Revision) -> String {
+    format!(r#"{{"header":{{"revision":{revision}}},"kvs":["#)
+}
+
+pub(super) fn tail(keys: usize) -> String {
+    format!("],\"count\":{keys}}}\n")
+}
+
+pub(super) fn write(pairs: &[KvPair], before: usize) -> Result<String, Unfit> {
+    let mut text = String::new();
+    for (index, pair) in (before..).zip(pairs) {
         let key = key_text::to_bytes(&pair.key).map_err(|error| Unfit::new(&pair.key, error.to_string()))?;
         let entry = json!({
             "key": STANDARD.encode(key),
@@ -75,5 +83,5 @@ pub(super) fn write(pairs: &[KvPair], revision: Revision) -> Result<String, Unfi
         });
         text.extend([if index == 0 { "" } else { "," }, &entry.to_string()]);
     }
-    Ok(text + &format!("],\"count\":{}}}\n", pairs.len()))
+    Ok(text)
 }

@@ -1,13 +1,14 @@
 //! The output of `kvdb ls --json`: one object per line, or an array of them as `jq -s` makes it.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Read};
 
 use kvdb::key_text;
 use kvdb::prelude::*;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::{Content, value_from_base64};
+use super::{Sink, array, value_from_base64};
 use crate::key;
 use crate::output::pair_json;
 
@@ -21,14 +22,15 @@ struct Line {
     others: BTreeMap<String, IgnoredAny>,
 }
 
-pub(super) fn read(text: &str) -> Result<Content, String> {
+pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<(), String> {
     let damaged = |error| format!("it is not a whole output of `kvdb ls --json`: {error}");
-    let pairs: Result<_, String> = if text.trim_start().starts_with('[') {
-        serde_json::from_str::<Vec<Line>>(text).map_err(damaged)?.into_iter().map(pair).collect()
-    } else {
-        serde_json::Deserializer::from_str(text).into_iter().map(|line| pair(line.map_err(damaged)?)).collect()
-    };
-    Ok(Content { pairs: pairs?, notes: Vec::new() })
+    let mut from = BufReader::new(from);
+    let head = from.fill_buf().map_err(serde_json::Error::io).map_err(damaged)?;
+    let mut each = |line| pair(line).map(|(key, value)| each(key, value));
+    if head.trim_ascii_start().starts_with(b"[") {
+        return array::read(from, damaged, &mut each);
+    }
+    serde_json::Deserializer::from_reader(from).into_iter().try_for_each(|line| each(line.map_err(damaged)?))
 }
 
 fn pair(line: Line) -> Result<(String, Bytes), String> {

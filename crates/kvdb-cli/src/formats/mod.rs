@@ -3,6 +3,7 @@
 //! A dump is a list of keys with their values, and is recognized by its content. A document is a file of settings, and is
 //! recognized by its name: nearly any text is valid YAML.
 
+mod array;
 mod consul;
 mod detect;
 mod env;
@@ -19,13 +20,15 @@ mod yaml;
 
 use std::borrow::Cow;
 use std::error::Error as _;
+use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
 use kvdb::prelude::*;
-use kvdb::{ListOptions, Revision, key_text, recipes};
+use kvdb::recipes::{self, DumpWriter};
+use kvdb::{ListOptions, Revision, key_text};
 
 use self::keys::Keys;
 pub(crate) use self::source::Limits;
@@ -75,30 +78,65 @@ impl Format {
         matches!(self, Self::Json | Self::Yaml | Self::Toml | Self::Env)
     }
 
-    /// Returns the content of a file with all pairs of a snapshot.
+    /// Writes all pairs of a snapshot, and returns their number. A dump is written page by page. `failed` describes an
+    /// error of the writer.
     ///
     /// # Errors
-    /// For the first pair that the format cannot hold.
-    pub(crate) async fn write(self, snapshot: &Snapshot) -> Result<Vec<u8>, Failure> {
-        if self == Self::Kvdb {
-            return Ok(snapshot.serialize().await?);
-        }
-        let listing = snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?.collect().await?;
-        let written = self.write_pairs(&listing.pairs, snapshot.revision());
-        written.map(String::into_bytes).map_err(|Unfit { key, why }| {
+    /// For the first pair that the format cannot hold; nothing is written then.
+    pub(crate) async fn write(
+        self,
+        snapshot: &Snapshot,
+        to: impl Write,
+        failed: &impl Fn(io::Error) -> Failure,
+    ) -> Result<u64, Failure> {
+        let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
+        let unfit = |Unfit { key, why }| {
             let message = format!(
                 "--format {} cannot hold the key `{key}`: {why}; nothing was written. Choose other keys with --prefix, \
                  or leave out --format",
                 self.name()
             );
             Failure::Refused { kind: "BadNames", message }
-        })
+        };
+        let keys = if self == Self::Kvdb {
+            let mut dump = DumpWriter::new(&mut to, snapshot.revision()).map_err(failed)?;
+            let write = |pairs: Vec<KvPair>, _| pairs.into_iter().try_for_each(|pair| dump.write(pair)).map_err(failed);
+            let keys = each_page(snapshot, write).await?;
+            dump.finish().map_err(failed)?;
+            keys
+        } else if self.is_document() {
+            let pairs = snapshot.list("").await?;
+            to.write_all(self.body(&pairs, 0).map_err(unfit)?.as_bytes()).map_err(failed)?;
+            pairs.len()
+        } else {
+            if self == Self::Consul {
+                // Stdout cannot be taken back, so all keys are checked first.
+                each_page(snapshot, |pairs, before| self.body(&pairs, before).map(drop).map_err(unfit)).await?;
+            }
+            let mut write = |text: String| to.write_all(text.as_bytes()).map_err(failed);
+            write(self.head(snapshot.revision()))?;
+            let keys = each_page(snapshot, |pairs, before| write(self.body(&pairs, before).map_err(unfit)?)).await?;
+            write(self.tail(keys))?;
+            keys
+        };
+        to.flush().map_err(failed)?;
+        Ok(keys as u64)
     }
 
-    fn write_pairs(self, pairs: &[KvPair], revision: Revision) -> Result<String, Unfit> {
+    /// The text before the first pair.
+    fn head(self, revision: Revision) -> String {
         match self {
-            Self::Consul => consul::write(pairs),
-            Self::Etcdctl => etcdctl::write(pairs, revision),
+            Self::Consul => consul::HEAD.to_owned(),
+            Self::Etcdctl => etcdctl::head(revision),
+            _ => String::new(),
+        }
+    }
+
+    /// The text of pairs that follow `before` others. A document takes all pairs at once.
+    fn body(self, pairs: &[KvPair], before: usize) -> Result<String, Unfit> {
+        match self {
+            Self::Consul => consul::write(pairs, before),
+            Self::Etcdctl => etcdctl::write(pairs, before),
             Self::Json => json::write(pairs),
             Self::Yaml => yaml::write(pairs),
             Self::Toml => toml::write(pairs),
@@ -107,25 +145,66 @@ impl Format {
             Self::Ls | Self::Kvdb => Ok(ls::write(pairs)),
         }
     }
+
+    /// The text after the last pair.
+    fn tail(self, keys: usize) -> String {
+        match self {
+            Self::Consul => consul::TAIL.to_owned(),
+            Self::Etcdctl => etcdctl::tail(keys),
+            _ => String::new(),
+        }
+    }
 }
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// Calls `each` with the pairs of each page and the number of pairs before them. Returns the number of all.
+async fn each_page(
+    snapshot: &Snapshot,
+    mut each: impl FnMut(Vec<KvPair>, usize) -> Result<(), Failure>,
+) -> Result<usize, Failure> {
+    let mut pages = snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?;
+    let mut keys = 0;
+    while let Some(page) = pages.next().await.transpose()? {
+        let count = page.pairs.len();
+        each(page.pairs, keys)?;
+        keys += count;
+        // Signals are handled here, between two pages.
+        tokio::task::yield_now().await;
+    }
+    Ok(keys)
+}
+
+/// Takes the key and the value of each pair of a file.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(String, Bytes);
 
 /// What a file holds.
 #[derive(Debug, Default)]
-pub(crate) struct Content {
-    pub(crate) pairs: Vec<(String, Bytes)>,
+struct Content {
+    pairs: Vec<(String, Bytes)>,
     /// What the file has and the pairs do not.
-    pub(crate) notes: Vec<String>,
+    notes: Vec<String>,
 }
 
-/// Reads a whole file; `-` is stdin. Without `format`, detects it.
+/// Reads a whole file; `-` is stdin. Without `format`, detects it. Returns notes on what the file has and the pairs do not.
 ///
 /// # Errors
-/// If any part of the file cannot be read, or it is beyond the limits.
-pub(crate) fn read(path: &Path, format: Option<Format>, limits: Limits) -> Result<Content, Failure> {
+/// If any part of the file cannot be read, or it is beyond the limits. `each` may have got pairs by then.
+pub(crate) fn read(
+    path: &Path,
+    format: Option<Format>,
+    limits: Limits,
+    each: Sink<'_>,
+) -> Result<Vec<String>, Failure> {
     let name = if path.as_os_str() == "-" { "stdin".to_owned() } else { crate::files::shown(path) };
-    let read = || {
+    let mut read = || {
         let by_name = Format::of_name(path);
-        let text = source::text(path, format, by_name, limits)?;
+        let mut input = source::open(path, format, by_name, limits)?;
+        let detected = input.head_of_large_text()?.and_then(|head| detect::format(&head, format, by_name).ok());
+        if let Some(format @ (Format::Kvdb | Format::Consul | Format::Ls)) = detected {
+            return input.stream(&mut *each, |from, each| read_dump(format, from, each));
+        }
+        let text = input.text()?;
         let text = text.trim_start_matches('\u{feff}');
         let format = detect::format(text, format, by_name)?;
         limits.check(format, text)?;
@@ -133,7 +212,8 @@ pub(crate) fn read(path: &Path, format: Option<Format>, limits: Limits) -> Resul
         if text.trim().is_empty() {
             content.notes.push(format!("{name} is empty; check the program that wrote it"));
         }
-        Ok(content)
+        content.pairs.into_iter().for_each(|(key, value)| each(key, value));
+        Ok(content.notes)
     };
     read().map_err(|problem| {
         let (kind, why) = match problem {
@@ -152,10 +232,12 @@ fn parse(format: Format, text: &str, limits: Limits) -> Result<Content, String> 
     }
     let mut keys = Keys::new(limits);
     match format {
-        Format::Kvdb => return dump(text),
-        Format::Consul => return consul::read(text),
+        Format::Kvdb | Format::Consul | Format::Ls => {
+            let mut pairs = Vec::new();
+            let notes = read_dump(format, &mut text.as_bytes(), &mut |key, value| pairs.push((key, value)))?;
+            return Ok(Content { pairs, notes });
+        }
         Format::Etcdctl => return etcdctl::read(text),
-        Format::Ls => return ls::read(text),
         Format::Json => json::read(text, &mut keys)?,
         Format::Yaml => yaml::read(text, &mut keys, limits)?,
         Format::Toml => toml::read(text, &mut keys)?,
@@ -164,19 +246,25 @@ fn parse(format: Format, text: &str, limits: Limits) -> Result<Content, String> 
     Ok(keys.finish())
 }
 
-fn dump(text: &str) -> Result<Content, String> {
-    let pairs = recipes::deserialize(text.as_bytes());
-    let pairs = pairs.map_err(|error| match error.source() {
-        Some(cause) => format!("{}: {cause}", error.message()),
-        None => error.message().to_owned(),
-    })?;
-    Ok(Content { pairs: pairs.into_iter().map(|pair| (pair.key, pair.value)).collect(), notes: Vec::new() })
+/// Reads a dump in one of the formats that need not be in memory as a whole. Returns its notes.
+fn read_dump(format: Format, from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<String>, String> {
+    match format {
+        Format::Consul => return consul::read(from, each),
+        Format::Ls => ls::read(from, each)?,
+        _ => recipes::deserialize_from(from, |pair| each(pair.key, pair.value)).map_err(|error| {
+            match error.source() {
+                Some(cause) => format!("{}: {cause}", error.message()),
+                None => error.message().to_owned(),
+            }
+        })?,
+    }
+    Ok(Vec::new())
 }
 
 /// Why a file cannot be imported.
 #[derive(Debug)]
 enum Problem {
-    Io(std::io::Error),
+    Io(io::Error),
     TooLarge(String),
     Invalid(String),
 }

@@ -1,5 +1,6 @@
-//! Reads the text of a file within the limits of an import, and unpacks gzip.
+//! Reads a file within the limits of an import, and unpacks gzip.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
@@ -7,7 +8,7 @@ use std::path::Path;
 use flate2::read::MultiGzDecoder;
 use indicatif::HumanCount;
 
-use super::{Format, Problem, detect};
+use super::{Format, Problem, Sink, detect};
 use crate::input;
 
 /// The most levels of a document. The TOML parser stops at 80.
@@ -24,6 +25,9 @@ const MEGABYTE: usize = 1_000_000;
 
 /// How much of a file is looked at before the rest is read.
 const HEAD_BYTES: u64 = 4096;
+
+/// A shorter file is read as a whole. The format of a longer one is detected by so many bytes.
+const LARGE_BYTES: u64 = 4 << 20;
 
 /// How much an import reads.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,17 +48,25 @@ impl Limits {
 
     /// Checks a text whose format is known.
     pub(super) fn check(self, format: Format, text: &str) -> Result<(), Problem> {
-        let (bytes, keys) = (self.file_bytes(format.is_document()), self.content_bytes() / KEY_BYTES);
+        let bytes = self.file_bytes(format.is_document());
         if text.len() > bytes {
             return Err(Problem::TooLarge(too_large("it is", bytes)));
         }
         // Each pair of a dump has one of these fields. They are counted before any memory is spent on the pairs.
         let count = || text.matches(r#""key""#).count() + text.matches(r#""Key""#).count();
-        if !format.is_document() && count() > keys {
-            let keys = HumanCount(keys as u64);
-            return Err(Problem::TooLarge(format!("it has more than the limit of {keys} keys; {RAISE}")));
+        if !format.is_document() && count() > self.keys() {
+            return Err(self.too_many_keys());
         }
         Ok(())
+    }
+
+    /// The most keys of a dump.
+    fn keys(self) -> usize {
+        self.content_bytes() / KEY_BYTES
+    }
+
+    fn too_many_keys(self) -> Problem {
+        Problem::TooLarge(format!("it has more than the limit of {} keys; {RAISE}", HumanCount(self.keys() as u64)))
     }
 }
 
@@ -64,13 +76,24 @@ pub(super) fn too_large(what: &str, bytes: usize) -> String {
     format!("{what} larger than the limit of {} MB; {RAISE}", HumanCount((bytes / MEGABYTE) as u64))
 }
 
-/// Returns the whole text. Refuses at once what can be neither a dump nor a document, because it may never end.
-pub(super) fn text(
+/// An open file, unpacked.
+pub(super) struct Input {
+    /// What was read so far.
+    head: Vec<u8>,
+    rest: Box<dyn Read>,
+    packed: bool,
+    limits: Limits,
+    /// The most bytes of the file.
+    limit: usize,
+}
+
+/// Opens a file. Refuses at once what can be neither a dump nor a document, because it may never end.
+pub(super) fn open(
     path: &Path,
     format: Option<Format>,
     by_name: Option<Format>,
     limits: Limits,
-) -> Result<String, Problem> {
+) -> Result<Input, Problem> {
     let (mut size, mut rest): (u64, Box<dyn Read>) = if path.as_os_str() == "-" {
         (0, Box::new(io::stdin().lock()))
     } else {
@@ -79,15 +102,9 @@ pub(super) fn text(
     };
     let mut head = head_of(&mut rest).map_err(Problem::Io)?;
     let packed = head.starts_with(b"\x1f\x8b");
-    let failed = |error: io::Error| {
-        if packed && error.raw_os_error().is_none() && error.kind() != io::ErrorKind::OutOfMemory {
-            return Problem::Invalid(format!("its gzip data is damaged or cut short: {error}"));
-        }
-        Problem::Io(error)
-    };
     if packed {
         (size, rest) = (0, Box::new(MultiGzDecoder::new(Cursor::new(head).chain(rest))));
-        head = head_of(&mut rest).map_err(failed)?;
+        head = head_of(&mut rest).map_err(|error| failed(packed, error))?;
     }
     let document = match format {
         Some(format) => format.is_document(),
@@ -96,12 +113,92 @@ pub(super) fn text(
         None => return Err(detect::unknown().into()),
     };
     let limit = limits.file_bytes(document);
-    let beyond = || Problem::TooLarge(too_large(if packed { "unpacked, it is" } else { "it is" }, limit));
     if size > limit as u64 {
-        return Err(beyond());
+        return Err(beyond(packed, limit));
     }
-    let bytes = input::read_at_most(Cursor::new(head).chain(rest), limit).map_err(failed)?.ok_or_else(beyond)?;
-    Ok(input::text(bytes)?)
+    Ok(Input { head, rest, packed, limits, limit })
+}
+
+impl Input {
+    /// Returns the start of a large text in UTF-8; `None` for any other file.
+    pub(super) fn head_of_large_text(&mut self) -> Result<Option<String>, Problem> {
+        if self.limit as u64 <= LARGE_BYTES {
+            return Ok(None);
+        }
+        let read = self.rest.by_ref().take(LARGE_BYTES).read_to_end(&mut self.head);
+        // JSON in UTF-16 has a NUL in its first character.
+        if read.map_err(|error| failed(self.packed, error))? as u64 != LARGE_BYTES || self.head.contains(&0) {
+            return Ok(None);
+        }
+        Ok(Some(String::from_utf8_lossy(without_mark(&self.head)).into_owned()))
+    }
+
+    /// Returns the whole text.
+    pub(super) fn text(self) -> Result<String, Problem> {
+        let Self { head, rest, packed, limit, .. } = self;
+        let bytes = input::read_at_most(Cursor::new(head).chain(rest), limit).map_err(|error| failed(packed, error))?;
+        Ok(input::text(bytes.ok_or_else(|| beyond(packed, limit))?)?)
+    }
+
+    /// Lets `parse` read a large text and pass its pairs to `each`, as long as both are within the limits.
+    pub(super) fn stream<T>(
+        self,
+        each: Sink<'_>,
+        parse: impl FnOnce(&mut dyn Read, Sink<'_>) -> Result<T, String>,
+    ) -> Result<T, Problem> {
+        let Self { head, rest, packed, limits, limit } = self;
+        let keys = Cell::new(0);
+        let from = without_mark(&head).chain(rest);
+        let mut from = Limited { from, packed, limits, limit, bytes: 0, keys: &keys, problem: None };
+        let parsed = parse(&mut from, &mut |key, value| {
+            keys.set(keys.get() + 1);
+            each(key, value);
+        });
+        from.problem.map_or_else(|| Ok(parsed?), Err)
+    }
+}
+
+/// A reader that fails beyond the limits. It keeps the reason, because a parser would report damaged text.
+struct Limited<'a, R> {
+    from: R,
+    packed: bool,
+    limits: Limits,
+    limit: usize,
+    bytes: usize,
+    keys: &'a Cell<usize>,
+    problem: Option<Problem>,
+}
+
+impl<R: Read> Read for Limited<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let problem = match self.from.read(buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Err(error),
+            Err(error) => failed(self.packed, error),
+            Ok(count) if self.bytes + count > self.limit => beyond(self.packed, self.limit),
+            Ok(_) if self.keys.get() > self.limits.keys() => self.limits.too_many_keys(),
+            Ok(count) => {
+                self.bytes += count;
+                return Ok(count);
+            }
+        };
+        self.problem.get_or_insert(problem);
+        Err(io::ErrorKind::Other.into())
+    }
+}
+
+fn without_mark(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+}
+
+fn failed(packed: bool, error: io::Error) -> Problem {
+    if packed && error.raw_os_error().is_none() && error.kind() != io::ErrorKind::OutOfMemory {
+        return Problem::Invalid(format!("its gzip data is damaged or cut short: {error}"));
+    }
+    Problem::Io(error)
+}
+
+fn beyond(packed: bool, limit: usize) -> Problem {
+    Problem::TooLarge(too_large(if packed { "unpacked, it is" } else { "it is" }, limit))
 }
 
 fn head_of(reader: impl Read) -> io::Result<Vec<u8>> {

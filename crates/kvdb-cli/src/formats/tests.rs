@@ -45,7 +45,7 @@ fn random_pairs(random: &mut StdRng, format: Format) -> BTreeMap<String, Bytes> 
 
 fn written(format: Format, pairs: &BTreeMap<String, Bytes>) -> Result<String, Unfit> {
     let pairs: Vec<_> = pairs.iter().map(|(key, value)| KvPair::new(key, value.clone())).collect();
-    format.write_pairs(&pairs, 7.into())
+    Ok(format.head(7.into()) + &format.body(&pairs, 0)? + &format.tail(pairs.len()))
 }
 
 #[test]

@@ -410,3 +410,91 @@ fn control_characters_of_keys_are_escaped_in_errors() {
     std::fs::write(kvdb.path("twice"), r#"[{"Key":"\u001b\n"},{"Key":"\u001b\n"}]"#).unwrap();
     assert!(run(&["import", "twice"]).err.contains(r"\x1b\x0a: it is the same key as \x1b\x0a"));
 }
+
+/// Writes `count` keys from `k/00000` on as the file `name`, in the format of `ls --json`.
+fn numbered(kvdb: &Kvdb, name: &str, count: usize, step: usize, value: &str) {
+    let line =
+        |number| json!({ "key": format!("k/{number:05}"), "value": value, "action": "get", "modified_index": 1 });
+    let lines: String = (0..count).map(|number| line(number * step).to_string() + "\n").collect();
+    std::fs::write(kvdb.path(name), lines).unwrap();
+}
+
+/// Runs an import, and returns its result and how many single keys it has read.
+fn import_counting_gets(kvdb: &Kvdb, arguments: &[&str]) -> (serde_json::Value, usize) {
+    let result = kvdb.run(&[&["--json", "--log=calls.log", "import"], arguments].concat()).json();
+    let log = std::fs::read_to_string(kvdb.path("calls.log")).unwrap();
+    std::fs::remove_file(kvdb.path("calls.log")).unwrap();
+    (result, log.matches(r#""verb":"get""#).count())
+}
+
+#[test]
+fn an_import_reads_the_keys_of_the_store_in_pages() {
+    let kvdb = Kvdb::new();
+    let value = "v".repeat(10_000);
+    numbered(&kvdb, "even", 300, 2, &value);
+    numbered(&kvdb, "all", 600, 1, &value);
+    kvdb.ok(&["import", "even"]);
+    kvdb.ok(&["put", "k/00400", "other"]);
+    // As text this key is after the next one, and in the store before it.
+    kvdb.ok(&["put", "k/00100\\x80", "binary"]);
+    kvdb.ok(&["put", "k/00100ü", "text"]);
+    assert!(kvdb.fails(1, &["import", "all"]).contains("1 key in the store would be overwritten, such as `k/00400`"));
+    let (result, gets) = import_counting_gets(&kvdb, &["all", "--force"]);
+    assert_eq!((&result["imported"], &result["unchanged"], gets), (&json!(301), &json!(299), 0));
+    kvdb.ok(&["export", "dump"]);
+    let (result, gets) = import_counting_gets(&kvdb, &["dump"]);
+    assert_eq!((&result["imported"], &result["unchanged"], gets), (&json!(0), &json!(602), 1));
+    // A few keys among many others are not worth the pages.
+    numbered(&kvdb, "few", 20, 30, &value);
+    let (result, gets) = import_counting_gets(&kvdb, &["few"]);
+    assert_eq!(result["unchanged"], 20);
+    assert!((10..20).contains(&gets), "{gets}");
+}
+
+#[test]
+fn a_large_dump_is_imported_whole_or_not_at_all() {
+    let kvdb = Kvdb::new();
+    numbered(&kvdb, "keys", 90, 1, &"v".repeat(100_000));
+    kvdb.ok(&["import", "keys"]);
+    for format in ["kvdb", "consul", "ls"] {
+        let (dump, store) = (kvdb.ok(&["export", "-", "--format", format]), "redb:new.redb");
+        let cut = kvdb.run_with(&["--store", store, "import", "-"], &dump.as_bytes()[..dump.len() - 5]);
+        assert!(cut.code == 1 && cut.err.contains("EOF"), "{format}: {}", cut.err);
+        let large = kvdb.run_with(&["--store", store, "import", "-", "--max-size", "5"], dump.as_bytes());
+        assert!(large.err.contains("larger than the limit of 5 MB"), "{format}: {}", large.err);
+        assert!(!kvdb.path("new.redb").exists());
+        std::fs::write(kvdb.path("dump"), format!("\u{feff}{dump}")).unwrap();
+        assert_eq!(kvdb.ok(&["import", "dump"]), "imported 0 keys, 90 keys had the value already\n");
+    }
+    let without_room = kvdb.command(&["import", "dump"]).env("TMPDIR", kvdb.path("missing")).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&without_room.stdout), "imported 0 keys, 90 keys had the value already\n");
+}
+
+#[test]
+fn a_tree_is_drawn_to_a_depth() {
+    let kvdb = Kvdb::new();
+    for key in ["a/", "a/b/c", "a/b/d/e", "a/f", "g", "h/i/j"] {
+        kvdb.ok(&["put", key, "1"]);
+    }
+    assert_eq!(kvdb.ok(&["tree", "--depth", "1"]), ".\n├── a/ = 1\n├── g = 1\n└── h/\n");
+    assert_eq!(kvdb.ok(&["tree", "a", "--depth", "1", "--full"]), "a/ = 1\n├── a/b/\n└── a/f = 1\n");
+    let json = |depth| kvdb.run(&["tree", "--json", "--depth", depth]).json();
+    assert_eq!(json("1"), json!({ "a/": { "": "1" }, "g": "1", "h/": {} }));
+    assert_eq!(json("2"), json!({ "a/": { "": "1", "b/": {}, "f": "1" }, "g": "1", "h/": { "i/": {} } }));
+    let all = json!({ "": "1", "b/": { "c": "1", "d/": { "e": "1" } }, "f": "1" });
+    assert_eq!((&json("4")["a/"], kvdb.run(&["tree", "a", "--json"]).json()), (&all, all.clone()));
+    kvdb.fails(2, &["tree", "--depth", "0"]);
+}
+
+#[test]
+fn compact_returns_the_space_of_deleted_keys() {
+    let kvdb = Kvdb::new();
+    numbered(&kvdb, "keys", 80, 1, &"v".repeat(100_000));
+    kvdb.ok(&["import", "keys"]);
+    kvdb.ok(&["put", "stays", "1"]);
+    kvdb.ok(&["del", "--tree", "k", "--yes"]);
+    kvdb.ok(&["compact"]);
+    let length = kvdb.path("kvdb.redb").metadata().unwrap().len();
+    assert!(length < 1 << 20, "{length}");
+    assert_eq!(kvdb.ok(&["get", "stays"]), "1");
+}

@@ -1,0 +1,133 @@
+//! Compares the keys of an import with those in the store.
+
+use std::iter::Peekable;
+use std::ops::Bound;
+use std::vec;
+
+use futures_util::{StreamExt as _, stream};
+use kvdb::prelude::*;
+use kvdb::{Capabilities, ListOptions, Pages, key_text};
+
+use super::Item;
+use crate::dry_run::Change;
+use crate::failure::Failure;
+
+/// Concurrent reads of single keys. A page is worth its cost if it replaces more reads than these.
+const READS: usize = 16;
+
+/// How many keys are read one by one after a page that was not worth its cost.
+const AFTER_POOR_PAGE: usize = 1_000;
+
+/// How many keys an import has, and where they end.
+#[derive(Debug, Default)]
+pub(crate) struct Extent {
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
+    /// The last key that is UTF-8.
+    last: String,
+}
+
+impl Extent {
+    /// Counts an item. They come sorted.
+    pub(crate) fn add(&mut self, item: &Item) {
+        self.keys += 1;
+        self.bytes += item.bytes;
+        if is_utf8(&item.key) {
+            self.last.clone_from(&item.key);
+        }
+    }
+}
+
+/// Other keys have another order in the store than as text.
+fn is_utf8(key: &str) -> bool {
+    key_text::to_bytes(key).is_ok_and(|bytes| *bytes == *key.as_bytes())
+}
+
+/// Calls `each` for every item, with the change that an import would make. The items are sorted.
+///
+/// Lists the range of the items. Where that range has mostly other keys, it reads the items one by one.
+pub(crate) async fn compare(
+    kv: &Handle,
+    mut items: impl Iterator<Item = Result<Item, Failure>>,
+    extent: &Extent,
+    mut each: impl FnMut(&Item, Option<Change>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut report = |item: &Item, found: Option<KvPair>| match found {
+        None => each(item, Some(Change::Create)),
+        Some(pair) if pair.value.len() as u64 != item.bytes || pair.value != item.value()? => {
+            each(item, Some(Change::Overwrite))
+        }
+        Some(_) => each(item, None),
+    };
+    let mut listed = Listed { kv, last: &extent.last, pages: None, page: Vec::new().into_iter().peekable(), uses: 0 };
+    while let Some(item) = items.next().transpose()? {
+        let single = if extent.keys <= READS as u64 {
+            READS
+        } else if !is_utf8(&item.key) {
+            1
+        } else if let Lookup::Known(found) = listed.find(&item.key).await? {
+            report(&item, found)?;
+            continue;
+        } else {
+            AFTER_POOR_PAGE
+        };
+        let reads = std::iter::once(Ok(item)).chain(items.by_ref()).take(single).map(|item| async move {
+            let item: Item = item?;
+            let found = kv.get(&item.key).await?;
+            Ok::<_, Failure>((item, found))
+        });
+        let mut reads = stream::iter(reads).buffered(READS);
+        while let Some((item, found)) = reads.next().await.transpose()? {
+            report(&item, found)?;
+        }
+    }
+    Ok(())
+}
+
+#[allow(clippy::large_enum_variant, reason = "it is only returned")]
+enum Lookup {
+    Known(Option<KvPair>),
+    /// The list was given up.
+    TooSparse,
+}
+
+/// A list that advances with the keys that are looked up.
+struct Listed<'a> {
+    kv: &'a Handle,
+    last: &'a str,
+    pages: Option<Pages>,
+    /// The rest of the current page.
+    page: Peekable<vec::IntoIter<KvPair>>,
+    /// How many keys were looked up in that page.
+    uses: usize,
+}
+
+impl Listed<'_> {
+    /// Looks up a key that is after all earlier ones.
+    async fn find(&mut self, key: &str) -> Result<Lookup, Failure> {
+        loop {
+            while self.page.next_if(|pair| pair.key.as_str() < key || !is_utf8(&pair.key)).is_some() {}
+            if self.page.peek().is_some() {
+                self.uses += 1;
+                return Ok(Lookup::Known(self.page.next_if(|pair| pair.key == key)));
+            }
+            let is_first = self.pages.is_none();
+            let pages = match &mut self.pages {
+                Some(pages) => pages,
+                none => {
+                    let range = Target::Range(Bound::Included(key), Bound::Included(self.last));
+                    // The stream is asked again after its end.
+                    let pages = self.kv.list_opts(range, ListOptions::default()).await?;
+                    none.insert(Pages::new(pages.fuse().boxed()))
+                }
+            };
+            let Some(page) = pages.next().await.transpose()? else { return Ok(Lookup::Known(None)) };
+            // A store without past revisions reads the whole range for each list, so a second list would cost more.
+            if !is_first && self.uses < READS && self.kv.capabilities().contains(Capabilities::REVISION_READS) {
+                self.pages = None;
+                return Ok(Lookup::TooSparse);
+            }
+            (self.page, self.uses) = (page.pairs.into_iter().peekable(), 0);
+        }
+    }
+}
