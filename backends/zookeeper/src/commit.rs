@@ -90,6 +90,8 @@ impl Shared {
             for value_node in &leased {
                 self.leases.attach(value_node, &hold);
             }
+        } else {
+            hold.release(&leased);
         }
         Ok(outcome)
     }

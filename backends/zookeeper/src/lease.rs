@@ -1,7 +1,7 @@
 //! Leases. A lease's keys are ephemeral nodes of a session. The client keeps its sessions alive by itself, so this
 //! module ends a lease when its deadline has passed.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -65,8 +65,8 @@ struct Lease {
     ended: AtomicBool,
     /// Read-locked while something is written under the lease, and write-locked while its keys are deleted.
     writing: Arc<RwLock<()>>,
-    /// The value nodes that are or may be attached to the lease.
-    keys: Mutex<HashSet<String>>,
+    /// The value nodes that are or may be attached to the lease, each with the number of its writes that were not refused.
+    keys: Mutex<HashMap<String, u64>>,
 }
 
 /// The leases of a handle. `state` is never locked across an await. Lock order: `state` before the locks of a lease. A
@@ -126,8 +126,22 @@ impl Hold {
     /// `TooLarge` if the session has no room for them.
     pub(crate) async fn reserve(&self, sessions: &Sessions, value_nodes: &[String]) -> Result<RwLockReadGuard<'_, ()>> {
         let reserved = self.lease.session.ephemerals.reserve(sessions, self.client(), value_nodes).await?;
-        lock(&self.lease.keys).extend(value_nodes.iter().cloned());
+        let mut keys = lock(&self.lease.keys);
+        for value_node in value_nodes {
+            *keys.entry(value_node.clone()).or_default() += 1;
+        }
         Ok(reserved)
+    }
+
+    /// Takes back [`Hold::reserve`] after the write was refused.
+    pub(crate) fn release(&self, value_nodes: &[String]) {
+        let mut keys = lock(&self.lease.keys);
+        for value_node in value_nodes {
+            match keys.get_mut(value_node) {
+                Some(writes) if *writes > 1 => *writes -= 1,
+                _ => drop(keys.remove(value_node)),
+            }
+        }
     }
 }
 
@@ -169,6 +183,32 @@ impl Leases {
         for value_node in value_nodes {
             if let Some(lease) = state.attached.remove(&value_node).and_then(|number| state.leases.get(&number)) {
                 lock(&lease.keys).remove(&value_node);
+            }
+        }
+    }
+
+    /// Returns the other leases of a lease's session that may have one of these value nodes.
+    fn rivals(&self, lease: &Lease, value_nodes: &[String]) -> Vec<Arc<Lease>> {
+        let is_rival = |other: &&Arc<Lease>| {
+            let keys = lock(&other.keys);
+            other.session.id == lease.session.id && value_nodes.iter().any(|value_node| keys.contains_key(value_node))
+        };
+        lock(&self.state).leases.values().filter(is_rival).cloned().collect()
+    }
+
+    /// Returns whether a value node of an ended lease was not attached to another lease since.
+    fn is_left_to(&self, lease: &Lease, value_node: &str) -> bool {
+        lock(&self.state).attached.get(value_node).is_none_or(|number| *number == lease.number)
+    }
+
+    /// Forgets value nodes of an ended lease. Another lease may have them by now.
+    fn forget(&self, lease: &Lease, value_nodes: &[String]) {
+        let mut state = lock(&self.state);
+        let mut keys = lock(&lease.keys);
+        for value_node in value_nodes {
+            keys.remove(value_node);
+            if state.attached.get(value_node) == Some(&lease.number) {
+                state.attached.remove(value_node);
             }
         }
     }
@@ -304,12 +344,12 @@ impl Shared {
                 let state = lock(&self.leases.state);
                 let ours =
                     |value_node: &&String| state.attached.get(*value_node).is_none_or(|number| *number == lease.number);
-                lock(&lease.keys).iter().filter(ours).take(at_once).cloned().collect()
+                lock(&lease.keys).keys().filter(ours).take(at_once).cloned().collect()
             };
             if keys.is_empty() {
                 return;
             }
-            let done = match self.delete_owned(&lease.session, &keys).await {
+            let done = match self.delete_owned(lease, &keys).await {
                 Ok(done) => done,
                 // Another user's node can have the name of a key that was refused. It must not keep the others alive.
                 Err(error) if *error.kind() == ErrorKind::PermissionDenied => keys.len() == 1,
@@ -320,8 +360,7 @@ impl Shared {
                 }
             };
             if done {
-                self.leases.detach(keys.iter().cloned());
-                lock(&lease.keys).retain(|value_node| !keys.contains(value_node));
+                self.leases.forget(lease, &keys);
                 at_once = (at_once * 2).min(KEYS_AT_ONCE);
             } else {
                 at_once = (keys.len() / 2).max(1);
@@ -329,14 +368,19 @@ impl Shared {
         }
     }
 
-    /// Deletes the value nodes that the session owns. Returns false if others changed them meanwhile.
-    async fn delete_owned(&self, session: &Session, value_nodes: &[String]) -> Result<bool> {
-        let client = &session.client;
+    /// Deletes the value nodes that an ended lease owns. Returns false if others changed them meanwhile.
+    async fn delete_owned(&self, lease: &Lease, value_nodes: &[String]) -> Result<bool> {
+        let (session, client) = (&lease.session, &lease.session.client);
         let looks: Vec<Look> = value_nodes.iter().cloned().map(Look::Data).collect();
         let found = self.sessions.fresh(client, look(client, &looks)).await?.found;
+        // A znode names only its session. If another lease of the session wrote it, that is known once the write has returned.
+        for rival in self.leases.rivals(lease, value_nodes) {
+            drop(rival.writing.write().await);
+        }
         let mut batch = Batch::default();
         for (value_node, node) in value_nodes.iter().zip(found) {
             if let Some((_, stat)) = node.data().filter(|(_, stat)| stat.ephemeral_owner == session.id)
+                && self.leases.is_left_to(lease, value_node)
                 && let Some(key) = self.layout().key(value_node)
             {
                 // Without the guard, a znode that replaced ours since the read would be deleted.

@@ -178,3 +178,29 @@ async fn a_server_without_a_leader_keeps_no_lease_alive() {
     let kept = tokio::time::timeout(SOON, store.keep_alive(&lease)).await;
     assert!(!matches!(kept, Ok(Ok(_))), "{kept:?}");
 }
+
+/// Both leases have one session, so the owner of the znode does not show whose it is.
+#[tokio::test]
+async fn the_end_of_a_lease_spares_a_key_that_another_lease_writes_meanwhile() {
+    let store = open().await;
+    let (prefix, ttl) = (prefix(), Duration::from_secs(20));
+    let (kept, _) = store.grant(ttl).await.unwrap();
+    written(&store, vec![], put_held(&Key::from(format!("{prefix}first")), "", &kept)).await;
+    for round in 0..20 {
+        let key = Key::from(format!("{prefix}{round}"));
+        let (ending, _) = store.grant(ttl).await.unwrap();
+        let refused = commit(&store, vec![Guard::Present(key.clone())], vec![put_held(&key, "1", &ending)]).await;
+        assert_eq!(refused, Outcome::Conflict);
+        if round % 2 == 1 {
+            written(&store, vec![], put_held(&key, "1", &ending)).await;
+            deleted(&open().await, &key).await;
+        }
+        let write = written(&store, vec![Guard::Absent(key.clone())], put_held(&key, "2", &kept));
+        let (entry, revoked) = tokio::join!(write, store.revoke(&ending));
+        revoked.unwrap();
+        assert_eq!(get(&store, &key).await, Some(entry), "in round {round}");
+        store.keep_alive(&kept).await.unwrap();
+    }
+    store.revoke(&kept).await.unwrap();
+    assert_eq!(names(&store, &KeyRange::prefix(prefix.as_bytes())).await, Vec::<String>::new());
+}
