@@ -7,6 +7,7 @@ mod errors;
 mod gateways;
 mod leases;
 mod libpq;
+mod lists;
 mod neighbours;
 mod pooler;
 mod races;
