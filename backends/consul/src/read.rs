@@ -18,6 +18,9 @@ use crate::transaction::{State, state_in_refusal};
 /// How often a read of several keys is repeated in another form. Each time one of the keys was created or deleted.
 const ROUNDS: usize = 8;
 
+/// How often a limited list begins, before the whole range is read.
+const LIMITED_ROUNDS: usize = 3;
+
 const STALE: &str = "stale";
 
 /// The consistency mode of a read, as a query parameter.
@@ -199,6 +202,12 @@ impl Shared {
 
     async fn pages_once(&self, range: &KeyRange, scan: &Scan) -> Result<Vec<Page>> {
         let mode = mode(&scan.read);
+        if let Some(limit) = scan.limit.filter(|_| !scan.keys_only && !scan.count_only && !scan.total && mode != STALE)
+            && range.as_single().is_none()
+            && let Some((entries, revision)) = self.first_entries(range, limit, scan).await?
+        {
+            return Ok(pages(revision, entries, Vec::new(), scan));
+        }
         let (revision, entries, names) = if scan.keys_only || scan.count_only {
             let (names, revision) = self.names(range, mode).await?;
             (revision, Vec::new(), names)
@@ -213,6 +222,40 @@ impl Shared {
             self.check_readable(range).await?;
         }
         Ok(pages(revision, entries, names, scan))
+    }
+
+    /// Returns the first entries of a range at one index, in key order. Consul cannot limit a list, so this reads all names and then
+    /// the values. Returns `None` if the whole range is cheaper to read, or the first keys change all the time.
+    async fn first_entries(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+        scan: &Scan,
+    ) -> Result<Option<(Vec<Entry>, Revision)>> {
+        'again: for _ in 0..LIMITED_ROUNDS {
+            let (names, revision) = self.names(range, mode(&scan.read)).await?;
+            if limit >= names.len() / 2 {
+                break;
+            }
+            let skipped = if scan.reverse { names.len() - limit } else { 0 };
+            let names: Vec<Key> = names.into_iter().skip(skipped).take(limit).collect();
+            let mut entries = Vec::with_capacity(limit);
+            for names in names.chunks(self.client.sizes.max_txn_ops.max(1)) {
+                let all = match self.get_by_txn(names).await {
+                    Ok(Some(all)) => all,
+                    Ok(None) => return Ok(None),
+                    Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => return Ok(None),
+                    Err(error) => return Err(error),
+                };
+                for fetched in all {
+                    // A key that was not written since the names were read had this value then.
+                    let Some(entry) = fetched.entry.filter(|entry| entry.modified <= revision) else { continue 'again };
+                    entries.push(entry);
+                }
+            }
+            return Ok(Some((entries, revision)));
+        }
+        Ok(None)
     }
 
     /// Returns several keys at one revision. Returns `None` if a transaction cannot hold that many, or the keys are

@@ -48,6 +48,14 @@ impl Known {
         Self { layout, directories: BTreeSet::from([root.to_owned()]), value_nodes: BTreeMap::new() }
     }
 
+    /// Returns the value nodes of the first keys in the order of `scan`.
+    fn first(&self, limit: usize, scan: &Scan) -> BTreeMap<String, Key> {
+        let mut nodes: Vec<(&String, &Key)> = self.value_nodes.iter().collect();
+        nodes.sort_unstable_by_key(|(_, key)| *key);
+        let skipped = if scan.reverse { nodes.len().saturating_sub(limit) } else { 0 };
+        nodes.into_iter().skip(skipped).take(limit).map(|(path, key)| (path.clone(), key.clone())).collect()
+    }
+
     /// Adds the children of a directory. Returns whether any of them is new.
     fn take_up(&mut self, range: &KeyRange, directory: &str, children: &[String]) -> bool {
         let mut new = false;
@@ -149,6 +157,32 @@ pub(crate) async fn read(
     Ok((reading, results.at_once))
 }
 
+/// Reads all directories and the values of the first keys in one step. Returns `None` if they do not fit in one request, or the first
+/// keys change all the time.
+async fn read_first(
+    client: &Client,
+    range: &KeyRange,
+    known: &mut Known,
+    limit: usize,
+    scan: &Scan,
+) -> Result<Option<Reading>> {
+    for _ in 0..ROUNDS {
+        let directories = known.directories.clone();
+        // The read adds the other value nodes again.
+        known.value_nodes = known.first(limit, scan);
+        let (reading, at_once) = read(client, range, known, true).await?;
+        if !at_once {
+            break;
+        }
+        if !known.directories.is_subset(&directories) {
+            explore(client, range, known).await?;
+        } else if known.first(limit, scan).keys().all(|path| reading.nodes.contains_key(path)) {
+            return Ok(Some(reading));
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the newest zxid that can have created or deleted a node at a path that does not exist now. That is the last
 /// change of the nearest existing directory above it.
 pub(crate) async fn last_change_above(client: &Client, path: &str) -> Result<i64> {
@@ -189,6 +223,13 @@ impl Shared {
         match how.consistency {
             Consistency::Linearizable => self.sessions.fresh(&client, exploring).await?,
             _ => exploring.await?,
+        }
+        // In the plain layout only its data shows whether a znode is a key.
+        if let Some(limit) = scan.limit.filter(|_| values && !scan.total && self.layout() == Layout::Native)
+            && let Some(reading) = read_first(&client, range, &mut known, limit, scan).await?
+        {
+            self.sessions.note(reading.newest);
+            return Ok(split(shown.max(reading.newest), self.entries(reading.nodes)));
         }
         for _ in 0..ROUNDS {
             let (mut reading, at_once) = read(&client, range, &mut known, values).await?;

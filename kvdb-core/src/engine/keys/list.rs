@@ -104,20 +104,17 @@ impl Core {
         let range = self.target_range(target)?;
         // Names are counted here: the store's own count would include keys that users do not see.
         let names_only = options.keys_only || options.count_only;
-        // A store without past revisions is read once: the rest of a limited list would show a later state.
-        let (limit, left) =
-            if self.has(Capabilities::REVISION_READS) { (options.limit, None) } else { (None, options.limit) };
         let scan = Scan {
             read: Read { at: options.at, consistency: options.consistency },
             keys_only: names_only,
             reverse: options.reverse,
-            limit,
+            limit: options.limit,
             ..Scan::default()
         };
         let deadline = self.deadline(options.timeout);
         let per_page = deadline.renewed();
         let pages = self.raw_pages(&range, &scan, deadline);
-        let lister = Lister { core: Arc::clone(self), pages, range, scan, per_page, left, returned: 0, hidden: 0 };
+        let lister = Lister { core: Arc::clone(self), pages, range, scan, per_page, returned: 0, hidden: 0 };
         let count_only = options.count_only;
         let stream = stream::try_unfold(lister, move |mut lister| async move {
             let page = lister.next().await?;
@@ -200,30 +197,48 @@ struct Lister {
     scan: Scan,
     pages: BoxStream<'static, Result<Page>>,
     per_page: Deadline,
-    /// How many more keys the list may have, if the backend does not limit it.
-    left: Option<usize>,
     /// Keys that the backend returned for the present limit, and how many of them users do not see.
     returned: usize,
     hidden: usize,
 }
 
 impl Lister {
-    async fn next(&mut self) -> Result<Option<Page>> {
+    /// Returns the pages of a limited list on a store without past revisions. The rest of the range would show a later state, so if
+    /// hidden keys used up a part of the limit, the list begins again with a higher one.
+    async fn read_at_once(&mut self, limit: usize) -> Result<Vec<Page>> {
+        let mut asked = limit;
         loop {
-            if let Some(mut page) = self.pages.next().await.transpose()? {
-                if let Some(left) = &mut self.left {
-                    let mut fits = |key: &Key| {
-                        let fits = *left > 0 && self.core.domain.relative(key).is_some();
-                        *left -= usize::from(fits);
-                        fits
-                    };
-                    page.entries.retain(|entry| fits(&entry.key));
-                    page.names.retain(fits);
-                    if *left == 0 {
-                        self.pages = stream::empty().boxed();
-                    }
-                    return Ok(Some(page));
+            let (mut pages, mut left, mut returned) = (Vec::new(), limit, 0);
+            while let Some(mut page) = self.pages.next().await.transpose()? {
+                returned += page.entries.len() + page.names.len();
+                let mut fits = |key: &Key| {
+                    let fits = left > 0 && self.core.domain.relative(key).is_some();
+                    left -= usize::from(fits);
+                    fits
+                };
+                page.entries.retain(|entry| fits(&entry.key));
+                page.names.retain(fits);
+                pages.push(page);
+                if left == 0 {
+                    return Ok(pages);
                 }
+            }
+            if returned < asked {
+                return Ok(pages);
+            }
+            asked = asked.saturating_mul(4).saturating_add(16);
+            let scan = Scan { limit: Some(asked), ..self.scan.clone() };
+            self.pages = self.core.raw_pages(&self.range, &scan, self.per_page.renewed());
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Page>> {
+        if let Some(limit) = self.scan.limit.filter(|_| !self.core.has(Capabilities::REVISION_READS)) {
+            let pages = self.read_at_once(limit).await?;
+            (self.pages, self.scan.limit) = (stream::iter(pages).map(Ok).boxed(), None);
+        }
+        loop {
+            if let Some(page) = self.pages.next().await.transpose()? {
                 for key in page.entries.iter().map(|entry| &entry.key).chain(&page.names) {
                     self.returned += 1;
                     self.hidden += usize::from(self.core.domain.relative(key).is_none());
