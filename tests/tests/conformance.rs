@@ -27,6 +27,7 @@ fn main() -> ExitCode {
     tests.extend(mirror::tests(&stores.plain));
     tests.extend(outages::tests(&plain));
     tests.extend(exclusive::tests(&plain));
+    tests.extend(roundtrips::queue::tests(&plain));
     if plain.contains(&"etcdv3") {
         tests.extend(roundtrips::tests());
     }

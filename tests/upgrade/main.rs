@@ -27,6 +27,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("racing holders of a lock lose no update", scenarios::racing_locks),
     ("an election has one leader and passes on", scenarios::election),
     ("a job has one worker and passes on", scenarios::queue),
+    ("both drain a backlog in order", scenarios::backlog),
     ("a mirror resumes from the other's position", scenarios::mirror),
 ];
 

@@ -149,6 +149,26 @@ pub(crate) fn queue(a: Client, b: Client) {
     a.says("list", "");
 }
 
+/// The backlog is long enough that the present version keeps its ids on Consul and ZooKeeper.
+pub(crate) fn backlog(a: Client, b: Client) {
+    for number in 0..140 {
+        a.does(&format!("add-job {number}"));
+    }
+    for number in 0..20 {
+        let (one, other) = if number % 5 < 2 { (&a, &b) } else { (&b, &a) };
+        let job = format!("{number}, try 1");
+        one.says("claim", &job);
+        let worker = if number % 3 == 0 {
+            one.does("give-back");
+            other.says("claim", &job);
+            other
+        } else {
+            one
+        };
+        worker.does("finish");
+    }
+}
+
 pub(crate) fn killed_holder(a: Client, b: Client) {
     for command in ["lock", "campaign here", "elected", "add-job one"] {
         a.does(command);

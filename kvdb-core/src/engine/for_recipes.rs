@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::Engine;
 pub(crate) use super::deadline::Deadline;
 pub(crate) use super::domain::{check_key, directory};
+pub(crate) use super::keys::Survey;
 use crate::{
     Bytes, Capabilities, Fence, Key, KvPair, LeaseId, LockHolder, LockLayout, LockOptions, Operation, Result, Revision,
     Target,

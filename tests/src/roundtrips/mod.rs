@@ -3,6 +3,7 @@
 mod calls;
 mod etcd;
 mod locks;
+pub mod queue;
 mod watches;
 
 use libtest_mimic::Trial;

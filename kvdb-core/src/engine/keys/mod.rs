@@ -7,6 +7,7 @@ mod list;
 mod native;
 mod read;
 mod settle;
+mod survey;
 mod txn;
 mod txn_emulated;
 mod txn_spans;
@@ -14,4 +15,5 @@ mod write;
 
 pub(crate) use at_once::{GetCall, PutCall};
 pub use list::{ListPage, Listing, Pages};
+pub(crate) use survey::Survey;
 pub(crate) use write::mismatched_reply;

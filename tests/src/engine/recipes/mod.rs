@@ -98,6 +98,9 @@ kvdb_testsuite::tests! {
     "13.15 a name with another number of permits or kind of lock is refused", needs(LEASES) => semaphore::one_meaning;
     "13.15 the fence of a lost permit is refused while others hold theirs", needs(LEASES) => semaphore::fences;
     "13.16 jobs come in order, and one that is given back comes first", needs(LEASES) => queue::in_order;
+    "13.16 jobs that come back among many claimed ones come first", needs(LEASES) => queue::back_among_many;
+    "13.16 a worker keeps the order after others have done a part of the backlog", needs(LEASES) => queue::after_others;
+    "13.16 clones that ask at once get different jobs", needs(LEASES) => queue::clones;
     "13.16 a job is with one worker at a time and is done once", needs(LEASES) => queue::one_worker_at_a_time;
     "13.16 the job of a dead worker goes to another one, and its fence refuses", needs(LEASES) => queue::dead_worker;
     "13.16 a worker that does not poll its call does not block the others", needs(LEASES) => queue::not_polled;

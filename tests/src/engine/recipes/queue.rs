@@ -45,6 +45,67 @@ pub(super) async fn in_order(ctx: Ctx) -> Proof {
     Ok(())
 }
 
+/// Stores jobs with the ids `000`, `001` and so on, and claims for the first of them, as workers write them.
+async fn fill(kv: &Handle, jobs: usize, claimed: usize) -> Proof {
+    let keys = [("jobs", jobs), ("claims", claimed), ("tries", claimed)];
+    let keys = keys.iter().flat_map(|(kind, count)| (0..*count).map(move |id| format!("jobs/{kind}/{id:03}")));
+    for keys in keys.collect::<Vec<_>>().chunks(16) {
+        keys.iter().fold(kv.txn(), |all, key| all.then(txn::put(key, "1"))).await?.or_err()?;
+    }
+    Ok(())
+}
+
+async fn finish_next(queue: &Queue) -> Proof<(String, u32)> {
+    let job = next(queue).await?;
+    let done = (job.id.clone(), job.attempt);
+    job.finish().await?;
+    Ok(done)
+}
+
+pub(super) async fn back_among_many(ctx: Ctx) -> Proof {
+    let (kv, other) = (ctx.open().await?, ctx.open().await?);
+    fill(&other, 80, 70).await?;
+    let queue = Queue::new(&kv, "jobs");
+    ensure_eq!(finish_next(&queue).await?, ("070".to_owned(), 1));
+    for (back, later) in [(&["000"][..], "071"), (&["007", "008", "040"], "072"), (&["064", "069"], "073")] {
+        // That is what the end of a lease does.
+        for id in back {
+            other.delete(&format!("jobs/claims/{id}")).await?;
+        }
+        for id in back {
+            ensure_eq!(finish_next(&queue).await?, ((*id).to_owned(), 2));
+        }
+        ensure_eq!(finish_next(&queue).await?, (later.to_owned(), 1));
+    }
+    Ok(())
+}
+
+pub(super) async fn after_others(ctx: Ctx) -> Proof {
+    let (kv, other) = (ctx.open().await?, ctx.open().await?);
+    fill(&other, 320, 0).await?;
+    let queue = Queue::new(&kv, "jobs");
+    ensure_eq!(finish_next(&queue).await?.0, "000");
+    let done: Vec<usize> = (1..40).filter(|id| *id != 13).collect();
+    for ids in done.chunks(16) {
+        ids.iter().fold(other.txn(), |all, id| all.then(txn::delete(format!("jobs/jobs/{id:03}")))).await?.or_err()?;
+    }
+    for id in ["013", "040", "041"] {
+        ensure_eq!(finish_next(&queue).await?.0, id);
+    }
+    Ok(())
+}
+
+pub(super) async fn clones(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    fill(&kv, 12, 0).await?;
+    let queue = Queue::new(&kv, "jobs");
+    let jobs = futures_util::future::try_join_all((0..6).map(|_| next(&queue))).await?;
+    let mut ids: Vec<&str> = jobs.iter().map(|job| &*job.id).collect();
+    ids.sort_unstable();
+    ensure_eq!(ids, ["000", "001", "002", "003", "004", "005"]);
+    Ok(())
+}
+
 pub(super) async fn one_worker_at_a_time(ctx: Ctx) -> Proof {
     const JOBS: usize = 24;
     let racers = ctx.racers().await?;

@@ -4,14 +4,15 @@
 //! there while a worker has the job, attached to a lease of its own, so it goes with the worker. `tries/<id>` counts the
 //! claims. `dead/<id>` is a job that was claimed too often without being finished.
 //!
-//! Timing: a worker takes the first free job at once, in three round trips. If there is none, it queues up for the *watch lock*
+//! Timing: a worker takes the first free job at once, by a look at the head and a claim. If there is none, it queues up for the *watch lock*
 //! `<name>/turn`. Its holder watches for jobs; the others send nothing meanwhile. Later workers leave the first free
 //! jobs to those that wait. After a crash of a worker its job is free within the TTL plus the slack of the store, and so is
 //! the watch lock within [`WATCH_LOCK_TTL`], if the worker had it. The same holds for a worker whose future is not polled.
 //!
 //! Loss: [`Job::lost`] reports it, and writes with the fence of a lost job are refused.
 
-use std::collections::{HashMap, HashSet};
+mod head;
+
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,12 +21,14 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
+use self::head::{Ask, Head};
 use super::KeptLease;
 use crate::backend::Backoff;
 use crate::types::reads_value;
 use crate::{
-    Error, ErrorKind, Fence, Handle, IntoValue, KvPair, Kvdb, KvdbExt, LockLayout, LockOptions, Result, Revision,
+    Capabilities, Error, ErrorKind, Fence, Handle, IntoValue, KvPair, Kvdb, KvdbExt, LockLayout, LockOptions, Result,
     TxnOp, TxnResult, builders::TxnBuilder, txn,
 };
 
@@ -43,6 +46,9 @@ const WATCH_LOCK_LAYOUT: LockLayout = LockLayout::Kvdb;
 
 /// Workers that want the same job choose among more jobs, at most this many.
 const SPREAD: usize = 64;
+
+/// After so many claims that others won, a worker looks at the head again.
+const CONFLICTS_PER_LOOK: u32 = 3;
 
 /// A work queue. Many workers can work at the same time, and each job is given to one of them.
 ///
@@ -71,6 +77,9 @@ const SPREAD: usize = 64;
 /// A job that hangs stays with its worker: use `tokio::time::timeout` for the work. If a worker is killed while it waits for a
 /// job, the others that wait get none for about 5 s; on Consul it takes longer.
 ///
+/// Keep the queue, and give clones of it to the tasks of a process: they share what they have read. On Consul and ZooKeeper a new
+/// `Queue` reads the ids of all jobs for its first one.
+///
 /// Jobs that were tried too often are put aside, until somebody decides about them:
 ///
 /// ```
@@ -97,14 +106,38 @@ pub struct Queue {
 }
 
 /// What the clones of a queue share.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Shared {
     /// The leases of finished jobs. The next jobs need no new ones.
     leases: Mutex<Vec<KeptLease>>,
-    /// How many jobs were passed over at the last look, because they were claimed or left to others.
-    passed: AtomicUsize,
+    /// Only spawned tasks lock it, so a worker that is not polled blocks nobody. The other locks may be taken under it.
+    head: tokio::sync::Mutex<Head>,
+    /// How often workers have asked for a job.
+    tickets: AtomicU64,
+    /// The jobs that have left the queue since the last look, if the head keeps ids.
+    finished: Mutex<Vec<String>>,
     /// Among how many jobs a worker picks one: more than the first if others were faster lately.
     spread: AtomicUsize,
+}
+
+impl Shared {
+    fn draw_ticket(&self) -> u64 {
+        self.tickets.fetch_add(1, Ordering::SeqCst)
+    }
+
+    fn next_ticket(&self) -> u64 {
+        self.tickets.load(Ordering::SeqCst)
+    }
+
+    fn take_finished(&self) -> Vec<String> {
+        std::mem::take(&mut self.finished.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shared").field("leases", &self.leases).finish_non_exhaustive()
+    }
 }
 
 impl Queue {
@@ -209,7 +242,8 @@ impl Queue {
         Ok(dead)
     }
 
-    /// Puts a dead job back into the queue, as if it had never been tried.
+    /// Puts a dead job back into the queue, as if it had never been tried. On Consul and ZooKeeper up to 1/64 of the backlog can
+    /// pass it at each worker.
     ///
     /// # Errors
     /// `NotFound` if no dead job has this id.
@@ -313,89 +347,121 @@ impl Queue {
     /// Claims the first free job. Without the watch lock, leaves the first jobs to those who wait already. Returns `None` if no
     /// other one is there.
     async fn take(&self, is_first: bool) -> Result<Option<Job>> {
-        let mut spread = self.shared.spread.load(Ordering::Relaxed).max(1);
-        let mut next_spread = spread / 2;
-        loop {
-            let mut free = self.free(is_first, spread).await?;
-            if free.is_empty() {
-                return Ok(None);
-            }
-            let job = free.swap_remove(rand::random_range(0..free.len()));
-            if job.tried >= self.tries {
-                self.put_aside(job).await?;
-            } else if let Some(job) = self.claim(job).await? {
-                self.shared.spread.store(next_spread, Ordering::Relaxed);
-                return Ok(Some(job));
-            } else {
-                // Others want the same job: each looks at more of them, and picks one.
-                spread = (spread * 2).min(SPREAD);
-                next_spread = spread;
+        let spread = self.shared.spread.load(Ordering::Relaxed).max(1);
+        let mut ask = Ask { ticket: self.shared.draw_ticket(), is_first, spread, misses: 0 };
+        let (mut next_spread, mut conflicts) = (spread / 2, 0_u32);
+        while let Some(id) = self.pick(ask).await? {
+            match self.claim(&id).await? {
+                Claim::Won(job) => {
+                    self.shared.spread.store(next_spread, Ordering::Relaxed);
+                    return Ok(Some(*job));
+                }
+                Claim::PutAside => self.forget(&id),
+                // A kept id may be old, so this is no sign of other workers that ask now.
+                Claim::Gone if self.keeps_ids() => {
+                    self.forget(&id);
+                    ask.misses += 1;
+                }
+                Claim::Gone | Claim::Taken => {
+                    // Others want the same job: each picks among more of them.
+                    (ask.spread, ask.misses) = ((ask.spread * 2).min(SPREAD), 0);
+                    next_spread = ask.spread;
+                    conflicts += 1;
+                    if conflicts % CONFLICTS_PER_LOOK == 0 {
+                        ask.ticket = self.shared.draw_ticket();
+                    }
+                }
             }
         }
+        Ok(None)
     }
 
-    /// Returns the first unclaimed jobs, at most `most`.
-    async fn free(&self, is_first: bool, most: usize) -> Result<Vec<Free>> {
-        let (lock, claims, tries, jobs) =
-            (self.watch_lock_name(), self.key("claims", ""), self.key("tries", ""), self.key("jobs", ""));
-        loop {
-            let passed = self.shared.passed.load(Ordering::Relaxed);
-            let waiting =
-                async { if is_first { Ok(0) } else { self.kv.engine().lock_queue(&lock, WATCH_LOCK_LAYOUT).await } };
-            // These reads may show different revisions: everything is checked again when the job is claimed.
-            let (claims, tries) = (self.kv.keys(&claims), self.kv.list(&tries));
-            let jobs = self.kv.list(&jobs).limit(passed + most);
-            let (waiting, claims, tries, jobs) = tokio::try_join!(waiting, claims, tries, jobs)?;
-            self.shared.passed.store(claims.len() + waiting, Ordering::Relaxed);
-            if jobs.len() == passed + most && claims.len() + waiting > passed {
-                continue;
-            }
-            let claims: HashSet<&str> = claims.iter().map(|key| id_of(key)).collect();
-            let tries: HashMap<&str, &KvPair> = tries.iter().map(|pair| (id_of(&pair.key), pair)).collect();
-            let free = jobs.into_iter().filter(|job| !claims.contains(id_of(&job.key))).skip(waiting).take(most);
-            return Ok(free.map(|job| Free::new(job, &tries)).collect());
-        }
+    /// Returns the id of a job to claim. Workers that ask at the same moment share one look at the store.
+    async fn pick(&self, ask: Ask) -> Result<Option<Arc<str>>> {
+        // The task ends when this is dropped.
+        let (queue, mut task) = (self.clone(), JoinSet::new());
+        let pick = async move { queue.shared.head.lock().await.pick(&queue, ask).await };
+        task.spawn_on(pick.in_current_span(), self.kv.engine().runtime());
+        task.join_next().await.and_then(|picked| picked.ok()).unwrap_or_else(|| Err(runtime_ended()))
     }
 
-    /// Claims a job. Returns `None` if somebody else has it, or it is gone.
-    async fn claim(&self, free: Free) -> Result<Option<Job>> {
-        let id = free.id();
+    /// Claims a job, or puts it aside if it was tried too often. The first request assumes that it was never tried.
+    async fn claim(&self, id: &str) -> Result<Claim> {
+        let key = |kind| self.key(kind, id);
         // No other job has this lease: whatever happens to this call, the claim goes with it.
         let spare = self.leases().pop().filter(|lease| !lease.is_lost());
         let mut lease = match spare {
             Some(lease) => lease,
             None => self.kv.lease(self.ttl).keep_alive().await?,
         };
-        let attempt = free.tried + 1;
-        let claim = txn::put(self.key("claims", &id), "").lease(&lease);
-        let counted = txn::put(self.key("tries", &id), attempt.to_string());
-        let claimed = self.if_free(&free).then(claim).then(counted).await?;
-        let Some(pair) = claimed.results.first().and_then(TxnResult::pair).filter(|_| claimed.succeeded) else {
-            self.leases().push(lease);
-            return Ok(None);
+        let mut tries: Option<KvPair> = None;
+        let outcome = loop {
+            let tried: u32 = tries.as_ref().and_then(|tries| tries.text()?.parse().ok()).unwrap_or(0);
+            if tried >= self.tries {
+                break self.put_aside(id, tries.as_ref()).await?;
+            }
+            let attempt = tried + 1;
+            let reply = self
+                .if_free(id, tries.as_ref())
+                .then(txn::put(key("claims"), "").lease(&lease))
+                .then(txn::put(key("tries"), attempt.to_string()))
+                .then(txn::get(key("jobs")))
+                .otherwise(txn::get(key("claims")))
+                .otherwise(txn::get(key("tries")))
+                .await?;
+            let pair = |index: usize| reply.results.get(index).and_then(TxnResult::pair);
+            match (reply.succeeded, pair(0), pair(1), pair(2)) {
+                (true, Some(claim), _, Some(job)) => {
+                    let (fence, value) = (self.kv.engine().fence(claim)?, job.value.clone());
+                    // If the job is dropped, the claim stays until the lease has expired.
+                    lease.revoke_on_drop(false);
+                    let job = Job { id: id.to_owned(), value, attempt, queue: self.clone(), lease, fence };
+                    return Ok(Claim::Won(Box::new(job)));
+                }
+                (true, ..) => return Err(Error::new(ErrorKind::Internal, "the reply to a claim lacks the job")),
+                (false, Some(_), ..) => break Claim::Taken,
+                (false, None, Some(now), _) if tries.is_none() => tries = Some(now.clone()),
+                (false, None, Some(now), _)
+                    if tries.as_ref().is_some_and(|old| old.modified_index != now.modified_index) =>
+                {
+                    break Claim::Taken;
+                }
+                (false, ..) => break Claim::Gone,
+            }
         };
-        let fence = self.kv.engine().fence(pair)?;
-        // If the job is dropped, the claim stays until the lease has expired.
-        lease.revoke_on_drop(false);
-        Ok(Some(Job { id, value: free.job.value, attempt, queue: self.clone(), lease, fence }))
+        self.leases().push(lease);
+        Ok(outcome)
     }
 
     /// Puts a job aside that was tried too often.
-    async fn put_aside(&self, free: Free) -> Result<()> {
-        let id = free.id();
-        let ended = ["jobs", "tries"].map(|kind| txn::delete(self.key(kind, &id)));
-        let all = ended.into_iter().fold(self.if_free(&free), |all, op| all.then(op));
-        let moved = all.then(txn::put(self.key("dead", &id), free.job.value)).await?;
+    async fn put_aside(&self, id: &str, tries: Option<&KvPair>) -> Result<Claim> {
+        let Some(job) = self.kv.get(&self.key("jobs", id)).await? else { return Ok(Claim::Gone) };
+        let ended = ["jobs", "tries"].map(|kind| txn::delete(self.key(kind, id)));
+        let all = ended.into_iter().fold(self.if_free(id, tries), |all, op| all.then(op));
+        let moved = all.then(txn::put(self.key("dead", id), job.value)).await?;
         tracing::debug!(id, moved.succeeded, queue = self.name, "the job was tried too often");
-        Ok(())
+        Ok(if moved.succeeded { Claim::PutAside } else { Claim::Taken })
     }
 
-    /// A transaction that has no effect if the job was claimed since.
-    fn if_free(&self, free: &Free) -> TxnBuilder<'_, Handle> {
-        let id = free.id();
-        let txn = self.kv.txn().when(txn::absent(self.key("claims", &id)));
-        let txn = txn.when(txn::modified(self.key("jobs", &id)).eq(free.job.modified_index));
-        txn.when(txn::modified(self.key("tries", &id)).eq(free.counted))
+    /// A transaction that has no effect if the job is gone, or was claimed since `tries` was read.
+    fn if_free(&self, id: &str, tries: Option<&KvPair>) -> TxnBuilder<'_, Handle> {
+        let untried = match tries {
+            Some(tries) => txn::modified(self.key("tries", id)).eq(tries.modified_index),
+            None => txn::absent(self.key("tries", id)),
+        };
+        self.kv.txn().when(txn::absent(self.key("claims", id))).when(txn::present(self.key("jobs", id))).when(untried)
+    }
+
+    /// Whether the head keeps the ids of the backlog.
+    fn keeps_ids(&self) -> bool {
+        !self.kv.capabilities().contains(Capabilities::NATIVE_TXN)
+    }
+
+    /// Notes that a job has left the queue.
+    fn forget(&self, id: &str) {
+        if self.keeps_ids() {
+            self.shared.finished.lock().unwrap_or_else(PoisonError::into_inner).push(id.to_owned());
+        }
     }
 
     fn watch_lock_name(&self) -> String {
@@ -415,29 +481,23 @@ impl Queue {
 async fn end_of(lock: &mut JoinSet<Error>) -> Error {
     match lock.join_next().await {
         Some(Ok(error)) => error,
-        _ => Error::new(ErrorKind::Closed, "the runtime in which the store was opened has ended"),
+        _ => runtime_ended(),
     }
 }
 
-/// An unclaimed job.
-#[derive(Debug)]
-struct Free {
-    job: KvPair,
-    tried: u32,
-    /// When it was tried last.
-    counted: Revision,
+fn runtime_ended() -> Error {
+    Error::new(ErrorKind::Closed, "the runtime in which the store was opened has ended")
 }
 
-impl Free {
-    fn new(job: KvPair, tries: &HashMap<&str, &KvPair>) -> Self {
-        let tries = tries.get(id_of(&job.key));
-        let tried = tries.and_then(|tries| tries.text()?.parse().ok()).unwrap_or(0);
-        Self { job, tried, counted: tries.map_or(Revision::ZERO, |tries| tries.modified_index) }
-    }
-
-    fn id(&self) -> String {
-        id_of(&self.job.key).to_owned()
-    }
+/// The outcome of a claim.
+enum Claim {
+    Won(Box<Job>),
+    /// Another worker was faster.
+    Taken,
+    /// The job is finished or dead.
+    Gone,
+    /// The job was tried too often.
+    PutAside,
 }
 
 reads_value!(Job, value, id);
@@ -516,6 +576,7 @@ impl Job {
         let ended = ["jobs", "tries", "claims"].map(|kind| txn::delete(self.queue.key(kind, &self.id)));
         let all = ended.into_iter().chain(results).fold(self.queue.kv.txn(), |all, op| all.then(op));
         all.fenced_by(&self).await?.or_err()?;
+        self.queue.forget(&self.id);
         let mut lease = self.lease;
         lease.revoke_on_drop(true);
         self.queue.leases().push(lease);

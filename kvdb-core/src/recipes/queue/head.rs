@@ -1,0 +1,219 @@
+//! The head of a queue: finds the first free jobs without reading the backlog.
+//!
+//! A store with NATIVE_TXN counts jobs and claims up to a *mark*. If the counts are equal, no job up to there is free, and only the
+//! names behind the mark are read. Other stores return a directory whole. There the ids of the backlog are kept for a while, and
+//! only the claims are read each time.
+
+use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::sync::{Arc, Weak};
+
+use super::{Queue, WATCH_LOCK_LAYOUT, id_of};
+use crate::engine::for_recipes::Survey;
+use crate::{Capabilities, Kvdb, KvdbExt, Result, txn};
+
+/// How many claimed jobs lie between two marks, at least.
+const STEP: usize = 8;
+
+/// The most free jobs that one look keeps for the clones of a queue.
+const MOST_FREE: usize = 256;
+
+/// How many ids of the backlog may be read for each look, on average: about 5 kB.
+const IDS_PER_LOOK: usize = 64;
+
+/// Finding out that a kept id is finished costs as much as reading about this many ids.
+const IDS_PER_MISS: usize = 16;
+
+/// The most jobs whose existence is checked in one request. ZooKeeper reads so many without asking for their sizes.
+const MOST_CHECKED: usize = 16;
+
+/// A worker's request for a job to claim.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ask {
+    /// Its number among the requests of all clones. Only a look that began after it can serve it.
+    pub(super) ticket: u64,
+    /// Whether the worker has the watch lock. Others leave the first jobs to those that wait.
+    pub(super) is_first: bool,
+    /// Among how many jobs one is picked.
+    pub(super) spread: usize,
+    /// How many jobs in a row were finished when the worker tried to claim them.
+    pub(super) misses: usize,
+}
+
+/// What the clones of a queue know of its first jobs. Any of it can be outdated: a claim checks everything again.
+#[derive(Default)]
+pub(super) struct Head {
+    /// The free jobs of the last look that no clone has picked.
+    free: VecDeque<String>,
+    /// The first ticket that was drawn after the last look began.
+    looked: u64,
+    /// The jobs that clones are claiming.
+    picked: Vec<Weak<str>>,
+    /// Rising ids. Every job up to a mark was claimed when the mark was set.
+    marks: Vec<String>,
+    /// The ids of all jobs when they were read last, without those that are known to be finished.
+    backlog: BTreeSet<String>,
+    /// How many ids may be read now.
+    credit: usize,
+}
+
+impl Head {
+    /// Returns the id of a job to claim, or `None` if none is free. Clones pick other jobs until the id is dropped.
+    pub(super) async fn pick(&mut self, queue: &Queue, ask: Ask) -> Result<Option<Arc<str>>> {
+        let mut must_look = ask.is_first || ask.ticket >= self.looked;
+        loop {
+            if std::mem::take(&mut must_look) || self.free.is_empty() {
+                self.look(queue, ask).await?;
+                if self.free.is_empty() {
+                    return Ok(None);
+                }
+            }
+            if ask.misses > 1 {
+                self.drop_finished(queue, (ask.misses * 2).min(MOST_CHECKED)).await?;
+            }
+            let among = ask.spread.min(self.free.len()).max(1);
+            let Some(id) = self.free.remove(rand::random_range(0..among)) else { continue };
+            if ask.is_first {
+                // The others are for the workers that wait behind this one.
+                self.free.clear();
+            }
+            let id = Arc::from(id);
+            self.picked.push(Arc::downgrade(&id));
+            return Ok(Some(id));
+        }
+    }
+
+    async fn look(&mut self, queue: &Queue, ask: Ask) -> Result<()> {
+        let looked = queue.shared.next_ticket();
+        self.picked.retain(|id| id.strong_count() > 0);
+        // The first worker passes over nothing: if a clone gives up before it has sent its claim, no event wakes it.
+        let picked = self.picked.iter().filter(|_| !ask.is_first).filter_map(Weak::upgrade);
+        let picked: HashSet<String> = picked.map(|id| id.to_string()).collect();
+        let workers = usize::try_from(looked.saturating_sub(self.looked)).unwrap_or(MOST_FREE);
+        let wanted = workers.saturating_add(2 * ask.spread).min(MOST_FREE);
+        self.free = match queue.kv.capabilities().contains(Capabilities::NATIVE_TXN) {
+            true => self.behind_marks(queue, ask, wanted, &picked).await?,
+            false => self.in_backlog(queue, ask, wanted + MOST_CHECKED, &picked).await?,
+        };
+        self.looked = looked;
+        Ok(())
+    }
+
+    /// Returns the first free jobs on a store that counts and limits ranges.
+    async fn behind_marks(
+        &mut self,
+        queue: &Queue,
+        ask: Ask,
+        wanted: usize,
+        picked: &HashSet<String>,
+    ) -> Result<VecDeque<String>> {
+        let limit = 2 * STEP + picked.len() + wanted;
+        let mut after = self.marks.last().cloned();
+        let mut page = survey(queue, after.as_deref(), limit).await?;
+        if has_free_before(&page) {
+            let clear = self.clear_marks(queue).await?;
+            after = clear.checked_sub(1).and_then(|last| self.marks.get(last)).cloned();
+            page = survey(queue, after.as_deref(), limit).await?;
+        } else if self.marks.len() as u64 > page.parts[0].before {
+            // Most jobs between the marks are finished.
+            self.marks.drain(..self.marks.len().saturating_sub(1));
+        }
+        let waiting = if page.has_waiters { waiting(queue, ask).await? } else { 0 };
+        let (mut free, mut claimed_in_a_row) = (VecDeque::new(), Some(0));
+        loop {
+            let [jobs, claims] = &page.parts;
+            // Behind the end of a list that was cut, nothing is known.
+            let cut = page.parts.iter().filter(|part| part.names.len() >= limit);
+            let end = cut.filter_map(|part| part.names.last()).min();
+            for id in jobs.names.iter().take_while(|id| end.is_none_or(|end| *id <= end)) {
+                if claims.names.binary_search(id).is_err() {
+                    claimed_in_a_row = None;
+                    free.extend((!picked.contains(id)).then(|| id.clone()));
+                } else if let Some(count) = &mut claimed_in_a_row {
+                    *count += 1;
+                    if *count % STEP == 0 && self.marks.last().is_none_or(|last| last < id) {
+                        self.marks.push(id.clone());
+                    }
+                }
+            }
+            if free.len() > waiting || end.is_none() {
+                return Ok(free.split_off(waiting.min(free.len())));
+            }
+            after = end.cloned();
+            page = survey(queue, after.as_deref(), limit).await?;
+        }
+    }
+
+    /// Returns how many marks have no free job before them, by bisection. The last mark has one.
+    async fn clear_marks(&self, queue: &Queue) -> Result<usize> {
+        let (mut low, mut high) = (0, self.marks.len().saturating_sub(1));
+        while low < high {
+            let middle = low.midpoint(high);
+            match has_free_before(&survey(queue, self.marks.get(middle).map(String::as_str), 0).await?) {
+                true => high = middle,
+                false => low = middle + 1,
+            }
+        }
+        Ok(low)
+    }
+
+    /// Returns the first free jobs on a store that returns a directory whole. A result without jobs is never from kept ids.
+    async fn in_backlog(
+        &mut self,
+        queue: &Queue,
+        ask: Ask,
+        wanted: usize,
+        picked: &HashSet<String>,
+    ) -> Result<VecDeque<String>> {
+        for id in queue.shared.take_finished() {
+            self.backlog.remove(&id);
+        }
+        let (jobs, claims) = (queue.key("jobs", ""), queue.key("claims", ""));
+        self.credit += IDS_PER_LOOK + ask.misses.min(1) * IDS_PER_MISS;
+        let mut refill = self.credit >= self.backlog.len();
+        loop {
+            let jobs = async { if refill { queue.kv.keys(&jobs).await.map(Some) } else { Ok(None) } };
+            let (waiting, claims, jobs) = tokio::try_join!(waiting(queue, ask), queue.kv.keys(&claims), jobs)?;
+            if let Some(jobs) = jobs {
+                (self.backlog, self.credit) = (jobs.iter().map(|key| id_of(key).to_owned()).collect(), 0);
+            }
+            let claims: HashSet<&str> = claims.iter().map(|key| id_of(key)).collect();
+            let free = self.backlog.iter().filter(|id| !claims.contains(id.as_str()) && !picked.contains(*id));
+            let free: VecDeque<String> = free.skip(waiting).take(wanted).cloned().collect();
+            if refill || !free.is_empty() {
+                return Ok(free);
+            }
+            refill = true;
+        }
+    }
+
+    /// Removes the jobs that others have finished from the first `count` free ones.
+    async fn drop_finished(&mut self, queue: &Queue, count: usize) -> Result<()> {
+        let ids: Vec<String> = self.free.iter().take(count.min(queue.kv.limits().batch_ops)).cloned().collect();
+        let reads = ids.iter().fold(queue.kv.txn(), |reads, id| reads.then(txn::get(queue.key("jobs", id))));
+        for (id, job) in ids.iter().zip(reads.await?.results) {
+            if job.pair().is_none() {
+                self.free.retain(|free| free != id);
+                self.backlog.remove(id);
+                self.credit += IDS_PER_MISS;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Counts the jobs and the claims up to an id, and reads `limit` ids of each behind it.
+async fn survey(queue: &Queue, after: Option<&str>, limit: usize) -> Result<Survey<2>> {
+    let (jobs, claims) = (queue.key("jobs", ""), queue.key("claims", ""));
+    queue.kv.engine().survey([&jobs, &claims], after, limit, &queue.watch_lock_name()).await
+}
+
+/// Every claim has a job, so the counts differ if a job is free.
+fn has_free_before(survey: &Survey<2>) -> bool {
+    let [jobs, claims] = &survey.parts;
+    jobs.before != claims.before
+}
+
+/// Returns how many jobs a worker leaves to those that wait.
+async fn waiting(queue: &Queue, ask: Ask) -> Result<usize> {
+    if ask.is_first { Ok(0) } else { queue.kv.engine().lock_queue(&queue.watch_lock_name(), WATCH_LOCK_LAYOUT).await }
+}
