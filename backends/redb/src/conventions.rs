@@ -8,6 +8,6 @@ use crate::backend::FACTORY;
 pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
     .with_path(UriPath::File)
     .with_examples(&[("redb:app.redb", "a file, which the processes of this machine share")])
-    .with_command_options(&[("shared", "auto")]);
+    .with_command_options(&[("shared", "auto"), ("cache_bytes", "16777216"), ("cached_rows", "16384")]);
 
 kvdb_core::inventory::submit! { CONVENTIONS }

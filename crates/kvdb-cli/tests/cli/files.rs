@@ -490,11 +490,13 @@ fn a_tree_is_drawn_to_a_depth() {
 fn compact_returns_the_space_of_deleted_keys() {
     let kvdb = Kvdb::new();
     numbered(&kvdb, "keys", 80, 1, &"v".repeat(100_000));
-    kvdb.ok(&["import", "keys"]);
-    kvdb.ok(&["put", "stays", "1"]);
+    // It is written last, so it is at the end of the file.
+    let stays = json!({ "key": "stays", "value": "v".repeat(100_000) }).to_string();
+    let keys = std::fs::read_to_string(kvdb.path("keys")).unwrap() + &stays;
+    assert_eq!(kvdb.run_with(&["import", "-"], keys.as_bytes()).code, 0);
     kvdb.ok(&["del", "--tree", "k", "--yes"]);
     kvdb.ok(&["compact"]);
     let length = kvdb.path("kvdb.redb").metadata().unwrap().len();
     assert!(length < 1 << 20, "{length}");
-    assert_eq!(kvdb.ok(&["get", "stays"]), "1");
+    assert_eq!(kvdb.ok(&["get", "stays"]), "v".repeat(100_000));
 }
