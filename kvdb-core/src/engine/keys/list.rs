@@ -104,17 +104,19 @@ impl Core {
         let range = self.target_range(target)?;
         // Names are counted here: the store's own count would include keys that users do not see.
         let names_only = options.keys_only || options.count_only;
+        // A store without past revisions may have to be read again for a limit. That pays only if it saves values.
+        let at_once = options.limit.filter(|_| !self.has(Capabilities::REVISION_READS));
         let scan = Scan {
             read: Read { at: options.at, consistency: options.consistency },
             keys_only: names_only,
             reverse: options.reverse,
-            limit: options.limit,
+            limit: options.limit.filter(|_| at_once.is_none() || !names_only),
             ..Scan::default()
         };
         let deadline = self.deadline(options.timeout);
         let per_page = deadline.renewed();
         let pages = self.raw_pages(&range, &scan, deadline);
-        let lister = Lister { core: Arc::clone(self), pages, range, scan, per_page, returned: 0, hidden: 0 };
+        let lister = Lister { core: Arc::clone(self), pages, range, scan, per_page, at_once, returned: 0, hidden: 0 };
         let count_only = options.count_only;
         let stream = stream::try_unfold(lister, move |mut lister| async move {
             let page = lister.next().await?;
@@ -197,6 +199,8 @@ struct Lister {
     scan: Scan,
     pages: BoxStream<'static, Result<Page>>,
     per_page: Deadline,
+    /// The limit of the list until it is read, on a store without past revisions.
+    at_once: Option<usize>,
     /// Keys that the backend returned for the present limit, and how many of them users do not see.
     returned: usize,
     hidden: usize,
@@ -223,7 +227,7 @@ impl Lister {
                     return Ok(pages);
                 }
             }
-            if returned < asked {
+            if self.scan.limit.is_none() || returned < asked {
                 return Ok(pages);
             }
             asked = asked.saturating_mul(4).saturating_add(16);
@@ -233,7 +237,7 @@ impl Lister {
     }
 
     async fn next(&mut self) -> Result<Option<Page>> {
-        if let Some(limit) = self.scan.limit.filter(|_| !self.core.has(Capabilities::REVISION_READS)) {
+        if let Some(limit) = self.at_once.take() {
             let pages = self.read_at_once(limit).await?;
             (self.pages, self.scan.limit) = (stream::iter(pages).map(Ok).boxed(), None);
         }
