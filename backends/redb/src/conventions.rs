@@ -8,6 +8,7 @@ use crate::backend::FACTORY;
 pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
     .with_path(UriPath::File)
     .with_examples(&[("redb:app.redb", "a file, which the processes of this machine share")])
+    // A command reads most pages and values once, so large caches would only take memory.
     .with_command_options(&[("shared", "auto"), ("cache_bytes", "16777216"), ("cached_rows", "16384")]);
 
 kvdb_core::inventory::submit! { CONVENTIONS }

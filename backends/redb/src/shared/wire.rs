@@ -252,6 +252,6 @@ mod tests {
         let requests = (calls.map(|call| Request::Call(1, call)), Request::More(1, 2), Request::Cancel(1));
         let responses = (replies.map(|reply| Response::Reply(1, reply)), Response::Goodbye);
         let bytes = encode(&(Welcome { version: VERSION, store: 5, epoch: 6 }, requests, responses));
-        assert_eq!((VERSION, bytes.len(), crc32fast::hash(&bytes)), (1, 0, 0));
+        assert_eq!((VERSION, bytes.len(), crc32fast::hash(&bytes)), (1, 290, 1_956_455_404));
     }
 }
