@@ -109,7 +109,7 @@ fn measure(arguments: &Arguments) -> Result<(), rows::Failure> {
         return rows::count_gets(wrappers.into(), 200_000);
     }
     if let Some(name) = &arguments.curve {
-        return report::json(&growth::count(name)?);
+        return growth::count(name);
     }
     let chosen = rows::choose(&arguments.rows)?;
     let directory = match &arguments.dir {

@@ -30,8 +30,8 @@ struct Counted {
     server: Server,
 }
 
-/// Counts the curve `PLOT/CURVE`.
-pub(crate) fn count(name: &str) -> Result<Vec<Point>, Failure> {
+/// Counts the curve `PLOT/CURVE`. Prints all points so far after each size, so that a time limit only loses the larger ones.
+pub(crate) fn count(name: &str) -> Result<(), Failure> {
     let server = match name {
         "queue/etcd" | "waiters/lock" | "waiters/semaphore" => Server::Etcd(Etcd::start(EtcdSetup::default())?),
         // A server in memory would indent its JSON.
@@ -50,8 +50,9 @@ pub(crate) fn count(name: &str) -> Result<Vec<Point>, Failure> {
                 None => counted.queue(size).await?,
             };
             points.push(Point { size, bytes: bytes / f64::from(size), requests: requests / f64::from(size) });
+            crate::report::json(&points)?;
         }
-        Ok(points)
+        Ok(())
     })
 }
 

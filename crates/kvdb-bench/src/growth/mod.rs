@@ -40,7 +40,7 @@ pub(crate) const WAITERS: Plot = Plot {
     what: "Waiters on etcd, each with its own handle, queue up behind a holder. Then each takes its turn and releases at once.",
     unit: "waiter",
     size: "waiters on etcd",
-    sizes: [2, 20, 200],
+    sizes: [1, 10, 100],
     curves: &["lock", "semaphore"],
 };
 
@@ -69,6 +69,6 @@ impl Curve {
 }
 
 #[cfg(not(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "zookeeper")))]
-pub(crate) fn count(_: &str) -> Result<Vec<Point>, crate::rows::Failure> {
+pub(crate) fn count(_: &str) -> Result<(), crate::rows::Failure> {
     Err("the plots need all servers; build with the default features".into())
 }

@@ -25,7 +25,7 @@ impl Child {
         Ok(Self { name: name.to_owned(), process, output, started: Instant::now() })
     }
 
-    /// Returns the results that it printed, and why some are missing. Its errors go to stderr only, because they may have paths.
+    /// Returns the results that it printed last, and why some are missing. Its errors go to stderr only, because they may have paths.
     pub(super) fn finish<T: DeserializeOwned>(
         mut self,
         end: Instant,
@@ -36,7 +36,8 @@ impl Child {
         let (status, mut text) = (self.process.try_wait()?, String::new());
         self.output.rewind()?;
         self.output.read_to_string(&mut text)?;
-        let results: Option<Vec<T>> = serde_json::from_str(&text).ok();
+        let results: Option<Vec<T>> =
+            serde_json::Deserializer::from_str(&text).into_iter().map_while(Result::ok).last();
         let problem = match (status, &results) {
             (None, _) => Some("it ran out of time"),
             (Some(status), Some(results)) if status.success() => {

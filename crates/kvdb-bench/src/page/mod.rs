@@ -15,7 +15,7 @@ use child::Child;
 
 /// The time limit of a run of up to 20 rounds.
 const RUN: Duration = Duration::from_secs(295);
-/// The same for one row, and for all curves.
+/// The same for one row or plot.
 const PART: Duration = Duration::from_secs(50);
 /// It needs gigabytes of memory and has no ratio, so it only runs when it is named.
 const LEFT_OUT: &str = "memory-history";
@@ -47,11 +47,14 @@ pub(crate) fn write(
     let named_rows: String = named.iter().map(|name| format!(" {name}")).collect();
     let command = format!("cargo run --release -p kvdb-bench -- --report docs --pairs {rounds}{named_rows}");
     let mut run = Run { command, machine: machine(setup)?, rounds, ..Run::default() };
-    run.count_curves(setup.dir)?;
+    let limit = || end.min(Instant::now() + PART.mul_f64(scale));
+    for plot in [&QUEUE, &WAITERS] {
+        run.count_curves(plot, setup.dir, limit())?;
+    }
     for row in rows.iter().filter(|row| row.name != LEFT_OUT || !named.is_empty()) {
         let arguments = [row.name, "--json", "--short", "--pairs", &rounds.to_string()];
         let child = Child::start(setup.dir, row.name, &arguments)?;
-        let (pairs, problem) = child.finish(end.min(Instant::now() + PART.mul_f64(scale)))?;
+        let (pairs, problem) = child.finish(limit())?;
         run.pairs.extend(pairs);
         run.absent.extend(problem.map(|problem| (row.name.to_owned(), problem)));
     }
@@ -62,26 +65,19 @@ pub(crate) fn write(
 }
 
 impl Run {
-    /// The curves run at the same time, because counts do not need a quiet machine.
-    fn count_curves(&mut self, dir: &Path) -> Result<(), Failure> {
-        let end = Instant::now() + PART;
-        let start = |plot: &'static Plot| {
-            let curves = plot.curves.iter().map(|&curve| {
-                let name = format!("{}/{curve}", plot.name);
-                Ok((curve, Child::start(dir, &name, &["--curve", &name])?))
-            });
-            Ok::<_, Failure>((plot, curves.collect::<Result<Vec<_>, Failure>>()?))
-        };
-        for (plot, children) in [start(&QUEUE)?, start(&WAITERS)?] {
-            let mut curves = Vec::new();
-            for (name, child) in children {
-                match child.finish(end)? {
-                    (points, None) => curves.push(Curve { name, points }),
-                    (_, Some(problem)) => self.absent.push((format!("{}/{name}", plot.name), problem)),
-                }
-            }
-            self.plots.push((plot, curves));
+    /// The curves of a plot run at the same time, because counts do not need a quiet machine.
+    fn count_curves(&mut self, plot: &'static Plot, dir: &Path, end: Instant) -> Result<(), Failure> {
+        let (mut children, mut curves) = (Vec::new(), Vec::new());
+        for &name in plot.curves {
+            let whole = format!("{}/{name}", plot.name);
+            children.push((name, Child::start(dir, &whole, &["--curve", &whole])?, whole));
         }
+        for (name, child, whole) in children {
+            let (points, problem) = child.finish(end)?;
+            curves.extend((!points.is_empty()).then_some(Curve { name, points }));
+            self.absent.extend(problem.map(|problem| (whole, problem)));
+        }
+        self.plots.push((plot, curves));
         Ok(())
     }
 }

@@ -44,7 +44,7 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
         "\n## Growth\n\n\
          At ten times the size, the bytes and the requests for one unit should rise by a factor of at most {MOST_RISE}. A proxy counts the\n\
          bytes in both directions, and the requests to Consul. The other servers count their requests themselves; PostgreSQL counts\n\
-         transactions."
+         transactions. The renewals of leases are included."
     )?;
     run.plots.iter().try_for_each(|(plot, curves)| growth(&mut page, plot, curves))?;
     for (store, heading, note) in STORES {
@@ -117,7 +117,10 @@ fn growth(page: &mut String, plot: &Plot, curves: &[Curve]) -> fmt::Result {
         for point in &curve.points {
             write!(page, " {:.1} kB, {:.1} requests |", point.bytes / 1e3, point.requests)?;
         }
-        writeln!(page, " {} |", number(curve.rise()))?;
+        match plot.sizes.len().saturating_sub(curve.points.len()) {
+            0 => writeln!(page, " {} |", number(curve.rise()))?,
+            missing => writeln!(page, "{}", " n/a |".repeat(missing + 1))?,
+        }
     }
     Ok(())
 }
