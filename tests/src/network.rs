@@ -188,7 +188,23 @@ static WAYS: &[Way] = &[
         runs: |test| in_etcds_layout(test) && !test.name.starts_with("8.7 a second release"),
         ..ETCD
     },
+    Way {
+        label: "etcdv3 with batch=true",
+        options: |_| Ok(vec![("batch", "true".to_owned())]),
+        backend: Coverage::EachStatement,
+        engine: Coverage::Nothing,
+        runs: depends_on_batches,
+        ..ETCD
+    },
     CONSUL,
+    Way {
+        label: "consul with batch=true",
+        options: |_| Ok(vec![("batch", "true".to_owned())]),
+        backend: Coverage::EachStatement,
+        engine: Coverage::Nothing,
+        runs: depends_on_batches,
+        ..CONSUL
+    },
     Way {
         label: "consul of three",
         // The timeouts are long, so that no leader is replaced because many tests share a small machine.
@@ -253,6 +269,11 @@ static WAYS: &[Way] = &[
     },
     POSTGRES,
 ];
+
+/// Keys, values and single calls. Chapter 2 is left out, because batched puts share a revision.
+fn depends_on_batches(test: &Test) -> bool {
+    ["1.", "3."].iter().any(|chapter| test.name.starts_with(chapter))
+}
 
 fn as_user() -> Login {
     vec![("username", USER.0.to_owned()), ("password", USER.1.to_owned())]

@@ -2,7 +2,7 @@
 //!
 //! With separate tasks, a call wakes a second thread, and both threads then compete for the connection's lock. Measured
 //! with one task that puts: three futex calls per put instead of one and a half. That costs 2 % of its puts, and yielding
-//! between the steps of a call costs another 5 % (`kvdb-bench P1`).
+//! between the steps of a call costs another 5 % (`kvdb-bench etcd-put-alone`).
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -68,7 +68,7 @@ impl ConnectionExecutor {
 /// and tokio would wake another thread each time to offer it the task.
 ///
 /// With several calls it does yield, so that other callers add their requests to the same write. Without that, 128 tasks
-/// reached 0.89 of the raw client (`kvdb-bench P2`).
+/// reached 0.89 of the raw client (`kvdb-bench etcd-put`).
 async fn poll_in_place(calls: &Calls, mut poll: impl FnMut(&mut Context<'_>) -> Poll<()>) {
     let signal = Arc::new(Signal::default());
     let waker = Waker::from(Arc::clone(&signal));
