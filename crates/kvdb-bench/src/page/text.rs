@@ -64,6 +64,19 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
     Ok(page)
 }
 
+/// Why a row misses its target on two cores, as far as that was examined.
+const CAUSES: &[(&str, &str)] = &[
+    (
+        "etcd-batch",
+        "client and server share the cores. The server takes more than half of the CPU time, and \
+         with two transactions under way a quarter of the time is idle.",
+    ),
+    (
+        "etcd-queue",
+        "a job is two transactions with five writes. The machine is busy, and etcd takes about two thirds of its time.",
+    ),
+];
+
 fn misses(page: &mut String, run: &Run) -> fmt::Result {
     page.push_str("\n## Missed targets\n\n");
     let empty = page.len();
@@ -100,6 +113,11 @@ fn misses(page: &mut String, run: &Run) -> fmt::Result {
     }
     if page.len() == empty {
         page.push_str("None.\n");
+    }
+    for (row, cause) in CAUSES {
+        if run.pairs.iter().any(|pair| pair.row == *row && pair.verdict() == Verdict::Missed) {
+            writeln!(page, "\nThe cause for `{row}`: {cause}")?;
+        }
     }
     Ok(())
 }
