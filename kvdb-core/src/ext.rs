@@ -19,8 +19,8 @@ mod tx;
 
 use builders::{Delete, DeleteTree, Get, Grant, Keys, List, Lock, Put, Transact, TxnBuilder, WatchBuilder};
 
-pub use dump::{DumpWriter, deserialize, deserialize_from};
 pub(crate) use dump::serialize_for_go;
+pub use dump::{DumpWriter, deserialize, deserialize_from};
 pub use kept_lease::KeptLease;
 pub use tx::{Tx, TxPut};
 

@@ -124,7 +124,18 @@ impl Domain {
         if is_reserved(name.as_bytes()) {
             return Err(reserved());
         }
-        Ok(format!("{}{RESERVED}/lock/{name}/{RESERVED}/", self.prefix))
+        Ok(format!("{}{name}/{RESERVED}/", self.all_locks()))
+    }
+
+    /// The prefix of the directories of all locks.
+    pub(crate) fn all_locks(&self) -> String {
+        format!("{}{RESERVED}/lock/", self.prefix)
+    }
+
+    /// The name of the lock in whose directory an absolute key is.
+    pub(crate) fn lock_name<'k>(&self, key: &'k Key) -> Option<&'k str> {
+        let rest = std::str::from_utf8(key.as_bytes()).ok()?.strip_prefix(&self.all_locks())?;
+        Some(rest.split_once(&format!("/{RESERVED}/"))?.0)
     }
 
     /// The key in which a recipe stores a note about a directory.

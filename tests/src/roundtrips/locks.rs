@@ -21,6 +21,7 @@ pub(super) fn tests() -> Vec<Trial> {
     ]
 }
 
+#[allow(clippy::print_stdout, reason = "`--nocapture` shows the counts")]
 async fn flat(counted: Counted, permits: u32) -> Proof {
     let few = bytes_of_a_waiter(&counted, permits, 10).await?;
     let many = bytes_of_a_waiter(&counted, permits, 100).await?;

@@ -125,7 +125,8 @@ async fn workers(counted: Counted, queues: usize) -> Proof {
     fill(&counted.kv, 20 * each + 100, 200).await?;
     let queues: Vec<Queue> = (0..queues).map(|_| Queue::new(&counted.kv, "q")).collect();
     let (before, mut workers) = (counted.calls()?, JoinSet::new());
-    for queue in queues.iter().cycle().take(20).cloned() {
+    for queue in queues.iter().cycle().take(20) {
+        let queue = queue.clone();
         workers.spawn(async move {
             for _ in 0..each {
                 queue.next().await?.finish().await?;

@@ -11,6 +11,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 /// A store that reports the options that it gets as an error.
+#[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 static DATABASE: BackendFactory = BackendFactory {
     name: "MyBase",
     aliases: &[],

@@ -8,6 +8,7 @@
 //!   the loss of the lock's lease ([`crate::engine::lease`], `session.rs`).
 //! - [`delay`]: the protection of a holder whose lease ends early.
 //! - [`observe`]: following who holds a lock.
+//! - [`inspect`]: all locks of a domain, and breaking one.
 //! - [`portworx`]: the additional key of the Go library portworx/kvdb.
 //!
 //! Locks in kvdb's layout share a lease session per TTL. Locks in a layout that other programs know have a dedicated one:
@@ -30,6 +31,7 @@ mod cancel;
 mod delay;
 mod guard;
 mod ids;
+mod inspect;
 mod observe;
 mod portworx;
 mod queue;
@@ -37,6 +39,7 @@ mod tail;
 mod wait;
 
 pub use guard::LockGuard;
+pub use inspect::LockState;
 use queue::{Directory, Queue};
 
 /// The locks of a handle. No field is locked across an await, and never two at a time.

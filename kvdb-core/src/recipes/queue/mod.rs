@@ -12,6 +12,7 @@
 //! Loss: [`Job::lost`] reports it, and writes with the fence of a lost job are refused.
 
 mod head;
+mod stats;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -24,6 +25,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use self::head::{Ask, Head};
+pub use self::stats::QueueStats;
 use super::KeptLease;
 use crate::backend::Backoff;
 use crate::types::reads_value;

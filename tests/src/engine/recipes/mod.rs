@@ -5,6 +5,7 @@ mod election_watch;
 mod kept_lease;
 mod lock_manager;
 mod membership;
+mod operating;
 mod persistent;
 mod persistent_conflicts;
 mod persistent_faults;
@@ -21,6 +22,10 @@ use kvdb_core::Capabilities;
 use kvdb_testsuite::Ctx;
 
 kvdb_testsuite::tests! {
+    "8.14 locks are listed with holders and waiters, and a break removes one holder", needs(LEASES) => operating::locks_are_listed_and_broken;
+    "8.14 a break removes the key of the Go library, too", needs(LEASES|PORTWORX_LOCKS) => operating::the_key_of_the_go_library_is_broken_too;
+    "13.21 a move that does not fit into a transaction is done in parts" => operating::a_large_move_copies_first;
+    "13.21 a small move is one step, and overwrites only if asked" => operating::a_small_move_is_one_step;
     "13.3 temp_key exists on return, is kept alive and is restored", needs(LEASES) => temp_key::stays;
     "13.3 temp_key is deleted with its handle", needs(LEASES) => temp_key::goes_with_its_handle;
     "13.7 ready() returns the put pair, and the key outlives its TTL", needs(LEASES) => persistent::ready;
@@ -105,6 +110,7 @@ kvdb_testsuite::tests! {
     "13.16 the job of a dead worker goes to another one, and its fence refuses", needs(LEASES) => queue::dead_worker;
     "13.16 a worker that does not poll its call does not block the others", needs(LEASES) => queue::not_polled;
     "13.16 a worker that waits for long is not reported as a lock that is held for too long", needs(LEASES) => queue::waits_for_long;
+    "13.16 queues are found, and their jobs counted", needs(LEASES) => operating::queues_are_found_and_counted;
     "13.16 a job that nobody finishes is put aside and can be revived", needs(LEASES) => queue::dead_letters;
     "13.16 a call dropped at any await keeps no job", needs(LEASES) => queue::dropped_at_any_await;
     "13.17 a kept lease outlives its TTL and ends with its owner", needs(LEASES) => kept_lease::stays;

@@ -1,0 +1,163 @@
+//! All locks of a domain, and breaking one (contract 8.14).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_core::stream::BoxStream;
+use futures_util::{StreamExt as _, stream};
+
+use super::queue::{Position, Queue};
+use super::{Locks, delete_if_ours};
+use crate::engine::feed::ResumingFeed;
+use crate::{
+    Capabilities, Changes, Entry, ErrorKind, KeyRange, LockHolder, LockLayout, LockMode, OnGap, Outcome, Result,
+    Revision, Target, WatchSpec,
+};
+
+/// A lock, election or semaphore that somebody holds or waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LockState {
+    /// Its name.
+    pub name: String,
+    /// Who holds it. Empty while the first waiter waits for Consul's lock delay.
+    pub holders: Vec<LockHolder>,
+    /// Who waits for it, the next one first. Each has the token that it will hold the lock with.
+    pub waiters: Vec<LockHolder>,
+}
+
+impl LockState {
+    /// Returns `semaphore`, `shared`, `election` or `lock`. An election is a lock whose holder has a value.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self.holders.first().or(self.waiters.first()) {
+            Some(LockHolder { mode: LockMode::Permits(_), .. }) => "semaphore",
+            Some(LockHolder { mode: LockMode::Shared, .. }) => "shared",
+            Some(holder) if !holder.value.is_empty() => "election",
+            _ => "lock",
+        }
+    }
+}
+
+impl Locks {
+    /// The keys among which all waiters are. Those of the layout `etcd` are anywhere.
+    fn all_keys(&self) -> Result<KeyRange> {
+        match self.layout {
+            LockLayout::Etcd => self.core.target_range(Target::Tree("")),
+            _ => Ok(KeyRange::prefix(self.core.domain.all_locks().as_bytes())),
+        }
+    }
+
+    /// Returns the lock in whose directory an entry is, and whether that has the layout `etcd`.
+    fn lock_of(&self, entry: &Entry) -> Option<(String, bool)> {
+        if let Some(name) = self.core.domain.lock_name(&entry.key) {
+            return Some((name.to_owned(), false));
+        }
+        let (key, lease) = (self.core.domain.relative(&entry.key)?, entry.lease.as_ref()?.number()?);
+        Some((key.strip_suffix(&format!("/{lease:x}"))?.to_owned(), true))
+    }
+
+    pub(crate) async fn states(&self) -> Result<Vec<LockState>> {
+        self.core.ensure_open()?;
+        let mut pages = self.core.raw_pages(&self.all_keys()?, &crate::Scan::default(), self.core.deadline(None));
+        let mut locks: BTreeMap<_, Vec<Entry>> = BTreeMap::new();
+        while let Some(page) = pages.next().await.transpose()? {
+            for entry in page.entries {
+                if let Some(lock) = self.lock_of(&entry) {
+                    locks.entry(lock).or_default().push(entry);
+                }
+            }
+        }
+        let mut states = Vec::new();
+        for ((name, is_foreign), entries) in locks {
+            states.extend(self.state(name, is_foreign, entries).await?);
+        }
+        Ok(states)
+    }
+
+    async fn state(&self, name: String, is_foreign: bool, entries: Vec<Entry>) -> Result<Option<LockState>> {
+        // A name that this handle cannot use, as with `trim_slashes`, has no waiters in its directory.
+        let Ok(directory) = self.directory(&name, if is_foreign { LockLayout::Etcd } else { LockLayout::Kvdb }) else {
+            return Ok(None);
+        };
+        let queue = Queue::new(&directory, entries, Revision::ZERO);
+        // One record that cannot be read must not hide all locks.
+        let describe = |waiter: &Entry| {
+            directory.holder(waiter).unwrap_or_else(|_| LockHolder {
+                id: "(unknown)".to_owned(),
+                since: None,
+                token: waiter.created,
+                mode: LockMode::Exclusive,
+                value: crate::Bytes::new(),
+            })
+        };
+        let mut holders: Vec<LockHolder> = queue.waiters.iter().map(describe).collect();
+        let holds = |(waiter, holder): &(&Entry, &LockHolder)| {
+            matches!(queue.position(&directory, &waiter.key, holder.mode), Ok(Position::Holder))
+        };
+        let held = queue.holder(&directory).map_or(0, |_| queue.waiters.iter().zip(&holders).take_while(holds).count());
+        let mut waiters = holders.split_off(held);
+        if self.layout == LockLayout::Portworx
+            && let Some(other) = self.portworx_holder(&name, self.core.deadline(None)).await?
+            && other.since.is_none()
+        {
+            // A process of the Go library has the key that the first waiter needs.
+            waiters.splice(..0, std::mem::replace(&mut holders, vec![other]));
+        }
+        Ok((!queue.waiters.is_empty()).then_some(LockState { name, holders, waiters }))
+    }
+
+    /// Has an item at its start, and whenever a lock may have changed.
+    pub(crate) fn changes(self: &Arc<Self>) -> BoxStream<'static, Result<()>> {
+        let start = (Arc::clone(self), None::<ResumingFeed>);
+        let next = |(locks, feed): (Arc<Self>, Option<ResumingFeed>)| async move {
+            let mut feed = match feed {
+                Some(feed) => feed,
+                None => ResumingFeed::new(&locks.core, WatchSpec::new(locks.all_keys()?, None, false), OnGap::Resync),
+            };
+            let changed = async {
+                while let Changes::Progress(_) = feed.next().await?.changes {}
+                Ok(())
+            };
+            locks.core.within(changed).await?;
+            Ok(Some(((), (locks, Some(feed)))))
+        };
+        stream::try_unfold(start, next).boxed()
+    }
+
+    /// Deletes the keys of the waiter with this token. Returns whether it was there.
+    pub(crate) async fn remove(&self, name: &str, token: Revision) -> Result<bool> {
+        self.core.ensure_open()?;
+        let mut deadline = self.core.deadline(None);
+        // A semaphore has the layout `kvdb` in every handle.
+        for layout in [LockLayout::Kvdb].into_iter().chain((self.layout == LockLayout::Etcd).then_some(self.layout)) {
+            let queue = self.queue(&self.directory(name, layout)?, deadline.renewed()).await?;
+            let Some(waiter) = queue.waiters.iter().find(|waiter| waiter.created == token) else { continue };
+            let mut batch = delete_if_ours(&waiter.key, waiter.modified);
+            if let Some(key) = self.portworx_key_of(name, waiter).await? {
+                let also = delete_if_ours(&key.key, key.modified);
+                batch.guards.extend(also.guards);
+                batch.ops.extend(also.ops);
+            }
+            return Ok(matches!(deadline.write(|| self.core.backend.commit(&batch)).await?, Outcome::Committed { .. }));
+        }
+        Ok(false)
+    }
+
+    /// The Go library's key, if this waiter has it: its fence is on that key, whatever the layout of this handle is.
+    async fn portworx_key_of(&self, name: &str, waiter: &Entry) -> Result<Option<Entry>> {
+        if !self.core.has(Capabilities::PORTWORX_LOCKS) {
+            return Ok(None);
+        }
+        let Ok((key, _)) = self.portworx_lock(name, "") else { return Ok(None) };
+        let id = self.directory(name, LockLayout::Kvdb)?.holder(waiter).map(|holder| holder.id).unwrap_or_default();
+        let value = self.portworx_lock(name, &id)?.1;
+        match self.core.fetch(&key, &mut self.core.deadline(None)).await {
+            Ok(now) => Ok(now
+                .entry
+                .filter(|entry| entry.lease.is_some() && entry.lease == waiter.lease && entry.value == value)),
+            Err(error) if error == ErrorKind::PermissionDenied && self.layout != LockLayout::Portworx => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}

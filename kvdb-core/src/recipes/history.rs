@@ -1,0 +1,67 @@
+//! The past changes of a key, read by a watch. It writes nothing.
+
+use crate::{Capabilities, Error, ErrorKind, Event, Handle, Kvdb, KvdbExt, ListOptions, Result, Revision, Target};
+
+/// The changes of a key that a store still has. Returned by [`history`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct History {
+    /// Puts, deletions and expiries, the oldest first.
+    pub events: Vec<Event>,
+    /// If older changes were compacted, the oldest revision. The first event is then the value at that revision.
+    pub compacted: Option<Revision>,
+}
+
+/// Returns the past changes of a key (WATCH_RESUME).
+///
+/// ```
+/// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+/// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+/// kv.put("color", "red").await?;
+/// kv.delete("color").await?;
+/// let history = kvdb::recipes::history(&kv, "color").await?;
+/// assert!(matches!(history.events[..], [Event::Put(_), Event::Delete(_)]));
+/// # Ok(()) }
+/// ```
+///
+/// # Errors
+/// `Unsupported` on a store without history; the errors of a watch.
+pub async fn history(kv: &Handle, key: &str) -> Result<History> {
+    if !kv.capabilities().contains(Capabilities::WATCH_RESUME) {
+        return Err(Error::unsupported(Capabilities::WATCH_RESUME).with_backend(kv.info().backend));
+    }
+    let names = ListOptions { keys_only: true, ..ListOptions::default() };
+    let until = kv.list_opts(Target::Key(key), names).await?.collect().await?.revision;
+    // The first revision of a store has no change.
+    let error = match changes(kv, key, Revision::new(1), until).await {
+        Ok(events) => return Ok(History { events, compacted: None }),
+        Err(error) => error,
+    };
+    let ErrorKind::Compacted { oldest } = *error.kind() else { return Err(error) };
+    let first = kv.get(key).at(oldest).await?.map(Event::Put);
+    let events = first.into_iter().chain(changes(kv, key, oldest, until).await?).collect();
+    Ok(History { events, compacted: Some(oldest) })
+}
+
+/// The changes of a key after one revision and up to another.
+async fn changes(kv: &Handle, key: &str, after: Revision, until: Revision) -> Result<Vec<Event>> {
+    let mut events = Vec::new();
+    if after >= until {
+        return Ok(events);
+    }
+    // A progress event means that there is no further change up to its revision.
+    let mut watch = kv.watch_key(key).after(after).progress().await?;
+    while let Some(event) = watch.next().await.transpose()? {
+        let revision = match &event {
+            Event::Progress(revision) => *revision,
+            event => event.pair().map_or(until, |pair| pair.modified_index),
+        };
+        if event.pair().is_some() && revision <= until {
+            events.push(event);
+        }
+        if revision >= until {
+            break;
+        }
+    }
+    Ok(events)
+}

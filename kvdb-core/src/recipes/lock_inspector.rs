@@ -1,0 +1,58 @@
+//! Shows who holds and waits for each lock, and breaks a lock (contract 8.14). It writes no keys of its own.
+
+use futures_core::stream::BoxStream;
+
+use crate::engine::LockState;
+use crate::{Handle, Result, Revision};
+
+/// All locks, elections and semaphores of a handle's domain.
+///
+/// ```
+/// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+/// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+/// # let _lock = kv.lock("nightly").id("web1").await?;
+/// for lock in kvdb::recipes::LockInspector::new(&kv).list().await? {
+///     println!("{}: {:?} holds it, {} wait", lock.name, lock.holders.first(), lock.waiters.len());
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct LockInspector {
+    kv: Handle,
+}
+
+impl LockInspector {
+    /// Sends nothing.
+    #[must_use]
+    pub fn new(kv: &Handle) -> Self {
+        Self { kv: kv.clone() }
+    }
+
+    /// Returns the locks that have a holder or waiter, sorted by name.
+    ///
+    /// With `lock_layout=etcd` this reads the whole domain, because such locks are among its keys. With `lock_layout=portworx`,
+    /// a lock of the Go library is returned only while a process of kvdb waits for it.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn list(&self) -> Result<Vec<LockState>> {
+        self.kv.engine().lock_states().await
+    }
+
+    /// Returns a stream with an item at its start, and after each change of a lock. It continues through outages.
+    #[must_use]
+    pub fn changes(&self) -> BoxStream<'static, Result<()>> {
+        self.kv.engine().lock_changes()
+    }
+
+    /// Removes the holder with this fencing token, and no other. Returns `false` if it has left already.
+    ///
+    /// Its fenced writes fail from now on, and the next waiter gets the lock at once. The old holder notices that a moment
+    /// later, or never if it hangs. So its other work can overlap with that of the next holder.
+    ///
+    /// # Errors
+    /// The errors of a deletion.
+    pub async fn break_lock(&self, name: &str, token: Revision) -> Result<bool> {
+        self.kv.engine().remove_waiter(name, token).await
+    }
+}

@@ -1,0 +1,53 @@
+//! Finds queues and counts their jobs.
+
+use std::collections::BTreeSet;
+
+use super::Queue;
+use crate::{Handle, Kvdb, KvdbExt, ListOptions, Result, Target};
+
+/// The numbers of a queue's jobs. They are counted one after the other, so a job that moves meanwhile can count twice or not at all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueStats {
+    /// Jobs that no worker has.
+    pub waiting: u64,
+    /// Jobs that a worker has, or that have failed and wait for the TTL.
+    pub claimed: u64,
+    /// Jobs that were put aside.
+    pub dead: u64,
+}
+
+impl Queue {
+    /// Counts the jobs. This reads all their names.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn stats(&self) -> Result<QueueStats> {
+        let count = async |kind| self.kv.count(&self.key(kind, "")).await;
+        let (jobs, claimed, dead) = tokio::try_join!(count("jobs"), count("claims"), count("dead"))?;
+        Ok(QueueStats { waiting: jobs.saturating_sub(claimed), claimed, dead })
+    }
+
+    /// Returns the sorted names of the queues that have jobs, also dead ones. This reads the names of all keys of the domain.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn names(kv: &Handle) -> Result<Vec<String>> {
+        let mut pages =
+            kv.list_opts(Target::Tree(""), ListOptions { keys_only: true, ..ListOptions::default() }).await?;
+        let mut names = BTreeSet::new();
+        while let Some(page) = pages.next().await.transpose()? {
+            names.extend(page.names.iter().filter_map(|key| queue_of(key)).map(str::to_owned));
+        }
+        Ok(names.into_iter().collect())
+    }
+}
+
+/// Returns the queue of a job's key.
+fn queue_of(key: &str) -> Option<&str> {
+    let (directory, id) = key.rsplit_once('/')?;
+    let is_hexadecimal = |text: &str, length| text.len() == length && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let (time, random) = id.split_once('-')?;
+    let name = directory.strip_suffix("/jobs").or_else(|| directory.strip_suffix("/dead"));
+    name.filter(|_| is_hexadecimal(time, 16) && is_hexadecimal(random, 8))
+}
