@@ -68,6 +68,9 @@ pub mod command_line {}
 #[cfg_attr(any(doc, doctest), doc = page!("import_and_export.md"))]
 pub mod import_and_export {}
 
+#[cfg_attr(any(doc, doctest), doc = page!("ui.md"))]
+pub mod ui {}
+
 #[cfg_attr(any(doc, doctest), doc = page!("from_etcd_client.md"))]
 pub mod from_etcd_client {}
 

@@ -1,0 +1,76 @@
+// What all views use: requests, and elements that have only text.
+
+/** @param {string} id */
+export const byId = (id) => document.getElementById(id);
+
+/**
+ * Makes an element. A child that is a string becomes text, never markup.
+ * @param {string} tag
+ * @param {Record<string, unknown>} properties
+ * @param {...(Node | string | false | null | undefined)} children
+ * @returns {HTMLElement}
+ */
+export function element(tag, properties, ...children) {
+  const made = Object.assign(document.createElement(tag), properties);
+  made.append(...children.filter(Boolean));
+  return made;
+}
+
+/** @param {string} text */
+export const dim = (text) => element("p", { className: "dim" }, text);
+
+/** @param {string} text */
+export const name = (text) => element("code", { className: "name" }, text);
+
+/** @param {string} text */
+export const problem = (text) => element("p", { className: "problem", role: "alert" }, text);
+
+/**
+ * Replaces the content of an element. The focus moves to the new element with the same id.
+ * @param {HTMLElement} parent
+ * @param {...(Node | false | null | undefined)} children
+ */
+export function show(parent, ...children) {
+  const focused = parent.contains(document.activeElement) && document.activeElement.id;
+  parent.replaceChildren(...children.filter(Boolean));
+  if (focused) byId(focused)?.focus({ preventScroll: true });
+}
+
+/**
+ * Calls the server. An error has the `status` of the response, if there was one.
+ * @param {string} path
+ * @param {Record<string, unknown>} [query]
+ * @param {RequestInit} [options]
+ */
+export async function call(path, query = {}, options = {}) {
+  const given = Object.entries(query).filter(([, value]) => value !== undefined);
+  const response = await fetch(`api/${path}?${new URLSearchParams(given)}`, options);
+  if (!response.ok) throw Object.assign(new Error(await response.text()), { status: response.status });
+  return response.json();
+}
+
+/**
+ * Returns a function that runs `work`, never twice at once. Calls during a run or its pause cause one more run.
+ * @param {() => Promise<void>} work
+ * @param {number} pause Milliseconds.
+ */
+export function oneAtATime(work, pause) {
+  let [isRunning, isWanted] = [false, false];
+  return async () => {
+    isWanted = true;
+    if (isRunning) return;
+    isRunning = true;
+    try {
+      while (isWanted) {
+        isWanted = false;
+        await work();
+        await sleep(pause);
+      }
+    } finally {
+      isRunning = false;
+    }
+  };
+}
+
+/** @param {number} milliseconds */
+export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));

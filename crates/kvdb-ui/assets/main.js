@@ -1,0 +1,84 @@
+// The frame of the page: its views, the state of the store, and the loop that waits for changes.
+
+import { byId, call, element, name, sleep } from "./common.js";
+import * as tables from "./tables.js";
+import * as tree from "./tree.js";
+import * as value from "./value.js";
+
+/** How many changes the list shows. */
+const LOGGED = 8;
+
+function showView() {
+  const links = [...document.querySelectorAll("nav a")];
+  const current = links.find((link) => link.hash === location.hash) ?? links[0];
+  for (const link of links) {
+    link.ariaCurrent = link === current ? "page" : null;
+    byId(`view-${link.hash.slice(1)}`).hidden = link !== current;
+  }
+  tables.showView();
+}
+
+/**
+ * @param {string} state
+ * @param {string} [problem]
+ */
+function showState(state, problem) {
+  Object.assign(byId("state"), { textContent: state, className: `badge ${problem ? "bad" : "good"}` });
+  Object.assign(byId("problem"), { textContent: problem ?? "", hidden: !problem });
+}
+
+/** @param {{ event: string, key?: string, revision?: string }[]} changes */
+function log(changes) {
+  for (const { event, key, revision } of changes.filter(({ key }) => key).slice(-LOGGED)) {
+    const kind = element("span", { className: `badge ${event === "put" ? "good" : "bad"}` }, event);
+    byId("log").prepend(element("li", {}, kind, " ", name(key), element("span", { className: "dim" }, ` at ${revision}`)));
+  }
+  [...byId("log").children].slice(LOGGED).forEach((old) => old.remove());
+}
+
+async function describe() {
+  const store = await call("store");
+  byId("store").textContent = store.domain ? `${store.title} · ${store.domain}` : store.title;
+  byId("mode").textContent = store.writable ? "read and write" : "read-only";
+  document.title = `kvdb · ${byId("store").textContent}`;
+  value.start(store);
+}
+
+async function follow() {
+  for (let after; ; ) {
+    // A browser has six connections to a host, so a hidden tab holds none.
+    if (document.hidden) await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
+    const hidden = new AbortController();
+    document.addEventListener("visibilitychange", () => hidden.abort(), { signal: hidden.signal });
+    try {
+      if (!byId("mode").textContent) await describe();
+      const { last, entries, outage, unwatched } = await call("changes", { after }, { signal: hidden.signal });
+      after = last;
+      if (outage) showState("outage", `The store does not reply, so what you see may be old. ${outage}`);
+      else if (unwatched) showState("not live", `Changes do not appear by themselves. ${unwatched}`);
+      else showState("live");
+      log(entries);
+      // The end of an outage is a change, too.
+      if (!outage) [tree, value, tables].forEach((view) => view.update(entries));
+      await sleep(entries.length > 20 ? 1000 : 100);
+    } catch (error) {
+      if (hidden.signal.aborted) continue;
+      showState("disconnected", error.status ? error.message : "`kvdb ui` has ended. Start it again, and open its new address.");
+      after = undefined;
+      await sleep(2000);
+    } finally {
+      hidden.abort();
+    }
+  }
+}
+
+addEventListener("hashchange", showView);
+addEventListener("keydown", (event) => {
+  if (event.key !== "/" || event.target.matches("input, textarea")) return;
+  event.preventDefault();
+  location.hash = "#keys";
+  showView();
+  byId("search").focus();
+});
+showView();
+follow();

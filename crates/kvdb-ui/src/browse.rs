@@ -1,0 +1,111 @@
+//! The key tree in pages, and the search. Both read names only.
+
+use std::ops::Bound;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use kvdb::key_text::{escape, to_bytes};
+use kvdb::prelude::*;
+use kvdb::{ListOptions, Target};
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::page::Shared;
+use crate::reply::{Name, Reply};
+
+/// The entries of a page.
+const PAGE: usize = 50;
+
+/// How many names one request to the store returns.
+const NAMES: usize = 1_000;
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Browse {
+    /// With its slash; empty for the whole domain.
+    #[serde(default)]
+    directory: Name,
+    /// The first key of the page.
+    from: Option<Name>,
+    /// Returns the keys that contain this text, at any depth.
+    search: Option<Name>,
+}
+
+/// Returns `keys`, of which those that end with a slash are directories unless it is a search, and the start of the `next` page.
+pub(crate) async fn keys(State(app): Shared, Query(browse): Query<Browse>) -> Reply {
+    let directory = browse.directory.0;
+    let from = browse.from.map_or_else(|| directory.clone(), |from| from.0);
+    let search = browse.search.map(|text| text.0.to_lowercase());
+    let mut entries = entries(&app.kv, &directory, from, search.as_deref()).await?;
+    let next = entries.split_off(PAGE.min(entries.len()));
+    let shown = |keys: &[String]| keys.iter().map(|key| escape(key).into_owned()).collect::<Vec<_>>();
+    Ok(Json(json!({ "keys": shown(&entries), "next": shown(&next).first() })))
+}
+
+/// Returns the first text after all keys below a directory.
+fn after(directory: &str) -> Option<String> {
+    directory.strip_suffix('/').map(|name| format!("{name}0"))
+}
+
+/// Returns one entry more than a page, if there are so many.
+async fn entries(kv: &Handle, directory: &str, mut from: String, search: Option<&str>) -> Result<Vec<String>> {
+    // A store without past revisions reads all names for any list, so it is asked once.
+    let can_skip = search.is_none() && kv.capabilities().contains(Capabilities::REVISION_READS);
+    let (mut entries, end) = (Vec::<String>::new(), after(directory));
+    loop {
+        let mut options = ListOptions::default();
+        (options.keys_only, options.limit) = (true, can_skip.then_some(NAMES));
+        let range = Target::Range(Bound::Included(&from), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+        let target =
+            if kv.capabilities().contains(Capabilities::REVISION_READS) { range } else { Target::Tree(directory) };
+        let (mut pages, start) = (kv.list_opts(target, options).await?, to_bytes(&from)?.into_owned());
+        let (mut read, mut last) = (0, None);
+        while let Some(page) = pages.next().await {
+            for key in page?.names {
+                read += 1;
+                let entry = match search {
+                    Some(text) => Some(key.as_str()).filter(|key| key.to_lowercase().contains(text)),
+                    None => Some(entry_of(directory, &key)),
+                };
+                if let Some(entry) = entry.filter(|entry| entries.last().is_none_or(|last| last != entry))
+                    && *to_bytes(&key)? >= *start
+                {
+                    entries.push(entry.to_owned());
+                }
+                if entries.len() > PAGE {
+                    return Ok(entries);
+                }
+                last = Some(key);
+            }
+        }
+        let Some(last) = last.filter(|_| can_skip && read >= NAMES) else { return Ok(entries) };
+        // The rest of a large directory is not read.
+        from = after(entry_of(directory, &last)).unwrap_or(last);
+    }
+}
+
+/// Returns the entry of `directory` that is this key or contains it.
+fn entry_of<'k>(directory: &str, key: &'k str) -> &'k str {
+    let slash = key.strip_prefix(directory).and_then(|rest| rest.find('/'));
+    slash.and_then(|slash| key.get(..=directory.len() + slash)).unwrap_or(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pages_have_each_entry_once_also_behind_a_large_directory() {
+        let kv = kvdb::connect("mem:").await.unwrap();
+        let large = (0..2_500).map(|number| format!("a/big/{number}"));
+        let small: Vec<String> = (0..70).map(|number| format!("a/k{number:02}")).collect();
+        for key in large.chain(small.clone()).chain(["/x", "a", "a/", "a/big", "a/big0", "b"].map(str::to_owned)) {
+            kv.put(&key, "").await.unwrap();
+        }
+        assert_eq!(entries(&kv, "", String::new(), None).await.unwrap(), ["/", "a", "a/", "b"]);
+        let mut all = entries(&kv, "a/", "a/".to_owned(), None).await.unwrap();
+        let next = all.pop().unwrap();
+        all.extend(entries(&kv, "a/", next, None).await.unwrap());
+        assert_eq!(all, [&["a/", "a/big", "a/big/", "a/big0"].map(str::to_owned)[..], &small].concat());
+        assert_eq!(entries(&kv, "", String::new(), Some("g/2499")).await.unwrap(), ["a/big/2499"]);
+    }
+}

@@ -1,0 +1,136 @@
+//! What has changed, for all tabs together: one watch of the keys, one of the locks, and one check of the store.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use futures_util::TryStreamExt as _;
+use kvdb::key_text::escape;
+use kvdb::prelude::*;
+use kvdb::recipes::LockInspector;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use crate::page::Shared;
+
+/// How many changes are kept. A tab that is further behind reads everything that it shows again.
+const KEPT: usize = 500;
+
+/// How long a tab waits for a change.
+const WAIT: Duration = Duration::from_secs(25);
+
+/// The pause between two checks of the store, and before a watch that has ended is opened again.
+const PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct Changes(watch::Sender<Log>);
+
+#[derive(Debug, Default)]
+struct Log {
+    /// The number of the last entry.
+    last: usize,
+    entries: VecDeque<Value>,
+    /// Why the store does not reply, and why the keys cannot be watched.
+    outage: Option<String>,
+    unwatched: Option<String>,
+}
+
+/// The entry after which a tab reads everything again.
+fn reload() -> Value {
+    json!({ "event": "reload" })
+}
+
+impl Log {
+    fn push(&mut self, entry: Value) {
+        self.last += 1;
+        self.entries.push_back(entry);
+        if self.entries.len() > KEPT {
+            self.entries.pop_front();
+        }
+    }
+}
+
+impl Changes {
+    fn push(&self, entry: Value) {
+        self.0.send_modify(|log| log.push(entry));
+    }
+
+    /// Sets a problem of the log. Tabs read again when one begins or ends.
+    fn report(&self, problem: fn(&mut Log) -> &mut Option<String>, error: Option<Error>) {
+        self.0.send_if_modified(|log| {
+            let is_new = problem(log).is_some() != error.is_some();
+            *problem(log) = error.map(|error| error.to_string());
+            if is_new {
+                log.push(reload());
+            }
+            is_new
+        });
+    }
+
+    /// Follows the store for ever.
+    pub(crate) async fn follow(&self, kv: &Handle) {
+        let keys = async {
+            loop {
+                let ended = self.follow_keys(kv).await;
+                self.report(|log| &mut log.unwatched, ended.err());
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        let locks = async {
+            loop {
+                // The list of locks shows the error.
+                let _ = self.follow_locks(kv).await;
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        let health = async {
+            loop {
+                self.report(|log| &mut log.outage, kv.check().await.err());
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        tokio::select! { () = keys => {}, () = locks => {}, () = health => {} }
+    }
+
+    async fn follow_keys(&self, kv: &Handle) -> Result<()> {
+        let mut changes = kv.watch_tree("").await?;
+        self.report(|log| &mut log.unwatched, None);
+        self.push(reload());
+        while let Some(event) = changes.next().await {
+            let (kind, pair) = match event? {
+                Event::Put(pair) => ("put", pair),
+                Event::Delete(pair) => ("delete", pair),
+                Event::Expire(pair) => ("expire", pair),
+                _ => continue,
+            };
+            self.push(json!({ "event": kind, "key": escape(&pair.key), "revision": pair.modified_index.to_string() }));
+        }
+        Ok(())
+    }
+
+    async fn follow_locks(&self, kv: &Handle) -> Result<()> {
+        let mut changes = LockInspector::new(kv).changes();
+        while changes.try_next().await?.is_some() {
+            self.push(json!({ "event": "locks" }));
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Position {
+    after: Option<usize>,
+}
+
+/// Waits for entries after a position. Without one, returns the present position at once.
+pub(crate) async fn next(State(app): Shared, Query(Position { after }): Query<Position>) -> Json<Value> {
+    let mut log = app.changes.0.subscribe();
+    let _ = tokio::time::timeout(WAIT, log.wait_for(|log| Some(log.last) != after)).await;
+    let log = log.borrow();
+    let known = after.and_then(|after| log.entries.len().checked_sub(log.last.checked_sub(after)?));
+    let entries: Vec<Value> =
+        known.map_or_else(|| vec![reload()], |known| log.entries.iter().skip(known).cloned().collect());
+    Json(json!({ "last": log.last, "entries": entries, "outage": log.outage, "unwatched": log.unwatched }))
+}

@@ -1,0 +1,20 @@
+//! A local web page that shows the keys, locks, queues and members of a store. The command `kvdb ui` runs it.
+//!
+//! ```no_run
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let kv = kvdb::connect("mem:").await?;
+//! let page = kvdb_ui::Page::bind(&kv, "my store", 0).await?;
+//! println!("{}", page.url());
+//! page.serve().await?;
+//! # Ok(()) }
+//! ```
+
+mod access;
+mod browse;
+mod changes;
+mod coordination;
+mod page;
+mod reply;
+mod values;
+
+pub use page::Page;

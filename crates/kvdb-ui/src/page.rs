@@ -1,0 +1,113 @@
+//! The server of the page, and its routes.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::routing::get;
+use axum::{Json, Router, middleware};
+use kvdb::prelude::*;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use crate::access::{self, Access};
+use crate::changes::{self, Changes};
+use crate::{browse, coordination, values};
+
+/// The path, the type and the content of each built-in file.
+const ASSETS: &[(&str, &str, &str)] = &[
+    ("", "text/html; charset=utf-8", include_str!("../assets/index.html")),
+    ("style.css", "text/css", include_str!("../assets/style.css")),
+    ("main.js", "text/javascript", include_str!("../assets/main.js")),
+    ("common.js", "text/javascript", include_str!("../assets/common.js")),
+    ("tree.js", "text/javascript", include_str!("../assets/tree.js")),
+    ("value.js", "text/javascript", include_str!("../assets/value.js")),
+    ("tables.js", "text/javascript", include_str!("../assets/tables.js")),
+];
+
+/// A page that listens on the loopback interface. It only reads, unless [`Page::writable`] is set.
+#[derive(Debug)]
+pub struct Page {
+    listener: TcpListener,
+    access: Access,
+    app: App,
+}
+
+/// What all requests share.
+#[derive(Debug)]
+pub(crate) struct App {
+    pub(crate) kv: Handle,
+    pub(crate) changes: Changes,
+    title: String,
+    is_writable: bool,
+}
+
+pub(crate) type Shared = State<Arc<App>>;
+
+impl Page {
+    /// Listens on this port of 127.0.0.1; 0 means any free one. The page shows `title`, so it must have no secret.
+    ///
+    /// # Errors
+    /// The errors of the system, such as a port that is in use.
+    pub async fn bind(kv: &Handle, title: &str, port: u16) -> io::Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        let access = Access::new(listener.local_addr()?.port());
+        let app = App { kv: kv.clone(), changes: Changes::default(), title: title.to_owned(), is_writable: false };
+        Ok(Self { listener, access, app })
+    }
+
+    /// Sets whether the page can create, edit and delete keys.
+    #[must_use]
+    pub const fn writable(mut self, is_writable: bool) -> Self {
+        (self.access.allows_writes, self.app.is_writable) = (is_writable, is_writable);
+        self
+    }
+
+    /// Returns the address of the page. It has a random token: everybody who knows it can use the page from this machine.
+    #[must_use]
+    pub fn url(&self) -> String {
+        self.access.url()
+    }
+
+    /// Serves the page until the future is dropped.
+    ///
+    /// # Errors
+    /// The errors of the system.
+    pub async fn serve(self) -> io::Result<()> {
+        let (app, root) = (Arc::new(self.app), self.access.root());
+        let path = |name: &str| format!("{root}{name}");
+        let assets = ASSETS.iter().fold(Router::new(), |router, (name, kind, content)| {
+            router.route(&path(name), get(async move || ([(CONTENT_TYPE, *kind)], *content)))
+        });
+        let router = assets
+            .route(&path("api/store"), get(store))
+            .route(&path("api/changes"), get(changes::next))
+            .route(&path("api/keys"), get(browse::keys))
+            .route(&path("api/value"), get(values::read).put(values::write).delete(values::delete))
+            .route(&path("api/history"), get(values::history))
+            .route(&path("api/locks"), get(coordination::locks))
+            .route(&path("api/queues"), get(coordination::queue_names))
+            .route(&path("api/queue"), get(coordination::queue))
+            .route(&path("api/members"), get(coordination::members))
+            // JSON needs up to six bytes for one.
+            .layer(DefaultBodyLimit::max(8 * values::TEXT_BYTES))
+            .layer(middleware::from_fn_with_state(Arc::new(self.access), access::guard))
+            .with_state(Arc::clone(&app));
+        tokio::select! {
+            served = axum::serve(self.listener, router).into_future() => served,
+            () = app.changes.follow(&app.kv) => Ok(()),
+        }
+    }
+}
+
+async fn store(State(app): Shared) -> Json<Value> {
+    let has = |capability| app.kv.capabilities().contains(capability);
+    Json(json!({
+        "title": app.title,
+        "domain": app.kv.info().domain,
+        "writable": app.is_writable,
+        "history": has(Capabilities::WATCH_RESUME),
+    }))
+}

@@ -1,0 +1,48 @@
+//! Results and keys as the page gets them.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use kvdb::{Error, key_text};
+use serde::Deserialize;
+use serde_json::Value;
+
+pub(crate) type Reply = Result<Json<Value>, Failure>;
+
+/// An error of the store. Its text has no secret.
+#[derive(Debug)]
+pub(crate) struct Failure(Error);
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self(error)
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        let status = match &self.0 {
+            error if error.is_conflict() || error.is_not_found() => StatusCode::CONFLICT,
+            error if error.is_transient() => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::UNPROCESSABLE_ENTITY,
+        };
+        (status, self.0.to_string()).into_response()
+    }
+}
+
+/// A key or a part of one in a request. The page knows keys only as the command prints them, so that any key is text.
+#[derive(Debug, Default, Deserialize)]
+#[serde(from = "String")]
+pub(crate) struct Name(pub(crate) String);
+
+impl From<String> for Name {
+    fn from(shown: String) -> Self {
+        Self(key_text::unescape(&shown).into_owned())
+    }
+}
+
+/// A request about one key, or one queue.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Named {
+    pub(crate) key: Name,
+}
