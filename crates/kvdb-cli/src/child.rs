@@ -55,7 +55,7 @@ pub(crate) fn under_lock(store: &Variables, fence: &Fence) -> Variables {
 /// The option `--fenced`.
 #[derive(Debug, Args)]
 pub(crate) struct Fenced {
-    /// Only while the `kvdb lock` or `kvdb elect` around this command holds its lock
+    /// Only while the `kvdb lock`, `elect` or `queue work` around this command holds its lock or job
     #[arg(long)]
     fenced: bool,
 }

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::io::{IsTerminal as _, stderr, stdin, stdout};
 use std::os::unix::process::ExitStatusExt as _;
 use std::pin::Pin;
-use std::process::ExitStatus;
+use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use kvdb::{Error, ErrorKind, Handle, LockGuard, Operation};
@@ -175,7 +175,19 @@ pub(crate) async fn run(
     held: impl Held,
     signals: &mut Signals,
 ) -> Result<ExitStatus, Failure> {
-    Job::start(command, variables, grace, held.valid_until()).await?.wait(held, signals).await
+    run_with_input(command, Stdio::inherit(), variables, grace, held, signals).await
+}
+
+/// Runs a command as [`run`] does, with this stdin.
+pub(crate) async fn run_with_input(
+    command: &[OsString],
+    input: Stdio,
+    variables: &Variables,
+    grace: Grace,
+    held: impl Held,
+    signals: &mut Signals,
+) -> Result<ExitStatus, Failure> {
+    Job::start(command, input, variables, grace, held.valid_until()).await?.wait(held, signals).await
 }
 
 /// A running command.
@@ -192,6 +204,7 @@ struct Job {
 impl Job {
     async fn start(
         command: &[OsString],
+        input: Stdio,
         variables: &Variables,
         grace: Grace,
         valid_until: Option<Instant>,
@@ -207,7 +220,12 @@ impl Job {
         // `ssh` do even if their stdin is a pipe.
         let own_group = !(stdin().is_terminal() || stdout().is_terminal() || stderr().is_terminal());
         let mut command = Command::new(program);
-        command.args(arguments).envs(variables.iter().cloned()).envs([marked(&supervisor.mark)]).kill_on_drop(true);
+        command
+            .args(arguments)
+            .stdin(input)
+            .envs(variables.iter().cloned())
+            .envs([marked(&supervisor.mark)])
+            .kill_on_drop(true);
         if own_group {
             command.process_group(supervisor.group.as_raw_nonzero().get());
         }

@@ -11,9 +11,14 @@ use crate::failure::Failure;
 /// # Errors
 /// `NotConfirmed` for any other answer, and where there is no terminal: a script passes `--yes`.
 pub(crate) fn confirm(action: &str) -> Result<(), Failure> {
+    confirm_or(action, "add --yes to do it, or --dry-run to see the keys")
+}
+
+/// Asks as [`confirm`] does, with this advice for a script.
+pub(crate) fn confirm_or(action: &str, advice: &str) -> Result<(), Failure> {
     let refused = |message| Err(Failure::Refused { kind: "NotConfirmed", message });
     if !stdin().is_terminal() || !stderr().is_terminal() {
-        return refused(format!("this would {action}; add --yes to do it, or --dry-run to see the keys"));
+        return refused(format!("this would {action}; {advice}"));
     }
     let mut answer = String::new();
     let asked = write!(stderr(), "This will {action}. Continue? [y/N] ").and_then(|()| stdin().read_line(&mut answer));

@@ -1,9 +1,6 @@
 use clap::Args;
-use kvdb::prelude::*;
-use kvdb::{WatchOptions, WatchStart};
 
 use super::Run;
-use super::compact::current_revision;
 use super::watch::{event_json, event_line};
 use crate::failure::Failure;
 use crate::key;
@@ -36,51 +33,12 @@ impl Run for History {
     async fn run(self, context: Context) -> Result<(), Failure> {
         context
             .with_store(async |kv, out| {
-                if !kv.capabilities().contains(Capabilities::WATCH_RESUME) {
-                    return Err(Error::unsupported(Capabilities::WATCH_RESUME).with_backend(kv.info().backend).into());
+                let history = kvdb::recipes::history(kv, &self.key).await?;
+                if let Some(oldest) = history.compacted {
+                    note(&format!("the store has no history before revision {oldest}"));
                 }
-                let until = current_revision(kv).await?;
-                // The first revision of a store has no change.
-                let events = match changes(kv, &self.key, Revision::new(1), until).await {
-                    Err(error) => match *error.kind() {
-                        ErrorKind::Compacted { oldest } => {
-                            note(&format!("the store has no history before revision {oldest}"));
-                            let first = kv.get(&self.key).at(oldest).await?.map(Event::Put);
-                            first.into_iter().chain(changes(kv, &self.key, oldest, until).await?).collect()
-                        }
-                        _ => return Err(error.into()),
-                    },
-                    events => events?,
-                };
-                events.iter().try_for_each(|event| out.print(|| event_json(event), || event_line(event, out)))
+                history.events.iter().try_for_each(|event| out.print(|| event_json(event), || event_line(event, out)))
             })
             .await
     }
-}
-
-/// The changes of a key after one revision and up to another.
-async fn changes(kv: &Handle, key: &str, after: Revision, until: Revision) -> Result<Vec<Event>> {
-    let mut options = WatchOptions::default();
-    options.start = WatchStart::After(after);
-    // A progress event means that there is no further change up to its revision.
-    options.progress = true;
-    let mut events = Vec::new();
-    if after >= until {
-        return Ok(events);
-    }
-    let mut watch = kv.watch_opts(Target::Key(key), options).await?;
-    while let Some(event) = watch.next().await {
-        let event = event?;
-        let revision = match &event {
-            Event::Progress(revision) => *revision,
-            event => event.pair().map_or(until, |pair| pair.modified_index),
-        };
-        if event.pair().is_some() && revision <= until {
-            events.push(event);
-        }
-        if revision >= until {
-            break;
-        }
-    }
-    Ok(events)
 }

@@ -1,9 +1,10 @@
 use std::ffi::OsString;
+use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kvdb::Operation;
 use kvdb::prelude::*;
+use kvdb::{LockLayout, LockMode, Operation};
 
 use super::Run;
 use crate::child::{self, Variables};
@@ -22,6 +23,7 @@ Examples:
   kvdb lock nightly -- ./backup.sh
   kvdb lock nightly --wait 5s -- ./backup.sh    give up after 5 seconds
   kvdb lock nightly --wait 0s -- ./backup.sh    only if the lock is free now
+  kvdb lock builds --holders 3 -- make          at most three at a time
   kvdb lock nightly -- sh -c 'echo token $KVDB_FENCING_TOKEN'
   kvdb lock nightly -- kvdb put last-run today --fenced
                                                 writes only while the lock is held
@@ -57,6 +59,9 @@ pub(crate) struct Lock {
     /// The time between TERM and KILL [default: a quarter of the TTL]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     grace: Option<Duration>,
+    /// Let this many commands run at the same time; all must name the same number
+    #[arg(long, value_name = "N")]
+    holders: Option<NonZeroU32>,
     /// The name of this holder, which others see while they wait [default: user, host and process]
     #[arg(long)]
     id: Option<String>,
@@ -134,6 +139,9 @@ impl Lock {
             let mut lock = kv.lock(&self.name);
             if let Some(wait) = self.wait {
                 lock = lock.wait(wait.saturating_sub(started.elapsed()));
+            }
+            if let Some(holders) = self.holders {
+                lock = lock.layout(LockLayout::Kvdb).mode(LockMode::Permits(holders));
             }
             if let Some(ttl) = self.ttl {
                 lock = lock.ttl(ttl);

@@ -19,26 +19,32 @@ mod bench;
 mod cluster;
 mod compact;
 mod completions;
+mod cp;
 mod del;
 mod demo;
 mod diff;
 mod edit;
 mod elect;
 mod export;
+mod find;
 mod get;
 mod group;
 mod history;
 mod import;
 mod lease;
 mod lock;
+mod locks;
 mod ls;
 mod mirror;
+mod mv;
 mod put;
+mod queue;
 mod snapshot;
 mod status;
 mod temp;
 mod tree;
 mod txn;
+mod ui;
 mod users;
 mod version;
 mod wait;
@@ -119,8 +125,8 @@ macro_rules! commands {
 }
 
 commands! {
-    "Keys": get::Get, put::Put, edit::Edit, del::Del, ls::Ls, tree::Tree, history::History, watch::Watch, wait::Wait, txn::Txn;
-    "Coordination": lock::Lock, elect::Elect, temp::Temp, group::Group, lease::Lease;
+    "Keys": get::Get, put::Put, edit::Edit, del::Del, cp::Cp, mv::Mv, ls::Ls, tree::Tree, find::Find, history::History, watch::Watch, wait::Wait, txn::Txn, ui::Ui;
+    "Coordination": lock::Lock, locks::Locks, elect::Elect, queue::Queue, temp::Temp, group::Group, lease::Lease;
     "Copy and backup": snapshot::Snapshot, export::Export, import::Import, backup::Backup, mirror::Mirror, diff::Diff;
     "Cluster and store": status::Status, cluster::Cluster, users::Users, compact::Compact, bench::Bench;
     "Help": demo::Demo, backends::Backends, version::Version, completions::Completions;

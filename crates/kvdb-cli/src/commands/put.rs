@@ -73,7 +73,7 @@ impl Run for Put {
     async fn run(self, context: Context) -> Result<(), Failure> {
         let fence = self.fenced.fence()?;
         // Before the store is opened, so that a file is not blocked while somebody types.
-        let value = self.read_value(&context)?;
+        let value = self.value(&context)?;
         let foreign = ForeignData::new(&context)?;
         context
             .with_store(async |kv, out| {
@@ -122,21 +122,25 @@ impl Put {
         put
     }
 
-    fn read_value(&self, context: &Context) -> Result<Bytes, Failure> {
-        let path = match (&self.file, self.value.as_deref()) {
-            (Some(path), _) => path,
-            (None, None | Some("-")) => Path::new("-"),
-            (None, Some(value)) => return Ok(Bytes::copy_from_slice(value.as_bytes())),
-        };
-        let allowed = store::parse(context.uri())?.option("max_value_bytes").and_then(|bytes| bytes.parse().ok());
-        let limit = MOST_BYTES.max(allowed.unwrap_or(0));
-        let (name, read) = if path.as_os_str() == "-" {
-            ("stdin".to_owned(), input::read_at_most(std::io::stdin().lock(), limit))
-        } else {
-            (path.display().to_string(), File::open(path).and_then(|file| input::read_at_most(file, limit)))
-        };
-        let value = read.map_err(|error| Failure::Io(format!("cannot read {name}"), error))?;
-        let message = || format!("{name} has more than {} MiB; store a smaller value", limit >> 20);
-        Ok(value.ok_or_else(|| Error::new(ErrorKind::TooLarge { limit }, message()).with_key(&self.key))?.into())
+    fn value(&self, context: &Context) -> Result<Bytes, Failure> {
+        match (&self.file, self.value.as_deref()) {
+            (Some(path), _) => read_value(path, &self.key, context),
+            (None, None | Some("-")) => read_value(Path::new("-"), &self.key, context),
+            (None, Some(value)) => Ok(Bytes::copy_from_slice(value.as_bytes())),
+        }
     }
+}
+
+/// Reads the value for a key from a file; `-` is stdin.
+pub(super) fn read_value(path: &Path, key: &str, context: &Context) -> Result<Bytes, Failure> {
+    let allowed = store::parse(context.uri())?.option("max_value_bytes").and_then(|bytes| bytes.parse().ok());
+    let limit = MOST_BYTES.max(allowed.unwrap_or(0));
+    let (name, read) = if path.as_os_str() == "-" {
+        ("stdin".to_owned(), input::read_at_most(std::io::stdin().lock(), limit))
+    } else {
+        (path.display().to_string(), File::open(path).and_then(|file| input::read_at_most(file, limit)))
+    };
+    let value = read.map_err(|error| Failure::Io(format!("cannot read {name}"), error))?;
+    let message = || format!("{name} has more than {} MiB; store a smaller value", limit >> 20);
+    Ok(value.ok_or_else(|| Error::new(ErrorKind::TooLarge { limit }, message()).with_key(key))?.into())
 }

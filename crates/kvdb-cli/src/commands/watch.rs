@@ -1,10 +1,12 @@
 use std::process::Stdio;
+use std::time::Duration;
 
 use clap::Args;
 use kvdb::prelude::*;
 use kvdb::{WatchOptions, WatchStart};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
+use tokio::time::{Instant, timeout_at};
 
 use super::Run;
 use crate::arguments;
@@ -34,7 +36,10 @@ Some events have no key:
               been printed
 
 --exec runs the command with `sh -c`, for one event at a time. It gets KVDB_EVENT, KVDB_KEY, KVDB_REVISION and \
-KVDB_VALUE. The value is also on its stdin, because a variable cannot hold binary or very long values.")]
+KVDB_VALUE. The value is also on its stdin, because a variable cannot hold binary or very long values.
+
+With --debounce, the command gets the last event of the burst, and their number in KVDB_COUNT. A burst ends after ten times the \
+duration at the latest.")]
 pub(crate) struct Watch {
     /// The key; with --tree, the directory; with --prefix, the text [default: all keys]
     #[arg(required_unless_present_any = ["tree", "prefix"], value_parser = key::parse)]
@@ -54,6 +59,9 @@ pub(crate) struct Watch {
     /// Run this command for every event
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
+    /// Run the command once for a burst of events, when none has come for this long
+    #[arg(long, requires = "exec", value_name = "DURATION", value_parser = arguments::duration)]
+    debounce: Option<Duration>,
 }
 
 /// The longest value in KVDB_VALUE. Linux allows 128 KiB for one variable, including its name.
@@ -94,15 +102,49 @@ impl Watch {
             None => WatchStart::Now,
         };
         let mut changes = kv.watch_opts(target, options).await?;
-        while let Some(event) = changes.next().await {
-            let event = event?;
+        let mut burst: Option<Burst> = None;
+        loop {
+            let next = match &burst {
+                Some(burst) if burst.due <= Instant::now() => None,
+                Some(burst) => timeout_at(burst.due, changes.next()).await.ok(),
+                None => Some(changes.next().await),
+            };
+            let event = match (next, burst.take(), &self.exec) {
+                (None, Some(ended), Some(command)) => {
+                    execute(command, store, &ended).await?;
+                    continue;
+                }
+                (Some(Some(event)), running, _) => {
+                    burst = running;
+                    event?
+                }
+                _ => return Ok(()),
+            };
             out.print(|| event_json(&event), || event_line(&event, out))?;
-            if let (Some(command), Some(pair)) = (&self.exec, event.pair()) {
-                execute(command, store, name(&event), pair).await?;
+            if let Some(pair) = event.pair().filter(|_| self.exec.is_some()) {
+                let (now, quiet) = (Instant::now(), self.debounce.unwrap_or_default());
+                let (count, latest) = burst.map_or((0, now + quiet * 10), |burst| (burst.count, burst.latest));
+                burst = Some(Burst {
+                    event: name(&event),
+                    pair: pair.clone(),
+                    count: count + 1,
+                    due: latest.min(now + quiet),
+                    latest,
+                });
             }
         }
-        Ok(())
     }
+}
+
+/// The events for one run of the command.
+struct Burst {
+    /// The last event, and its key.
+    event: &'static str,
+    pair: KvPair,
+    count: u64,
+    /// When the command runs if no other event comes, and at the latest.
+    due: Instant,
+    latest: Instant,
 }
 
 fn name(event: &Event) -> &'static str {
@@ -147,12 +189,16 @@ pub(super) fn event_line(event: &Event, out: Output) -> String {
 }
 
 /// Runs the command for an event and waits for it. Its failure is reported and does not end the watch.
-async fn execute(command: &str, store: &Variables, event: &str, pair: &KvPair) -> Result<(), Failure> {
+async fn execute(command: &str, store: &Variables, burst: &Burst) -> Result<(), Failure> {
+    let Burst { event, pair, count, .. } = burst;
     let failed = |error| Failure::Io(format!("cannot run `{command}`"), error);
     let mut shell = tokio::process::Command::new("sh");
     shell.arg("-c").arg(command).envs(store.iter().cloned()).stdin(Stdio::piped()).kill_on_drop(true);
     shell.env("KVDB_KEY", &*key::shown(&pair.key)).env("KVDB_EVENT", event).env("KVDB_ACTION", event);
-    shell.env("KVDB_REVISION", pair.modified_index.to_string()).env_remove("KVDB_VALUE");
+    shell
+        .env("KVDB_REVISION", pair.modified_index.to_string())
+        .env("KVDB_COUNT", count.to_string())
+        .env_remove("KVDB_VALUE");
     if pair.value.len() <= VARIABLE_BYTES && !pair.value.contains(&0) {
         use std::os::unix::ffi::OsStrExt as _;
         shell.env("KVDB_VALUE", std::ffi::OsStr::from_bytes(&pair.value));

@@ -20,6 +20,7 @@ mod json;
 mod keys;
 mod locks;
 mod mirror;
+mod operating;
 mod processes;
 mod released;
 mod safety;

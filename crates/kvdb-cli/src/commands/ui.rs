@@ -1,0 +1,50 @@
+use clap::Args;
+
+use super::Run;
+use crate::failure::Failure;
+use crate::store::{Context, MissingFile};
+
+/// Show keys, locks and queues in the browser
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  kvdb ui
+  kvdb --store etcd://h1/app ui --write
+
+Prints the address of a page on this machine, and serves it until Ctrl-C. The address has a random token: keep it to yourself. \
+The page watches the whole domain, so name a narrow one on a large store.")]
+pub(crate) struct Ui {
+    /// Allow the page to create, edit and delete keys
+    #[arg(long)]
+    write: bool,
+    /// The port on 127.0.0.1 [default: any free one]
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    port: u16,
+}
+
+impl Run for Ui {
+    const OUTLASTS_OUTAGES: bool = true;
+
+    fn missing_file(&self) -> MissingFile {
+        if self.write { MissingFile::Create } else { MissingFile::Refuse }
+    }
+
+    #[cfg(feature = "ui")]
+    async fn run(self, context: Context) -> Result<(), Failure> {
+        let title = crate::store::describe(context.uri());
+        let failed = |error| Failure::Io(format!("cannot serve the page on port {}", self.port), error);
+        context
+            .with_store(async |kv, out| {
+                let mut signals = crate::signals::Signals::listen()?;
+                let page = kvdb_ui::Page::bind(kv, &title, self.port).await.map_err(failed)?.writable(self.write);
+                out.print(|| serde_json::json!({ "url": page.url() }), || page.url())?;
+                signals.end(async { page.serve().await.map_err(failed) }).await
+            })
+            .await
+    }
+
+    #[cfg(not(feature = "ui"))]
+    async fn run(self, _: Context) -> Result<(), Failure> {
+        Err(Failure::Usage("this kvdb was built without the page: install it with `--features ui`".to_owned()))
+    }
+}

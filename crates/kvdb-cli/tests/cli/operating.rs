@@ -1,0 +1,103 @@
+//! `kvdb locks`, `queue`, `cp`, `mv`, `find` and `watch --debounce`.
+
+use serde_json::json;
+
+use crate::command::{Kvdb, Running, binary, until};
+
+fn hold(kvdb: &Kvdb, arguments: &[&str]) -> Running {
+    kvdb.start(&[arguments, &["--", "sh", "-c", "echo held; exec sleep 600"]].concat())
+}
+
+#[test]
+fn locks_shows_holder_and_waiter_and_break_removes_the_holder() {
+    let kvdb = Kvdb::new();
+    let mut first = hold(&kvdb, &["lock", "job", "--id", "first\x1b"]);
+    assert_eq!(first.line(), "held");
+    let mut second = hold(&kvdb, &["lock", "job", "--id", "second"]);
+    let lock = until("the waiter shows", || {
+        Some(kvdb.run(&["locks", "--json"]).json()).filter(|lock| lock["waiters"][0]["id"] == "second")
+    });
+    assert_eq!(
+        (&lock["name"], &lock["kind"], &lock["holders"][0]["id"]),
+        (&json!("job"), &json!("lock"), &json!("first\x1b"))
+    );
+    let table = kvdb.ok(&["locks"]);
+    assert!(table.contains("holds") && table.contains("first\\x1b") && table.contains("waits"), "{table}");
+
+    assert!(kvdb.fails(1, &["locks", "break", "job"]).contains("--yes"));
+    kvdb.fails(3, &["locks", "break", "none", "--yes"]);
+    let (broken, asked) = kvdb.run_at_terminal(&["locks", "break", "job"], "y\n");
+    assert!(broken.code == 0 && asked.contains("first\\x1b"), "{broken:?} {asked}");
+    assert_eq!(second.line(), "held");
+    assert!(first.end().err.contains("lock lost"));
+    kvdb.fails(4, &["locks", "break", "job", "--yes", "--token", &lock["holders"][0]["token"].to_string()]);
+}
+
+#[test]
+fn a_lock_with_holders_is_a_semaphore() {
+    let (kvdb, lock) = (Kvdb::new(), ["lock", "pool", "--holders", "2"]);
+    let mut holders = [hold(&kvdb, &lock), hold(&kvdb, &lock)];
+    holders.iter_mut().for_each(|holder| assert_eq!(holder.line(), "held"));
+    kvdb.fails(5, &[&lock[..], &["--wait", "0s", "--", "true"]].concat());
+    assert_eq!(kvdb.run(&["locks", "--json"]).json()["kind"], "semaphore");
+    assert!(kvdb.fails(2, &["locks", "break", "pool", "--yes"]).contains("--token"));
+}
+
+#[test]
+fn a_job_fails_dies_is_retried_and_writes_its_result() {
+    let (kvdb, inner) = (Kvdb::new(), binary());
+    let stats = || kvdb.run(&["queue", "stats", "mail", "--json"]).json();
+    let id = kvdb.run_with(&["queue", "put", "mail", "-"], b"$(hello)").out.trim().to_owned();
+    kvdb.fails(127, &["queue", "work", "mail", "--", "no-such-command"]);
+    assert_eq!(stats(), json!({ "name": "mail", "waiting": 1, "claimed": 0, "dead": 0 }));
+    let failing = kvdb.start(&["queue", "work", "mail", "--tries", "1", "--ttl", "1s", "--", "false"]);
+    until("the job is dead", || (stats()["dead"] == 1).then_some(()));
+    failing.signal(rustix::process::Signal::TERM);
+    assert_eq!(failing.end().code, 0);
+    assert_eq!(kvdb.ok(&["queue", "dead", "mail"]), format!("{id}\t$(hello)\n"));
+    assert!(kvdb.ok(&["queue", "stats"]).contains("mail"));
+
+    kvdb.fails(3, &["queue", "retry", "mail", "nosuch"]);
+    kvdb.ok(&["queue", "retry", "mail", "--all"]);
+    let script = "$0 put done/$KVDB_JOB_ID/$KVDB_JOB_ATTEMPT - --fenced";
+    kvdb.ok(&["queue", "work", "mail", "--count", "1", "--", "sh", "-c", script, inner.to_str().unwrap()]);
+    assert_eq!(kvdb.ok(&["ls"]), format!("done/{id}/1\t$(hello)\n"));
+}
+
+#[test]
+fn cp_and_mv_overwrite_only_by_force() {
+    let kvdb = Kvdb::new();
+    kvdb.run_with(&["txn"], b"\nput old/a 1\nput old/b 2\nput new/a 3\nput brief 4 --ttl 1h");
+    assert!(kvdb.fails(4, &["mv", "--tree", "old", "new"]).contains("--force"));
+    assert!(kvdb.fails(3, &["cp", "old", "other"]).contains("--tree"));
+    assert!(kvdb.fails(2, &["cp", "brief", "other"]).contains("TTL"));
+    assert_eq!(
+        kvdb.run(&["mv", "--tree", "old", "new", "--force", "--json"]).json(),
+        json!({ "moved": 2, "atomic": true })
+    );
+    assert_eq!(kvdb.ok(&["cp", "new/a", "c"]), "copied 1 key\n");
+    assert_eq!(kvdb.ok(&["ls"]), "brief\t4\nc\t1\nnew/a\t1\nnew/b\t2\n");
+}
+
+#[test]
+fn find_matches_names_and_values() {
+    let kvdb = Kvdb::new();
+    kvdb.run_with(&["txn"], b"\nput web/db/host H1\nput web/db/port 1\nput hosts h1,h2");
+    assert_eq!(kvdb.ok(&["find", "--name", "host"]), "hosts\nweb/db/host\n");
+    assert_eq!(kvdb.ok(&["find", "--name", "*/host"]), "web/db/host\n");
+    assert_eq!(kvdb.ok(&["find", "web", "--value", "h1", "-i"]), "web/db/host\tH1\n");
+    assert_eq!(kvdb.run(&["find", "--value", "h2", "--json"]).json()["key"], "hosts");
+    kvdb.fails(3, &["find", "web", "--value", "h1"]);
+    kvdb.fails(2, &["find"]);
+}
+
+#[test]
+fn a_debounced_command_runs_once_for_a_burst() {
+    let kvdb = Kvdb::new();
+    let puts: String = (0..50).map(|number| format!("\nput k{number:02} 1")).collect();
+    let mut watch =
+        kvdb.start(&["watch", "--tree", "--current", "--debounce", "2s", "--exec", "echo ran $KVDB_COUNT $KVDB_KEY"]);
+    assert_eq!(watch.line(), "synced\t\t1");
+    kvdb.run_with(&["txn"], puts.as_bytes());
+    assert_eq!(std::iter::repeat_with(|| watch.line()).find(|line| !line.starts_with("put")).unwrap(), "ran 50 k49");
+}
