@@ -39,7 +39,7 @@ export class Store {
   }
 
   run(words, input) {
-    return execFileSync(KVDB_COMMAND, words, { ...this.options, input, encoding: "utf8" });
+    return execFileSync(KVDB_COMMAND, words, { ...this.options, input, encoding: "utf8", stdio: "pipe" });
   }
 
   /** Starts a command that runs until the store is closed. */

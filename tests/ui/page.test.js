@@ -67,6 +67,7 @@ withStore("changes, locks and jobs of other processes appear without a reload", 
   }
   const cells = await page.getByRole("row", { name: "nightly-backup" }).getByRole("cell").allTextContents();
   assert.deepEqual([cells[1], cells[2], cells[5].split(" ")[0]], ["lock", "alice@web1", "cron@web2"]);
+  await page.setViewportSize({ width: 1000, height: 285 });
   await screenshot(page, "locks");
   await page.emulateMedia({ colorScheme: "dark" });
   await screenshot(page, "locks-dark");
@@ -148,7 +149,7 @@ withStore("the tree is paged and searched by keyboard", async (store) => {
   await button(page, "k10").waitFor();
   await page.keyboard.press("ArrowDown");
   await page.keyboard.press("Enter");
-  await sees(page, "1 bytes");
+  await sees(page, "1 byte");
   assert.deepEqual([await button(page, "k69").count(), await button(page, "Edit").count()], [0, 0]);
   await button(page, "Show more").press("Enter");
   await button(page, "k69").waitFor();

@@ -16,8 +16,8 @@ export function element(tag, properties, ...children) {
   return made;
 }
 
-/** @param {string} text */
-export const dim = (text) => element("p", { className: "dim" }, text);
+/** @param {...(Node | string)} text */
+export const dim = (...text) => element("p", { className: "dim" }, ...text);
 
 /** @param {string} text */
 export const name = (text) => element("code", { className: "name" }, text);

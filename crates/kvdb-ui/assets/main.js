@@ -63,7 +63,7 @@ async function follow() {
       await sleep(entries.length > 20 ? 1000 : 100);
     } catch (error) {
       if (hidden.signal.aborted) continue;
-      showState("disconnected", error.status ? error.message : "`kvdb ui` has ended. Start it again, and open its new address.");
+      showState("disconnected", error.status ? error.message : "The command kvdb ui has ended. Start it again, and open its new address.");
       after = undefined;
       await sleep(2000);
     } finally {

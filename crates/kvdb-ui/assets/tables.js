@@ -47,7 +47,7 @@ const view = (id, content) =>
 
 const locks = view("view-locks", async () => {
   const all = await call("locks");
-  if (all.length === 0) return dim("No lock is held. `kvdb lock NAME -- COMMAND` takes one.");
+  if (all.length === 0) return dim("No lock is held. ", name("kvdb lock NAME -- COMMAND"), " takes one.");
   const who = ({ id, value }) => name(value ? `${id} (${value})` : id);
   const waiter = (one) => element("span", {}, who(one), " for ", clock(one.since));
   const row = ({ name: lock, kind, holders, waiters }) => [
@@ -71,7 +71,8 @@ const queues = view("view-queues", async () => {
     return [name(key), String(waiting), String(claimed), dead ? badge(String(dead), "bad") : "0"];
   };
   const rows = await Promise.all([...names].sort().map(row));
-  return rows.length ? table(["Name", "Waiting", "Being worked on", "Dead"], rows) : dim("No queue has jobs. `kvdb queue put NAME VALUE` adds one.");
+  if (rows.length === 0) return dim("No queue has jobs. ", name("kvdb queue put NAME VALUE"), " adds one.");
+  return table(["Name", "Waiting", "Claimed", "Dead"], rows);
 });
 
 const members = view("view-members", async () => {

@@ -1,6 +1,6 @@
 // The key tree and the search.
 
-import { byId, call, dim, element, oneAtATime, problem, show } from "./common.js";
+import { byId, call, dim, element, name, oneAtATime, problem, show } from "./common.js";
 import { choose, chosen } from "./value.js";
 
 /** @typedef {{ pages: number, isStale: boolean, keys?: string[], next?: string, error?: string }} Listing */
@@ -64,7 +64,8 @@ function list(directory) {
   const listing = open.get(directory);
   if (!listing.keys) return listing.error ? problem(listing.error) : dim("Loading…");
   if (listing.keys.length === 0) {
-    return dim(search ? "No key contains this text." : directory ? "No keys." : "The store is empty. `kvdb put KEY VALUE` adds a key.");
+    if (search || directory) return dim(search ? "No key contains this text." : "No keys.");
+    return dim("The store is empty. ", name("kvdb put KEY VALUE"), " adds a key.");
   }
   const onclick = () => {
     Object.assign(listing, { pages: listing.pages + 1, isStale: true });

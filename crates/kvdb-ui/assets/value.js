@@ -114,7 +114,7 @@ function draw() {
     if (pair.text !== null && !pair.text.includes("\r")) buttons.push(button("Edit", edit));
     buttons.push(button("Delete", remove));
   }
-  const facts = pair && `revision ${pair.revision} · created at ${pair.created} · ${pair.size.toLocaleString("en")} bytes`;
+  const facts = pair && `revision ${pair.revision} · created at ${pair.created} · ${pair.size.toLocaleString("en")} ${pair.size === 1 ? "byte" : "bytes"}`;
   const about = dim(pair ? facts + (pair.lease ? ` · lease ${pair.lease}` : "") : "This key does not exist.");
   const body = tab === "History" ? history() : [pair && element("pre", {}, forms[tab] || "(empty)")];
   show(byId("value"), ...head, about, element("div", { className: "buttons" }, ...buttons), ...body);

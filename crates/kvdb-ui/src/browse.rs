@@ -19,6 +19,9 @@ const PAGE: usize = 50;
 /// How many names one request to the store returns.
 const NAMES: usize = 1_000;
 
+/// The most requests for a page. Each large directory takes one, and etcd counts the whole rest of the range for it.
+const REQUESTS: usize = 20;
+
 #[derive(Debug, Deserialize)]
 pub(crate) struct Browse {
     /// With its slash; empty for the whole domain.
@@ -35,10 +38,9 @@ pub(crate) async fn keys(State(app): Shared, Query(browse): Query<Browse>) -> Re
     let directory = browse.directory.0;
     let from = browse.from.map_or_else(|| directory.clone(), |from| from.0);
     let search = browse.search.map(|text| text.0.to_lowercase());
-    let mut entries = entries(&app.kv, &directory, from, search.as_deref()).await?;
-    let next = entries.split_off(PAGE.min(entries.len()));
-    let shown = |keys: &[String]| keys.iter().map(|key| escape(key).into_owned()).collect::<Vec<_>>();
-    Ok(Json(json!({ "keys": shown(&entries), "next": shown(&next).first() })))
+    let (entries, next) = entries(&app.kv, &directory, from, search.as_deref()).await?;
+    let keys: Vec<_> = entries.iter().map(|key| escape(key)).collect();
+    Ok(Json(json!({ "keys": keys, "next": next.as_deref().map(escape) })))
 }
 
 /// Returns the first text after all keys below a directory.
@@ -46,12 +48,17 @@ fn after(directory: &str) -> Option<String> {
     directory.strip_suffix('/').map(|name| format!("{name}0"))
 }
 
-/// Returns one entry more than a page, if there are so many.
-async fn entries(kv: &Handle, directory: &str, mut from: String, search: Option<&str>) -> Result<Vec<String>> {
+/// Returns the entries of a page, and the first one of the next page.
+async fn entries(
+    kv: &Handle,
+    directory: &str,
+    mut from: String,
+    search: Option<&str>,
+) -> Result<(Vec<String>, Option<String>)> {
     // A store without past revisions reads all names for any list, so it is asked once.
     let can_skip = search.is_none() && kv.capabilities().contains(Capabilities::REVISION_READS);
     let (mut entries, end) = (Vec::<String>::new(), after(directory));
-    loop {
+    for _ in 0..REQUESTS {
         let mut options = ListOptions::default();
         (options.keys_only, options.limit) = (true, can_skip.then_some(NAMES));
         let range = Target::Range(Bound::Included(&from), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
@@ -72,15 +79,18 @@ async fn entries(kv: &Handle, directory: &str, mut from: String, search: Option<
                     entries.push(entry.to_owned());
                 }
                 if entries.len() > PAGE {
-                    return Ok(entries);
+                    let next = entries.pop();
+                    return Ok((entries, next));
                 }
                 last = Some(key);
             }
         }
-        let Some(last) = last.filter(|_| can_skip && read >= NAMES) else { return Ok(entries) };
+        let Some(last) = last.filter(|_| can_skip && read >= NAMES) else { return Ok((entries, None)) };
         // The rest of a large directory is not read.
         from = after(entry_of(directory, &last)).unwrap_or(last);
     }
+    let next = entries.pop();
+    Ok((entries, next))
 }
 
 /// Returns the entry of `directory` that is this key or contains it.
@@ -101,11 +111,23 @@ mod tests {
         for key in large.chain(small.clone()).chain(["/x", "a", "a/", "a/big", "a/big0", "b"].map(str::to_owned)) {
             kv.put(&key, "").await.unwrap();
         }
-        assert_eq!(entries(&kv, "", String::new(), None).await.unwrap(), ["/", "a", "a/", "b"]);
-        let mut all = entries(&kv, "a/", "a/".to_owned(), None).await.unwrap();
-        let next = all.pop().unwrap();
-        all.extend(entries(&kv, "a/", next, None).await.unwrap());
+        assert_eq!(entries(&kv, "", String::new(), None).await.unwrap().0, ["/", "a", "a/", "b"]);
+        let (mut all, next) = entries(&kv, "a/", "a/".to_owned(), None).await.unwrap();
+        all.extend(entries(&kv, "a/", next.unwrap(), None).await.unwrap().0);
         assert_eq!(all, [&["a/", "a/big", "a/big/", "a/big0"].map(str::to_owned)[..], &small].concat());
-        assert_eq!(entries(&kv, "", String::new(), Some("g/2499")).await.unwrap(), ["a/big/2499"]);
+        assert_eq!(entries(&kv, "", String::new(), Some("g/2499")).await.unwrap().0, ["a/big/2499"]);
+    }
+
+    #[tokio::test]
+    async fn a_page_of_large_directories_is_shorter_and_the_next_one_continues_it() {
+        let kv = kvdb::connect("mem:").await.unwrap();
+        let directories: Vec<String> = (0..REQUESTS + 2).map(|number| format!("d{number:02}/")).collect();
+        for directory in &directories {
+            let puts = (0..NAMES).map(|number| txn::put(format!("{directory}{number}"), ""));
+            puts.fold(kv.txn(), |all, put| all.then(put)).await.unwrap().or_err().unwrap();
+        }
+        let (first, next) = entries(&kv, "", String::new(), None).await.unwrap();
+        let (second, end) = entries(&kv, "", next.unwrap(), None).await.unwrap();
+        assert_eq!(([first, second].concat(), end), (directories, None));
     }
 }

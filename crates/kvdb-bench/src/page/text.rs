@@ -57,6 +57,7 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
             pairs.try_for_each(|pair| line(&mut page, pair))?;
         }
     }
+    page.push_str(include_str!("apart.md"));
     page.push_str(
         "\nOther pages have the [load of an idle handle][shared_servers] and the [build times][crates#what-a-feature-costs].\n\n\
          [crates#what-a-feature-costs]: crates.md#what-a-feature-costs\n[shared_servers]: shared_servers.md\n",
