@@ -141,7 +141,7 @@ impl Counted {
         let mut keys = observer.watch("", Some(etcd_client::WatchOptions::new().with_all_keys())).await?;
         let cost = self.cost(async {
             let mut turns = JoinSet::new();
-            for kv in &waiters {
+            for kv in waiters {
                 let kv = kv.clone();
                 turns.spawn(async move { Ok::<_, Failure>(acquire(&kv, is_semaphore).await?.release().await?) });
                 while keys.message().await?.ok_or("the watch has ended")?.events().is_empty() {}
