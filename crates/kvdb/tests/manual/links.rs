@@ -11,7 +11,10 @@ fn pages(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if entry.file_type().unwrap().is_dir() && name != "target" && !name.starts_with('.') {
+        if entry.file_type().unwrap().is_dir()
+            && !["target", "node_modules"].contains(&name.as_str())
+            && !name.starts_with('.')
+        {
             found.extend(pages(&entry.path()));
         } else if name.ends_with(".md") {
             found.push(entry.path());
