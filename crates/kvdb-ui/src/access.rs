@@ -1,4 +1,4 @@
-//! Who may use the page: a browser on this machine that has the token, and no other site in that browser.
+//! Access control: a request must come from this machine and have the token. Requests from other sites are refused.
 
 use std::sync::Arc;
 

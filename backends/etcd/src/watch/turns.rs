@@ -14,7 +14,7 @@ const TURNS: usize = 20;
 /// and Kubernetes keeps five minutes of history.
 const LONGEST: u32 = 50;
 
-/// The turns of a handle, first come, first served. No task hands them out, and a feed that nobody reads blocks no other.
+/// The feeds of a handle take turns in order of arrival, without a background task. An unread feed does not block the others.
 #[derive(Debug)]
 pub(crate) struct Turns {
     free: Semaphore,

@@ -1,4 +1,4 @@
-//! Watches and locks whose keys nobody writes to.
+//! Tests of idle watches and locks.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! One file for all processes of a machine: the option `shared`.
 //!
 //! The handle that holds the file's lock is the *owner*. It carries out the calls of the others, its *peers*, which reach it by
-//! a Unix socket beside the file. When the owner ends, the next peer that makes a call takes the file over. Only the lock decides
-//! who writes, so there are never two writers.
+//! a Unix socket beside the file. When the owner ends, the next peer that makes a call takes the file over. A process writes only
+//! while it holds the lock, so there are never two writers.
 //!
 //! * `backend`: the handle. It sends each call to the file or to the owner.
 //! * `role`: the task that finds the owner, or becomes it.

@@ -16,7 +16,7 @@ pub(crate) const MOST_RISE: f64 = 1.5;
 pub(crate) struct Plot {
     /// The name of its file, and the first part of the names of its curves.
     pub(crate) name: &'static str,
-    /// What is measured, for the page.
+    /// The description on the performance page.
     pub(crate) what: &'static str,
     pub(crate) unit: &'static str,
     /// What the sizes count.

@@ -79,7 +79,7 @@ impl Break {
         let holders: Vec<&LockHolder> =
             locks.iter().filter(|lock| lock.name == name).flat_map(|lock| &lock.holders).collect();
         let holder = match (holders.as_slice(), self.token) {
-            ([], _) => return Err(failed(ErrorKind::NotFound, "nobody holds this lock")),
+            ([], _) => return Err(failed(ErrorKind::NotFound, "this lock has no holder")),
             ([holder], None) => holder,
             (_, None) => {
                 return Err(Failure::Usage("the lock has several holders: choose one with --token".to_owned()));

@@ -1,7 +1,7 @@
 //! The leases of keys that are written again and again with a TTL (contract 6.11).
 //!
 //! Each write has a new lease, and the one before stays until it expires. But every reader of the key has seen its id and
-//! may use it. So a lease is only revoked several writes later, and only if the store shows that nobody uses it.
+//! may use it. So a lease is only revoked several writes later, and only if the store shows that it is unused.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

@@ -20,9 +20,9 @@ use crate::{
 pub struct LockState {
     /// Its name.
     pub name: String,
-    /// Who holds it. Empty while the first waiter waits for Consul's lock delay.
+    /// The holders. The list is empty while the first waiter waits for Consul's lock delay.
     pub holders: Vec<LockHolder>,
-    /// Who waits for it, the next one first. Each has the token that it will hold the lock with.
+    /// The waiters, in queue order. A waiter keeps its token when it gets the lock.
     pub waiters: Vec<LockHolder>,
 }
 

@@ -112,7 +112,7 @@ pub struct Queue {
 struct Shared {
     /// The leases of finished jobs. The next jobs need no new ones.
     leases: Mutex<Vec<KeptLease>>,
-    /// Only spawned tasks lock it, so a worker that is not polled blocks nobody. The other locks may be taken under it.
+    /// Only spawned tasks lock it, so a worker that is not polled does not block other workers. Lock it before the other mutexes.
     head: tokio::sync::Mutex<Head>,
     /// How often workers have asked for a job.
     tickets: AtomicU64,
