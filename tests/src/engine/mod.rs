@@ -2,6 +2,7 @@
 
 mod calls;
 mod dumps;
+mod lease_races;
 mod locks;
 mod recipes;
 mod slashes;
@@ -19,6 +20,7 @@ pub fn tests() -> impl Iterator<Item = &'static Test> {
         text_prefixes::TESTS,
         transactions::TESTS,
         ttl_leases::TESTS,
+        lease_races::TESTS,
         watches::TESTS,
         locks::TESTS,
         dumps::TESTS,

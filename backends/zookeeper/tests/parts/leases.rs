@@ -21,7 +21,7 @@ async fn a_lease_ends_at_its_deadline_though_its_session_lives() {
     let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
     let keeping = async {
         loop {
-            assert_eq!(store.keep_alive(&kept).await.unwrap(), LASTING);
+            assert_eq!(repeated(|| store.keep_alive(&kept)).await.unwrap(), LASTING);
             tokio::time::sleep(TTL / 5).await;
         }
     };

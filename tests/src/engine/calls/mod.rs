@@ -27,5 +27,6 @@ kvdb_testsuite::tests! {
     "10.4 a guarded write that gets no reply in time is Ambiguous" => settle::no_reply;
     "10.9 an outage is reported once when it is noticed and once when it is over" => outage::reported;
     "10.10 a handle works on a thread without a runtime" => runtimes::without;
+    "10.12 calls time out with the cause while the handle's runtime is idle", needs(LEASES) => runtimes::idle;
     "10.11 after its runtime has ended, every call returns that as an error, and locks are lost" => runtimes::ended;
 }

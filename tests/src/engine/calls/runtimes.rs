@@ -119,3 +119,39 @@ pub(super) async fn ended(ctx: Ctx) -> Proof {
     })
     .await
 }
+
+pub(super) async fn idle(ctx: Ctx) -> Proof {
+    fn names_the_cause<T>(result: kvdb_core::Result<T>) -> Proof {
+        // A store in this process replies to some calls without its runtime.
+        let Err(error) = result else { return Ok(()) };
+        ensure!(error == ErrorKind::Timeout && error.to_string().contains("current-thread"), "{error}");
+        Ok(())
+    }
+    on_a_thread(move || {
+        let idle = Builder::new_current_thread().enable_all().build()?;
+        let short = Duration::from_millis(50);
+        let (kv, lock, mut watch) = idle.block_on(async {
+            let kv = ctx.open_with(kvdb_core::Options::new().timeout(Duration::from_secs(5))).await?;
+            let lock = kv.lock("job").ttl(ctx.short_ttl()).await?;
+            Ok::<_, Failure>((kv.clone(), lock, kv.watch_tree("quiet").await?))
+        })?;
+        runtime()?.block_on(async {
+            names_the_cause(soon("a get", kv.get("a").timeout(short)).await?)?;
+            names_the_cause(soon("a put", kv.put("a", "1").timeout(short)).await?)?;
+            names_the_cause(soon("a list", kv.list("").timeout(short)).await?)?;
+            names_the_cause(soon("a lock", kv.lock("job").wait(short).timeout(short)).await?)?;
+            let election = Election::new(&kv, "boss");
+            let lead = election.lead("", kvdb_core::recipes::ElectionOptions::new(), |_| async { Ok(()) });
+            let waits = async { tokio::join!(lead, watch.next(), lock.lost()) };
+            let (led, event, lost) = soon("the end of the waits", waits).await?;
+            ensure!(led.is_err() && event.as_ref().is_some_and(Result::is_err), "{led:?} {event:?}");
+            names_the_cause(led)?;
+            names_the_cause(event.transpose())?;
+            ensure_eq!(*lost.kind(), ErrorKind::LockLost);
+            let closed = soon("the close", kv.close()).await?;
+            ensure!(closed.is_err(), "nothing can have released the lock");
+            names_the_cause(closed)
+        })
+    })
+    .await
+}

@@ -23,6 +23,7 @@ use kvdb_testsuite::Ctx;
 
 kvdb_testsuite::tests! {
     "8.14 locks are listed with holders and waiters, and a break removes one holder", needs(LEASES) => operating::locks_are_listed_and_broken;
+    "8.15 the list of locks and a break pass the wrappers", needs(LEASES) => operating::wrappers_see_the_inspector;
     "8.14 a break removes the key of the Go library, too", needs(LEASES|PORTWORX_LOCKS) => operating::the_key_of_the_go_library_is_broken_too;
     "13.21 a move that does not fit into a transaction is done in parts" => operating::a_large_move_copies_first;
     "13.21 a small move is one step, and overwrites only if asked" => operating::a_small_move_is_one_step;

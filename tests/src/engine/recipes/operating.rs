@@ -31,11 +31,25 @@ pub(super) async fn locks_are_listed_and_broken(ctx: Ctx) -> Proof {
     );
     ensure_eq!(all[0].holders[0].token, first.fencing_token());
 
+    ensure!(!inspector.break_lock("a/job", all[0].waiters[0].token).await?, "a waiter was removed");
     ensure!(inspector.break_lock("a/job", first.fencing_token()).await?);
     expect_kind(kv.put("result", "late").fence(&first).await, &ErrorKind::LockLost)?;
     let (second, other) = soon("the next holder", second).await?.expect("no panic")?;
     ensure!(!inspector.break_lock("a/job", first.fencing_token()).await?, "the old token broke the next holder");
     other.put("result", "1").fence(&second).await?;
+    Ok(())
+}
+
+pub(super) async fn wrappers_see_the_inspector(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    let (lock, inspector) = (kv.lock("job").await?, LockInspector::new(&kv));
+    kv.remove_wrapper("no-quorum")?;
+    kv.add_wrapper("no-quorum", &Options::new())?;
+    expect_kind(inspector.list().await, &ErrorKind::NoQuorum)?;
+    let refused = expect_kind(inspector.break_lock("job", lock.fencing_token()).await, &ErrorKind::NoQuorum)?;
+    ensure_eq!(refused.key(), Some("job"));
+    kv.remove_wrapper("no-quorum")?;
+    kv.put("result", "1").fence(&lock).await?;
     Ok(())
 }
 

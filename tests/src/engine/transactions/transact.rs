@@ -195,3 +195,87 @@ pub(super) async fn ends_itself(ctx: Ctx) -> Proof {
     expect_kind(late, &ErrorKind::InvalidArgument)?;
     Ok(())
 }
+
+async fn raise(tx: &Tx<'_, Handle>, key: &str) -> Result<()> {
+    let count: u64 = tx.get_value(key).await?.unwrap_or_default();
+    tokio::task::yield_now().await;
+    tx.put_value(key, &(count + 1)).map(drop)
+}
+
+pub(super) async fn take_turns(ctx: Ctx) -> Proof {
+    const TASKS: usize = 200;
+    let (kv, runs) = (ctx.open().await?, Arc::new(AtomicUsize::new(0)));
+    let mut tasks = JoinSet::new();
+    for _ in 0..TASKS {
+        let (kv, runs) = (kv.clone(), Arc::clone(&runs));
+        tasks.spawn(async move {
+            let raised = kv.transact(async |tx| {
+                runs.fetch_add(1, Ordering::SeqCst);
+                raise(&tx, "count").await
+            });
+            raised.await
+        });
+    }
+    tasks.join_all().await.into_iter().collect::<Result<()>>()?;
+    ensure_eq!(kv.get_value("count").await?, Some(TASKS));
+    ensure!(runs.load(Ordering::SeqCst) <= 3 * TASKS, "{runs:?} runs for {TASKS} calls");
+    Ok(())
+}
+
+/// Raises a key, and reads `settings`. The first run has a conflict; the second one has the turn, and awaits `during`.
+async fn after_a_conflict<W>(kv: &Handle, key: &str, during: impl Fn() -> W + Send + Sync) -> Result<()>
+where
+    W: Future<Output = Result<()>> + Send,
+{
+    let runs = AtomicUsize::new(0);
+    let raised = kv.transact(async |tx| {
+        tx.get("settings").await?;
+        raise(&tx, key).await?;
+        match runs.fetch_add(1, Ordering::SeqCst) {
+            0 => kv.put(key, "0").await.map(drop),
+            1 => during().await,
+            _ => Ok(()),
+        }
+    });
+    raised.timeout(LONG).await
+}
+
+pub(super) async fn other_keys(ctx: Ctx) -> Proof {
+    let (kv, runs) = (ctx.open().await?, Arc::new(AtomicUsize::new(0)));
+    let in_another_task = async || {
+        let (kv, runs) = (kv.clone(), Arc::clone(&runs));
+        let task = tokio::spawn(async move {
+            let raised = kv.transact(async |tx| {
+                runs.fetch_add(1, Ordering::SeqCst);
+                tx.get("settings").await?;
+                raise(&tx, "b").await
+            });
+            raised.await
+        });
+        task.await.expect("no panic")
+    };
+    after_a_conflict(&kv, "a", in_another_task).await?;
+    ensure_eq!(runs.load(Ordering::SeqCst), 1, "a transaction that waits for a turn runs twice");
+    Ok(())
+}
+
+pub(super) async fn nested(ctx: Ctx) -> Proof {
+    let (kv, runs) = (ctx.open().await?, AtomicUsize::new(0));
+    let inner = || {
+        let raised = kv.transact(async |tx| {
+            runs.fetch_add(1, Ordering::SeqCst);
+            raise(&tx, "a").await
+        });
+        raised.into_future()
+    };
+    after_a_conflict(&kv, "a", inner).await?;
+    ensure_eq!((runs.load(Ordering::SeqCst), kv.get_value("a").await?), (1, Some(2)));
+    // The outer one cannot be known in another task, so the inner one stops waiting after a while.
+    let spawned = async || {
+        let kv = kv.clone();
+        tokio::spawn(async move { kv.transact(async |tx| raise(&tx, "b").await).await }).await.expect("no panic")
+    };
+    after_a_conflict(&kv, "b", spawned).await?;
+    ensure_eq!(kv.get_value("b").await?, Some(2));
+    Ok(())
+}
