@@ -23,7 +23,8 @@ use crate::{linked, password};
 /// ```
 ///
 /// Call it inside of a tokio runtime with a timer. The handle works as long as this runtime exists; its calls may be awaited
-/// anywhere. Later calls return `Closed`. So open a `static` handle in a runtime that is never dropped.
+/// anywhere. Later calls return `Closed`. A current-thread runtime runs only inside of its `block_on`: while it is idle, calls
+/// return `Timeout`. So open a `static` handle in a multi-thread runtime that is never dropped.
 ///
 /// # Errors
 /// `UnknownBackend` with the known names and the missing cargo feature; `InvalidConfig` for wrong options, before anything is

@@ -1,9 +1,10 @@
 //! Growing pauses between attempts.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use tokio::runtime;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The default backoff of the engine.
@@ -81,12 +82,21 @@ pub(crate) async fn sleep(time: Duration) {
     if runtime::Handle::try_current().is_ok() {
         return tokio::time::sleep(time).await;
     }
-    let (done, slept) = oneshot::channel();
-    std::thread::spawn(move || {
-        std::thread::sleep(time);
-        done.send(())
+    sleep_outside(time).await;
+}
+
+/// Sleeps on a timer that belongs to no runtime of the app. Its one thread starts with the first call.
+pub(crate) async fn sleep_outside(time: Duration) {
+    static TIMERS: LazyLock<std::io::Result<runtime::Runtime>> = LazyLock::new(|| {
+        runtime::Builder::new_multi_thread().worker_threads(1).thread_name("kvdb-timers").enable_time().build()
     });
-    let _ = slept.await;
+    // Building this runtime does no I/O, so it has no error to return.
+    let Ok(timers) = &*TIMERS else { return std::future::pending().await };
+    let timer = {
+        let _entered = timers.enter();
+        tokio::time::sleep(time)
+    };
+    timer.await;
 }
 
 #[cfg(test)]

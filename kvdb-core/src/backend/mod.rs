@@ -20,7 +20,7 @@ pub use crate::types::{
 pub use crate::{Capabilities, Error, ErrorKind, Options, Result, Retry, Secret};
 pub use async_trait::async_trait;
 pub use backoff::Backoff;
-pub(crate) use backoff::sleep;
+pub(crate) use backoff::{sleep, sleep_outside};
 pub use bytes::Bytes;
 pub use check::{check_batch, check_txn};
 pub use futures_core::stream::BoxStream;

@@ -135,13 +135,30 @@ impl Core {
         &self,
         operation: Operation,
         key: &str,
+        timeout: Option<Duration>,
         verb: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        self.within(verb).await.map_err(|error| self.explain(operation, key, error))
+        self.within_for(operation, timeout, verb).await.map_err(|error| self.explain(operation, key, error))
+    }
+
+    /// As [`Core::within_for`], for a read with the handle's timeout.
+    pub(crate) fn within<T>(&self, future: impl Future<Output = Result<T>>) -> impl Future<Output = Result<T>> {
+        self.within_for(Operation::Get, None, future)
+    }
+
+    /// Resolves when the handle's runtime has not run for the time of a timeout, while the caller has.
+    pub(crate) async fn until_idle(&self, timeout: Option<Duration>) -> Error {
+        super::idle::until_idle(&self.runtime, timeout.unwrap_or(self.timeout)).await
     }
 
     /// Runs a future as if it were awaited in the handle's runtime: calls work on any thread, also outside of a runtime.
-    pub(crate) async fn within<T>(&self, future: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn within_for<T>(
+        &self,
+        operation: Operation,
+        timeout: Option<Duration>,
+        future: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let mut idle = pin!(self.until_idle(timeout));
         let (mut future, mut begun) = (pin!(future), false);
         poll_fn(|context| {
             // A runtime that ends wakes all of its timers, and each call has one. So this check is reached.
@@ -150,8 +167,15 @@ impl Core {
                 return Poll::Ready(Err(if begun { error.with_retry(Retry::Ambiguous) } else { error }));
             }
             begun = true;
-            let _entered = self.runtime.enter();
-            future.as_mut().poll(context)
+            let entered = self.runtime.enter();
+            let polled = future.as_mut().poll(context);
+            drop(entered);
+            if polled.is_ready() {
+                return polled;
+            }
+            // A task of the runtime may send the write when it runs again.
+            let retry = if operation.writes() { Retry::Ambiguous } else { Retry::Safe };
+            idle.as_mut().poll(context).map(|error| Err(error.with_retry(retry)))
         })
         .await
     }

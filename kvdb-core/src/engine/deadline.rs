@@ -55,6 +55,10 @@ impl Deadline {
         Self::new(self.limit)
     }
 
+    pub(crate) const fn limit(&self) -> Duration {
+        self.limit
+    }
+
     fn at(&mut self) -> Instant {
         *self.at.get_or_insert_with(|| later(self.limit))
     }

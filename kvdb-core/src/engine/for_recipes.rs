@@ -28,9 +28,15 @@ impl Engine {
     /// Runs a future as if it were awaited in that runtime, so that it can use timers on any thread.
     ///
     /// # Errors
-    /// The errors of the future; `Closed` if the runtime has ended.
+    /// The errors of the future; `Closed` if the runtime has ended; `Timeout` if it does not run
+    /// ([contract 10.12](crate::contract#10.12)).
     pub async fn within<T>(&self, future: impl Future<Output = Result<T>>) -> Result<T> {
         self.core.within(future).await
+    }
+
+    /// Resolves when the handle's runtime has not run for this time, or for the handle's timeout.
+    pub(crate) async fn until_idle(&self, timeout: Option<Duration>) -> crate::Error {
+        self.core.until_idle(timeout).await
     }
 
     /// Checks that the handle is open.

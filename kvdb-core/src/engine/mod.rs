@@ -3,7 +3,7 @@
 //! Each part owns its state and uses only the parts before it:
 //!
 //! 1. `core`: the backend, the domain, and whether the handle is open. `deadline` has the time limits of calls and
-//!    retries before them. `retries` counts them.
+//!    retries before them. `retries` counts them. `idle` detects a runtime that does not run.
 //! 2. `keys`: reads and writes. **`keys::settle` handles lost replies; on Consul, the backend's `commit.rs` does so first.**
 //! 3. `feed`: watches. **`feed::resume` continues a watch after a broken connection.**
 //! 4. `lease`: leases, keep-alives, and clean-up in the background.
@@ -28,6 +28,7 @@ mod deadline;
 mod domain;
 mod feed;
 pub(crate) mod for_recipes;
+mod idle;
 mod keys;
 mod kvdb;
 mod lease;

@@ -55,68 +55,76 @@ impl Kvdb for Engine {
         if options.ttl.is_none() {
             return Box::pin(PutCall::new(&self.core, key, value, options));
         }
-        Box::pin(self.core.call(options.operation(), key, self.leases.put(key, value, options)))
+        Box::pin(self.core.call(options.operation(), key, options.timeout, self.leases.put(key, value, options)))
     }
 
     async fn delete_opts(&self, target: Target<'_>, options: DeleteOptions) -> Result<Deleted> {
         match target {
             Target::Key(key) => {
                 let operation = if options.when.is_none() { Operation::Delete } else { Operation::CompareAndDelete };
-                self.core.call(operation, key, self.core.delete(key, options)).await
+                self.core.call(operation, key, options.timeout, self.core.delete(key, options)).await
             }
             _ => {
-                let deleted = self.core.delete_range(target, options);
-                self.core.call(Operation::DeleteTree, target.name(), deleted).await
+                self.core
+                    .call(
+                        Operation::DeleteTree,
+                        target.name(),
+                        options.timeout,
+                        self.core.delete_range(target, options),
+                    )
+                    .await
             }
         }
     }
 
     async fn txn_opts(&self, txn: Txn, options: CallOptions) -> Result<TxnReply> {
-        self.core.call(Operation::Txn, "", self.leases.txn(txn, options)).await
+        self.core.call(Operation::Txn, "", options.timeout, self.leases.txn(txn, options)).await
     }
 
     async fn snapshot_opts(&self, prefixes: &[&str], options: SnapshotOptions) -> Result<Snapshot> {
-        self.core.call(Operation::Snapshot, "", self.core.snapshot(prefixes, options)).await
+        self.core.call(Operation::Snapshot, "", options.timeout, self.core.snapshot(prefixes, options)).await
     }
 
     async fn watch_opts(&self, target: Target<'_>, options: WatchOptions) -> Result<Watch> {
-        self.core.call(Operation::Watch, target.name(), self.watches.watch(target, options)).await
+        self.core.call(Operation::Watch, target.name(), options.timeout, self.watches.watch(target, options)).await
     }
 
     async fn lock_opts(&self, name: &str, options: LockOptions) -> Result<LockGuard> {
-        self.core.call(Operation::Lock, name, self.locks.lock(name, options)).await
+        self.core.call(Operation::Lock, name, options.timeout, self.locks.lock(name, options)).await
     }
 
     async fn unlock_opts(&self, guard: &LockGuard, options: CallOptions) -> Result<()> {
-        self.core.call(Operation::Unlock, guard.name(), self.locks.unlock(guard, options)).await
+        self.core.call(Operation::Unlock, guard.name(), options.timeout, self.locks.unlock(guard, options)).await
     }
 
     async fn lock_holder_opts(&self, name: &str, options: CallOptions) -> Result<Option<LockHolder>> {
-        self.core.call(Operation::LockHolder, name, self.locks.lock_holder(name, options)).await
+        self.core.call(Operation::LockHolder, name, options.timeout, self.locks.lock_holder(name, options)).await
     }
 
     async fn lease_grant(&self, ttl: Duration, options: CallOptions) -> Result<Lease> {
-        self.core.call(Operation::LeaseGrant, "", self.leases.lease_grant(ttl, options)).await
+        self.core.call(Operation::LeaseGrant, "", options.timeout, self.leases.lease_grant(ttl, options)).await
     }
 
     async fn lease_keep_alive(&self, lease: &LeaseId, options: CallOptions) -> Result<Duration> {
-        self.core.call(Operation::LeaseKeepAlive, "", self.leases.lease_keep_alive(lease, options)).await
+        self.core
+            .call(Operation::LeaseKeepAlive, "", options.timeout, self.leases.lease_keep_alive(lease, options))
+            .await
     }
 
     async fn lease_revoke(&self, lease: &LeaseId, options: CallOptions) -> Result<()> {
-        self.core.call(Operation::LeaseRevoke, "", self.leases.lease_revoke(lease, options)).await
+        self.core.call(Operation::LeaseRevoke, "", options.timeout, self.leases.lease_revoke(lease, options)).await
     }
 
     async fn lease_info(&self, lease: &LeaseId, options: CallOptions) -> Result<LeaseInfo> {
-        self.core.call(Operation::LeaseInfo, "", self.leases.lease_info(lease, options)).await
+        self.core.call(Operation::LeaseInfo, "", options.timeout, self.leases.lease_info(lease, options)).await
     }
 
     async fn compact_opts(&self, before: Revision, options: CallOptions) -> Result<()> {
-        self.core.call(Operation::Compact, "", self.core.compact(before, options)).await
+        self.core.call(Operation::Compact, "", options.timeout, self.core.compact(before, options)).await
     }
 
     async fn admin_opts(&self, request: AdminRequest, options: CallOptions) -> Result<AdminReply> {
-        self.core.call(Operation::Admin, "", self.core.admin(request, options)).await
+        self.core.call(Operation::Admin, "", options.timeout, self.core.admin(request, options)).await
     }
 
     async fn close(&self) -> Result<()> {
@@ -124,8 +132,11 @@ impl Kvdb for Engine {
             self.core.ensure_open()?;
             // The close runs in a task of its own, so that it finishes even if the caller drops it.
             let task = self.core.runtime.spawn(close(Arc::clone(&self.core), Arc::clone(&self.leases)));
-            task.await
-                .map_err(|source| Error::new(ErrorKind::Internal, "the close did not finish").with_source(source))?
+            let unfinished = |source| Error::new(ErrorKind::Internal, "the close did not finish").with_source(source);
+            tokio::select! {
+                closed = task => closed.map_err(unfinished)?,
+                idle = self.core.until_idle(None) => Err(idle),
+            }
         };
         close.await.map_err(|error| self.core.explain(Operation::Close, "", error))
     }
@@ -179,12 +190,12 @@ impl Kvdb for Snapshot {
             return self.refuse(Operation::Txn, "");
         }
         let core = self.core();
-        core.call(Operation::Txn, "", core.txn(txn, options)).await
+        core.call(Operation::Txn, "", options.timeout, core.txn(txn, options)).await
     }
 
     async fn snapshot_opts(&self, prefixes: &[&str], options: SnapshotOptions) -> Result<Snapshot> {
         let core = self.core();
-        core.call(Operation::Snapshot, "", core.snapshot(prefixes, options)).await
+        core.call(Operation::Snapshot, "", options.timeout, core.snapshot(prefixes, options)).await
     }
 
     async fn watch_opts(&self, target: Target<'_>, _options: WatchOptions) -> Result<Watch> {

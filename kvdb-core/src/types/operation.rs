@@ -53,6 +53,12 @@ pub enum Operation {
 }
 
 impl Operation {
+    /// Returns whether it changes something that an app must check after a lost reply.
+    pub(crate) const fn writes(self) -> bool {
+        matches!(self, Self::Put | Self::Create | Self::Update | Self::CompareAndSet | Self::Txn | Self::Admin)
+            || matches!(self, Self::Delete | Self::CompareAndDelete | Self::DeleteTree | Self::LeaseRevoke)
+    }
+
     /// Returns the name that logs and errors use.
     #[must_use]
     pub const fn as_str(self) -> &'static str {

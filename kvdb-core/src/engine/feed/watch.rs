@@ -387,6 +387,7 @@ impl Reader {
                         biased;
                         () = core.until_closed() => None,
                         event = self.read() => event?,
+                        idle = core.until_idle(None) => return Err(idle),
                     }
                 }
             };

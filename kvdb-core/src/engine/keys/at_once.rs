@@ -80,7 +80,8 @@ impl Future for GetCall<'_> {
                     Some(result) => result,
                     None => {
                         let options = std::mem::take(&mut this.options);
-                        let slow = this.slow.insert(Box::pin(core.within(core.get(name, options))));
+                        let get = core.within_for(Operation::Get, options.timeout, core.get(name, options));
+                        let slow = this.slow.insert(Box::pin(get));
                         ready!(slow.as_mut().poll(context))
                     }
                 }
@@ -153,7 +154,7 @@ impl Future for PutCall<'_> {
                     return Poll::Ready(Ok(pair));
                 }
                 let (value, options) = (std::mem::take(&mut this.value), std::mem::take(&mut this.options));
-                this.slow.insert(Box::pin(core.within(core.put(name, value, options))))
+                this.slow.insert(Box::pin(core.within_for(operation, options.timeout, core.put(name, value, options))))
             }
         };
         let result = ready!(slow.as_mut().poll(context));

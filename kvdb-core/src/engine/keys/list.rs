@@ -136,7 +136,7 @@ impl Core {
     ) -> BoxStream<'static, Result<Page>> {
         let start = (Arc::clone(self), range.clone(), scan.clone(), None::<BoxStream<'static, Result<Page>>>, deadline);
         Box::pin(stream::try_unfold(start, |(core, range, scan, pages, deadline)| async move {
-            let engine = Arc::clone(&core);
+            let (engine, timeout) = (Arc::clone(&core), deadline.limit());
             let next = async move {
                 let mut page_deadline = deadline.renewed();
                 let (page, pages) = match pages {
@@ -160,7 +160,7 @@ impl Core {
                 }
                 Ok(page.map(|page| (page, (core, range, scan, Some(pages), deadline))))
             };
-            engine.within(next).await
+            engine.within_for(Operation::List, Some(timeout), next).await
         }))
     }
 

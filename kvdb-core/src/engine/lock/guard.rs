@@ -11,7 +11,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Locks;
+use crate::backend::sleep_outside;
 use crate::engine::deadline::{Deadline, later_than};
+use crate::engine::idle::can_be_idle;
 use crate::engine::lease::{AFTER_LOSS, SessionUse};
 use crate::types::Attachment;
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Fence, Key, KvPair, Kvdb, Operation, Result, Revision};
@@ -214,6 +216,18 @@ impl Held {
         }
     }
 
+    /// Resolves at the local deadline if the task that reports it may not run, because the handle's runtime is idle.
+    async fn until_expired_unnoticed(&self) {
+        while can_be_idle(&self.locks.core.runtime) && *self.state.borrow() == State::Held {
+            let left = self.session.valid_until().saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return;
+            }
+            sleep_outside(left).await;
+        }
+        std::future::pending().await
+    }
+
     /// Resolves when a key of the lock was deleted or overwritten.
     async fn until_key_gone(&self) {
         let (key, written) = self.written();
@@ -392,6 +406,7 @@ impl LockGuard {
             state = self.held.until_ended() => state,
             // The task that watches the lock has ended with its runtime.
             () = core.until_closed() => State::Closed,
+            () = self.held.until_expired_unnoticed() => State::Lost,
         };
         let error = match state {
             State::Lost => lost(),

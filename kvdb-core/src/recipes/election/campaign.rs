@@ -64,6 +64,7 @@ pub enum ElectionEvent {
 /// ```
 #[must_use = "the candidate resigns when this is dropped"]
 pub struct Campaign {
+    kv: Handle,
     common: Arc<Common>,
     events: mpsc::Receiver<Result<ElectionEvent>>,
     /// The last event that was read is `Leader`.
@@ -114,7 +115,16 @@ impl Campaign {
             candidate.run().await;
             drop(running);
         });
-        Self { common, events, is_elected: false, has_lost: false, resigned, ended, task: task.abort_handle() }
+        Self {
+            kv: kv.clone(),
+            common,
+            events,
+            is_elected: false,
+            has_lost: false,
+            resigned,
+            ended,
+            task: task.abort_handle(),
+        }
     }
 
     /// Waits for the next event. Returns `None` after it has resigned. An error is one that waiting does not solve, such as
@@ -123,7 +133,12 @@ impl Campaign {
     /// # Cancel safety
     /// If the future is dropped, no event is lost.
     pub async fn next(&mut self) -> Option<Result<ElectionEvent>> {
-        std::future::poll_fn(|context| self.poll(context)).await
+        let kv = self.kv.clone();
+        tokio::select! {
+            biased;
+            event = std::future::poll_fn(|context| self.poll(context)) => event,
+            idle = kv.engine().until_idle(None) => Some(Err(idle.with_operation(Operation::Lock))),
+        }
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ElectionEvent>>> {
@@ -196,7 +211,10 @@ impl Campaign {
     pub async fn resign(&self) -> Result<()> {
         self.resigned.send_replace(true);
         let mut ended = self.ended.clone();
-        while ended.changed().await.is_ok() {}
+        tokio::select! {
+            () = async { while ended.changed().await.is_ok() {} } => {}
+            idle = self.kv.engine().until_idle(None) => return Err(idle.with_operation(Operation::Unlock)),
+        }
         let lost = self.common.lost().take();
         if let Some(lost) = lost {
             lost.release().await?;
