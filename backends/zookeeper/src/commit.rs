@@ -51,8 +51,9 @@ impl Shared {
         });
         let Some(lease) = lease else {
             let client = self.sessions.client().await?;
+            let before = self.leases.writes();
             let outcome = self.write(&client, batch, None).await?;
-            self.detach(batch, &outcome);
+            self.detach(batch, &outcome, before);
             return Ok(outcome);
         };
         // A task of its own completes the write even if the caller gives up: the lease must know every key that it may
@@ -78,6 +79,7 @@ impl Shared {
         }
         let _reserved = hold.reserve(&self.sessions, &leased).await?;
         let under = Under { lease: lease.clone(), session: hold.session() };
+        let before = self.leases.writes();
         let outcome = self.write(hold.client(), batch, Some(&under)).await.map_err(|error| match error.source() {
             // With these two errors nothing was written.
             Some(cause) if matches!(cause.downcast_ref(), Some(Cause::SessionExpired | Cause::ClientClosed)) => {
@@ -85,10 +87,10 @@ impl Shared {
             }
             _ => error,
         })?;
-        self.detach(batch, &outcome);
-        if let Outcome::Committed { .. } = outcome {
+        self.detach(batch, &outcome, before);
+        if let Outcome::Committed { revision, .. } = outcome {
             for value_node in &leased {
-                self.leases.attach(value_node, &hold);
+                self.leases.attach(value_node, &hold, revision, before);
             }
         } else {
             hold.release(&leased);
@@ -97,11 +99,11 @@ impl Shared {
     }
 
     /// Forgets the leases of keys that are no longer attached to one.
-    fn detach(&self, batch: &Batch, outcome: &Outcome) {
+    fn detach(&self, batch: &Batch, outcome: &Outcome, before: u64) {
         if matches!(outcome, Outcome::Committed { .. }) {
             let free = batch.ops.iter().filter(|op| !matches!(op, Op::Put { lease: Some(_), .. }));
             let keys = free.filter_map(|op| key_of(op).ok());
-            self.leases.detach(keys.filter_map(|key| self.layout().value(key.as_bytes()).ok()));
+            self.leases.detach(keys.filter_map(|key| self.layout().value(key.as_bytes()).ok()), before);
         }
     }
 

@@ -65,7 +65,7 @@ struct Lease {
     ended: AtomicBool,
     /// Read-locked while something is written under the lease, and write-locked while its keys are deleted.
     writing: Arc<RwLock<()>>,
-    /// The value nodes that are or may be attached to the lease, each with the number of its writes that were not refused.
+    /// The value nodes that are or may be attached to the lease, each with the number of its writes that may be in effect.
     keys: Mutex<HashMap<String, u64>>,
 }
 
@@ -87,8 +87,31 @@ type Slot = Arc<tokio::sync::Mutex<Weak<Session>>>;
 #[derive(Default)]
 struct State {
     leases: HashMap<i64, Arc<Lease>>,
-    /// The lease of each value node that has one of this handle.
-    attached: HashMap<String, i64>,
+    /// The last write of each value node that has a lease of this handle.
+    attached: HashMap<String, Attached>,
+    /// How many such writes have returned.
+    writes: u64,
+}
+
+/// A successful write under a lease. Replies of different connections come in any order, so it has its place in both orders.
+struct Attached {
+    lease: i64,
+    revision: Revision,
+    /// [`State::writes`] after its reply.
+    returned: u64,
+}
+
+impl State {
+    fn lease_of(&self, value_node: &str) -> Option<i64> {
+        self.attached.get(value_node).map(|write| write.lease)
+    }
+
+    /// Notes that a later write has replaced this one.
+    fn release(&self, value_node: &str, write: &Attached) {
+        if let Some(lease) = self.leases.get(&write.lease) {
+            lease.release(value_node);
+        }
+    }
 }
 
 /// A lease under which something is being written.
@@ -135,17 +158,20 @@ impl Hold {
 
     /// Takes back [`Hold::reserve`] after the write was refused.
     pub(crate) fn release(&self, value_nodes: &[String]) {
-        let mut keys = lock(&self.lease.keys);
-        for value_node in value_nodes {
-            match keys.get_mut(value_node) {
-                Some(writes) if *writes > 1 => *writes -= 1,
-                _ => drop(keys.remove(value_node)),
-            }
-        }
+        value_nodes.iter().for_each(|value_node| self.lease.release(value_node));
     }
 }
 
 impl Lease {
+    /// Counts one write of a value node less.
+    fn release(&self, value_node: &str) {
+        let mut keys = lock(&self.keys);
+        match keys.get_mut(value_node) {
+            Some(writes) if *writes > 1 => *writes -= 1,
+            _ => drop(keys.remove(value_node)),
+        }
+    }
+
     fn is_over(&self) -> bool {
         self.ended.load(Ordering::Acquire) || *lock(&self.deadline) <= Instant::now()
     }
@@ -170,19 +196,34 @@ impl Leases {
     /// Returns the lease of a value node that this session owns, if the lease belongs to this handle.
     pub(crate) fn name(&self, value_node: &str, session: i64) -> Option<i64> {
         let state = lock(&self.state);
-        let number = *state.attached.get(value_node)?;
+        let number = state.lease_of(value_node)?;
         state.leases.get(&number).is_some_and(|lease| lease.session.id == session).then_some(number)
     }
 
-    pub(crate) fn attach(&self, value_node: &str, hold: &Hold) {
-        lock(&self.state).attached.insert(value_node.to_owned(), hold.lease.number);
+    /// Returns how many writes under leases have returned. A write that is sent now is applied after all of them.
+    pub(crate) fn writes(&self) -> u64 {
+        lock(&self.state).writes
     }
 
-    pub(crate) fn detach(&self, value_nodes: impl Iterator<Item = String>) {
+    /// Notes a successful write under a lease. `before` is [`Leases::writes`] from before it was sent.
+    pub(crate) fn attach(&self, value_node: &str, hold: &Hold, revision: Revision, before: u64) {
+        let mut state = lock(&self.state);
+        state.writes += 1;
+        let write = Attached { lease: hold.lease.number, revision, returned: state.writes };
+        let replaced = match state.attached.get(value_node) {
+            Some(other) if other.returned > before && other.revision > revision => Some(write),
+            _ => state.attached.insert(value_node.to_owned(), write),
+        };
+        replaced.inspect(|write| state.release(value_node, write));
+    }
+
+    /// Notes a deletion, or a write without a lease. A write under a lease that ran at the same time may be the later one,
+    /// so its note stays: the end of the lease reads who owns the znode.
+    pub(crate) fn detach(&self, value_nodes: impl Iterator<Item = String>, before: u64) {
         let mut state = lock(&self.state);
         for value_node in value_nodes {
-            if let Some(lease) = state.attached.remove(&value_node).and_then(|number| state.leases.get(&number)) {
-                lock(&lease.keys).remove(&value_node);
+            if state.attached.get(&value_node).is_some_and(|write| write.returned <= before) {
+                state.attached.remove(&value_node).inspect(|write| state.release(&value_node, write));
             }
         }
     }
@@ -198,7 +239,7 @@ impl Leases {
 
     /// Returns whether a value node of an ended lease was not attached to another lease since.
     fn is_left_to(&self, lease: &Lease, value_node: &str) -> bool {
-        lock(&self.state).attached.get(value_node).is_none_or(|number| *number == lease.number)
+        lock(&self.state).lease_of(value_node).is_none_or(|number| number == lease.number)
     }
 
     /// Forgets value nodes of an ended lease. Another lease may have them by now.
@@ -207,7 +248,7 @@ impl Leases {
         let mut keys = lock(&lease.keys);
         for value_node in value_nodes {
             keys.remove(value_node);
-            if state.attached.get(value_node) == Some(&lease.number) {
+            if state.lease_of(value_node) == Some(lease.number) {
                 state.attached.remove(value_node);
             }
         }
@@ -343,7 +384,7 @@ impl Shared {
             let keys: Vec<String> = {
                 let state = lock(&self.leases.state);
                 let ours =
-                    |value_node: &&String| state.attached.get(*value_node).is_none_or(|number| *number == lease.number);
+                    |value_node: &&String| state.lease_of(value_node).is_none_or(|number| number == lease.number);
                 lock(&lease.keys).keys().filter(ours).take(at_once).cloned().collect()
             };
             if keys.is_empty() {
