@@ -131,18 +131,8 @@ impl Engine {
         queued.map_err(|error| self.core.explain(Operation::LockHolder, name, error))
     }
 
-    pub(crate) async fn lock_states(&self) -> Result<Vec<super::LockState>> {
-        let states = self.within(self.locks.states()).await;
-        states.map_err(|error| self.core.explain(Operation::LockHolder, "", error))
-    }
-
     pub(crate) fn lock_changes(&self) -> BoxStream<'static, Result<()>> {
         self.locks.changes()
-    }
-
-    pub(crate) async fn remove_waiter(&self, name: &str, token: Revision) -> Result<bool> {
-        let removed = self.within(self.locks.remove(name, token)).await;
-        removed.map_err(|error| self.core.explain(Operation::Unlock, name, error))
     }
 
     /// Returns the fence of a key as this write left it: it holds while the key is unchanged.

@@ -41,7 +41,7 @@ mod verbs;
 pub use feed::{Watch, WatchOptions, WatchStart};
 pub use keys::{ListPage, Listing, Pages};
 pub use kvdb::Kvdb;
-pub use lock::{LockGuard, LockState};
+pub use lock::LockGuard;
 pub(crate) use ready::ready;
 pub(crate) use retries::count_retries;
 pub use snapshot::Snapshot;

@@ -124,7 +124,17 @@ impl Kvdb for Engine {
     }
 
     async fn admin_opts(&self, request: AdminRequest, options: CallOptions) -> Result<AdminReply> {
-        self.core.call(Operation::Admin, "", options.timeout, self.core.admin(request, options)).await
+        let ((operation, key), timeout) = (request.subject(), options.timeout);
+        let reply = async {
+            match &request {
+                AdminRequest::ListLocks { name } => self.locks.states(name.as_deref()).await.map(AdminReply::Locks),
+                AdminRequest::BreakLock { name, token } => {
+                    Ok(AdminReply::Locks(Vec::from_iter(self.locks.remove_holder(name, *token).await?)))
+                }
+                request => self.core.admin(request.clone(), options).await,
+            }
+        };
+        self.core.call(operation, key, timeout, reply).await
     }
 
     async fn close(&self) -> Result<()> {

@@ -2,8 +2,8 @@
 
 use futures_core::stream::BoxStream;
 
-use crate::engine::LockState;
-use crate::{Handle, Result, Revision};
+use crate::types::LockState;
+use crate::{AdminReply, AdminRequest, Error, ErrorKind, Handle, KvdbExt as _, Result, Revision};
 
 /// All locks, elections and semaphores of a handle's domain.
 ///
@@ -36,7 +36,7 @@ impl LockInspector {
     /// # Errors
     /// The errors of a list.
     pub async fn list(&self) -> Result<Vec<LockState>> {
-        self.kv.engine().lock_states().await
+        locks(&self.kv, AdminRequest::ListLocks { name: None }).await
     }
 
     /// Returns a stream with an item at its start, and after each change of a lock. It continues through outages.
@@ -45,7 +45,7 @@ impl LockInspector {
         self.kv.engine().lock_changes()
     }
 
-    /// Removes the holder with this fencing token, and no other. Returns `false` if it has left already.
+    /// Removes the holder with this fencing token, and no other. Returns `false` if it has left already, or only waits.
     ///
     /// Its fenced writes fail from now on, and the next waiter gets the lock at once. The old holder notices that a moment
     /// later, or never if it hangs. So its other work can overlap with that of the next holder.
@@ -53,6 +53,14 @@ impl LockInspector {
     /// # Errors
     /// The errors of a deletion.
     pub async fn break_lock(&self, name: &str, token: Revision) -> Result<bool> {
-        self.kv.engine().remove_waiter(name, token).await
+        Ok(!locks(&self.kv, AdminRequest::BreakLock { name: name.to_owned(), token }).await?.is_empty())
+    }
+}
+
+/// Sends a request about locks through the wrappers of the handle.
+pub(super) async fn locks(kv: &Handle, request: AdminRequest) -> Result<Vec<LockState>> {
+    match kv.admin(request).await? {
+        AdminReply::Locks(locks) => Ok(locks),
+        _ => Err(Error::new(ErrorKind::Internal, "a wrapper has changed the reply to a request about locks")),
     }
 }

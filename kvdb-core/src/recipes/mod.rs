@@ -24,9 +24,9 @@ mod transfer;
 mod value_watch;
 mod wait_for;
 
-pub use crate::engine::{Engine, LockState};
+pub use crate::engine::Engine;
 pub use crate::ext::{DumpWriter, KeptLease, Tx, TxPut, deserialize, deserialize_from};
-pub use crate::types::{Cancellation, Note};
+pub use crate::types::{Cancellation, LockState, Note};
 pub use callback::{CallbackWatch, call_back};
 pub use collector::{Replay, ReplayCallback, UpdatesCollector};
 pub use diff::{Diff, Difference};

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{Capabilities, Error, Result, Revision, Secret};
+use super::LockState;
+use crate::{Capabilities, Error, Operation, Result, Revision, Secret};
 
 /// What a user may do in a subtree. The numbers are those of portworx/kvdb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -196,6 +197,21 @@ pub enum AdminRequest {
         /// The file. It must not exist.
         path: PathBuf,
     },
+    /// Lists locks, on every store. [`LockInspector`](crate::recipes::LockInspector) sends it; no backend gets it.
+    #[non_exhaustive]
+    ListLocks {
+        /// The lock, or `None` for all of the domain.
+        name: Option<String>,
+    },
+    /// Removes the holder of a lock, on every store. [`LockInspector`](crate::recipes::LockInspector) sends it; no backend
+    /// gets it.
+    #[non_exhaustive]
+    BreakLock {
+        /// The lock.
+        name: String,
+        /// The fencing token of the holder.
+        token: Revision,
+    },
 }
 
 impl AdminRequest {
@@ -212,7 +228,17 @@ impl AdminRequest {
             | Self::RevokeUserAccess { .. }
             | Self::ListUsers => Capabilities::USERS,
             Self::Backup { .. } => Capabilities::BACKUP,
+            Self::ListLocks { .. } | Self::BreakLock { .. } => Capabilities::empty(),
             _ => Capabilities::MEMBERS,
+        }
+    }
+
+    /// Returns the operation and the key that logs and errors name.
+    pub(crate) fn subject(&self) -> (Operation, &str) {
+        match self {
+            Self::ListLocks { name } => (Operation::ListLocks, name.as_deref().unwrap_or_default()),
+            Self::BreakLock { name, .. } => (Operation::BreakLock, name),
+            _ => (Operation::Admin, ""),
         }
     }
 
@@ -244,6 +270,8 @@ pub enum AdminReply {
     Endpoints(Vec<String>),
     /// The users by name, each with its grants.
     Users(BTreeMap<String, Vec<UserGrant>>),
+    /// The locks that were listed, or the lock that was broken as it was before.
+    Locks(Vec<LockState>),
 }
 
 /// What a user can do in a subtree, as [`AdminRequest::GrantUserAccess`] granted it.

@@ -112,6 +112,31 @@ impl fmt::Display for LockLayout {
     }
 }
 
+/// A lock, election or semaphore that somebody holds or waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LockState {
+    /// Its name.
+    pub name: String,
+    /// The holders. The list is empty while the first waiter waits for Consul's lock delay.
+    pub holders: Vec<LockHolder>,
+    /// The waiters, in queue order. A waiter keeps its token when it gets the lock.
+    pub waiters: Vec<LockHolder>,
+}
+
+impl LockState {
+    /// Returns `semaphore`, `shared`, `election` or `lock`. An election is a lock whose holder has a value.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self.holders.first().or(self.waiters.first()) {
+            Some(LockHolder { mode: LockMode::Permits(_), .. }) => "semaphore",
+            Some(LockHolder { mode: LockMode::Shared, .. }) => "shared",
+            Some(holder) if !holder.value.is_empty() => "election",
+            _ => "lock",
+        }
+    }
+}
+
 /// Proof that a lock is held ([contract 8.6](crate::contract#8.6)). A write with a fence fails with `LockLost` if the lock
 /// is no longer held.
 ///

@@ -50,13 +50,20 @@ pub enum Operation {
     Admin,
     /// Closing the handle.
     Close,
+    /// Listing the holders and waiters of locks.
+    ListLocks,
+    /// Removing the holder of a lock.
+    BreakLock,
 }
 
 impl Operation {
     /// Returns whether it changes something that an app must check after a lost reply.
     pub(crate) const fn writes(self) -> bool {
         matches!(self, Self::Put | Self::Create | Self::Update | Self::CompareAndSet | Self::Txn | Self::Admin)
-            || matches!(self, Self::Delete | Self::CompareAndDelete | Self::DeleteTree | Self::LeaseRevoke)
+            || matches!(
+                self,
+                Self::Delete | Self::CompareAndDelete | Self::DeleteTree | Self::LeaseRevoke | Self::BreakLock
+            )
     }
 
     /// Returns the name that logs and errors use.
@@ -86,6 +93,8 @@ impl Operation {
             Self::Compact => "compact",
             Self::Admin => "admin",
             Self::Close => "close",
+            Self::ListLocks => "list_locks",
+            Self::BreakLock => "break_lock",
         }
     }
 }

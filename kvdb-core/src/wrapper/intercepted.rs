@@ -182,7 +182,8 @@ impl<I: Interceptor> Kvdb for Intercepted<I> {
 
     async fn admin_opts(&self, request: AdminRequest, options: CallOptions) -> Result<AdminReply> {
         let seen = request.clone();
-        let call = Call { admin: Some(&seen), ..Call::new(Operation::Admin, "") };
+        let (operation, key) = seen.subject();
+        let call = Call { admin: Some(&seen), ..Call::new(operation, key) };
         self.around(call, self.inner.admin_opts(request, options), nothing).await
     }
 

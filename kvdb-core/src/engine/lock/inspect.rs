@@ -9,38 +9,14 @@ use futures_util::{StreamExt as _, stream};
 use super::queue::{Position, Queue};
 use super::{Locks, delete_if_ours};
 use crate::engine::feed::ResumingFeed;
+use crate::types::LockState;
 use crate::{
     Capabilities, Changes, Entry, ErrorKind, KeyRange, LockHolder, LockLayout, LockMode, OnGap, Outcome, Result,
     Revision, Target, WatchSpec,
 };
 
-/// A lock, election or semaphore that somebody holds or waits for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct LockState {
-    /// Its name.
-    pub name: String,
-    /// The holders. The list is empty while the first waiter waits for Consul's lock delay.
-    pub holders: Vec<LockHolder>,
-    /// The waiters, in queue order. A waiter keeps its token when it gets the lock.
-    pub waiters: Vec<LockHolder>,
-}
-
-impl LockState {
-    /// Returns `semaphore`, `shared`, `election` or `lock`. An election is a lock whose holder has a value.
-    #[must_use]
-    pub fn kind(&self) -> &'static str {
-        match self.holders.first().or(self.waiters.first()) {
-            Some(LockHolder { mode: LockMode::Permits(_), .. }) => "semaphore",
-            Some(LockHolder { mode: LockMode::Shared, .. }) => "shared",
-            Some(holder) if !holder.value.is_empty() => "election",
-            _ => "lock",
-        }
-    }
-}
-
 impl Locks {
-    /// The keys among which all waiters are. Those of the layout `etcd` are anywhere.
+    /// Returns a range with the keys of all waiters. In the layout `etcd` they can be anywhere in the domain.
     fn all_keys(&self) -> Result<KeyRange> {
         match self.layout {
             LockLayout::Etcd => self.core.target_range(Target::Tree("")),
@@ -57,8 +33,14 @@ impl Locks {
         Some((key.strip_suffix(&format!("/{lease:x}"))?.to_owned(), true))
     }
 
-    pub(crate) async fn states(&self) -> Result<Vec<LockState>> {
+    /// Returns all locks, or the one with this name in the layout of the handle.
+    pub(crate) async fn states(&self, name: Option<&str>) -> Result<Vec<LockState>> {
         self.core.ensure_open()?;
+        if let Some(name) = name {
+            let (entries, _) =
+                self.core.present(&self.directory(name, self.layout)?.range(), self.core.deadline(None)).await?;
+            return Ok(Vec::from_iter(self.state(name.to_owned(), self.layout == LockLayout::Etcd, entries).await?));
+        }
         let mut pages = self.core.raw_pages(&self.all_keys()?, &crate::Scan::default(), self.core.deadline(None));
         let mut locks: BTreeMap<_, Vec<Entry>> = BTreeMap::new();
         while let Some(page) = pages.next().await.transpose()? {
@@ -125,23 +107,29 @@ impl Locks {
         stream::try_unfold(start, next).boxed()
     }
 
-    /// Deletes the keys of the waiter with this token. Returns whether it was there.
-    pub(crate) async fn remove(&self, name: &str, token: Revision) -> Result<bool> {
+    /// Deletes the keys of the holder with this token, and returns the lock as it was. `None` if there is no such holder.
+    pub(crate) async fn remove_holder(&self, name: &str, token: Revision) -> Result<Option<LockState>> {
         self.core.ensure_open()?;
         let mut deadline = self.core.deadline(None);
         // A semaphore has the layout `kvdb` in every handle.
         for layout in [LockLayout::Kvdb].into_iter().chain((self.layout == LockLayout::Etcd).then_some(self.layout)) {
             let queue = self.queue(&self.directory(name, layout)?, deadline.renewed()).await?;
             let Some(waiter) = queue.waiters.iter().find(|waiter| waiter.created == token) else { continue };
+            let entries = [&queue.waiters[..], &queue.claims].concat();
+            let state = self.state(name.to_owned(), layout == LockLayout::Etcd, entries).await?;
+            if !state.iter().flat_map(|state| &state.holders).any(|holder| holder.token == token) {
+                break;
+            }
             let mut batch = delete_if_ours(&waiter.key, waiter.modified);
             if let Some(key) = self.portworx_key_of(name, waiter).await? {
                 let also = delete_if_ours(&key.key, key.modified);
                 batch.guards.extend(also.guards);
                 batch.ops.extend(also.ops);
             }
-            return Ok(matches!(deadline.write(|| self.core.backend.commit(&batch)).await?, Outcome::Committed { .. }));
+            let outcome = deadline.write(|| self.core.backend.commit(&batch)).await?;
+            return Ok(state.filter(|_| outcome != Outcome::Conflict));
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// The Go library's key, if this waiter has it: its fence is on that key, whatever the layout of this handle is.

@@ -39,7 +39,6 @@ mod tail;
 mod wait;
 
 pub use guard::LockGuard;
-pub use inspect::LockState;
 use queue::{Directory, Queue};
 
 /// The locks of a handle. No field is locked across an await, and never two at a time.
