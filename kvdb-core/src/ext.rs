@@ -15,6 +15,7 @@ use crate::{
 pub mod builders;
 mod dump;
 mod kept_lease;
+mod transact;
 mod tx;
 
 use builders::{Delete, DeleteTree, Get, Grant, Keys, List, Lock, Put, Transact, TxnBuilder, WatchBuilder};
@@ -325,7 +326,9 @@ pub trait KvdbExt: Kvdb {
     }
 
     /// Runs `closure` in a transaction and commits it. If another writer changed something that it read, everything runs
-    /// again, for up to 10 s.
+    /// again, for up to 10 s. Calls of one handle that conflict [take turns](crate::contract#4.11).
+    ///
+    /// Every `Ok` commits, also `Ok(Err(..))`. To abort with an error of your own, use [`KvdbExt::run_transaction`].
     ///
     /// Write the closure as `async |tx|`, without `move`: it may run several times, so it borrows the variables that it uses.
     ///
@@ -354,6 +357,39 @@ pub trait KvdbExt: Kvdb {
         T: Send + 'a,
         F: Fn(Tx<'a, Self>) -> R + Send + Sync + 'a,
         R: Future<Output = Result<T>> + Send + 'a,
+    {
+        Transact::new(self, closure)
+    }
+
+    /// As [`KvdbExt::transact`], with the app's own error type. An `Err` of the closure aborts: nothing is written.
+    ///
+    /// The compiler needs the error type once, as in `anyhow::Ok(..)` or `Ok::<_, MyError>(..)`.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// let paid = kv.run_transaction(async |tx| {
+    ///     tx.put("orders/7", "paid")?;
+    ///     let balance: u64 = tx.get_value("balance").await?.unwrap_or(0);
+    ///     anyhow::ensure!(balance >= 5, "the balance is too low");
+    ///     tx.put_value("balance", &(balance - 5))?;
+    ///     Ok(())
+    /// });
+    /// assert!(paid.await.is_err() && kv.get("orders/7").await?.is_none());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`KvdbExt::transact`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, either nothing or everything was committed.
+    fn run_transaction<'a, T, E, F, R>(&'a self, closure: F) -> Transact<'a, Self, F>
+    where
+        T: Send + 'a,
+        E: From<Error> + Send + 'a,
+        F: Fn(Tx<'a, Self>) -> R + Send + Sync + 'a,
+        R: Future<Output = Result<T, E>> + Send + 'a,
     {
         Transact::new(self, closure)
     }

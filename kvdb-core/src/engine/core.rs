@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use super::deadline::Deadline;
 use super::domain::Domain;
 use crate::options::Compat;
+use crate::types::Turns;
 use crate::{
     Backend, Bytes, Capabilities, Error, ErrorKind, Feed, Info, Key, KeyRange, Operation, Read, Result, Retry,
     Revision, Target, WatchSpec,
@@ -36,6 +37,7 @@ pub(crate) struct Core {
     _alive: Option<oneshot::Sender<Infallible>>,
     /// The greatest revision in any reply, except those of [`crate::AtOnce`]: these are never lost.
     seen: AtomicU64,
+    turns: Turns,
 }
 
 /// Whether the handle can be used.
@@ -87,6 +89,7 @@ impl Core {
             lifecycle,
             _alive: Some(alive),
             seen: AtomicU64::default(),
+            turns: Turns::default(),
         }
     }
 
@@ -102,11 +105,12 @@ impl Core {
             lifecycle: Arc::default(),
             _alive: None,
             seen: AtomicU64::default(),
+            turns: Turns::default(),
         }
     }
 
     pub(crate) fn info(&self) -> Info {
-        let info = Info::new(self.name, self.domain.name().to_owned(), self.backend.details());
+        let info = Info::new(self.name, self.domain.name().to_owned(), self.backend.details(), self.turns.clone());
         Info { slashes: self.domain.slashes, compat: self.compat, ..info }
     }
 

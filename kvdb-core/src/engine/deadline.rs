@@ -59,6 +59,10 @@ impl Deadline {
         self.limit
     }
 
+    pub(crate) fn left(&mut self) -> Duration {
+        self.at().saturating_duration_since(Instant::now())
+    }
+
     fn at(&mut self) -> Instant {
         *self.at.get_or_insert_with(|| later(self.limit))
     }

@@ -4,14 +4,13 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use crate::engine::for_recipes::{Deadline, check_key};
+use crate::engine::for_recipes::check_key;
 use crate::{
     CallOptions, Capabilities, Compare, Comparison, Error, ErrorKind, Fence, GetOptions, IntoValue, KvAction, KvPair,
     Kvdb, LeaseId, ListOptions, Result, Revision, Target, Txn, TxnOp, txn,
@@ -91,6 +90,10 @@ impl<K: ?Sized> fmt::Debug for Tx<'_, K> {
     }
 }
 
+pub(super) fn conflict() -> Error {
+    Error::new(ErrorKind::Modified, "another writer changed what the transaction read; run it again")
+}
+
 fn locked(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -98,6 +101,23 @@ fn locked(state: &Mutex<State>) -> MutexGuard<'_, State> {
 impl<K: ?Sized> Tx<'_, K> {
     fn lock(&self) -> MutexGuard<'_, State> {
         locked(&self.state)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.lock().ended
+    }
+
+    /// Returns whether another writer has prevented its commit.
+    pub(super) fn has_conflicted(&self) -> bool {
+        self.lock().conflicted
+    }
+
+    /// Returns the keys and directories that it has read, or with `written` only those that it also writes.
+    pub(super) fn read_names(&self, written: bool) -> BTreeSet<String> {
+        let state = self.lock();
+        let keys = state.reads.keys().filter(|key| !written || state.writes.contains_key(*key));
+        let has_write = |directory: &str| state.writes.keys().any(|key| key.starts_with(directory));
+        keys.chain(state.lists.keys().filter(|directory| !written || has_write(directory))).cloned().collect()
     }
 
     /// Returns the state, or an error after the end of the transaction.
@@ -331,7 +351,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         if reply.succeeded {
             return Ok(reply.revision);
         }
-        Err(Error::new(ErrorKind::Modified, "another writer changed what the transaction read; run it again"))
+        Err(conflict())
     }
 
     /// Builds the transaction: conditions for all reads, then all writes.
@@ -394,46 +414,5 @@ impl fmt::Debug for TxPut {
     /// Shows the key only: a value may be a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TxPut").field("key", &self.key).finish_non_exhaustive()
-    }
-}
-
-/// Runs the closure until its transaction commits.
-pub(crate) async fn transact<'a, K, T, F, R>(kv: &'a K, closure: F, fence: Option<Fence>, time: Duration) -> Result<T>
-where
-    K: Kvdb + ?Sized,
-    F: Fn(Tx<'a, K>) -> R + Send + Sync,
-    R: Future<Output = Result<T>> + Send,
-{
-    let mut deadline = Deadline::from_now(time);
-    loop {
-        let tx = Tx::new(kv);
-        tx.lock().fence.clone_from(&fence);
-        let outcome = closure(tx.clone()).await;
-        let conflict = match outcome {
-            Ok(result) => {
-                if tx.lock().ended {
-                    return Ok(result);
-                }
-                match tx.commit().await {
-                    Ok(_) => return Ok(result),
-                    Err(error) => error,
-                }
-            }
-            // The closure committed by itself and returned the resulting error.
-            Err(error) if tx.lock().conflicted => {
-                Error::new(ErrorKind::Modified, "the transaction's own commit met another writer").with_source(error)
-            }
-            // The closure may have failed because its reads were inconsistent. So its error counts only if they were not.
-            Err(error) => match tx.prepare().await {
-                Err(stale) if *stale.kind() == ErrorKind::Modified => stale,
-                _ => return Err(error),
-            },
-        };
-        if *conflict.kind() != ErrorKind::Modified {
-            return Err(conflict);
-        }
-        let contention =
-            Error::new(ErrorKind::Contention, "others kept writing what the transaction read").with_source(conflict);
-        deadline.pause(contention).await?;
     }
 }

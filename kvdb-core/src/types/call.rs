@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Slashes;
 use super::{
     Cancellation, Consistency, Fence, KvPair, LeaseId, LockLayout, LockMode, Operation, Precondition, Revision,
 };
+use super::{Slashes, Turns};
 use crate::options::Compat;
 
 /// Which store a handle talks to.
@@ -25,11 +25,17 @@ pub struct Info {
     pub wrappers: Vec<&'static str>,
     pub(crate) slashes: Slashes,
     pub(crate) compat: Compat,
+    pub(crate) turns: Turns,
 }
 
 impl Info {
-    pub(crate) const fn new(backend: &'static str, domain: String, details: Vec<(&'static str, String)>) -> Self {
-        Self { backend, domain, details, wrappers: Vec::new(), slashes: Slashes::Keep, compat: Compat::None }
+    pub(crate) fn new(
+        backend: &'static str,
+        domain: String,
+        details: Vec<(&'static str, String)>,
+        turns: Turns,
+    ) -> Self {
+        Self { backend, domain, details, wrappers: Vec::new(), slashes: Slashes::Keep, compat: Compat::None, turns }
     }
 
     /// Returns the name under which the handle stores and lists a key. It differs from `name` only with the option

@@ -1,26 +1,24 @@
 use std::fmt;
 use std::future::{Future, IntoFuture};
+use std::pin::Pin;
 use std::time::Duration;
 
-use super::Boxed;
-use crate::ext::tx::{Tx, transact};
-use crate::{Fence, Kvdb, LockGuard, Result};
+use crate::ext::transact::transact;
+use crate::{Error, Fence, Kvdb, LockGuard, Result, Tx};
 
-/// How long a closure is repeated.
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Runs a closure in a transaction. Returned by [`KvdbExt::transact`](crate::KvdbExt::transact).
+/// Runs a closure in a transaction. Returned by [`KvdbExt::transact`](crate::KvdbExt::transact) and
+/// [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction).
 #[must_use = "a builder does nothing until it is awaited"]
 pub struct Transact<'a, K: ?Sized, F> {
     kv: &'a K,
     closure: F,
     fence: Option<Fence>,
-    timeout: Duration,
+    timeout: Option<Duration>,
 }
 
 impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
     pub(in crate::ext) fn new(kv: &'a K, closure: F) -> Self {
-        Self { kv, closure, fence: None, timeout: TIMEOUT }
+        Self { kv, closure, fence: None, timeout: None }
     }
 
     /// Fails with `LockLost` if this lock is no longer held when the transaction is committed.
@@ -45,23 +43,24 @@ impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
         self
     }
 
-    /// Sets how long the closure is retried after conflicts. The default is 10 s, independent of the option `timeout`.
-    /// The calls inside have their own time limit.
+    /// Sets how long the closure is retried after conflicts, including the wait behind other calls of this handle. The
+    /// default is 10 s after that wait, independent of the option `timeout`. The calls inside have their own time limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.timeout = Some(timeout);
         self
     }
 }
 
-impl<'a, K, T, F, R> IntoFuture for Transact<'a, K, F>
+impl<'a, K, T, E, F, R> IntoFuture for Transact<'a, K, F>
 where
     K: Kvdb + ?Sized,
     T: Send + 'a,
+    E: From<Error> + Send + 'a,
     F: Fn(Tx<'a, K>) -> R + Send + Sync + 'a,
-    R: Future<Output = Result<T>> + Send + 'a,
+    R: Future<Output = Result<T, E>> + Send + 'a,
 {
-    type Output = Result<T>;
-    type IntoFuture = Boxed<'a, T>;
+    type Output = Result<T, E>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Result<T, E>> + Send + 'a>>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(transact(self.kv, self.closure, self.fence, self.timeout))

@@ -60,7 +60,12 @@ mod tests {
     use super::*;
 
     fn info(details: &[(&'static str, &str)]) -> Info {
-        Info::new("b", "d".to_owned(), details.iter().map(|(name, fact)| (*name, (*fact).to_owned())).collect())
+        Info::new(
+            "b",
+            "d".to_owned(),
+            details.iter().map(|(name, fact)| (*name, (*fact).to_owned())).collect(),
+            Default::default(),
+        )
     }
 
     #[test]

@@ -1,0 +1,79 @@
+//! The order in which the transactions of one handle run after a conflict (contract 4.11).
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use tokio::sync::OwnedMutexGuard;
+
+/// A queue for each key on which transactions have had a conflict. It exists while one of them runs or waits.
+#[derive(Clone, Default)]
+pub(crate) struct Turns(Arc<Mutex<HashMap<String, Weak<KeyQueue>>>>);
+
+#[derive(Default)]
+pub(crate) struct KeyQueue {
+    /// Tokio's mutex is first come, first served.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    taken: AtomicU64,
+}
+
+/// The turn at one key. It ends when this is dropped.
+pub(crate) struct Turn {
+    _guard: OwnedMutexGuard<()>,
+    _queue: Arc<KeyQueue>,
+}
+
+impl Turns {
+    fn all(&self) -> MutexGuard<'_, HashMap<String, Weak<KeyQueue>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether one of these keys has a queue.
+    pub(crate) fn is_contended(&self, keys: &BTreeSet<String>) -> bool {
+        let all = self.all();
+        keys.iter().any(|key| all.get(key).is_some_and(|queue| queue.strong_count() > 0))
+    }
+
+    /// Returns the queue of a key.
+    pub(crate) fn queue(&self, key: &str) -> Arc<KeyQueue> {
+        let mut all = self.all();
+        all.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            if all.len() == all.capacity() {
+                all.retain(|_, queue| queue.strong_count() > 0);
+            }
+            let queue = Arc::default();
+            all.insert(key.to_owned(), Arc::downgrade(&queue));
+            queue
+        })
+    }
+}
+
+impl KeyQueue {
+    /// Waits for the turn.
+    pub(crate) async fn take(self: Arc<Self>) -> Turn {
+        let guard = Arc::clone(&self.turn).lock_owned().await;
+        self.taken.fetch_add(1, Ordering::Relaxed);
+        Turn { _guard: guard, _queue: self }
+    }
+
+    /// Returns how many turns have begun.
+    pub(crate) fn taken(&self) -> u64 {
+        self.taken.load(Ordering::Relaxed)
+    }
+}
+
+/// [`Info`](super::Info) carries the turns through wrappers. They are no part of what it describes.
+impl PartialEq for Turns {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Turns {}
+
+impl fmt::Debug for Turns {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
+}
