@@ -511,7 +511,8 @@ pub trait KvdbExt: Kvdb {
 
     /// Takes a lock. Waits up to 300 s if somebody else holds it.
     ///
-    /// Release it with [`LockGuard::release`](crate::LockGuard::release), or drop the guard. A write with
+    /// [`Lock::run`] holds it for one closure. Otherwise call [`LockGuard::release`](crate::LockGuard::release): a dropped
+    /// guard releases it in the background, which needs a program that keeps running. A write with
     /// [`fence`](builders::Put::fence) fails if the lock was lost meanwhile.
     ///
     /// ```

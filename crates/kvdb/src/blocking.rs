@@ -32,6 +32,9 @@ const WORKERS: usize = 2;
 
 /// An open store. A clone is cheap and is the same handle. The runtime ends with the last clone.
 ///
+/// Dropping the last clone releases its locks, and waits up to 5 s for the store. Other leases stay until their TTL is over;
+/// [`Store::close`] ends them, too.
+///
 /// ```
 /// # use std::time::Duration;
 /// let kv = kvdb::blocking::connect("mem:")?;
@@ -48,7 +51,30 @@ const WORKERS: usize = 2;
 #[derive(Clone)]
 pub struct Store {
     handle: Handle,
-    runtime: Arc<Threads>,
+    runtime: Arc<Owner>,
+}
+
+/// How long a drop waits for the release of locks. If the store is out of reach, they end with their TTL.
+const RELEASE_WAIT: Duration = Duration::from_secs(5);
+
+/// Releases the locks of a handle before its runtime ends.
+struct Owner {
+    handle: Handle,
+    threads: Threads,
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        let (kv, (released, waiting)) = (self.handle.clone(), mpsc::sync_channel(1));
+        if let Some(runtime) = self.threads.0.as_ref().filter(|_| !kv.engine().is_closed()) {
+            runtime.spawn(async move {
+                kv.engine().release_locks().await;
+                released.send(())
+            });
+            // No timer of the runtime: this may be one of its threads.
+            let _ = waiting.recv_timeout(RELEASE_WAIT);
+        }
+    }
 }
 
 /// The threads of the runtime. They are dropped without waiting, so that a drop inside of async code does not panic.
@@ -116,9 +142,9 @@ pub fn connect(uri: &str) -> Result<Store> {
 }
 
 fn open(opening: impl Future<Output = Result<Handle>> + Send + 'static) -> Result<Store> {
-    let runtime = Threads::start()?;
-    let handle = runtime.wait(opening)?;
-    Ok(Store { handle, runtime: Arc::new(runtime) })
+    let threads = Threads::start()?;
+    let handle = threads.wait(opening)?;
+    Ok(Store { handle: handle.clone(), runtime: Arc::new(Owner { handle, threads }) })
 }
 
 impl Store {
@@ -139,7 +165,7 @@ impl Store {
         F: FnOnce(Handle) -> R,
         R: Future<Output = Result<T>> + Send + 'static,
     {
-        self.runtime.wait(call(self.handle.clone()))
+        self.runtime.threads.wait(call(self.handle.clone()))
     }
 
     /// Returns the async handle, for its wrappers, callbacks and settings.
@@ -237,8 +263,8 @@ impl Store {
         })
     }
 
-    /// Takes a lock. Waits at most `wait`. If the result is dropped, the lock is released in the
-    /// background, but not after the last [`Store`] was dropped: call `release` before the program ends.
+    /// Takes a lock. Waits at most `wait`. If the result is dropped, the lock is released in the background, at the latest
+    /// when the last [`Store`] is dropped.
     ///
     /// ```
     /// # let kv = kvdb::blocking::connect("mem:")?;

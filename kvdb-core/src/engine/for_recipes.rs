@@ -109,6 +109,12 @@ impl Engine {
         self.leases.keep_until_lost(lease, ttl, sent).await;
     }
 
+    /// Releases all locks of the handle, and waits until the store has confirmed that. Other leases stay.
+    #[doc(hidden)] // For `kvdb::blocking`, which ends the runtime afterwards.
+    pub async fn release_locks(&self) {
+        self.leases.release_locks().await;
+    }
+
     /// Revokes a lease in the background, however long the store cannot be reached.
     pub fn revoke_later(&self, lease: LeaseId) {
         self.leases.cleanup.revoke(lease);

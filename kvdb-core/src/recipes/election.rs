@@ -24,7 +24,9 @@ use futures_util::StreamExt;
 
 use crate::backend::Backoff;
 use crate::types::reads_value;
-use crate::{Bytes, CallOptions, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockHolder, LockOptions, Result, Revision};
+use crate::{
+    Bytes, CallOptions, Error, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockHolder, LockOptions, Result, Revision,
+};
 
 mod campaign;
 
@@ -199,6 +201,51 @@ impl Election {
             // Another lock of `work` may be the lost one.
             backoff.pause().await;
         }
+    }
+
+    /// As [`Election::lead`], with the app's own error type.
+    ///
+    /// An error of `work` is returned, unless the store shows that this process no longer leads. In that case the loss may
+    /// have caused the error, and `work` runs again when this process leads again.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// # use kvdb::recipes::{Election, ElectionOptions};
+    /// let election = Election::new(&kv, "scheduler");
+    /// let led = election.run("10.0.0.7:80", ElectionOptions::new(), async |fence| {
+    ///     let hour: u8 = "12".parse()?;
+    ///     kv.put_value("schedule", &hour).fenced_by(&fence).await?;
+    ///     anyhow::Ok(())
+    /// });
+    /// led.await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The errors of `work` and of [`Election::campaign`]. `Closed` after the handle was closed.
+    ///
+    /// # Cancel safety
+    /// As [`Election::lead`].
+    pub async fn run<T, E: From<Error>, W: IntoFuture<Output = Result<T, E>>>(
+        &self,
+        value: impl IntoValue,
+        options: ElectionOptions,
+        mut work: impl FnMut(Fence) -> W,
+    ) -> Result<T, E> {
+        let led = self.lead(value, options, |fence: Fence| {
+            let done = work(fence.clone()).into_future();
+            async move {
+                let done = done.await;
+                let is_gone = |now: Option<(Bytes, Revision)>| now.is_none_or(|(_, written)| written != fence.written);
+                let engine = self.kv.engine();
+                if done.is_err() && engine.within(engine.peek(&fence.key)).await.is_ok_and(is_gone) {
+                    return Err(Error::new(ErrorKind::LockLost, "this process no longer leads"));
+                }
+                Ok(done)
+            }
+        });
+        led.await?
     }
 
     /// Returns the current leader, or `None`. For a moment, this may be a candidate that is just leaving.

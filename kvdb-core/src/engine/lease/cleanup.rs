@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::runtime;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::claims::Claims;
 use super::replaced::TtlLease;
@@ -30,39 +30,56 @@ enum Job {
 /// Sends jobs to the clean-up task. That never blocks and never fails, also from a thread without a runtime. If the runtime
 /// has ended, the leases remove what is left.
 #[derive(Debug)]
-pub(crate) struct Cleanup(mpsc::UnboundedSender<Job>);
+pub(crate) struct Cleanup {
+    jobs: mpsc::UnboundedSender<(Job, watch::Receiver<()>)>,
+    /// Has a receiver for each job that is not done.
+    open: watch::Sender<()>,
+}
 
 impl Cleanup {
     /// Starts the task. It ends when `self` is dropped and every job is done or had its last attempt.
     pub(super) fn start(runtime: &runtime::Handle, backend: Arc<dyn Backend>, claims: Arc<Claims>) -> Self {
         let (jobs, queue) = mpsc::unbounded_channel();
         runtime.spawn(work(backend, claims, queue));
-        Self(jobs)
+        Self { jobs, open: watch::Sender::new(()) }
+    }
+
+    fn send(&self, job: Job) {
+        // A failed send means that the runtime has ended.
+        let _ = self.jobs.send((job, self.open.subscribe()));
+    }
+
+    /// Resolves when no job is left.
+    pub(super) async fn done(&self) {
+        self.open.closed().await;
     }
 
     /// Commits a batch; a conflict counts as done.
     pub(crate) fn commit(&self, batch: Batch) {
-        // A failed send means that the runtime has ended.
-        let _ = self.0.send(Job::Commit(batch));
+        self.send(Job::Commit(batch));
     }
 
     /// Deletes a waiter and its claim, if it has one.
     pub(crate) fn delete_claim(&self, waiter: Key) {
-        let _ = self.0.send(Job::DeleteClaim(waiter));
+        self.send(Job::DeleteClaim(waiter));
     }
 
     /// Ends a lease that a later write has replaced, unless somebody uses it.
     pub(super) fn revoke_if_unused(&self, lease: TtlLease) {
-        let _ = self.0.send(Job::RevokeIfUnused(lease));
+        self.send(Job::RevokeIfUnused(lease));
     }
 
     /// Ends a lease and deletes its keys.
     pub(crate) fn revoke(&self, lease: LeaseId) {
-        let _ = self.0.send(Job::Revoke(lease));
+        self.send(Job::Revoke(lease));
     }
 }
 
-async fn work(backend: Arc<dyn Backend>, claims: Arc<Claims>, mut queue: mpsc::UnboundedReceiver<Job>) {
+async fn work(
+    backend: Arc<dyn Backend>,
+    claims: Arc<Claims>,
+    mut queue: mpsc::UnboundedReceiver<(Job, watch::Receiver<()>)>,
+) {
     let mut jobs = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -77,7 +94,7 @@ async fn work(backend: Arc<dyn Backend>, claims: Arc<Claims>, mut queue: mpsc::U
     let _ = tokio::time::timeout(ATTEMPT, jobs.collect::<()>()).await;
 }
 
-async fn until_done(backend: Arc<dyn Backend>, claims: &Claims, job: Job) {
+async fn until_done(backend: Arc<dyn Backend>, claims: &Claims, (job, _open): (Job, watch::Receiver<()>)) {
     let mut backoff = Backoff::new();
     loop {
         let mut deadline = Deadline::new(ATTEMPT);

@@ -194,6 +194,12 @@ impl Leases {
         }
     }
 
+    /// Ends the leases of all locks, and waits for the clean-up. The leases of users stay.
+    pub(crate) async fn release_locks(&self) {
+        self.sessions.drain().into_iter().for_each(|lease| self.cleanup.revoke(lease));
+        self.cleanup.done().await;
+    }
+
     /// Revokes the leases of the handle, all at the same time. Those that cannot be revoked in time expire.
     pub(crate) async fn close(&self) -> Result<()> {
         let revoke = async |lease: LeaseId, limit: Option<Duration>| {

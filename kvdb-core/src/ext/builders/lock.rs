@@ -1,8 +1,11 @@
 use std::future::IntoFuture;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+
 use super::Boxed;
-use crate::{IntoValue, Kvdb, LockGuard, LockLayout, LockMode, LockOptions, Result};
+use crate::{Error, Fence, IntoValue, Kvdb, LockGuard, LockLayout, LockMode, LockOptions, Result};
 
 /// Takes a lock. Returned by [`KvdbExt::lock`](crate::KvdbExt::lock). Awaiting it returns a [`LockGuard`].
 ///
@@ -85,6 +88,47 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
     }
 
     timeout!();
+
+    /// Takes the lock, runs `work` with its fence, and releases the lock: also after an error or a panic of `work`.
+    ///
+    /// `work` is dropped as soon as the lock is lost; tasks that it has started are not stopped. Its error can be the app's
+    /// own type. The compiler needs that type once, as in `anyhow::Ok(..)` or `Ok::<_, kvdb::Error>(..)`.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// let report = kv.lock("report").run(async |fence| {
+    ///     let jobs = kv.count("jobs").await?;
+    ///     anyhow::ensure!(jobs < 1_000, "too many jobs");
+    ///     kv.put_value("report", &jobs).fenced_by(&fence).await?;
+    ///     Ok(jobs)
+    /// });
+    /// assert_eq!(report.await?, 0);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of taking the lock, those of `work`, and `LockLost`. A release that fails does not replace the result: it is
+    /// logged, and repeated in the background.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the lock is released in the background. Call `close` if the program ends then.
+    pub async fn run<T, E, W>(self, work: impl FnOnce(Fence) -> W) -> Result<T, E>
+    where
+        E: From<Error>,
+        W: IntoFuture<Output = Result<T, E>>,
+    {
+        let lock = self.await?;
+        let done = tokio::select! {
+            biased;
+            lost = lock.lost() => Ok(Err(lost.into())),
+            done = AssertUnwindSafe(async { work(lock.fence()).await }).catch_unwind() => done,
+        };
+        if let Err(error) = lock.release().await {
+            tracing::warn!(%error, "the lock stays held until the store is back, or until its TTL is over");
+        }
+        done.unwrap_or_else(|panic| resume_unwind(panic))
+    }
 }
 
 impl<'a, K: Kvdb + ?Sized> IntoFuture for Lock<'a, K> {
