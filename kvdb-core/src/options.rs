@@ -13,6 +13,7 @@ use crate::outage::Outages;
 pub use crate::types::Secret;
 use crate::{Capabilities, Error, ErrorKind, LockLayout, Outage, OutageCallback, Result};
 
+mod from_config;
 mod go_map;
 mod parse;
 
@@ -56,6 +57,9 @@ const COMMON: &[&str] =
 /// Options of a store. Names are in `snake_case`; the names of portworx/kvdb work, too.
 ///
 /// A duration is written as `500ms`, `10s` or `2m`. A plain number means seconds.
+///
+/// A `HashMap` or `BTreeMap` of `String`s becomes options by `.into()`, and other pairs by `.collect()`. They can also be
+/// a field of a struct that derives `Deserialize`.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -297,7 +301,11 @@ impl Options {
     /// name. `Unsupported` for credentials that the config does not have.
     pub fn backend_config<T: DeserializeOwned>(&self) -> Result<T> {
         let fields = parse::fields::<T>();
-        let own = self.map.iter().filter(|(name, _)| !COMMON.contains(&name.as_str()));
+        // Every store accepts `batch`, so that an app has the same options in its tests.
+        let ignores_batch = fields.is_some_and(|fields| !fields.contains(&"batch"));
+        let (ignored, own): (Vec<_>, Vec<_>) = self.map.iter().partition(|(name, _)| ignores_batch && *name == "batch");
+        parse::read::<BTreeMap<String, bool>>(ignored.into_iter(), &[])?;
+        let own = own.into_iter().filter(|(name, _)| !COMMON.contains(&name.as_str()));
         let own: BTreeMap<_, _> = own
             .filter_map(|(name, value)| Some((go_map::field(self, name, value, fields)?.to_owned(), value)))
             .collect();

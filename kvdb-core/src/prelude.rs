@@ -5,6 +5,6 @@
 
 pub use crate::{
     Bytes, CallOptions, Capabilities, Compare, Consistency, Error, ErrorKind, Event, Fence, Handle, IntoValue,
-    KvAction, KvPair, Kvdb, KvdbExt, Lease, LeaseId, LeaseInfo, LockGuard, LockHolder, OnGap, Options, Result, Retry,
-    Revision, Snapshot, Target, Tx, TxnOp, TxnReply, TxnResult, Watch, txn,
+    KvAction, KvFlags, KvPair, Kvdb, KvdbExt, Lease, LeaseId, LeaseInfo, LockGuard, LockHolder, OnGap, Options, Result,
+    Retry, Revision, Snapshot, Target, Tx, TxnOp, TxnReply, TxnResult, Watch, txn,
 };

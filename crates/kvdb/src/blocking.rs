@@ -27,6 +27,8 @@ use kvdb_core::{
 };
 use tokio::runtime::{Builder, Runtime};
 
+use crate::StoreConfig;
+
 /// Two threads: one can continue while the other one waits in a callback.
 const WORKERS: usize = 2;
 
@@ -121,7 +123,7 @@ impl Threads {
 pub fn new(name: &str, domain: &str, endpoints: &[&str], options: Options) -> Result<Store> {
     let (name, domain) = (name.to_owned(), domain.to_owned());
     let endpoints: Vec<String> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
-    open(async move {
+    start(async move {
         let endpoints: Vec<&str> = endpoints.iter().map(String::as_str).collect();
         crate::new(&name, &domain, &endpoints, options).await
     })
@@ -138,10 +140,19 @@ pub fn new(name: &str, domain: &str, endpoints: &[&str], options: Options) -> Re
 /// As [`crate::connect`].
 pub fn connect(uri: &str) -> Result<Store> {
     let uri = uri.to_owned();
-    open(async move { crate::connect(&uri).await })
+    start(async move { crate::connect(&uri).await })
 }
 
-fn open(opening: impl Future<Output = Result<Handle>> + Send + 'static) -> Result<Store> {
+/// Opens the store of an app's configuration. See [`StoreConfig`].
+///
+/// # Errors
+/// As [`StoreConfig::open`].
+pub fn open(config: &StoreConfig) -> Result<Store> {
+    let config = config.clone();
+    start(async move { config.open().await })
+}
+
+fn start(opening: impl Future<Output = Result<Handle>> + Send + 'static) -> Result<Store> {
     let threads = Threads::start()?;
     let handle = threads.wait(opening)?;
     Ok(Store { handle: handle.clone(), runtime: Arc::new(Owner { handle, threads }) })

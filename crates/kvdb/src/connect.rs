@@ -8,6 +8,8 @@ use crate::{linked, password};
 
 /// Opens a store by name. All keys of the handle are below `domain`. When it waits for the server: see [`connect`].
 ///
+/// For a `Vec<String>` of endpoints, a map of options or a configuration file, use [`StoreConfig`](crate::StoreConfig).
+///
 /// [`crate::backends`] returns the known names; those of portworx/kvdb work, too. Without endpoints, the default of the store
 /// is used: localhost, or a private store in memory. A user without a password gets the one in the file `password_file`, or
 /// in the environment variable `KVDB_PASSWORD`. With the option `read_env=true`, the variables of the store's own tools, such as
@@ -100,7 +102,7 @@ fn read(uri: &str, options: Options) -> Result<(StoreUri, Options)> {
     Ok((uri, options))
 }
 
-async fn open(name: &str, domain: &str, endpoints: Vec<String>, options: Options) -> Result<Handle> {
+pub(crate) async fn open(name: &str, domain: &str, endpoints: Vec<String>, options: Options) -> Result<Handle> {
     linked::register_wrappers()?;
     let factory = linked::find(name).map_err(|error| error.with_operation(Operation::Connect))?;
     let opened = async {

@@ -12,6 +12,7 @@
 
 #[cfg(feature = "blocking")]
 pub mod blocking;
+mod config;
 mod connect;
 #[cfg(feature = "memory")]
 pub mod guide;
@@ -22,8 +23,10 @@ pub mod portworx;
 pub mod prelude;
 mod uri;
 
+pub use config::StoreConfig;
 pub use connect::{Version, connect, connect_with, new, version, version_at};
 pub use instance::{instance, set_instance};
+pub use kvdb_core::portworx::KVPair;
 pub use kvdb_core::{
     AdminReply, AdminRequest, Bytes, CallOptions, Capabilities, Compare, Consistency, DeleteOptions, Deleted, Error,
     ErrorKind, Event, FatalCallback, Fence, GetOptions, Handle, Info, IntoValue, KvAction, KvFlags, KvPair, Kvdb,

@@ -1,6 +1,7 @@
 //! The calls on an open store. The engine, snapshots and wrappers implement this trait; a store implements
 //! [`Backend`](crate::Backend).
 
+use std::any::Any;
 use std::fmt;
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::{
 /// A store: every call in its full form, with all options.
 ///
 /// Apps mostly use the short forms of [`KvdbExt`](crate::KvdbExt), such as `kv.get("a")`. An app holds a
-/// [`Handle`](crate::Handle), which the [recipes](crate::recipes) take. An `Arc<dyn Kvdb>` can also hold a snapshot.
+/// [`Handle`](crate::Handle), which the [recipes](crate::recipes) take. An `Arc<dyn Kvdb>` can also hold a snapshot;
+/// [`Handle::of`](crate::Handle::of) returns the handle in it.
 ///
 /// Every call ends after its timeout (10 s unless set; [contract 10.1](crate::contract#10.1)). Every call is cancel safe: if
 /// its future is dropped, either nothing was written or the whole write ([10.2](crate::contract#10.2)).
@@ -36,7 +38,7 @@ use crate::{
 ///
 /// Wrappers implement this trait, too. No method has a default body, so a wrapper cannot forget one.
 #[async_trait]
-pub trait Kvdb: fmt::Debug + Send + Sync + 'static {
+pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// Returns which store this is.
     ///
     /// ```

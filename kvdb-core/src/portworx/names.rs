@@ -232,6 +232,12 @@ impl PartialEq<DetailedError> for ErrorKind {
     }
 }
 
+impl PartialEq<DetailedError> for &ErrorKind {
+    fn eq(&self, name: &DetailedError) -> bool {
+        **self == *name
+    }
+}
+
 impl PartialEq<DetailedError> for Error {
     fn eq(&self, name: &DetailedError) -> bool {
         self.kind() == name || self.detail() == Some(*name)

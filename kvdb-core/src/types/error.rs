@@ -457,6 +457,13 @@ impl PartialEq<ErrorKind> for Error {
     }
 }
 
+/// Allows `error.kind() == ErrorKind::NotFound`.
+impl PartialEq<ErrorKind> for &ErrorKind {
+    fn eq(&self, kind: &ErrorKind) -> bool {
+        **self == *kind
+    }
+}
+
 impl StdError for Error {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
         self.0.source.as_deref().map(|source| source as _)

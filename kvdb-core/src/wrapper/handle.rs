@@ -146,6 +146,21 @@ impl Handle {
         Ok(Self { inner: Arc::new(Inner { base, stack, changing: Mutex::new(()) }) })
     }
 
+    /// Returns the handle that is behind a `dyn Kvdb`, for the recipes. `None` for anything else, such as a snapshot.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; use std::sync::Arc;
+    /// let kv: Arc<dyn Kvdb> = Arc::new(kvdb::connect("mem:").await?);
+    /// let handle = Handle::of(&*kv).expect("it was made of a handle");
+    /// kvdb::recipes::Queue::new(handle, "mail").put("hello").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn of(kv: &dyn Kvdb) -> Option<&Self> {
+        (kv as &dyn std::any::Any).downcast_ref()
+    }
+
     /// Adds a wrapper by name, with its options. It applies to the next call of every clone of this handle. Held locks
     /// and open watches stay.
     ///

@@ -11,7 +11,7 @@ use crate::file::{self, Sink};
 /// Registers this wrapper.
 pub static FACTORY: WrapperFactory = WrapperFactory {
     name: "log",
-    aliases: &["Wrapper_Log"],
+    aliases: &["Wrapper_Log", "logging"],
     package: concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION")),
     make,
 };

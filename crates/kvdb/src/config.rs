@@ -1,0 +1,171 @@
+//! A store as a part of an app's configuration.
+
+use std::fmt;
+
+use kvdb_core::{Error, ErrorKind, Handle, Operation, Options, Result};
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::{self, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+
+use crate::StoreUri;
+
+/// The arguments of [`new`](crate::new), or a URI, as owned values. `Debug` hides passwords and tokens.
+///
+/// It is read from a URI alone, or from a table with these fields. An unknown field is an error.
+///
+/// ```
+/// # #[tokio::main] async fn main() -> anyhow::Result<()> {
+/// #[derive(serde::Deserialize)]
+/// struct Settings {
+///     store: kvdb::StoreConfig,
+/// }
+///
+/// let by_parts = r#"{"store": {"name": "mem", "domain": "app", "endpoints": [], "options": {"timeout": 3}}}"#;
+/// for file in [by_parts, r#"{"store": "mem:?domain=app"}"#] {
+///     let settings: Settings = serde_json::from_str(file)?;
+///     let kv = settings.store.open().await?;
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct StoreConfig {
+    /// The URI, as for [`connect`](crate::connect). It replaces `name` and `endpoints`, and its options win over `options`.
+    pub uri: Option<String>,
+    /// The kind of store, such as `etcdv3`.
+    pub name: String,
+    /// The prefix of all keys.
+    pub domain: String,
+    /// Addresses, or the path of a file. In a configuration they are a list, or one text with commas between them.
+    pub endpoints: Vec<String>,
+    /// The options of the store. Add callbacks here before [`StoreConfig::open`].
+    pub options: Options,
+}
+
+impl StoreConfig {
+    /// Takes the arguments of [`new`](crate::new) as an app has them, such as a `Vec<String>` and a `HashMap`.
+    pub fn new(
+        name: impl Into<String>,
+        domain: impl Into<String>,
+        endpoints: impl IntoIterator<Item = impl Into<String>>,
+        options: impl Into<Options>,
+    ) -> Self {
+        let endpoints = endpoints.into_iter().map(Into::into).collect();
+        Self { uri: None, name: name.into(), domain: domain.into(), endpoints, options: options.into() }
+    }
+
+    /// Opens the store.
+    ///
+    /// # Errors
+    /// As [`connect`](crate::connect). `InvalidConfig` without `uri` and `name`, with both, or with two different domains.
+    ///
+    /// # Cancel safety
+    /// As [`new`](crate::new).
+    pub async fn open(&self) -> Result<Handle> {
+        let invalid = |message| Err(Error::new(ErrorKind::InvalidConfig, message).with_operation(Operation::Connect));
+        let Some(uri) = &self.uri else {
+            if self.name.is_empty() {
+                return invalid("set `uri`, or `name` with the kind of store");
+            }
+            return crate::connect::open(&self.name, &self.domain, self.endpoints.clone(), self.options.clone()).await;
+        };
+        if !self.name.is_empty() || !self.endpoints.is_empty() {
+            return invalid("set `uri`, or `name` and `endpoints`, but not both");
+        }
+        let mut options = self.options.clone();
+        if !self.domain.is_empty() {
+            if StoreUri::parse(uri).is_ok_and(|uri| uri.option("domain").is_some_and(|other| other != self.domain)) {
+                return invalid("`uri` and `domain` name different domains; remove one of them");
+            }
+            options = options.set("domain", &self.domain);
+        }
+        crate::connect_with(uri, options).await
+    }
+}
+
+/// Takes a URI, for example from the command line.
+impl std::str::FromStr for StoreConfig {
+    type Err = Error;
+
+    fn from_str(uri: &str) -> Result<Self> {
+        StoreUri::parse(uri)?;
+        Ok(Self { uri: Some(uri.to_owned()), ..Self::default() })
+    }
+}
+
+impl fmt::Debug for StoreConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let uri =
+            self.uri.as_ref().map(|uri| StoreUri::parse(uri).map_or("(invalid)".to_owned(), |uri| uri.to_string()));
+        // An endpoint can be a URL with a user or with options.
+        let endpoints = self.endpoints.iter().map(|text| if text.contains(['@', '=']) { "(hidden)" } else { text });
+        f.debug_struct("StoreConfig")
+            .field("uri", &uri)
+            .field("name", &self.name)
+            .field("domain", &self.domain)
+            .field("endpoints", &endpoints.collect::<Vec<_>>())
+            .field("options", &self.options)
+            .finish()
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(remote = "StoreConfig", deny_unknown_fields)]
+struct Fields {
+    #[serde(default, alias = "url")]
+    uri: Option<String>,
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    domain: String,
+    #[serde(default, deserialize_with = "endpoints")]
+    endpoints: Vec<String>,
+    #[serde(default)]
+    options: Options,
+}
+
+impl<'de> Deserialize<'de> for StoreConfig {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(UriOrFields)
+    }
+}
+
+struct UriOrFields;
+
+impl<'de> Visitor<'de> for UriOrFields {
+    type Value = StoreConfig;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the URI of a store, or a table with `name`, `domain`, `endpoints` and `options`")
+    }
+
+    fn visit_str<E: de::Error>(self, uri: &str) -> Result<StoreConfig, E> {
+        uri.parse().map_err(E::custom)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<StoreConfig, A::Error> {
+        Fields::deserialize(MapAccessDeserializer::new(fields))
+    }
+}
+
+fn endpoints<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    from.deserialize_any(Endpoints)
+}
+
+struct Endpoints;
+
+impl<'de> Visitor<'de> for Endpoints {
+    type Value = Vec<String>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of endpoints, or one text with commas between them")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Vec<String>, E> {
+        Ok(text.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty()).map(str::to_owned).collect())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Vec<String>, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(list))
+    }
+}

@@ -1,0 +1,56 @@
+//! Options from the maps and configuration files of an app.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+
+use serde::de::{Deserialize, Deserializer, Error, Visitor};
+
+use super::Options;
+
+impl From<HashMap<String, String>> for Options {
+    fn from(map: HashMap<String, String>) -> Self {
+        // Sorted, so that the same one wins each time if an option has both its names.
+        BTreeMap::from_iter(map).into()
+    }
+}
+
+impl From<BTreeMap<String, String>> for Options {
+    fn from(map: BTreeMap<String, String>) -> Self {
+        map.into_iter().collect()
+    }
+}
+
+/// Reads a map. A value is a text, a number or a boolean; `null` leaves the option at its default.
+impl<'de> Deserialize<'de> for Options {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let map = BTreeMap::<String, Option<Scalar>>::deserialize(from)?;
+        Ok(map.into_iter().filter_map(|(name, value)| Some((name, value?.0))).collect())
+    }
+}
+
+/// The value of an option, as text.
+struct Scalar(String);
+
+impl<'de> Deserialize<'de> for Scalar {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(Self(String::new()))
+    }
+}
+
+macro_rules! as_text {
+    ($($visit:ident $of:ty),*) => {$(
+        fn $visit<E: Error>(self, value: $of) -> Result<Self, E> {
+            Ok(Self(value.to_string()))
+        }
+    )*};
+}
+
+impl Visitor<'_> for Scalar {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a text, a number or a boolean as the value of an option")
+    }
+
+    as_text!(visit_str &str, visit_bool bool, visit_i64 i64, visit_u64 u64, visit_f64 f64);
+}
