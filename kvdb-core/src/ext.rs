@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::types::to_json;
 use crate::{
     AdminReply, AdminRequest, CallOptions, Error, ErrorKind, GetOptions, IntoValue, KvPair, Kvdb, LeaseId, LockHolder,
     Operation, Result, Revision, Snapshot, SnapshotOptions, Target,
@@ -15,6 +16,7 @@ use crate::{
 pub mod builders;
 mod dump;
 mod kept_lease;
+mod many;
 mod transact;
 mod tx;
 
@@ -36,6 +38,15 @@ pub use tx::{Tx, TxPut};
 /// let kv = kvdb::connect("mem:").await?;
 /// let pair = kv.put("config/greeting", "hello").await?;
 /// kv.put("config/greeting", "good day").if_unchanged(&pair).await?;
+/// # Ok(()) }
+/// ```
+///
+/// A builder is no `Future`. Where one is needed, as in `try_join_all` or `FuturesUnordered`, add `.into_future()`:
+///
+/// ```
+/// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+/// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+/// futures_util::future::try_join_all(["a", "b"].map(|key| kv.create(key, "1").into_future())).await?;
 /// # Ok(()) }
 /// ```
 ///
@@ -72,6 +83,49 @@ pub trait KvdbExt: Kvdb {
             let decoded = self.get_opts(key, GetOptions::default()).await?.map(|pair| pair.json()).transpose();
             decoded.map_err(|error| error.with_operation(Operation::Get).with_backend(self.info().backend))
         }
+    }
+
+    /// Reads many keys. The result has one item for each key, in the same order.
+    ///
+    /// The keys are read in transactions of up to 1,000, or [`Limits::batch_ops`](crate::Limits::batch_ops) if that is less,
+    /// and of fewer if keys or values are large. Each transaction shows one revision. For one revision of any number of
+    /// keys, take a [snapshot](KvdbExt::snapshot).
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// kv.put_many([("a", "1"), ("b", "2")]).await?;
+    /// let found = kv.get_many(["b", "c"]).await?;
+    /// assert!(found[0].is_some() && found[1].is_none());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The errors of a transaction.
+    fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> impl Future<Output = Result<Vec<Option<KvPair>>>> + Send {
+        many::get(self, keys.into_iter().map(|key| key.as_ref().to_owned()).collect())
+    }
+
+    /// Writes many keys and returns their number. If a key comes twice, its last value is written.
+    ///
+    /// **It is not atomic as a whole.** The keys are written in sorted order, in transactions of up to 1,000, or
+    /// [`Limits::batch_ops`](crate::Limits::batch_ops) if that is less, and of up to half of
+    /// [`Limits::batch_bytes`](crate::Limits::batch_bytes). For all or nothing, use [`KvdbExt::txn`].
+    ///
+    /// # Errors
+    /// `InvalidArgument` or `TooLarge` with the key, before anything is written. After an error of the store, earlier
+    /// transactions stay; it is safe to call it again.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the transactions that were committed stay.
+    fn put_many(
+        &self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl IntoValue)>,
+    ) -> impl Future<Output = Result<u64>> + Send {
+        many::put(self, pairs.into_iter().map(|(key, value)| (key.as_ref().to_owned(), value.into_value())).collect())
     }
 
     /// Checks that the store replies within a second: for a readiness probe.
@@ -120,12 +174,7 @@ pub trait KvdbExt: Kvdb {
     /// # Errors
     /// `Serialization` if the value cannot be written as JSON.
     fn put_value<'a, T: Serialize + ?Sized>(&'a self, key: &'a str, value: &T) -> Put<'a, Self> {
-        let value = serde_json::to_vec(value).map(Into::into).map_err(|source| {
-            Error::new(ErrorKind::Serialization, "the value cannot be written as JSON")
-                .with_key(key)
-                .with_source(source)
-        });
-        Put::new(self, key, value)
+        Put::new(self, key, to_json(value).map_err(|error| error.with_key(key)))
     }
 
     /// Writes a key that must not exist yet.
@@ -443,14 +492,14 @@ pub trait KvdbExt: Kvdb {
 
     /// Writes the values of these pairs and returns their number.
     ///
-    /// It uses transactions of up to 1,000 pairs, fewer if the store takes less; each is atomic. Keys with a lease become
+    /// It writes them by [`KvdbExt::put_many`]. Keys with a lease become
     /// permanent. Revisions are those of this store. Other keys stay as they are. See [`KvdbExt::serialize`] for an
     /// example.
     ///
     /// # Errors
     /// The errors of a transaction. Earlier transactions stay; it is safe to import again.
     fn import<'a>(&'a self, pairs: &'a [KvPair]) -> impl Future<Output = Result<u64>> + Send + 'a {
-        dump::import(self, pairs)
+        self.put_many(pairs.iter().map(|pair| (&pair.key, &pair.value)))
     }
 
     /// Watches one key. It does not need to exist yet.

@@ -12,16 +12,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::types::in_json::{from_base64, to_base64};
 use crate::{
-    Bytes, CallOptions, Error, ErrorKind, KvAction, KvPair, Kvdb, LeaseId, ListOptions, Result, Revision, Target, Txn,
-    TxnOp, key_text,
+    Bytes, Error, ErrorKind, KvAction, KvPair, Kvdb, LeaseId, ListOptions, Result, Revision, Target, key_text,
 };
 
 /// The value of `format` in each dump.
 const FORMAT: &str = "kvdb-dump";
 /// The newest format that this version reads, and the one it writes.
 const VERSION: u32 = 1;
-/// The most pairs in one transaction of an import. Fewer if the store takes less.
-const IMPORT_PAIRS: usize = 1_000;
 
 /// The first fields, which are the same in every version of the format.
 #[derive(Deserialize)]
@@ -383,28 +380,4 @@ fn from_portworx(dumped: PortworxPair) -> Result<KvPair> {
 
 fn invalid_dump(message: &'static str) -> Error {
     Error::new(ErrorKind::Serialization, message)
-}
-
-/// Writes the values of the pairs and returns their number. Uses transactions that are as large as the store takes; each
-/// is atomic. If a key occurs twice, its last value counts. Keys with a lease become permanent.
-pub(crate) async fn import<K: Kvdb + ?Sized>(kv: &K, pairs: &[KvPair]) -> Result<u64> {
-    let limits = kv.limits();
-    let (ops, bytes) = (limits.batch_ops.min(IMPORT_PAIRS), limits.batch_bytes / 2);
-    let last: BTreeMap<&str, &Bytes> = pairs.iter().map(|pair| (pair.key.as_str(), &pair.value)).collect();
-    let mut rest = last.into_iter().peekable();
-    let mut written = 0;
-    while rest.peek().is_some() {
-        let mut txn = Txn::default();
-        let mut size = 0;
-        while let Some((key, value)) = rest.next_if(|(key, value)| {
-            txn.then.is_empty() || (txn.then.len() < ops && size + key.len() + value.len() <= bytes)
-        }) {
-            // The stored key is longer: it includes the domain.
-            size += key.len() + value.len() + 64;
-            txn.then.push(TxnOp::Put { key: key.to_owned(), value: value.clone(), ttl: None, lease: None });
-        }
-        written += txn.then.len() as u64;
-        kv.txn_opts(txn, CallOptions::default()).await?.or_err()?;
-    }
-    Ok(written)
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use crate::engine::for_recipes::check_key;
+use crate::types::to_json;
 use crate::{
     CallOptions, Capabilities, Compare, Comparison, Error, ErrorKind, Fence, GetOptions, IntoValue, KvAction, KvPair,
     Kvdb, LeaseId, ListOptions, Result, Revision, Target, Txn, TxnOp, txn,
@@ -242,12 +243,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// # Errors
     /// `Serialization`; `InvalidArgument` for an invalid key, or after the transaction has ended.
     pub fn put_value<T: serde::Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<TxPut> {
-        let value = serde_json::to_vec(value).map_err(|source| {
-            Error::new(ErrorKind::Serialization, "the value cannot be written as JSON")
-                .with_key(key)
-                .with_source(source)
-        })?;
-        self.put(key, value)
+        self.put(key, to_json(value).map_err(|error| error.with_key(key))?)
     }
 
     /// Deletes a key when the transaction is committed. It is Ok if it does not exist.

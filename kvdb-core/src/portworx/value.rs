@@ -1,7 +1,8 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::{Error, ErrorKind, IntoValue, Result};
+use crate::types::to_json;
+use crate::{IntoValue, Result};
 
 /// A value as in portworx/kvdb: text and bytes are stored without encoding, anything else as JSON.
 ///
@@ -24,9 +25,7 @@ impl Value {
     /// This applies to text and bytes, too: `Value::json("a")` is stored with quotes, `Value::from("a")` without.
     #[must_use]
     pub fn json<T: Serialize + ?Sized>(value: &T) -> Self {
-        Self(serde_json::to_vec(value).map(Bytes::from).map_err(|source| {
-            Error::new(ErrorKind::Serialization, "the value cannot be written as JSON").with_source(source)
-        }))
+        Self(to_json(value))
     }
 
     pub(super) fn into_bytes(self) -> Result<Bytes> {
@@ -63,6 +62,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::ErrorKind;
 
     #[test]
     fn text_and_bytes_are_stored_as_they_are_anything_else_as_json() {

@@ -22,10 +22,12 @@ use futures_core::Stream;
 use futures_core::stream::BoxStream;
 use futures_util::StreamExt;
 
+use super::lock_inspector::locks;
 use crate::backend::Backoff;
 use crate::types::reads_value;
 use crate::{
-    Bytes, CallOptions, Error, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockHolder, LockOptions, Result, Revision,
+    AdminRequest, Bytes, CallOptions, Error, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockHolder, LockOptions,
+    Result, Revision,
 };
 
 mod campaign;
@@ -111,7 +113,7 @@ impl ElectionOptions {
     }
 }
 
-/// The leader of an election.
+/// The leader of an election, or a candidate as the leader that it will be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
@@ -262,6 +264,16 @@ impl Election {
     /// The errors of a read; `InvalidLock` if something else uses the lock with this name.
     pub async fn leader(&self) -> Result<Option<Leader>> {
         Ok(self.kv.lock_holder_opts(&self.name, CallOptions::default()).await?.map(Leader::from))
+    }
+
+    /// Returns all candidates in the order in which they will lead, so the leader comes first. During Consul's lock delay
+    /// the first one does not lead yet.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn candidates(&self) -> Result<Vec<Leader>> {
+        let locks = locks(&self.kv, AdminRequest::ListLocks { name: Some(self.name.clone()) }).await?;
+        Ok(locks.into_iter().flat_map(|lock| [lock.holders, lock.waiters]).flatten().map(Leader::from).collect())
     }
 
     /// Watches who leads. It asks the store once at the start, so that an unreachable store is an error at once.

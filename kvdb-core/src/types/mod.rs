@@ -51,4 +51,5 @@ pub use target::Target;
 pub(crate) use turns::{Turn, Turns};
 pub use txn::{Compare, Comparison, Note, Span, Txn, TxnOp, TxnReply, TxnResult};
 pub use value::IntoValue;
+pub(crate) use value::to_json;
 pub use watch::{Change, Changes, Event, Feed, OnGap, WatchSpec};

@@ -1,5 +1,14 @@
 use bytes::Bytes;
 
+use super::{Error, ErrorKind, Result};
+
+/// Encodes a value as JSON.
+pub(crate) fn to_json<T: serde::Serialize + ?Sized>(value: &T) -> Result<Bytes> {
+    let invalid =
+        |source| Error::new(ErrorKind::Serialization, "the value cannot be written as JSON").with_source(source);
+    serde_json::to_vec(value).map(Bytes::from).map_err(invalid)
+}
+
 /// Something that can be stored without encoding: text or bytes. Borrowed values are copied once, owned ones are moved.
 ///
 /// ```

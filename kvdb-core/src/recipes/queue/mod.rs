@@ -187,6 +187,15 @@ impl Queue {
         Ok(id)
     }
 
+    /// Adds a job with a value as JSON, which [`Job::json`] reads. Returns its id.
+    ///
+    /// # Errors
+    /// As [`Queue::put`]; `Serialization` if the value cannot be written as JSON.
+    pub fn put_value<T: serde::Serialize + ?Sized>(&self, value: &T) -> impl Future<Output = Result<String>> + Send {
+        let value = crate::types::to_json(value);
+        async move { self.put(value?).await }
+    }
+
     /// Waits for a job and claims it. Several workers that wait get jobs in the order in which they came. They can also be
     /// tasks of one process, with clones of this queue.
     ///

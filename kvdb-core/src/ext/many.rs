@@ -1,0 +1,63 @@
+//! Reads and writes of many keys, in as few transactions as the store allows (contract 3.14).
+
+use std::collections::BTreeMap;
+
+use crate::engine::for_recipes::check_key;
+use crate::{Bytes, CallOptions, Error, ErrorKind, KvPair, Kvdb, Result, Txn, TxnResult, txn};
+
+/// The most keys in one transaction. Fewer if the store takes less.
+const KEYS_AT_ONCE: usize = 1_000;
+
+/// Room for what a store adds to each key, such as the framing of its protocol.
+const OVERHEAD: usize = 64;
+
+/// Returns how many of the first items fit into one transaction: at least one.
+fn fitting<K: Kvdb + ?Sized>(kv: &K, sizes: impl Iterator<Item = usize>) -> usize {
+    let (limits, each) = (kv.limits(), kv.info().domain.len() + OVERHEAD);
+    let totals = sizes.take(limits.batch_ops.min(KEYS_AT_ONCE)).scan(0, |total, size| {
+        *total += size + each;
+        Some(*total)
+    });
+    totals.take_while(|total| *total <= limits.batch_bytes / 2).count().max(1)
+}
+
+pub(super) async fn get<K: Kvdb + ?Sized>(kv: &K, keys: Vec<String>) -> Result<Vec<Option<KvPair>>> {
+    let (mut found, mut most) = (Vec::with_capacity(keys.len()), KEYS_AT_ONCE);
+    while let Some(rest) = keys.get(found.len()..).filter(|rest| !rest.is_empty()) {
+        let count = fitting(kv, rest.iter().take(most).map(String::len));
+        let reads = Txn { then: rest.iter().take(count).map(txn::get).collect(), ..Txn::default() };
+        match kv.txn_opts(reads, CallOptions::default()).await {
+            // The size of a reply is not known beforehand.
+            Err(error) if count > 1 && matches!(error.kind(), ErrorKind::TooLarge { .. }) => most = count / 2,
+            reply => found.extend(reply?.results.into_iter().map(|result| match result {
+                TxnResult::Get(pair) => pair,
+                _ => None,
+            })),
+        }
+    }
+    Ok(found)
+}
+
+pub(super) async fn put<K: Kvdb + ?Sized>(kv: &K, pairs: Vec<(String, Bytes)>) -> Result<u64> {
+    let (info, limits) = (kv.info(), kv.limits());
+    let mut last = BTreeMap::new();
+    for (key, value) in pairs {
+        let key = info.stored_name(&key).into_owned();
+        check_key(&key).map_err(|error| error.with_key(&key))?;
+        let sizes =
+            [("key", info.domain.len() + key.len(), limits.key_bytes), ("value", value.len(), limits.value_bytes)];
+        if let Some((what, size, limit)) = sizes.into_iter().find(|(_, size, limit)| size > limit) {
+            let message = format!("the {what} has {size} bytes, the store takes {limit}");
+            return Err(Error::new(ErrorKind::TooLarge { limit }, message).with_key(key));
+        }
+        last.insert(key, value);
+    }
+    let written = last.len() as u64;
+    while !last.is_empty() {
+        let count = fitting(kv, last.iter().map(|(key, value)| key.len() + value.len()));
+        let then =
+            std::iter::from_fn(|| last.pop_first()).take(count).map(|(key, value)| txn::put(key, value)).collect();
+        kv.txn_opts(Txn { then, ..Txn::default() }, CallOptions::default()).await?.or_err()?;
+    }
+    Ok(written)
+}
