@@ -157,9 +157,18 @@ fn refuse_foreign(file: &File, create: bool) -> Result<(), Failure> {
             }
         }
     }
-    Err(Failure::corrupt(
-        "it is not a kvdb store: name another file, or move this one away to start with an empty store",
-    ))
+    Err(Failure::corrupt(if is_bolt(file) {
+        "it is a Bolt file, which kvdb cannot open: write the result of `Serialize` of portworx/kvdb to a file, and \
+         `kvdb import` that file into a store at another path. If it is the database of etcd, let etcd open it"
+    } else {
+        "it is not a kvdb store: name another file, or move this one away to start with an empty store"
+    }))
+}
+
+/// Whether a file is a database of Bolt or bbolt: their magic number follows the 16 bytes of the first page's header.
+fn is_bolt(mut file: &File) -> bool {
+    let mut start = [0; 20];
+    file.rewind().and_then(|()| file.read_exact(&mut start)).is_ok() && start.ends_with(&0xED0C_DAED_u32.to_le_bytes())
 }
 
 /// Whether a file begins as a database does, or is empty and a database may be created in it.

@@ -157,7 +157,7 @@ pub async fn version_at(uri: &str, options: Options) -> Result<Version> {
     version(uri.conventions().factory.name, &endpoint, options.without("domain")).await
 }
 
-/// Returns the version of the store behind one endpoint. Opens no handle.
+/// Returns the version of the store behind one endpoint. Opens no handle. The name `etcd-kv` of portworx/kvdb asks etcd, too.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -172,6 +172,7 @@ pub async fn version_at(uri: &str, options: Options) -> Result<Version> {
 /// # Cancel safety
 /// If the future is dropped, nothing is left.
 pub async fn version(name: &str, url: &str, options: Options) -> Result<Version> {
+    let name = if name == linked::ETCD_V2 { "etcdv3" } else { name };
     let factory = linked::find(name).map_err(|error| error.with_operation(Operation::Connect))?;
     let asked = async {
         let endpoints = Vec::from_iter((!url.is_empty()).then(|| url.to_owned()));

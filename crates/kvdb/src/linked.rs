@@ -120,7 +120,13 @@ pub fn feature_of(name: &str) -> Option<&'static str> {
     KNOWN.iter().find(|(names, _)| names.contains(&name)).map(|(_, feature)| *feature)
 }
 
+/// The name of etcd v2 in portworx/kvdb. Programs also pass it to `Version`, to find out which API an etcd has.
+pub(crate) const ETCD_V2: &str = "etcd-kv";
+
 fn hint(name: &str) -> Option<String> {
+    if name == ETCD_V2 {
+        return Some("that name means etcd v2, which portworx/kvdb removed in April 2024; use `etcdv3-kv`".to_owned());
+    }
     let (names, feature) = KNOWN.iter().find(|(names, _)| names.contains(&name))?;
     let first = names.first()?;
     Some(format!("the cargo feature `{feature}` of the package `kvdb-client` adds `{first}`"))

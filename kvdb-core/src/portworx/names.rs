@@ -244,14 +244,35 @@ impl PartialEq<DetailedError> for Error {
     }
 }
 
+/// The constant `Name` of each store's package in the Go library: `use kvdb::portworx::stores::v3;`.
+pub mod stores {
+    macro_rules! packages {
+        ($($package:ident $name:literal $store:literal,)*) => {$(
+            #[doc = $store]
+            pub mod $package {
+                /// The name that opens this store.
+                pub const Name: &str = $name;
+            }
+        )*};
+    }
+
+    packages! {
+        bolt "bolt-kv" "The file. It is a redb file here.",
+        consul "consul-kv" "Consul.",
+        mem "kv-mem" "Memory.",
+        v3 "etcdv3-kv" "etcd v3.",
+        zookeeper "zookeeper-kv" "ZooKeeper.",
+    }
+}
+
 /// Returns the name of a store in the Go library. Other stores keep their name.
 pub(super) fn store_name(backend: &'static str) -> &'static str {
     match backend {
-        "etcdv3" => "etcdv3-kv",
-        "consul" => "consul-kv",
-        "zookeeper" => "zookeeper-kv",
-        "redb" => "bolt-kv",
-        "mem" => "kv-mem",
+        "etcdv3" => stores::v3::Name,
+        "consul" => stores::consul::Name,
+        "zookeeper" => stores::zookeeper::Name,
+        "redb" => stores::bolt::Name,
+        "mem" => stores::mem::Name,
         other => other,
     }
 }

@@ -21,7 +21,9 @@ pub(crate) fn to_json<T: serde::Serialize + ?Sized>(value: &T) -> Result<Bytes> 
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is neither text nor bytes",
-    note = "to store it as JSON, derive `serde::Serialize` and call `put_value`; numbers can be stored as text with `.to_string()`"
+    note = "to store it as JSON, derive `serde::Serialize` and call `put_value`; where a call has no such form, pass `serde_json::to_vec(&value)?`",
+    note = "with `kvdb::portworx`, derive `serde::Serialize` and pass `Value::json(&value)`",
+    note = "numbers can be stored as text with `.to_string()`"
 )]
 pub trait IntoValue {
     /// Returns the bytes to store.
