@@ -1,5 +1,6 @@
 //! The tests of the engine: calls, transactions, watches, dumps, locks and recipes.
 
+mod as_typed;
 mod calls;
 mod dumps;
 mod lease_races;
@@ -16,6 +17,7 @@ use kvdb_testsuite::Test;
 /// All tests of the engine, in the order of the contract.
 pub fn tests() -> impl Iterator<Item = &'static Test> {
     [
+        as_typed::TESTS,
         slashes::TESTS,
         text_prefixes::TESTS,
         transactions::TESTS,

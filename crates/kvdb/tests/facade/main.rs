@@ -2,6 +2,7 @@
 
 #![cfg(feature = "memory")]
 
+mod as_typed;
 mod first_steps;
 mod uris;
 

@@ -46,6 +46,9 @@ fn on_etcd() {
     if wanted.is_empty() || wanted.split([',', ' ']).any(|name| name == "etcd") {
         let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
         run_all_twice(&[&server.endpoints().remove(0)], &[&server.uri()]);
+        let endpoint = server.endpoints().remove(0);
+        let version = kvdb::portworx::version("etcd-kv", &endpoint, kvdb::Options::new());
+        assert_eq!(tokio::runtime::Runtime::new().unwrap().block_on(version).unwrap().api, "etcdv3");
     }
 }
 
