@@ -24,12 +24,15 @@ async fn main() -> kvdb::Result<()> {
         println!("snapshot: {:?}", old.text()); // still red
     }
 
-    let lock = kv.lock("nightly-job").await?;
-    let count = kv.transact(async |tx| {
-        let runs = tx.get_value::<u64>("runs").await?.unwrap_or(0) + 1;
-        tx.put_value("runs", &runs)?;
-        Ok(runs)
+    // The lock is released when the closure ends, also by an error.
+    let run = kv.lock("nightly-job").run(async |fence| {
+        let count = kv.transact(async |tx| {
+            let runs = tx.get_value::<u64>("runs").await?.unwrap_or(0) + 1;
+            tx.put_value("runs", &runs)?;
+            Ok(runs)
+        });
+        count.fenced_by(fence).await // refused if the lock was lost
     });
-    println!("run {}", count.fence(&lock).await?); // refused if the lock was lost
-    kv.close().await // releases the lock
+    println!("run {}", run.await?);
+    kv.close().await
 }
