@@ -17,7 +17,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use kvdb_servers::{Etcd, EtcdSetup, ROOT};
+use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup, ROOT};
 use serde_json::Value;
 
 use crate::command::{DEADLINE, Kvdb, binary};
@@ -32,6 +32,32 @@ fn scripts_of_c81492b_work() {
 #[test]
 fn scripts_of_439cbd7_work() {
     replay(include_str!("439cbd7.txt"), &FILE);
+}
+
+#[test]
+fn scripts_of_75ab508_work() {
+    replay(include_str!("75ab508.txt"), &FILE);
+}
+
+#[test]
+#[ignore = "needs servers, and a command with all stores as `--workspace` builds it"]
+fn scripts_of_75ab508_work_on_servers() {
+    let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
+    let consul = Consul::start(ConsulSetup::default().acl()).unwrap();
+    let postgres = Postgres::start(PostgresSetup::default().auth()).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = |endpoints: Vec<String>| endpoints.first().unwrap().rsplit("://").next().unwrap().to_owned();
+    let variables = [
+        ("ETCD", &*format!("etcd://{}", address(etcd.endpoints()))),
+        ("ETCD_USER", ROOT.0),
+        ("ETCD_PASSWORD", ROOT.1),
+        ("CONSUL", &format!("consul://{}/app", address(consul.endpoints()))),
+        ("TOKEN", &consul.token_for_prefix("app/").unwrap()),
+        ("POSTGRES", &format!("postgres://{}@{}/postgres", Postgres::OWNER.0, address(postgres.endpoints()))),
+        ("POSTGRES_PASSWORD", Postgres::OWNER.1),
+        ("SILENT", &listener.local_addr().unwrap().to_string()),
+    ];
+    replay(include_str!("75ab508-servers.txt"), &variables);
 }
 
 #[test]
