@@ -2,8 +2,12 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
+use kvdb::prelude::*;
+use kvdb::recipes::Queue;
 use libtest_mimic::Trial;
+use serde_json::Value;
 
 use crate::fixture::{self, Row, Store, bytes};
 use crate::formats::JOURNAL;
@@ -18,6 +22,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             assert_refused(&bytes("rollback/diverged.redb"), "missed its newest writes");
         }),
         test("a damaged value is found after a rollback [redb]", damaged_value),
+        test("the jobs of a released queue are counted, handed out and revived [redb]", queue),
     ];
     tests.extend(each(".redb", "opens whole [redb]", |name| Store::in_file(&bytes(name)).assert_whole(name)));
     tests.extend(each("dump.json", "is imported whole [redb]", dump));
@@ -32,6 +37,30 @@ fn fast() {
     store.assert_whole(name);
     let config: kvdb_redb::RedbConfig = kvdb::Options::new().set("durability", "fast").backend_config().unwrap();
     assert_eq!(config.durability, kvdb_redb::Durability::Full);
+}
+
+fn queue() {
+    let store = Store::in_file(&bytes("75ab508/closed.redb"));
+    let stats: Value = serde_json::from_slice(&store.run(&["--json", "queue", "stats"])).unwrap();
+    let released: Value = serde_json::from_slice(&fs::read(fixture::path("75ab508/queues.json")).unwrap()).unwrap();
+    for (field, value) in released.as_object().unwrap() {
+        assert_eq!(stats[field], *value, "{field}");
+    }
+    kvdb_tests::runtime().block_on(async {
+        let kv = kvdb::connect(&store.uri).await.unwrap();
+        let queue = Queue::new(&kv, "mail");
+        let finish = async |value: &str| {
+            let job = tokio::time::timeout(Duration::from_secs(30), queue.next()).await.expect(value).unwrap();
+            assert_eq!((job.text(), job.attempt), (Some(value), 1));
+            job.finish().await.unwrap();
+        };
+        finish("first").await;
+        finish("second").await;
+        queue.revive(&queue.dead().await.unwrap()[0].key).await.unwrap();
+        finish("doomed").await;
+        assert_eq!(kv.count("mail").await.unwrap(), 0);
+        kv.close().await.unwrap();
+    });
 }
 
 fn dump(name: &str) {

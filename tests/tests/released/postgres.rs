@@ -9,7 +9,10 @@ use sha2::{Digest as _, Sha256};
 use crate::fixture::{Store, bytes};
 
 /// Each released step with its SHA-256. A database runs a step once, so it would never get a change.
-const STEPS: &[(&str, &str)] = &[("001.sql", "f40e7247d95cf7c1cbe84f12e87c5b5eb1f891329276c58ab4ba0f78add45486")];
+const STEPS: &[(&str, &str)] = &[
+    ("001.sql", "f40e7247d95cf7c1cbe84f12e87c5b5eb1f891329276c58ab4ba0f78add45486"),
+    ("002.sql", "dff748ee11ed54a2203a230f13d78825ac0025006bbe4f419b597d82630026ab"),
+];
 
 pub(crate) fn steps_are_pinned() {
     for (name, released) in STEPS {
