@@ -47,14 +47,22 @@ fn socket(path: &Path) -> PathBuf {
 /// Connects as a peer does, with this file as its proof. Returns the stream if the owner admits it.
 async fn knock(path: &Path, proof: Option<File>) -> Option<UnixStream> {
     let mut stream = UnixStream::connect(socket(path)).await.unwrap();
+    prove(&stream, proof);
+    frame(&mut stream).await.map(|_welcome| stream)
+}
+
+fn prove(stream: &UnixStream, proof: Option<File>) {
     let (mut space, files) =
         ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))], Vec::from_iter(proof.iter().map(File::as_fd)));
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&files));
-    rustix::net::sendmsg(&stream, &[IoSlice::new(b"k")], &mut control, SendFlags::empty()).unwrap();
-    let mut welcome = vec![0; stream.read_u32().await.ok()? as usize];
-    stream.read_exact(&mut welcome).await.unwrap();
-    Some(stream)
+    rustix::net::sendmsg(stream, &[IoSlice::new(b"k")], &mut control, SendFlags::empty()).unwrap();
+}
+
+async fn frame(stream: &mut UnixStream) -> Option<Vec<u8>> {
+    let mut frame = vec![0; stream.read_u32().await.ok()? as usize];
+    stream.read_exact(&mut frame).await.unwrap();
+    Some(frame)
 }
 
 fn writable(path: &Path) -> Option<File> {
@@ -204,6 +212,22 @@ async fn peers_that_are_silent_broken_or_do_not_read_delay_nobody() {
     peer.put("a", "1").await.unwrap();
     owner.close().await.unwrap();
     peer.put("a", "2").await.unwrap();
+}
+
+/// Plays a peer of 75ab508, which knows one name of the socket and version 1. If this fails, restore both.
+#[tokio::test]
+async fn an_owner_serves_a_peer_of_75ab508() {
+    let (directory, path) = file();
+    let owner = open(&path).await;
+    owner.put("k", "released").await.unwrap();
+    let name = format!(".kvdb-{}.sock", path.metadata().unwrap().ino());
+    let mut stream = UnixStream::connect(directory.path().join(name)).await.unwrap();
+    prove(&stream, writable(&path));
+    assert_eq!(frame(&mut stream).await.unwrap()[0], 1, "the version");
+    // Call 1 gets `k`.
+    stream.write_all(b"\0\0\0\x07\0\x01\0\x01k\0\0").await.unwrap();
+    let reply = frame(&mut stream).await.unwrap();
+    assert!(reply.starts_with(b"\0\x01\x02\x01\x01k\x08released"), "{reply:?}");
 }
 
 #[tokio::test]

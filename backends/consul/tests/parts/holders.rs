@@ -36,6 +36,32 @@ async fn assert_waits(lock: LockGuard, next: impl IntoFuture<Output = kvdb_core:
     assert!(Instant::now() >= promised, "two holders of {}", lock.name());
 }
 
+/// Processes of 75ab508 read and write this key. If this fails, restore the key.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hold_key_of_75ab508_keeps_its_name_and_value_and_has_no_lease() {
+    let (domain, store) = (prefix(), open().await);
+    let kv = connect(server(), &domain, "").await;
+    let mut leader = Election::new(&kv, "e").campaign("h1:80", ElectionOptions::new().id("me")).await.unwrap();
+    leader.elected().await.unwrap();
+    let _reader = RwLock::new(&kv, "index").read().id("me").await.unwrap();
+    for (name, expected) in [("e", json!({"id": "me"})), ("index", json!({"id": "me", "mode": "shared"}))] {
+        let directory = format!("{domain}_kvdb/lock/{name}/_kvdb/");
+        let mut keys = names(&store, &KeyRange::prefix(directory.as_bytes())).await;
+        keys.sort();
+        let id = keys[0].strip_prefix(&directory).unwrap();
+        assert_eq!(keys, [format!("{directory}{id}"), format!("{directory}hold/{id}")]);
+        let waiter = get(&store, &keys[0].as_str().into()).await.unwrap();
+        let hold = get(&store, &keys[1].as_str().into()).await.unwrap();
+        assert!(waiter.lease.is_some());
+        // The revision is the place in the queue.
+        assert_eq!((hold.lease, hold.modified), (None, waiter.modified));
+        let mut value: serde_json::Value = serde_json::from_slice(&hold.value).unwrap();
+        let since = Duration::from_millis(value.as_object_mut().unwrap().remove("since").unwrap().as_u64().unwrap());
+        assert!((std::time::UNIX_EPOCH + since).elapsed().unwrap_or_default() < LONG, "{since:?}");
+        assert_eq!(value, expected);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_successor_starts_before_valid_until() {
     let lock = async |options| {

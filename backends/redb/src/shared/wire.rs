@@ -196,9 +196,9 @@ mod tests {
 
     use super::*;
 
-    /// Processes of different releases meet on one file. If this fails, restore the encoding or raise `VERSION`.
+    /// Processes of 75ab508 speak version 1 and refuse any other. If this fails, restore the encoding and `VERSION`.
     #[test]
-    fn the_messages_of_this_version_keep_their_bytes() {
+    fn the_messages_of_version_1_keep_their_bytes() {
         let (key, value, lease) = (Key::from("k"), Bytes::from("v"), LeaseId::Number(7));
         let (range, revision, ttl) = (KeyRange::prefix(b"k"), Revision::new(3), Duration::from_millis(1_500));
         let ops = vec![
@@ -253,5 +253,40 @@ mod tests {
         let responses = (replies.map(|reply| Response::Reply(1, reply)), Response::Goodbye);
         let bytes = encode(&(Welcome { version: VERSION, store: 5, epoch: 6 }, requests, responses));
         assert_eq!((VERSION, bytes.len(), crc32fast::hash(&bytes)), (1, 290, 1_956_455_404));
+    }
+
+    /// The variants that the test above lacks. Postcard sends the position of a variant, so a new one must come last.
+    #[test]
+    fn the_other_variants_of_version_1_keep_their_bytes() {
+        #[track_caller]
+        fn pin(message: impl Serialize, released: &[u8]) {
+            assert_eq!(encode(&message), released);
+        }
+        let (lease, revision, ttl) = (|| LeaseId::Number(7), Revision::new(3), Duration::from_secs(2));
+        pin(Call::Grant(ttl), &[3, 2, 0]);
+        pin(Call::Revoke(lease()), &[5, 0, 14]);
+        pin(Call::LeaseInfo(lease()), &[6, 0, 14]);
+        pin(Call::Compact(revision), &[7, 3]);
+        pin(Reply::Done, &[0]);
+        pin(Reply::Outcome(Outcome::Conflict), &[3, 1]);
+        pin(Reply::Lease(lease(), ttl), &[5, 0, 14, 2, 0]);
+        pin(Reply::Ttl(ttl), &[6, 2, 0]);
+        pin(Reply::Watching(revision), &[9, 3]);
+        pin(Reply::Changes(Changes::Progress(revision)), &[10, 1, 3]);
+        pin([Comparison::Equal, Comparison::NotEqual, Comparison::Less], &[0, 1, 2]);
+        pin([Retry::Never, Retry::Safe], &[0, 1]);
+        pin([NativeResult::Get(None)], &[1, 0]);
+        pin(
+            [Kind::Internal, Kind::NotFound, Kind::InvalidArgument, Kind::InvalidConfig, Kind::Unavailable],
+            &[0, 1, 2, 3, 4],
+        );
+        pin(
+            [Kind::StoreGone, Kind::Corrupt, Kind::StorageFull, Kind::PermissionDenied, Kind::LeaseNotFound],
+            &[5, 6, 7, 8, 9],
+        );
+        pin(Kind::TtlNotSupported { min: ttl, max: None }, &[10, 2, 0, 0]);
+        pin((Kind::FutureRevision { current: revision }, Kind::TooLarge { limit: 4 }), &[12, 3, 13, 4]);
+        // An owner with a smaller window would wait for a peer that has not used half of its own.
+        assert_eq!(WINDOW, 65_536);
     }
 }
