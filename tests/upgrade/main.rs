@@ -1,4 +1,4 @@
-//! The last release and the present code share a store on real servers. `./test upgrade` builds both and runs this.
+//! A release and the present code share a store on real servers, and a file. `./test upgrade` builds both and runs this.
 //!
 //! It is an example to cargo, so that it is linted and compiled with the workspace but runs only on request.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, clippy::print_stdout)]
@@ -9,8 +9,8 @@ mod scenarios;
 
 use std::process::ExitCode;
 
-use client::Client;
 use client::Version::{Present, Released};
+use client::{Client, Version};
 use kvdb_tests::network::{self, NETWORKS};
 use libtest_mimic::{Arguments, Trial};
 
@@ -58,8 +58,43 @@ fn main() -> ExitCode {
             }
         }
     }
+    if stores.iter().any(|store| store.name() == "redb") {
+        tests.extend(on_a_file(Released, Present).into_iter().chain(on_a_file(Present, Released)));
+    }
     let mut arguments = Arguments::from_args();
     // Most of the time goes into waiting for leases to expire.
     arguments.test_threads.get_or_insert(8);
     libtest_mimic::run(&arguments, tests).exit_code()
+}
+
+/// Returns the tests on a shared file. Each one has a new file, which a client of the version `owner` opens first.
+fn on_a_file(owner: Version, other: Version) -> Vec<Trial> {
+    type Start<'a> = &'a dyn Fn(Version, &str) -> Client;
+    let test = |what: &str, body: Box<dyn FnOnce(Start) + Send>| {
+        Trial::test(format!("{what} [redb, {owner:?} owns the file]"), move || {
+            let directory = tempfile::tempdir()?;
+            let uri = format!("redb:{}/a.redb?shared=true", directory.path().display());
+            body(&|version, id| {
+                let client = Client::start(version, &uri, "app", id);
+                // The answer proves that the client has opened the file, so no later client can become the owner instead.
+                client.ask("holder");
+                client
+            });
+            Ok(())
+        })
+    };
+    let opening = move |start: Start| {
+        scenarios::opening(start(owner, "a"), || start(other, "b"));
+        scenarios::reopening(&start(owner, "a"));
+    };
+    let take_over =
+        move |start: Start| scenarios::take_over(start(owner, "a"), start(other, "b"), || start(owner, "a"));
+    let mut tests = vec![
+        test("a client keeps what it holds while the other opens the store", Box::new(opening)),
+        test("the file of a killed owner passes on", Box::new(take_over)),
+    ];
+    for &(what, scenario) in SCENARIOS {
+        tests.push(test(what, Box::new(move |start| scenario(start(owner, "a"), start(other, "b")))));
+    }
+    tests
 }

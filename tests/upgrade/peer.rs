@@ -1,6 +1,6 @@
 //! A client that answers each line of its input with one line: `PROGRAM peer URI DOMAIN ID`.
 //!
-//! This file is compiled against the release and against the present code, so it uses only the released API.
+//! This file is compiled against each release from 439cbd7 on and against the present code, so it uses only the API of 439cbd7.
 
 use std::time::Duration;
 

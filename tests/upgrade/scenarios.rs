@@ -30,6 +30,22 @@ pub(crate) fn reopening(a: &Client) {
     a.does("put w/k 2");
 }
 
+/// `a` owns a shared file and is killed. `b` takes the file over with its lock and its watch, and `a` returns as a peer.
+pub(crate) fn take_over(a: Client, b: Client, restart: impl FnOnce() -> Client) {
+    b.does("watch w");
+    b.does("lock");
+    a.does("put w/k 1");
+    b.says("event", "w/k=1");
+    drop(a);
+    // A read comes first, because a write to the killed owner would be `Ambiguous`.
+    b.says("list", "w/k=1");
+    let a = restart();
+    a.says("try-lock", "held by b");
+    a.does("put w/k 2");
+    b.says("event", "w/k=2");
+    hand_over(&b, &a);
+}
+
 pub(crate) fn keys(a: Client, b: Client) {
     for command in ["put d 1", "put d/e/f 2", "put empty ", "put grün%2F?#/. 3"] {
         a.does(command);
