@@ -1,4 +1,4 @@
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvdb_core::options::duration;
@@ -32,7 +32,8 @@ pub enum SslMode {
     Disable,
     /// The same as `Prefer`.
     Allow,
-    /// TLS, and plain text if the server lacks or refuses TLS. The certificate is not checked.
+    /// TLS, and plain text if the server lacks or refuses TLS. If `ca_file` exists, a certificate of another authority
+    /// counts as a refusal.
     Prefer,
     /// TLS. The certificate is checked only if `ca_file` is set.
     Require,
@@ -281,6 +282,9 @@ impl PostgresConfig {
                 return Err(invalid(format!("`{option}` is for TLS, but `sslmode` is disable: change one of them")));
             }
             (SslMode::Require, _) if self.ca_file.is_some() => options.client_config_for_any_name()?,
+            (SslMode::Allow | SslMode::Prefer, _) if self.ca_file.as_deref().is_some_and(Path::exists) => {
+                options.client_config_for_any_name()?
+            }
             (SslMode::Allow | SslMode::Prefer | SslMode::Require, _) => unchecked.client_config()?,
             (SslMode::VerifyCa, _) => options.client_config_for_any_name()?,
             (SslMode::VerifyFull, _) => options.client_config()?,

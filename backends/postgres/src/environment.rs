@@ -1,12 +1,13 @@
 //! The variables and files of libpq, see <https://www.postgresql.org/docs/current/libpq-envars.html>.
 //!
-//! `PGHOST`, `PGPORT`, `PGDATABASE`, `PGUSER`, `PGSERVICE` and `PGOPTIONS` are not read: they would give a URI another meaning.
+//! `PGHOST`, `PGPORT`, `PGDATABASE`, `PGUSER` and `PGOPTIONS` are not read: they would give a URI another meaning. For the same
+//! reason, only the settings of TLS are taken from the service in `PGSERVICE`.
 
 use std::path::{Path, PathBuf};
 
 use kvdb_core::registry::Environment;
 use kvdb_core::{Options, Result, Secret};
-use kvdb_net::invalid;
+use kvdb_net::{TlsOptions, invalid};
 
 use crate::dialects::{self, ENCRYPTED};
 use crate::schema::NOTICE;
@@ -20,22 +21,25 @@ const DEFAULTS: &[(&str, &str, &[&str])] = &[
 ];
 
 /// Variables that ask for a check which kvdb lacks.
-const UNCHECKED: [&str; 4] = ["PGSSLCRL", "PGSSLCRLDIR", "PGREQUIREAUTH", "PGREQUIREPEER"];
+const UNCHECKED: [&str; 2] = ["PGREQUIREAUTH", "PGREQUIREPEER"];
 
 /// Adds the password and the settings of TLS that the options leave open.
 pub(crate) fn read(_endpoints: &[String], mut options: Options, environment: &Environment) -> Result<Options> {
-    let given = dialects::translate(&options)?;
+    if options.get("sslmode") == Some("") {
+        options = options.without("sslmode");
+    }
+    let (given, settings) = (dialects::translate(&options)?, Settings::new(environment));
     for (variable, option, values) in DEFAULTS {
-        if options.get(option).is_none()
-            && let Some(value) = one_of(environment, variable, values)?
+        if !is_set(&options, option)
+            && let Some(value) = one_of(&settings, variable, values)?
         {
             options = options.set(option, value);
         }
     }
-    for variable in UNCHECKED.into_iter().filter(|variable| environment.get(variable).is_some()) {
+    for variable in UNCHECKED.into_iter().filter(|variable| settings.get(variable).is_some()) {
         tracing::warn!(target: NOTICE, "{variable} is ignored: kvdb does not have this check");
     }
-    tls(password(options, &given, environment), &given, environment)
+    tls(password(options, &given, environment), &given, &settings)
 }
 
 fn password(options: Options, given: &Options, environment: &Environment) -> Options {
@@ -56,73 +60,173 @@ fn password(options: Options, given: &Options, environment: &Environment) -> Opt
     }
 }
 
-fn tls(mut options: Options, given: &Options, environment: &Environment) -> Result<Options> {
+/// Adds the mode and the files of TLS, so that no server is accepted with fewer checks than psql makes.
+fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result<Options> {
     let has_authority =
         is_set(given, "ca_file") || is_set(given, "trusted_ca_file") || options.get("sslrootcert") == Some("system");
     let is_implied =
         has_authority || ["cert_file", "cert_key_file", "server_name"].iter().any(|name| is_set(given, name));
     let own = given.get("sslmode").or(is_implied.then_some("verify-full"));
-    let inherited = if own.is_none() { sslmode(environment)? } else { None };
-    let mode = own.or(inherited).unwrap_or("prefer");
+    let inherited = if own.is_none() {
+        sslmode(settings)?
+    } else if is_set(given, "sslmode")
+        && !is_set(&dialects::translate(&options.clone().without("sslnegotiation"))?, "sslmode")
+    {
+        // `sslnegotiation=direct` rules out plain text, and leaves the choice among the other modes open.
+        sslmode(settings)?.filter(|mode| ENCRYPTED.contains(mode))
+    } else {
+        None
+    };
+    let mode = inherited.or(own).unwrap_or("prefer");
     if let Some(mode) = inherited {
         options = options.set("sslmode", mode);
     }
+    let is_optional = !ENCRYPTED.contains(&mode);
     if mode == "disable" {
         return Ok(options);
     }
-    // A file that was left there for another server must not break a URI that works without it.
-    let reads_home = inherited.is_some_and(|mode| ENCRYPTED.contains(&mode)) || (mode == "verify-ca" && !has_authority);
-    let file = |variable: &str, name: &str| {
-        let usual = || in_home(environment, name).filter(|_| reads_home);
-        environment.get(variable).map(PathBuf::from).or_else(usual)
-    };
-    if !has_authority && ENCRYPTED.contains(&mode) {
-        match file("PGSSLROOTCERT", ".postgresql/root.crt") {
-            Some(root) if root == Path::new("system") && inherited.is_some() && mode != "verify-full" => {
-                return Err(invalid("PGSSLROOTCERT=system needs PGSSLMODE=verify-full: change one of them"));
+    if is_optional && options.get("sslnegotiation").or(settings.get("PGSSLNEGOTIATION")) == Some("direct") {
+        return Err(invalid(
+            "PGSSLNEGOTIATION=direct asks for TLS, but `sslmode` does not require it: change one of them",
+        ));
+    }
+    let mut checks_authority = has_authority || mode.starts_with("verify");
+    match settings.file("PGSSLROOTCERT", "root.crt").filter(|_| !has_authority) {
+        Some(root) if root == Path::new("system") => {
+            if mode != "verify-full" {
+                return Err(invalid(
+                    "PGSSLROOTCERT=system needs `sslmode` or PGSSLMODE verify-full: change one of them",
+                ));
             }
-            Some(root) if root == Path::new("system") => {}
-            // With `require`, libpq checks the certificate only if the file exists.
-            Some(root) if mode != "require" || root.exists() => {
-                options = options.without("sslrootcert").set("ca_file", root.display())
-            }
-            _ => {}
         }
+        // A program that was built without TLS uses plain text here.
+        Some(_) if is_optional && kvdb_net::provider().is_err() => {}
+        // In the other modes, libpq checks the certificate only if the file exists.
+        Some(root) if checks_authority || root.exists() => {
+            // Without a mode, the file would imply `verify-full`.
+            options = options.without("sslrootcert").set("ca_file", root.display()).set("sslmode", mode);
+            checks_authority = true;
+        }
+        _ => {}
     }
-    if options.get("sslcertmode").or(environment.get("PGSSLCERTMODE")) == Some("disable") {
-        return Ok(options);
+    if checks_authority {
+        refuse_revocation_lists(settings)?;
     }
-    let mut has_certificate = is_set(given, "cert_file");
-    if !has_certificate
-        && let Some(certificate) = file("PGSSLCERT", ".postgresql/postgresql.crt").filter(|file| file.exists())
-    {
-        // Without a mode, the certificate would imply `verify-full`.
-        options = options.without("sslcert").set("cert_file", certificate.display()).set("sslmode", mode);
-        has_certificate = true;
-    }
-    if has_certificate
-        && !is_set(given, "cert_key_file")
-        && let Some(key) = environment
-            .get("PGSSLKEY")
-            .map(PathBuf::from)
-            .or_else(|| in_home(environment, ".postgresql/postgresql.key"))
-    {
-        options = options.without("sslkey").set("cert_key_file", key.display());
-    }
-    Ok(options)
+    identity(options, given, settings, mode)
 }
 
-fn sslmode(environment: &Environment) -> Result<Option<&str>> {
+/// Fails if psql would look for the server's certificate in a list of revoked ones.
+fn refuse_revocation_lists(settings: &Settings<'_>) -> Result<()> {
+    let lists = [settings.get("PGSSLCRLDIR").map(PathBuf::from), settings.file("PGSSLCRL", "root.crl")];
+    match lists.into_iter().flatten().find(|list| list.exists()) {
+        Some(list) => Err(invalid(format!(
+            "kvdb cannot check `{}` for revoked certificates, as psql does: to connect without this check, add \
+             `read_env=false` and the options of TLS to the URI",
+            list.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Adds the client's certificate and its key.
+fn identity(mut options: Options, given: &Options, settings: &Settings<'_>, mode: &str) -> Result<Options> {
+    match options.get("sslcertmode").or(settings.get("PGSSLCERTMODE")) {
+        Some("disable") => return Ok(options),
+        Some("require") => return Err(invalid("kvdb cannot do what PGSSLCERTMODE=require asks for: remove it")),
+        _ => {}
+    }
+    let key = given.get("cert_key_file").filter(|key| !key.is_empty()).map(PathBuf::from);
+    let key = key.or_else(|| settings.file("PGSSLKEY", "postgresql.key"));
+    if !is_set(given, "cert_file") {
+        let Some(certificate) = settings.file("PGSSLCERT", "postgresql.crt").filter(|file| file.exists()) else {
+            return Ok(options);
+        };
+        let files = TlsOptions {
+            cert_file: Some(&certificate),
+            cert_key_file: key.as_deref(),
+            insecure_skip_verify: true,
+            ..TlsOptions::default()
+        };
+        // A file that nobody has named must not break a URI that works without it. Its key may need a passphrase.
+        if settings.get("PGSSLCERT").is_none()
+            && let Err(error) = files.client_config()
+        {
+            tracing::warn!(target: NOTICE, "`{}` is ignored: {}", certificate.display(), error.message());
+            return Ok(options);
+        }
+        // Without a mode, the certificate would imply `verify-full`.
+        options = options.without("sslcert").set("cert_file", certificate.display()).set("sslmode", mode);
+    }
+    Ok(match key.filter(|_| !is_set(given, "cert_key_file")) {
+        Some(key) => options.without("sslkey").set("cert_key_file", key.display()),
+        None => options,
+    })
+}
+
+fn sslmode(settings: &Settings<'_>) -> Result<Option<&'static str>> {
     let modes = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
-    let system = (environment.get("PGSSLROOTCERT") == Some("system")).then_some("verify-full");
-    let required = environment.get("PGREQUIRESSL").is_some_and(|value| value.starts_with('1'))
-        || environment.get("PGSSLNEGOTIATION") == Some("direct");
-    Ok(one_of(environment, "PGSSLMODE", &modes)?.or(system).or(required.then_some("require")))
+    let system = (settings.get("PGSSLROOTCERT") == Some("system")).then_some("verify-full");
+    let required = settings.get("PGREQUIRESSL").is_some_and(|value| value.starts_with('1'))
+        || settings.get("PGSSLNEGOTIATION") == Some("direct");
+    Ok(one_of(settings, "PGSSLMODE", &modes)?.or(system).or(required.then_some("require")))
+}
+
+/// The settings of TLS outside the URI. Those of the service in `PGSERVICE` win over the variables.
+struct Settings<'a> {
+    environment: &'a Environment,
+    /// The options of the service, under the names of their variables.
+    service: Vec<(String, String)>,
+}
+
+impl<'a> Settings<'a> {
+    fn new(environment: &'a Environment) -> Self {
+        let service = environment.get("PGSERVICE").and_then(|name| {
+            let own = environment.get("PGSERVICEFILE").map(PathBuf::from);
+            let own = own.or_else(|| in_home(environment, ".pg_service.conf"));
+            // The default directory is compiled into libpq. This one is Debian's.
+            let shared = Path::new(environment.get("PGSYSCONFDIR").unwrap_or("/etc/postgresql-common"));
+            let found = own.into_iter().chain([shared.join("pg_service.conf")]).find_map(|file| service(&file, name));
+            if found.is_none() {
+                tracing::warn!(target: NOTICE, "PGSERVICE is ignored: set PGSERVICEFILE to the file with this service");
+            }
+            found
+        });
+        Self { environment, service: service.unwrap_or_default() }
+    }
+
+    fn get(&self, variable: &str) -> Option<&str> {
+        let own = self.service.iter().find(|(name, value)| name == variable && !value.is_empty());
+        own.map(|(_, value)| value.as_str()).or_else(|| self.environment.get(variable))
+    }
+
+    /// Returns the file that a variable names, or else its default in `~/.postgresql` if that exists.
+    fn file(&self, variable: &str, default: &str) -> Option<PathBuf> {
+        self.get(variable).map(PathBuf::from).or_else(|| {
+            let windows = self.environment.get("APPDATA").filter(|_| cfg!(windows));
+            let windows = windows.map(|directory| Path::new(directory).join("postgresql"));
+            let directory = windows.or_else(|| Some(home(self.environment)?.join(".postgresql")))?;
+            Some(directory.join(default)).filter(|file| file.exists())
+        })
+    }
+}
+
+/// Returns the options of a service, if the file has it. See <https://www.postgresql.org/docs/current/libpq-pgservice.html>.
+fn service(file: &Path, name: &str) -> Option<Vec<(String, String)>> {
+    let (bytes, header) = (std::fs::read(file).ok()?, format!("[{name}]"));
+    let text = String::from_utf8_lossy(&bytes);
+    let mut lines = text.lines().map(str::trim);
+    lines.find(|line| line.starts_with(&header))?;
+    let options = lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
+    Some(
+        options
+            .map(|(name, value)| (format!("PG{}", name.replace('_', "").to_uppercase()), value.to_owned()))
+            .collect(),
+    )
 }
 
 /// Returns the value of a variable. A wrong one is an error: it may be a misspelled demand for protection.
-fn one_of(environment: &Environment, variable: &str, values: &[&'static str]) -> Result<Option<&'static str>> {
-    let Some(given) = environment.get(variable) else { return Ok(None) };
+fn one_of(settings: &Settings<'_>, variable: &str, values: &[&'static str]) -> Result<Option<&'static str>> {
+    let Some(given) = settings.get(variable) else { return Ok(None) };
     match values.iter().find(|value| value.eq_ignore_ascii_case(given.trim())) {
         Some(value) => Ok(Some(value)),
         None => {
@@ -137,5 +241,11 @@ fn is_set(options: &Options, name: &str) -> bool {
 
 /// Returns a file of the home directory if it exists.
 fn in_home(environment: &Environment, name: &str) -> Option<PathBuf> {
-    Some(Path::new(environment.get("HOME")?).join(name)).filter(|file| file.exists())
+    Some(home(environment)?.join(name)).filter(|file| file.exists())
+}
+
+/// Returns the home directory. In a process without `HOME`, it is that of the user's account, as in libpq.
+fn home(environment: &Environment) -> Option<PathBuf> {
+    let account = || std::env::var_os("HOME").is_none_or(|home| home.is_empty()).then(std::env::home_dir).flatten();
+    environment.get("HOME").map(PathBuf::from).or_else(account)
 }

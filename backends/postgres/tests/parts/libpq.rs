@@ -209,15 +209,105 @@ async fn the_variables_of_tls_are_honoured() {
     let identity = format!("PGSSLCERT={}&PGSSLKEY={}", client.cert.display(), client.key.display());
     works(endpoint, "user=certified", &identity).await;
     fails(endpoint, "user=certified", &format!("{identity}&PGSSLCERTMODE=disable"), "client certificate").await;
+}
 
+/// Returns a home directory with these files in `.postgresql`, and its variable.
+fn home_with(files: &[(&str, &Path)]) -> (TempDir, String) {
     let home = TempDir::new().unwrap();
     fs::create_dir(home.path().join(".postgresql")).unwrap();
-    for (name, from) in [("root.crt", certs.ca()), ("postgresql.crt", client.cert), ("postgresql.key", client.key)] {
+    for (name, from) in files {
         fs::copy(from, home.path().join(".postgresql").join(name)).unwrap();
     }
-    let home = format!("HOME={}", home.path().display());
+    let variable = format!("HOME={}", home.path().display());
+    (home, variable)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_with_only_tls_is_accepted_exactly_if_psql_accepts_it() {
+    let Strict { server, endpoint, .. } = strict();
+    let certs = server.certs().unwrap();
+    let bin = server.psql(0, "postgres", "SELECT setting FROM pg_config WHERE name = 'BINDIR'").unwrap();
+    let mut differences = Vec::new();
+    for (root, other) in [(certs.ca(), certs.foreign_ca()), (certs.foreign_ca(), certs.ca())] {
+        let (directory, home) = home_with(&[("root.crt", &root)]);
+        let other = format!("sslrootcert={}", other.display());
+        let services =
+            format!("[first]\nsslrootcert=none\n[shop]\n# sslmode=disable\n{other}\n[last]\nsslmode=disable\n");
+        fs::write(directory.path().join(".pg_service.conf"), services).unwrap();
+        let named = other.replace("sslrootcert", "PGSSLROOTCERT");
+        let modes = ["allow", "prefer", "require", "verify-ca", "verify-full"].map(|mode| format!("sslmode={mode}"));
+        let own = format!("sslmode=prefer&{other}");
+        for query in modes.iter().map(String::as_str).chain(["channel_binding=require", "ssl=true", &own]) {
+            for variable in ["", "PGSSLMODE=verify-full", &named, "PGSERVICE=shop"] {
+                let (query, variables) = (format!("user=secure&password=secret&{query}"), format!("{home}&{variable}"));
+                let mut psql = std::process::Command::new(Path::new(&bin).join("psql"));
+                psql.env_clear().envs(pairs(&variables));
+                psql.args(["-XwcSELECT", &format!("postgres://{endpoint}/postgres?{query}")]);
+                let expected = psql.output().unwrap().status.success();
+                if log_in(endpoint, &query, &variables).await.is_ok() != expected {
+                    differences.push(format!("{query} with {variables}: psql connects: {expected}"));
+                }
+            }
+        }
+    }
+    assert!(differences.is_empty(), "{differences:#?}");
+}
+
+#[tokio::test]
+async fn direct_negotiation_keeps_the_checks_of_the_environment() {
+    let Strict { server, endpoint, .. } = strict();
+    let ca = server.certs().unwrap().ca();
+    let (direct, elsewhere) = ("sslnegotiation=direct", "host=other.invalid&hostaddr=127.0.0.1");
+    for variables in ["PGSSLMODE=verify-full", "PGSSLROOTCERT=system"] {
+        fails(endpoint, direct, variables, "no trusted authority").await;
+    }
+    let named = format!("{direct}&{elsewhere}&sslrootcert={}", ca.display());
+    fails(endpoint, &named, "PGSSLMODE=verify-full", "other names").await;
+    works(endpoint, &named, "PGSSLMODE=verify-ca").await;
+    works(endpoint, &format!("{direct}&sslmode=require"), "PGSSLMODE=verify-full").await;
+    fails(&super::server().endpoints()[0], direct, "PGSSLMODE=prefer", "no TLS").await;
+}
+
+#[tokio::test]
+async fn a_demand_of_the_environment_is_met_or_refused() {
+    let Strict { server, endpoint, .. } = strict();
+    let ca = server.certs().unwrap().ca();
+    let (directory, home) = home_with(&[("root.crt", &ca)]);
+    let (_revoking, with_list) = home_with(&[("root.crt", &ca), ("root.crl", &ca)]);
+    let list = format!("PGSSLCRL={}", ca.display());
+    fs::write(directory.path().join("pg_service.conf"), "[shop]\nsslmode=verify-full\n").unwrap();
+    let service = format!("PGSERVICE=shop&PGSSLMODE=disable&PGSYSCONFDIR={}", directory.path().display());
+    for (query, variables, expected) in [
+        ("sslmode=require", "PGSSLROOTCERT=system", "verify-full"),
+        ("sslmode=prefer", "PGSSLROOTCERT=system", "verify-full"),
+        ("sslmode=prefer", "PGSSLNEGOTIATION=direct", "PGSSLNEGOTIATION"),
+        ("sslmode=require", "PGSSLCERTMODE=require", "PGSSLCERTMODE"),
+        ("sslmode=require", &with_list, "revoked"),
+        ("sslmode=verify-full", &format!("{home}&{list}"), "revoked"),
+        ("sslmode=", "PGSSLMODE=verify-full", "no trusted authority"),
+        ("", &service, "no trusted authority"),
+    ] {
+        fails(endpoint, query, variables, expected).await;
+    }
+    // psql reads no list without an authority, and skips a missing one.
+    works(endpoint, "sslmode=require", &list).await;
+    works(endpoint, "sslmode=require", &format!("{home}&{list}.missing")).await;
+    works(endpoint, "sslmode=disable", &with_list).await;
+}
+
+#[tokio::test]
+async fn the_certificate_in_the_home_directory_is_used_in_every_mode() {
+    let Strict { server, endpoint, .. } = strict();
+    let certs = server.certs().unwrap();
+    let (ca, client) = (certs.ca(), certs.client_files());
+    let (_whole, home) =
+        home_with(&[("root.crt", &ca), ("postgresql.crt", &client.cert), ("postgresql.key", &client.key)]);
     works(endpoint, "user=certified", &format!("PGSSLMODE=verify-full&{home}")).await;
-    assert_eq!(options(endpoint, "sslmode=verify-full", &home).unwrap().get("ca_file"), None);
+    for query in ["", "sslmode=require", "sslmode=verify-full"] {
+        works(endpoint, &format!("user=certified&{query}"), &home).await;
+    }
+    let (_without_key, home) = home_with(&[("postgresql.crt", &client.cert)]);
+    works(endpoint, "sslmode=require", &home).await;
 }
 
 #[test]
