@@ -7,7 +7,8 @@ use crate::link::{Link, column};
 use crate::session;
 
 /// The SQL that leads to each level, starting with an empty schema. A released step never changes.
-const STEPS: &[&str] = &[include_str!("../sql/001.sql"), include_str!("../sql/002.sql")];
+const STEPS: &[&str] =
+    &[include_str!("../sql/001.sql"), include_str!("../sql/002.sql"), include_str!("../sql/003.sql")];
 
 /// What `hello` returns. Unlike the level, it rises only if older clients can no longer use the store.
 const VERSION: i32 = 1;

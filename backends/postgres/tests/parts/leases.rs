@@ -1,5 +1,6 @@
-//! Leases after a crash of the server, and after the death of the client that ends them.
+//! Leases after a crash of the server, a step of its clock, and the death of the client that ends them.
 
+use super::tenants::sql;
 use super::*;
 
 #[tokio::test]
@@ -34,4 +35,24 @@ async fn another_client_takes_over_and_keys_that_expired_alone_are_gone_before_t
     second.close().await.unwrap();
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(get(&open(server(), &config).await, "b").await.is_none());
+}
+
+#[tokio::test]
+async fn no_lease_outlasts_its_ttl_after_the_clock_goes_back() {
+    let config = owner();
+    let store = open(server(), &config).await;
+    let ttl = Duration::from_secs(600);
+    let (long, _) = store.grant(ttl).await.unwrap();
+    commit(&store, Vec::new(), put("long", "1", Some(&long))).await.unwrap();
+    let (short, _) = store.grant(ttl).await.unwrap();
+    commit(&store, Vec::new(), put("short", "1", Some(&short))).await.unwrap();
+    let (long, short) = (long.number().unwrap(), short.number().unwrap());
+    // One transaction, so that the upkeep cannot correct the deadline before it is read.
+    let step = format!(
+        "UPDATE @.deadlines SET deadline = deadline + interval '1 hour', ttl = CASE lease WHEN {short} THEN 200 ELSE ttl END;
+        SELECT number <= ttl FROM @.lease_info({long}) WHERE op = 0"
+    );
+    assert_eq!(sql(server(), &config, &step), "t");
+    eventually("the short lease ends", async || get(&store, "short").await.is_none()).await;
+    assert!(get(&store, "long").await.is_some());
 }

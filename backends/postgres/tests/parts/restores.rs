@@ -33,7 +33,7 @@ async fn revisions_rise_in_a_copy_of_the_database_for_an_owner_with_few_rights()
     let run = |database: &str, text: &str| server().psql(0, database, &text.replace('@', &name)).unwrap();
     run("postgres", "CREATE ROLE @ LOGIN");
     run("postgres", "CREATE DATABASE @ OWNER @");
-    run(&name, "REVOKE ALL ON FUNCTION pg_control_system, pg_walfile_name FROM PUBLIC");
+    run(&name, "REVOKE ALL ON FUNCTION pg_control_system, pg_walfile_name, version FROM PUBLIC");
     let written = async |database: &str| {
         let (username, database) = (Some(name.clone()), Some(database.to_owned()));
         write(&open(server(), &PostgresConfig { username, database, ..PostgresConfig::default() }).await, "a", "1")
@@ -73,4 +73,18 @@ async fn a_watch_behind_a_pooler_notices_a_restore_without_a_write() {
     .await;
     let error = tokio::time::timeout(SOON, feed.changes.next()).await.unwrap().unwrap().unwrap_err();
     assert!(matches!(error.kind(), kvdb_core::ErrorKind::Compacted { .. }), "{error:?}");
+}
+
+#[tokio::test]
+async fn revisions_rise_when_only_the_timeline_of_neon_changes() {
+    let name = owner().schema;
+    let run = |text: &str| server().psql(0, "postgres", &text.replace('@', &name)).unwrap();
+    let config = PostgresConfig { database: Some(name.clone()), ..owner() };
+    run("CREATE DATABASE @");
+    let mut revisions = Vec::new();
+    for timeline in ["a1", "a1", "b2"] {
+        run(&format!("ALTER DATABASE @ SET neon.timeline_id = '{timeline}'"));
+        revisions.push(write(&open(server(), &config).await, "a", "1").await.get());
+    }
+    assert!(matches!(revisions[..], [2, 3, last] if last > 1_000_000), "{revisions:?}");
 }

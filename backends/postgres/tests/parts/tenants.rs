@@ -71,12 +71,55 @@ async fn the_migration_keeps_rights_owners_and_foreign_objects() {
     assert_eq!(run("SELECT to_regproc('@.kvdb_level')"), "");
 
     write(&open(server(), &config).await, "c", "1").await;
-    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "2|1");
+    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "3|1");
     assert_eq!(foreign(), before);
     run("SET ROLE app@; SELECT @.kvdb_trim(10, false), @.shrink(1)");
     assert_eq!(run("SELECT has_function_privilege('public', '@.kvdb_trim(bigint, bool)', 'EXECUTE')"), "f");
     write(&early, "d", "1").await;
     assert_eq!(names(&open(server(), &app).await, &KeyRange::all()).await, ["a", "b", "c", "d"]);
+}
+
+#[tokio::test]
+async fn the_migration_from_level_2_keeps_revisions_clients_and_the_settings_of_functions() {
+    let config = owner();
+    let run = |text: &str| sql(server(), &config, text);
+    create_released(server(), &config);
+    run(&format!("SET search_path = @, pg_temp; {}", include_str!("../../sql/002.sql")));
+    run("CREATE ROLE app@ LOGIN; GRANT USAGE ON SCHEMA @ TO app@; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA @ TO app@");
+    let functions = || {
+        run(
+            "SELECT oid, proowner, prosecdef, proconfig, proacl FROM pg_proc WHERE pronamespace = '@'::regnamespace ORDER BY 1",
+        )
+    };
+    let before = functions();
+    let early =
+        open(server(), &PostgresConfig { username: Some(format!("app{}", config.schema)), ..config.clone() }).await;
+    assert_eq!(write(&early, "a", "1").await.get(), 2);
+    assert_eq!(write(&open(server(), &config).await, "a", "1").await.get(), 3);
+    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "3|1");
+    assert_eq!(functions(), before);
+    assert_eq!(write(&early, "a", "1").await.get(), 4);
+}
+
+#[tokio::test]
+async fn a_write_sets_tcp_user_timeout_only_on_linux() {
+    let config = owner();
+    write(&open(server(), &config).await, "a", "1").await;
+    for (system, is_set) in
+        [("x86_64-pc-linux-musl", true), ("aarch64-apple-darwin23", false), ("x86_64-windows", false)]
+    {
+        let client = neighbour(&server().endpoints()[0]).await;
+        let begin = format!(
+            "BEGIN; SET search_path = {}, pg_catalog;
+            CREATE FUNCTION version() RETURNS text LANGUAGE sql AS $$SELECT 'PostgreSQL 17.0 on {system}'$$;
+            SELECT begin_write()",
+            config.schema
+        );
+        client.batch_execute(&begin).await.unwrap();
+        let source = "SELECT source = 'session' FROM pg_settings WHERE name = 'tcp_user_timeout'";
+        assert_eq!(client.query_one(source, &[]).await.unwrap().get::<_, bool>(0), is_set, "{system}");
+        client.batch_execute("ROLLBACK").await.unwrap();
+    }
 }
 
 #[tokio::test]
