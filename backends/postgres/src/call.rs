@@ -1,6 +1,7 @@
 //! Calls of the store's functions, and the rows that they return.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -9,9 +10,10 @@ use tokio_postgres::Row;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
 /// A call of a function of the store.
+#[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) function: &'static str,
-    pub(crate) arguments: Vec<(Box<dyn ToSql + Sync + Send>, Type)>,
+    pub(crate) arguments: Vec<(Arc<dyn ToSql + Sync + Send>, Type)>,
 }
 
 impl Call {
@@ -20,14 +22,14 @@ impl Call {
     }
 
     pub(crate) fn with(mut self, value: impl ToSql + Sync + Send + 'static, r#type: Type) -> Self {
-        self.arguments.push((Box::new(value), r#type));
+        self.arguments.push((Arc::new(value), r#type));
         self
     }
 
     /// Sets whether a write is sent alone. If it is, the function itself waits for the disk.
     pub(crate) fn alone(mut self, alone: bool) -> Self {
         if ["write", "put"].contains(&self.function) {
-            self.arguments.insert(0, (Box::new(alone), Type::BOOL));
+            self.arguments.insert(0, (Arc::new(alone), Type::BOOL));
         }
         self
     }
@@ -60,10 +62,12 @@ impl Call {
         ["compact", "prune", "shrink", "kvdb_rewrite", "kvdb_trim"].contains(&self.function)
     }
 
-    /// The statement, for a store in this schema.
+    /// The statement, for a store in this schema. Its last parameter is a tag, which it returns as the last column of each
+    /// row. If the function returns no row, there is one with the tag alone.
     pub(crate) fn sql(&self, schema: &str) -> String {
         let arguments: Vec<String> = (1..=self.arguments.len()).map(|number| format!("${number}")).collect();
-        format!("SELECT * FROM \"{schema}\".{}({})", self.function, arguments.join(","))
+        let (function, tag, arguments) = (self.function, arguments.len() + 1, arguments.join(","));
+        format!("SELECT * FROM \"{schema}\".{function}({arguments}) RIGHT JOIN (SELECT ${tag} AS tag) AS tag ON true")
     }
 }
 
@@ -109,7 +113,13 @@ impl ReplyRow {
         Self { op, part, number: Some(number), ..Self::default() }
     }
 
-    pub(crate) fn read(row: &Row) -> Result<Self, tokio_postgres::Error> {
+    /// Returns whether a row has the tag of this call, see [`Call::sql`].
+    pub(crate) fn has_tag(row: &Row, tag: i64) -> bool {
+        row.try_get(row.len().saturating_sub(1)).is_ok_and(|found: i64| found == tag)
+    }
+
+    /// Reads a row. Returns `None` for one that has only the tag.
+    pub(crate) fn read(row: &Row) -> Result<Option<Self>, tokio_postgres::Error> {
         let bytes = |column| Ok(row.try_get::<_, Option<&[u8]>>(column)?.map(Bytes::copy_from_slice));
         // A function that returns nothing has one empty row.
         if row.len() < 10 {
@@ -123,10 +133,11 @@ impl ReplyRow {
             } else {
                 None
             };
-            return Ok(Self { number, ..Self::default() });
+            return Ok(Some(Self { number, ..Self::default() }));
         }
-        Ok(Self {
-            op: row.try_get(0)?,
+        let Some(op) = row.try_get(0)? else { return Ok(None) };
+        Ok(Some(Self {
+            op,
             part: row.try_get(1)?,
             number: row.try_get(2)?,
             key: bytes(3)?.map(Key::new),
@@ -136,7 +147,7 @@ impl ReplyRow {
             version: row.try_get(7)?,
             lease: row.try_get(8)?,
             ttl: row.try_get(9)?,
-        })
+        }))
     }
 
     /// The entry that the row describes. `key` and `value` are those that the client knows already.

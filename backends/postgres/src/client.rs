@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Operation, Result, Retry};
 use kvdb_net::{Attempts, Call as Kind, Health, Pool, Server, State, within};
@@ -29,6 +31,8 @@ const SLOW: Duration = Duration::from_millis(250);
 const DEAD: Duration = Duration::from_secs(15);
 /// Connections beyond the first are closed if they were not used for so long.
 const IDLE: Duration = Duration::from_secs(60);
+/// The next host is dialled, too, if the earlier ones have not accepted a login within this time.
+const NEXT_HOST: Duration = Duration::from_millis(500);
 /// The pause after a failed attempt to open another connection.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -111,14 +115,48 @@ impl Client {
         if store::is_missing(self).await? {
             return call.on_empty_store().ok_or_else(unexpected);
         }
-        let link = if call.waits_like_a_write() { self.link_for_writes().await? } else { self.link().await? };
-        ask_on(link, call).await
+        if call.waits_like_a_write() {
+            return ask_on(self.link_for_writes().await?, call).await;
+        }
+        self.ask_until_replied(self.link().await?, &call).await
+    }
+
+    /// Sends a call on `first`, and again on another connection whenever the last one falls silent. `first` may only be slow,
+    /// so its reply still counts.
+    async fn ask_until_replied(self: &Arc<Self>, first: Arc<Link>, call: &Call) -> Result<Vec<ReplyRow>> {
+        let again = async {
+            self.loses(&first).await;
+            loop {
+                if let Ok(link) = self.link().await {
+                    let reply = tokio::select! {
+                        reply = ask_on(Arc::clone(&link), call.clone()) => reply,
+                        () = self.loses(&link) => continue,
+                    };
+                    if !reply.as_ref().is_err_and(Error::is_transient) {
+                        return reply;
+                    }
+                }
+                tokio::time::sleep(NEXT_HOST).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = ask_on(Arc::clone(&first), call.clone()) => reply,
+            reply = again => reply,
+        }
+    }
+
+    /// Returns when a connection falls silent. The network may have lost the other connections, too, and each would take as
+    /// long to show it. So those without a reply in that time get no further calls.
+    pub(crate) async fn loses(&self, link: &Link) {
+        link.falls_silent().await;
+        locked(&self.links).iter().filter(|other| other.since_reply() >= SILENT).for_each(|other| other.leave());
     }
 
     /// Makes a call that may be repeated. If it is queued behind a slow call, it is also sent on another connection.
-    pub(crate) async fn ask_urgently(self: &Arc<Self>, call: impl Fn() -> Call) -> Result<Vec<ReplyRow>> {
+    pub(crate) async fn ask_urgently(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
         if store::is_missing(self).await? {
-            return self.ask(call()).await;
+            return self.ask(call).await;
         }
         let first = self.link().await?;
         let again = async {
@@ -126,13 +164,13 @@ impl Client {
                 tokio::time::sleep(SLOW).await;
                 let other = self.choose(|link| !link.takes_writes.load(Relaxed));
                 match other.filter(|other| !Arc::ptr_eq(other, &first)) {
-                    Some(other) => return ask_on(other, call()).await,
+                    Some(other) => return ask_on(other, call.clone()).await,
                     None => self.grow(),
                 }
             }
         };
         tokio::select! {
-            reply = ask_on(Arc::clone(&first), call()) => reply,
+            reply = self.ask_until_replied(Arc::clone(&first), &call) => reply,
             Ok(reply) = again => Ok(reply),
         }
     }
@@ -236,9 +274,17 @@ impl Client {
 
     async fn connect(&self) -> Result<Link> {
         let mut failed: Option<Error> = None;
-        for candidate in self.hosts.candidates() {
+        let (mut candidates, mut dials) = (self.hosts.candidates().into_iter(), FuturesUnordered::new());
+        loop {
+            if let Some(candidate) = candidates.next() {
+                dials.push(async move {
+                    (within(self.config.dial_timeout, self.connect_to(candidate.server)).await, candidate)
+                });
+            }
+            let Ok(dialled) = tokio::time::timeout(NEXT_HOST, dials.next()).await else { continue };
+            let Some((connected, candidate)) = dialled else { break };
             let host = candidate.server;
-            match within(self.config.dial_timeout, self.connect_to(host)).await {
+            match connected {
                 Ok(link) => {
                     host.health.replied();
                     if self.hosts.current().is_some_and(|current| !Arc::ptr_eq(current, host)) {

@@ -12,17 +12,23 @@ use kvdb_net::{Call as Kind, Grouped, Grouping, SharedError};
 use tokio::sync::oneshot;
 
 use crate::call::{Call, ReplyRow};
-use crate::client::Client;
+use crate::client::{Client, SILENT};
 use crate::error::error;
 use crate::link::Link;
+use crate::session;
 use crate::signal::Notification;
 
 /// One group waits for the disk while the next one is evaluated.
 const GROUPING: Grouping = Grouping { calls: 64, bytes: 4 << 20, groups: 2 };
 
+/// The most bytes of a group that reaches the server at once on any network. While a larger one is on its way, the server
+/// looks as if it had been lost.
+const SMALL: usize = 64 << 10;
+
 /// A call that writes.
 struct Job {
     call: Call,
+    bytes: usize,
     notification: Notification,
     done: oneshot::Sender<Result<Vec<ReplyRow>>>,
 }
@@ -43,7 +49,7 @@ impl Writer {
     /// A write that was sent goes on.
     pub(crate) async fn write(&self, call: Call, bytes: usize, notification: Notification) -> Result<Vec<ReplyRow>> {
         let (done, reply) = oneshot::channel();
-        self.0.add(Job { call, notification, done }, bytes)?;
+        self.0.add(Job { call, bytes, notification, done }, bytes)?;
         reply.await.map_err(|_| Gate::closed_error())?
     }
 }
@@ -66,13 +72,26 @@ async fn send(client: Arc<Client>, mut jobs: Vec<Job>) {
             return;
         }
     };
-    let exchange = Box::pin(exchange(client, Arc::clone(&link), jobs));
-    if let Either::Right(((), exchange)) = select(exchange, pin!(link.falls_silent())).await {
+    let is_small = jobs.iter().map(|job| job.bytes).sum::<usize>() <= SMALL;
+    let exchange = Box::pin(exchange(Arc::clone(&client), Arc::clone(&link), jobs));
+    if let Either::Right(((), exchange)) = select(exchange, pin!(client.loses(&link))).await {
         tokio::spawn(exchange);
+        if is_small {
+            tokio::spawn(abort_if_lost(Arc::clone(&client), Arc::clone(&link)));
+        }
     }
 }
 
-/// Sends calls in one go: each is a transaction of its own, which does not wait for the disk. Then `publish` waits for all of
+/// Closes a silent connection if the server is not working on a call, so that its writes fail before their timeout.
+async fn abort_if_lost(client: Arc<Client>, silent: Arc<Link>) -> Result<()> {
+    let other = client.link().await?;
+    if !other.promptly(session::has_slow_call(&other)).await? && silent.silence() >= SILENT {
+        silent.abort();
+    }
+    Ok(())
+}
+
+/// Sends calls in one go, or behind a pooler one after the other. Each is a transaction of its own, which does not wait for the disk. Then `publish` waits for all of
 /// them, and the watches are notified. A single call waits for the disk itself, unless another client is writing.
 async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
     // This needs a direct connection: behind a pooler, a later `publish` could reach another server than the write.
@@ -91,34 +110,35 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
     link.parse(&publish).await;
     // A call is sent when it is first polled.
     let mut calls: Vec<_> = calls.into_iter().map(|call| Box::pin(maybe_done(link.run(call)))).collect();
-    for call in &mut calls {
-        let _ = poll!(call);
+    if link.is_direct {
+        for call in &mut calls {
+            let _ = poll!(call);
+        }
     }
     // The reply to a notification is not awaited. A watch that misses one reads the log every 5 s anyway.
     let payload = notification.payload();
-    let notify = async || {
-        if payload.is_empty() {
-            return;
+    let notify = || {
+        if !payload.is_empty() {
+            link.notify_unawaited(payload.clone());
         }
-        let _ = poll!(pin!(link.notify(payload.clone())));
     };
     // If others watched at the last write, the notification is sent at once. Otherwise the replies show whether it is
     // needed.
-    let watched = client.watched.load(Relaxed);
+    let watched = client.watched.load(Relaxed) && link.is_direct;
     let mut is_on_disk = false;
     if alone && let Some(call) = calls.first_mut() {
         if watched {
-            notify().await;
+            notify();
         }
         call.as_mut().await;
         let reply = call.as_mut().output_mut().and_then(|reply| reply.as_ref().ok()?.last());
         is_on_disk = reply.is_some_and(ReplyRow::is_on_disk);
     }
     let mut published = pin!(maybe_done(link.run(publish)));
-    if !is_on_disk {
+    if !is_on_disk && link.is_direct {
         let _ = poll!(&mut published);
         if watched {
-            notify().await;
+            notify();
         }
     }
     let mut replies = Vec::with_capacity(calls.len());
@@ -128,8 +148,8 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
     }
     let is_watched = replies.iter().flatten().any(|reply| !reply.last().is_some_and(ReplyRow::is_unwatched));
     client.watched.store(is_watched, Relaxed);
-    if is_watched && !watched {
-        notify().await;
+    if is_watched && !watched && link.is_direct {
+        notify();
     }
     let (mut lost, mut life) = (None, None);
     if !is_on_disk {
@@ -139,6 +159,9 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
             Some(Err(source)) => lost = Some(error(Kind::Write, source)),
             None => {}
         }
+    }
+    if is_watched && !link.is_direct {
+        notify();
     }
     // Behind a pooler, the server can crash between a write and `publish`, which then finds nothing to wait for.
     let is_undone = |rows: &[ReplyRow]| {

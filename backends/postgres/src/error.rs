@@ -27,8 +27,35 @@ pub(crate) fn login_error(source: tokio_postgres::Error, has_options: bool) -> E
     }
 }
 
+/// Why a statement has no result.
+#[derive(Debug)]
+pub(crate) enum NoResult {
+    Failed(tokio_postgres::Error),
+    /// The connection was closed while the call waited for its turn.
+    NotSent,
+    /// The reply belongs to another call.
+    Mismatch,
+}
+
+impl From<tokio_postgres::Error> for NoResult {
+    fn from(source: tokio_postgres::Error) -> Self {
+        Self::Failed(source)
+    }
+}
+
 /// The error of a failed call.
-pub(crate) fn error(call: Call, source: tokio_postgres::Error) -> Error {
+pub(crate) fn error(call: Call, source: impl Into<NoResult>) -> Error {
+    let unavailable = |effect, message| Failure::new(ErrorKind::Unavailable, effect, message).error(call);
+    let source = match source.into() {
+        NoResult::Failed(source) => source,
+        NoResult::NotSent => return unavailable(Effect::NotDone, "the connection to PostgreSQL has ended"),
+        NoResult::Mismatch => {
+            return unavailable(
+                Effect::Unknown,
+                "the reply belongs to another call: update the pooler, or connect directly",
+            );
+        }
+    };
     if let Some(refused) = source.as_db_error() {
         // The error has no source: its detail can contain values.
         return by_state(refused).error(call);

@@ -26,13 +26,18 @@ pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseI
     // Positive, so that every tool and language prints the same number.
     let id = (rand::random::<u64>() >> 1).max(1).cast_signed();
     store::before_write(client).await?;
-    client.ask(Call::new("grant_lease").number(id).number(milliseconds)).await?;
+    // The id is random, so a duplicate key means that the call was sent twice and its other attempt has succeeded.
+    if let Err(error) = client.ask(Call::new("grant_lease").number(id).number(milliseconds)).await
+        && error != ErrorKind::InvalidArgument
+    {
+        return Err(error);
+    }
     Ok((LeaseId::Number(id), duration(Some(milliseconds)).unwrap_or(ttl)))
 }
 
 pub(crate) async fn keep_alive(client: &Arc<Client>, lease: &LeaseId) -> Result<Duration> {
     let id = lease.number().ok_or_else(|| no_lease(lease))?;
-    let rows = client.ask_urgently(|| Call::new("keep_lease").number(id)).await?;
+    let rows = client.ask_urgently(Call::new("keep_lease").number(id)).await?;
     duration(rows.first().and_then(|row| row.number)).ok_or_else(|| no_lease(lease))
 }
 

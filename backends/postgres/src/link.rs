@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join3;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{FutureExt as _, Stream, StreamExt};
 use kvdb_core::{Error, ErrorKind, Result, Retry};
 use kvdb_net::{Call as Kind, Connection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -18,15 +17,20 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, ToSql, Type};
-use tokio_postgres::{AsyncMessage, Config, NoTls, Row, Statement, config};
+use tokio_postgres::{AsyncMessage, Config, NoTls, Row, RowStream, Statement, config};
 
 use crate::call::{Call, ReplyRow};
 use crate::client::SILENT;
-use crate::error::{error, unexpected};
+use crate::error::{NoResult, error, unexpected};
 use crate::signal::Signal;
 use crate::tls::{AsIs, Plain, Tls};
 
-/// A connection that is logged in. Calls are sent at once, and their replies arrive in the same order.
+const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)";
+
+/// A connection that is logged in.
+///
+/// On a direct connection, calls are sent at once, and their replies arrive in the same order. Any other connection has one
+/// call at a time: Supavisor up to 2.9 returns the session to its pool at the first ReadyForQuery, and drops later replies.
 ///
 /// The reply to a call must be read before later replies can arrive. So every call runs in a task of its own, see
 /// [`crate::client::Client::ask`].
@@ -39,8 +43,10 @@ pub(crate) struct Link {
     pub(crate) is_direct: bool,
     /// Whether each call must set its isolation level: the default is another one, and the session is shared.
     pub(crate) needs_begin: bool,
-    /// Keeps the statements of one such call together.
-    sending: Mutex<()>,
+    /// Whether the role may read `pg_stat_activity`.
+    pub(crate) sees_activity: bool,
+    /// Held by the one call of a connection that is not direct.
+    turn: tokio::sync::Semaphore,
     /// See [`crate::client::Client::link_for_writes`].
     pub(crate) takes_writes: AtomicBool,
     /// Another server takes the writes now.
@@ -50,8 +56,10 @@ pub(crate) struct Link {
     start: Instant,
     /// The number of calls without a reply yet.
     waiting: AtomicUsize,
-    /// When the last reply arrived, or the first of the waiting calls was sent, in milliseconds after `start`.
+    /// When the last reply arrived, in milliseconds after `start`.
     last_reply: AtomicU64,
+    /// When the number of waiting calls last rose from zero.
+    first_call: AtomicU64,
 }
 
 impl fmt::Debug for Link {
@@ -88,7 +96,8 @@ impl Link {
             process,
             is_direct: false,
             needs_begin: false,
-            sending: Mutex::default(),
+            sees_activity: true,
+            turn: tokio::sync::Semaphore::new(1),
             takes_writes: AtomicBool::new(false),
             is_left: AtomicBool::new(false),
             parsed: Mutex::default(),
@@ -96,41 +105,72 @@ impl Link {
             start: Instant::now(),
             waiting: AtomicUsize::new(0),
             last_reply: AtomicU64::new(0),
+            first_call: AtomicU64::new(0),
         })
     }
 
     /// Runs a statement at the level `read committed`: a writer must see what was committed while it waited for its turn.
-    /// Everything is sent when the future is first polled.
-    async fn isolated<T>(
+    /// On a direct connection, it is sent when the future is first polled.
+    async fn isolated<T, S: Stream<Item = Result<T, tokio_postgres::Error>>>(
         &self,
-        statement: impl Future<Output = Result<T, tokio_postgres::Error>>,
-    ) -> Result<T, tokio_postgres::Error> {
+        statement: impl Future<Output = Result<S, tokio_postgres::Error>>,
+    ) -> Result<Vec<T>, NoResult> {
         const BEGIN: &str =
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '15s'";
-        let _waiting = Waiting::new(self);
-        if !self.needs_begin {
-            return statement.await;
+        let waiting = Waiting::new(self);
+        let _turn = if self.is_direct { None } else { Some(self.turn.acquire().await.map_err(|_| NoResult::NotSent)?) };
+        // It is dropped before the turn, so the next call finds the connection closed.
+        let mut waiting = waiting.sent();
+        if self.needs_begin {
+            self.client.batch_execute(BEGIN).await?;
         }
-        // `session::check_progress` looks for the comment. After an error, COMMIT rolls back.
-        let commit = format!("-- \"{}\".commit()\nCOMMIT", self.schema);
-        let mut all = pin!(join3(self.client.batch_execute(BEGIN), statement, self.client.batch_execute(&commit)));
-        let (_, reply, committed) = poll_fn(|context| {
-            let _sending = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
-            all.as_mut().poll(context)
-        })
-        .await;
-        reply.and_then(|reply| committed.map(|()| reply))
+        let reply = match statement.await {
+            Ok(rows) => self.read_to_end(rows).await,
+            // The client hides the ReadyForQuery after such an error. Only a direct connection need not wait for it.
+            Err(error) if !self.is_direct => return Err(error.into()),
+            Err(error) => Err(error),
+        };
+        if self.needs_begin {
+            // `session::check_progress` looks for the comment. After an error, COMMIT rolls back.
+            let committed = self.client.batch_execute(&format!("-- \"{}\".commit()\nCOMMIT", self.schema)).await;
+            if let Err(error) = committed {
+                return Err(reply.err().unwrap_or(error).into());
+            }
+        }
+        waiting.replied();
+        Ok(reply?)
+    }
+
+    /// Reads a reply up to its ReadyForQuery, also after an error.
+    async fn read_to_end<T>(
+        &self,
+        rows: impl Stream<Item = Result<T, tokio_postgres::Error>>,
+    ) -> Result<Vec<T>, tokio_postgres::Error> {
+        let (mut rows, mut all) = (pin!(rows), Vec::new());
+        while let Some(row) = rows.next().await {
+            match row {
+                Ok(row) => all.push(row),
+                Err(error) => {
+                    if error.as_db_error().is_none() || rows.next().await.is_some() {
+                        self.abort();
+                    }
+                    return Err(error);
+                }
+            }
+            self.last_reply.store(self.now(), Relaxed);
+        }
+        Ok(all)
     }
 
     /// Runs a query that returns one row.
     pub(crate) async fn row(&self, sql: &str, arguments: &[(&(dyn ToSql + Sync), Type)]) -> Result<Row> {
-        let rows = self.isolated(self.client.query_typed(sql, arguments)).await;
+        let rows = self.isolated(self.client.query_typed_raw(sql, arguments.to_vec())).await;
         rows.map_err(|source| error(Kind::Read, source))?.pop().ok_or_else(unexpected)
     }
 
     /// Runs a statement that may be repeated.
     pub(crate) async fn execute(&self, sql: &str) -> Result<()> {
-        self.isolated(self.client.batch_execute(sql)).await.map_err(|source| error(Kind::Read, source))
+        self.isolated(self.client.simple_query_raw(sql)).await.map(drop).map_err(|source| error(Kind::Read, source))
     }
 
     /// Waits for work that may be repeated. If the connection falls silent, it gets no more calls.
@@ -149,34 +189,43 @@ impl Link {
     }
 
     /// Calls a function of the store.
-    pub(crate) async fn call(&self, call: Call) -> Result<Vec<ReplyRow>, tokio_postgres::Error> {
+    pub(crate) async fn call(&self, call: Call) -> Result<Vec<ReplyRow>, NoResult> {
         self.parse(&call).await;
         self.run(call).await
     }
 
-    /// Calls a function of the store. The call is sent when the future is first polled.
-    pub(crate) async fn run(&self, call: Call) -> Result<Vec<ReplyRow>, tokio_postgres::Error> {
+    /// Calls a function of the store. On a direct connection, the call is sent when the future is first polled.
+    pub(crate) async fn run(&self, call: Call) -> Result<Vec<ReplyRow>, NoResult> {
         const REPLICA: [SqlState; 2] = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::FEATURE_NOT_SUPPORTED];
-        let rows = self.isolated(self.send(call)).await;
-        if rows.as_ref().is_err_and(|error| error.code().is_some_and(|code| REPLICA.contains(code))) {
+        // Random, because a pooler could also mix up the replies of two processes.
+        let tag: i64 = rand::random();
+        let rows = self.isolated(self.send(call, tag)).await;
+        if matches!(&rows, Err(NoResult::Failed(error)) if error.code().is_some_and(|code| REPLICA.contains(code))) {
             self.leave();
         }
-        rows
+        let rows = rows?;
+        if rows.is_empty() || !rows.iter().all(|row| ReplyRow::has_tag(row, tag)) {
+            self.abort();
+            return Err(NoResult::Mismatch);
+        }
+        Ok(rows.into_iter().filter_map(|row| ReplyRow::read(&row).transpose()).collect::<Result<_, _>>()?)
     }
 
-    async fn send(&self, call: Call) -> Result<Vec<ReplyRow>, tokio_postgres::Error> {
+    async fn send(&self, call: Call, tag: i64) -> Result<RowStream, tokio_postgres::Error> {
         let kept = match self.parsed().get(call.function) {
             Some(Parsed::Kept(statement)) => Some(statement.clone()),
             _ => None,
         };
-        let rows = match kept {
+        let mut arguments: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
+        arguments.extend(call.arguments.iter().map(|(value, r#type)| (&**value as _, r#type.clone())));
+        arguments.push((&tag, Type::INT8));
+        match kept {
             Some(statement) => {
-                let arguments = call.arguments.into_iter().map(|(value, _)| value);
-                self.client.query_raw(&statement, arguments).await?
+                let values: Vec<_> = arguments.into_iter().map(|(value, _)| value).collect();
+                self.client.query_raw(&statement, values).await
             }
-            None => self.client.query_typed_raw(&call.sql(&self.schema), call.arguments).await?,
-        };
-        rows.map(|row| ReplyRow::read(&row?)).try_collect().await
+            None => self.client.query_typed_raw(&call.sql(&self.schema), arguments).await,
+        }
     }
 
     /// Makes the server keep the parsed statement of a function that is called a second time. Parsing it for each call
@@ -196,12 +245,13 @@ impl Link {
             Entry::Occupied(mut entry) if matches!(entry.get(), Parsed::NotYet) => entry.insert(Parsed::Begun),
             Entry::Occupied(_) => return,
         };
-        let types: Vec<Type> = call.arguments.iter().map(|(_, r#type)| r#type.clone()).collect();
-        let _waiting = Waiting::new(self);
+        let types: Vec<Type> = call.arguments.iter().map(|(_, r#type)| r#type.clone()).chain([Type::INT8]).collect();
+        let mut waiting = Waiting::new(self);
         // If this fails, the call itself returns the error.
         if let Ok(statement) = self.client.prepare_typed(&call.sql(&self.schema), &types).await {
             self.parsed().insert(call.function, Parsed::Kept(statement));
         }
+        waiting.replied();
     }
 
     fn parsed(&self) -> MutexGuard<'_, HashMap<&'static str, Parsed>> {
@@ -210,18 +260,27 @@ impl Link {
 
     /// Notifies all clients that watch. The notification does not wait for the disk, and is in a transaction of its own: it
     /// keeps a lock of the whole server until its commit, and every other application that notifies waits for that.
-    pub(crate) async fn notify(&self, payload: String) -> Result<(), tokio_postgres::Error> {
-        let sql = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)";
-        self.isolated(self.client.query_typed(sql, &[(&&*self.schema, Type::TEXT), (&payload, Type::TEXT)]))
-            .await
-            .map(drop)
+    pub(crate) async fn notify(&self, payload: String) -> Result<(), NoResult> {
+        let arguments: [(&(dyn ToSql + Sync), Type); 2] = [(&&*self.schema, Type::TEXT), (&payload, Type::TEXT)];
+        self.isolated(self.client.query_typed_raw(NOTIFY, arguments)).await?;
+        Ok(())
+    }
+
+    /// As [`Link::notify`], without waiting for the reply. On a direct connection it is sent now, behind the earlier calls.
+    pub(crate) fn notify_unawaited(self: &Arc<Self>, payload: String) {
+        if self.is_direct {
+            let arguments: [(&(dyn ToSql + Sync), Type); 2] = [(&&*self.schema, Type::TEXT), (&payload, Type::TEXT)];
+            drop(self.client.query_typed(NOTIFY, &arguments).now_or_never());
+        } else {
+            let link = Arc::clone(self);
+            tokio::spawn(async move { link.notify(payload).await });
+        }
     }
 
     /// Starts or stops the notifications on this connection.
-    pub(crate) async fn listen(&self, on: bool) -> Result<(), tokio_postgres::Error> {
-        let _waiting = Waiting::new(self);
-        let schema = &self.schema;
-        self.client.batch_execute(&format!("{} \"{schema}\"", if on { "LISTEN" } else { "UNLISTEN" })).await?;
+    pub(crate) async fn listen(&self, on: bool) -> Result<(), NoResult> {
+        let sql = format!("{} \"{}\"", if on { "LISTEN" } else { "UNLISTEN" }, self.schema);
+        self.isolated(self.client.simple_query_raw(&sql)).await?;
         self.run(Call::new(if on { "watch" } else { "unwatch" })).await.map(drop)
     }
 
@@ -234,8 +293,15 @@ impl Link {
     pub(crate) fn silence(&self) -> Duration {
         match self.waiting() {
             0 => Duration::ZERO,
-            _ => Duration::from_millis(self.now().saturating_sub(self.last_reply.load(Relaxed))),
+            _ => {
+                self.since_reply().min(Duration::from_millis(self.now().saturating_sub(self.first_call.load(Relaxed))))
+            }
         }
+    }
+
+    /// How long ago the last reply arrived.
+    pub(crate) fn since_reply(&self) -> Duration {
+        Duration::from_millis(self.now().saturating_sub(self.last_reply.load(Relaxed)))
     }
 
     /// Returns when the server has not replied for so long that no new calls are sent here.
@@ -248,7 +314,7 @@ impl Link {
     /// How long the connection was not used.
     pub(crate) fn idle(&self) -> Duration {
         match self.waiting() {
-            0 => Duration::from_millis(self.now().saturating_sub(self.last_reply.load(Relaxed))),
+            0 => self.since_reply(),
             _ => Duration::ZERO,
         }
     }
@@ -269,6 +335,8 @@ impl Link {
 
     /// Ends the connection at once. Calls that wait fail.
     pub(crate) fn abort(&self) {
+        self.leave();
+        self.turn.close();
         self.driver.abort();
     }
 }
@@ -298,22 +366,42 @@ async fn process(client: &tokio_postgres::Client) -> Option<i32> {
     request.last_chunk::<8>()?.first_chunk().copied().map(i32::from_be_bytes)
 }
 
-/// Counts a call while it waits for its reply.
-struct Waiting<'a>(&'a Link);
+/// Counts a call while it waits for its reply. Only a reply proves that the connection lives, so after a call that is dropped
+/// without one, the connection gets no further calls.
+struct Waiting<'a> {
+    link: &'a Link,
+    is_sent: bool,
+    has_reply: bool,
+}
 
 impl<'a> Waiting<'a> {
     fn new(link: &'a Link) -> Self {
-        if link.waiting.fetch_add(1, Relaxed) == 0 {
-            link.last_reply.store(link.now(), Relaxed);
+        if link.waiting() == 0 {
+            link.first_call.store(link.now(), Relaxed);
         }
-        Self(link)
+        link.waiting.fetch_add(1, Relaxed);
+        Self { link, is_sent: false, has_reply: false }
+    }
+
+    fn sent(mut self) -> Self {
+        self.is_sent = true;
+        self
+    }
+
+    fn replied(&mut self) {
+        self.link.last_reply.store(self.link.now(), Relaxed);
+        self.has_reply = true;
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.last_reply.store(self.0.now(), Relaxed);
-        self.0.waiting.fetch_sub(1, Relaxed);
+        match self {
+            Self { has_reply: true, .. } => {}
+            Self { is_sent: true, link, .. } if !link.is_direct => link.abort(),
+            Self { link, .. } => link.leave(),
+        }
+        self.link.waiting.fetch_sub(1, Relaxed);
     }
 }
 

@@ -19,9 +19,11 @@ pub(crate) async fn configure(link: &mut Link) -> Result<()> {
             ('default_transaction_isolation', 'read committed'), ('tcp_user_timeout', '5s'),
             ('tcp_keepalives_idle', '30'), ('tcp_keepalives_interval', '5')
         ) AS settings (name, value) WHERE pg_backend_pid() = $1
-    ) AS direct";
+    ) AS direct, has_table_privilege('pg_stat_activity', 'SELECT')
+        AND has_function_privilege('pg_stat_get_activity(integer)', 'EXECUTE') AS sees_activity";
     let row = link.row(SQL, &[(&link.process, Type::INT4)]).await?;
     link.is_direct = column(&row, "direct")?;
+    link.sees_activity = column(&row, "sees_activity")?;
     link.needs_begin = !link.is_direct && column::<&str>(&row, "isolation")? != "read committed";
     Ok(())
 }
@@ -68,16 +70,33 @@ impl Sessions {
 /// # Errors
 /// `Unavailable` if one has: a write would only leave one more session waiting.
 pub(crate) async fn check_progress(link: &Link) -> Result<()> {
-    const SQL: &str = "SELECT EXISTS (
-        SELECT FROM pg_stat_activity WHERE datname = current_database() AND query ~ $1
-            AND (wait_event = 'SyncRep' OR wait_event_type = 'Lock') AND query_start < now() - interval '2 s'
-    ) AS stalled";
+    match has_call(link, "wait_event = 'SyncRep' OR wait_event_type = 'Lock'").await? {
+        Some(true) => Err(stalled("earlier writes still wait on the server")),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether the server may have worked on a call of this role for 2 s.
+pub(crate) async fn has_slow_call(link: &Link) -> Result<bool> {
+    Ok(has_call(link, "state <> 'idle'").await?.unwrap_or(true))
+}
+
+/// Returns whether a call of the store that began 2 s ago meets a condition. `None` if the role cannot see that.
+async fn has_call(link: &Link, condition: &str) -> Result<Option<bool>> {
+    if !link.sees_activity {
+        return Ok(None);
+    }
+    let sql = format!(
+        "SELECT EXISTS (
+            SELECT FROM pg_stat_activity WHERE datname = current_database() AND query ~ $1
+                AND ({condition}) AND query_start < now() - interval '2 s'
+        ) AS found"
+    );
     let calls = format!(r#"^(SELECT \* FROM|--) "{}"\.\w+\("#, link.schema);
-    let is_stalled = match link.row(SQL, &[(&calls, Type::TEXT)]).await {
-        Err(error) if is_hidden(&error) => false,
-        row => column(&row?, "stalled")?,
-    };
-    if is_stalled { Err(stalled("earlier writes still wait on the server")) } else { Ok(()) }
+    match link.row(&sql, &[(&calls, Type::TEXT)]).await {
+        Err(error) if is_hidden(&error) => Ok(None),
+        row => column(&row?, "found").map(Some),
+    }
 }
 
 /// Whether an administrator has revoked the right to read `pg_stat_activity`. The store works without it.

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvdb_core::{ErrorKind, Result, Revision};
-use kvdb_net::{Call as Kind, backoff};
+use kvdb_net::{Call as Kind, backoff, within};
 use tokio::time::{Instant, sleep};
 
 use crate::call::{Call, Horizon, ReplyRow, number};
-use crate::client::{Client, SILENT};
+use crate::client::Client;
 use crate::error::{error, unexpected};
 use crate::link::Link;
 use crate::signal::Notification;
@@ -40,6 +40,8 @@ const SHRINK: Duration = Duration::from_secs(10);
 const DEAD: i64 = 50_000;
 /// How long a client without watches still listens to writes.
 const UNWATCHED: Duration = Duration::from_secs(10);
+/// How long a client with watches waits for a new connection before it reports an outage. The attempt goes on.
+const UNREACHABLE: Duration = Duration::from_secs(2);
 /// How long one round deletes history.
 const SLICES: Duration = Duration::from_millis(100);
 
@@ -98,10 +100,19 @@ impl Upkeep {
             sleep(TICK).await;
             client.tidy(None);
         }
+        // A quiet watch makes no call, so only this shows its outage.
+        if client.signal.has_watches() {
+            let (began, connected) = (Instant::now(), within(UNREACHABLE, client.link()).await);
+            if connected.is_err() {
+                client.gate.note(began, &connected);
+            }
+            connected?;
+        }
         let link = client.link_for_writes().await?;
         tokio::select! {
             ended = self.work(client, &link) => ended,
-            () = until_silent(client, &link) => Ok(()),
+            () = client.loses(&link) => Ok(()),
+            never = keep_tidy(client, &link) => match never {},
         }
     }
 
@@ -212,10 +223,9 @@ impl Aging {
     }
 }
 
-/// Returns when the server has not replied on a connection for too long. Closes other connections that are dead
-/// meanwhile.
-async fn until_silent(client: &Client, link: &Arc<Link>) {
-    while link.silence() < SILENT {
+/// Closes other connections when they are dead or no longer needed.
+async fn keep_tidy(client: &Client, link: &Arc<Link>) -> std::convert::Infallible {
+    loop {
         sleep(TICK).await;
         client.tidy(Some(link));
     }

@@ -188,13 +188,15 @@ async fn writes_go_on_while_others_still_wait_for_a_connection_that_is_dead() {
     write(&store, "a", "1").await;
     assert_eq!(proxies[1].connections(), 0);
     proxies[0].stall();
-    // The first ones are lost with the connection. They wait until it is closed, and the others must not wait for them.
+    // The first ones are lost with the connection. Their outcome is unknown, and the others must not wait for them.
     let mut writes = FuturesUnordered::new();
     let first = async {
         loop {
             writes.push(commit(&store, Vec::new(), put("b", "2", None)));
-            if let Ok(Some(first)) = tokio::time::timeout(Duration::from_millis(50), writes.next()).await {
-                return first;
+            match tokio::time::timeout(Duration::from_millis(50), writes.next()).await {
+                Ok(Some(Err(lost))) if lost.retry() == Retry::Ambiguous => {}
+                Ok(Some(first)) => return first,
+                _ => {}
             }
         }
     };
