@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-/// The version of the protocol. It rises with every change of a message, also of a type of `kvdb_core` in one.
+/// The version of the protocol. Released processes refuse another one, so no message may change, nor a type of
+/// `kvdb_core` in one.
 pub(super) const VERSION: u32 = 1;
 
 /// How many bytes of a list, watch or backup the owner sends ahead of its reader.
