@@ -18,14 +18,15 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, coop::unconstrained};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::api::TxnReply;
 use crate::budget::{CALLS, IDLE, Queue, Task};
-use crate::config::{ConsulConfig, Settings};
+use crate::config::Settings;
+use crate::connections::{Connections, Lane, NEW_REPLY};
 use crate::error::{
-    NO_PATH, challenged, datacenter_lost, has_text, interrupted, is_challenged, is_rerouted, operation_refused, queued,
-    refused, rerouted, silent, unanswered, unreadable,
+    NO_PATH, challenged, datacenter_lost, dead_connection, has_text, interrupted, is_challenged, is_rerouted,
+    operation_refused, queued, refused, rerouted, silent, unanswered, unreadable,
 };
 use crate::gateway::{self, User};
 use crate::key_path::{Paths, encoded};
@@ -36,7 +37,7 @@ use crate::{origin, token};
 
 /// How long an agent may take to begin its reply to a read before another agent is asked. On a healthy network a new
 /// leader is elected in less time. (Measured from a leader's death: at most 3.7 s, most of it until the death is
-/// noticed.)
+/// noticed.) With one agent, the read is sent again on a new connection.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long an agent may take to begin any reply. A call of an app usually ends sooner, by its own timeout. A
@@ -149,7 +150,7 @@ pub(crate) struct Agent {
     scope: Scope,
     /// Whether the agent has shown that it knows the namespace and the partition.
     knows_scope: AtomicBool,
-    http: reqwest::Client,
+    pub(crate) connections: Arc<Connections>,
     pub(crate) health: Health,
     pub(crate) route: Route,
     queue: Queue,
@@ -285,8 +286,10 @@ impl Client {
                     if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::Timeout) =>
                 {
                     agent.health.failed();
+                    // Another agent would hold the query as long again, and the watch would not notice the outage.
+                    let was_held = request.hold.is_some() && *error.kind() == ErrorKind::Timeout;
                     // This agent has already waited for a leader. The others would wait just as long.
-                    if error.retry() != Retry::Safe || *error.kind() == ErrorKind::NoQuorum {
+                    if error.retry() != Retry::Safe || *error.kind() == ErrorKind::NoQuorum || was_held {
                         return Err(error);
                     }
                     failure = Some(error);
@@ -335,7 +338,9 @@ impl Client {
         headers: &HeaderMap,
     ) -> Option<Result<Reply>> {
         let Request { call, hold, keep_alive, .. } = *request;
-        let prepared = agent.prepare(request.method.clone(), &request.path, headers).body(request.body.clone());
+        let (method, url, body) = (request.method.clone(), agent.url(&request.path), request.body.clone());
+        let resends = call == Call::Read && hold.is_none() && agents.servers().len() == 1;
+        let lane = if hold.is_some() { Lane::WatchProbes } else { Lane::Requests };
         let limit = match hold {
             Some(hold) => hold + hold / 2,
             None if call == Call::Read && agents.servers().len() > 1 => FAILOVER_TIMEOUT,
@@ -346,10 +351,26 @@ impl Client {
         let may_need_user = self.user.is_some() || !self.reached.load(Relaxed);
         // Boxed, because every watch has room for its largest future.
         let exchange = Box::pin(async move {
+            let (connections, sent) = (&asked.connections, Instant::now());
+            let send = || {
+                let request = connections.client(Lane::Requests).request(method.clone(), &url);
+                request.headers(headers.clone()).body(body.clone()).send()
+            };
+            let response = async { if resends { asked.send_twice(send).await } else { send().await } };
             let response = tokio::select! {
                 biased;
-                response = within(call, limit, prepared.send()) => response?,
-                () = asked.until_rerouted(&agents, &headers), if call == Call::Read => return Err(rerouted()),
+                response = timeout(limit, response) => match response {
+                    Ok(response) => response.map_err(|source| unanswered(call, source))?,
+                    Err(_) => {
+                        connections.replace(sent);
+                        return Err(silent(call, limit));
+                    }
+                },
+                () = asked.until_rerouted(call, lane, &agents, &headers) => return Err(rerouted()),
+                () = connections.until_dead(sent) => {
+                    return Err(if call == Call::Read { rerouted() } else { dead_connection() });
+                }
+                () = connections.until_cut_off(), if hold.is_some() => return Err(silent(call, NEW_REPLY)),
             };
             if may_need_user && gateway::is_challenge(response.status().as_u16(), response.headers()) {
                 return Err(challenged(call));
@@ -366,14 +387,33 @@ impl Client {
 }
 
 impl Agent {
-    pub(crate) fn prepare(&self, method: Method, path: &str, headers: &HeaderMap) -> reqwest::RequestBuilder {
+    pub(crate) fn url(&self, path: &str) -> String {
         let mut url = format!("{}{}{path}", self.base, self.prefix);
         let datacenter = self.datacenter.as_deref().map(|name| ("dc", name));
         for (parameter, value) in self.scope.parameters(path).chain(datacenter) {
             let separator = if url.contains('?') { "&" } else { "?" };
             url.extend([separator, parameter, "=", value]);
         }
-        self.http.request(method, url).headers(headers.clone())
+        url
+    }
+
+    /// Sends a read, and once more on a new connection if the reply is late. The first request stays open if the budget
+    /// has room for both, because the agent may only be slow.
+    async fn send_twice<F: Future>(&self, send: impl Fn() -> F) -> F::Output {
+        let (sent, mut first) = (Instant::now(), Box::pin(send()));
+        if let Ok(response) = timeout(FAILOVER_TIMEOUT, &mut first).await {
+            return response;
+        }
+        self.connections.replace(sent);
+        let Some(_permit) = self.queue.try_enter() else {
+            drop(first);
+            return send().await;
+        };
+        tokio::select! {
+            biased;
+            response = first => response,
+            response = send() => response,
+        }
     }
 
     /// Runs a request when a connection is free. Returns `None` if it was not started.
@@ -457,7 +497,7 @@ async fn receive(mut response: reqwest::Response, prefix: &str, call: Call) -> R
 }
 
 async fn within<T>(call: Call, limit: Duration, reply: impl Future<Output = reqwest::Result<T>>) -> Result<T> {
-    let reply = tokio::time::timeout(limit, reply).await.map_err(|_| silent(call, limit))?;
+    let reply = timeout(limit, reply).await.map_err(|_| silent(call, limit))?;
     reply.map_err(|source| unanswered(call, source))
 }
 
@@ -475,25 +515,37 @@ fn agents(config: &Settings, endpoints: &[String]) -> Result<Arc<Pool<Agent>>> {
     let agents = endpoints.into_iter().map(|endpoint| {
         let host = name.clone().unwrap_or_else(|| endpoint.host.clone());
         let base = Endpoint { host, ..endpoint.clone() }.to_string();
-        let http = http(config, tls.as_ref(), endpoint.host.clone())?;
+        let (dial_timeout, tls, host) = (config.dial_timeout, tls.clone(), endpoint.host.clone());
+        let connections = Connections::new(move || http(dial_timeout, tls.as_ref(), host.clone()))?;
         let (prefix, scope) = (gateway::prefix(&config.path_prefix)?, config.scope.clone());
         let datacenter = config.datacenter.as_deref().map(encoded);
         let (knows_scope, health, route) = Default::default();
         let queue = Queue::new();
-        Ok(Arc::new(Agent { endpoint, base, prefix, datacenter, scope, knows_scope, http, health, route, queue }))
+        Ok(Arc::new(Agent {
+            endpoint,
+            base,
+            prefix,
+            datacenter,
+            scope,
+            knows_scope,
+            connections,
+            health,
+            route,
+            queue,
+        }))
     });
     Ok(Arc::new(Pool::new(agents.collect::<Result<_>>()?, 0)))
 }
 
 /// Returns an HTTP client that always connects to `host`, whatever host the URL of a request names.
-fn http(config: &ConsulConfig, tls: Option<&ClientConfig>, host: String) -> Result<reqwest::Client> {
+fn http(dial_timeout: Duration, tls: Option<&ClientConfig>, host: String) -> Result<reqwest::Client> {
     let builder = reqwest::Client::builder()
         .no_proxy()
         .redirect(redirect::Policy::none())
         .referer(false)
         .retry(retry::never())
         .http1_only()
-        .connect_timeout(config.dial_timeout)
+        .connect_timeout(dial_timeout)
         .tcp_nodelay(true)
         .tcp_keepalive(Duration::from_secs(15))
         .pool_idle_timeout(IDLE)
@@ -544,7 +596,7 @@ mod tests {
         let mut client = Client::new(&Settings::default(), &[endpoint]).unwrap();
         client.reply_timeout = Duration::from_millis(50);
         for (request, retry) in [(Request::get("/"), Retry::Safe), (Request::put("/", ""), Retry::Ambiguous)] {
-            let reply = tokio::time::timeout(Duration::from_secs(30), client.send(&request)).await;
+            let reply = timeout(Duration::from_secs(30), client.send(&request)).await;
             assert_eq!(reply.expect("it ends").unwrap_err().retry(), retry);
         }
     }

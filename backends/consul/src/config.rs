@@ -48,7 +48,7 @@ pub struct ConsulConfig {
     pub dial_timeout: Duration,
     /// How long the agent holds a request of a watch when nothing changes, from 1 s to 10 minutes. A watch notices a
     /// dead connection after one and a half times this duration, and a store that was restored between two requests
-    /// after this duration. Default 10 s.
+    /// after this duration. A query without a reply is given up after 1.5 times this duration. Default 5 s.
     #[serde(with = "duration")]
     pub watch_wait: Duration,
     /// The most bytes that a watch reads per second while its directory changes all the time. Consul sends the whole
@@ -70,7 +70,7 @@ impl Default for ConsulConfig {
             transport_scheme: None,
             datacenter: None,
             dial_timeout: Duration::from_secs(5),
-            watch_wait: Duration::from_secs(10),
+            watch_wait: Duration::from_secs(5),
             watch_rate: 8 << 20,
         }
     }

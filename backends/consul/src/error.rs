@@ -272,6 +272,12 @@ pub(crate) fn silent(call: Call, limit: Duration) -> Error {
     Failure::new(ErrorKind::Timeout, Effect::Unknown, format!("the agent was silent for {limit:?}")).error(call)
 }
 
+/// Returns the error of a write whose connection swallows packets.
+pub(crate) fn dead_connection() -> Error {
+    let message = "the connection to the agent stopped replying; later calls use new connections";
+    Failure::new(ErrorKind::Unavailable, Effect::Unknown, message).error(Call::Write)
+}
+
 /// Returns the error of a reply that cannot be parsed. The write may still have been applied.
 pub(crate) fn unreadable(call: Call, source: serde_json::Error) -> Error {
     let message = "the agent's reply does not follow its API";

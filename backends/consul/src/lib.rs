@@ -8,6 +8,7 @@ mod check;
 mod client;
 mod commit;
 mod config;
+mod connections;
 mod conventions;
 mod duration;
 mod environment;

@@ -1,18 +1,19 @@
 //! Finds reads that wait in vain. A blocking query on a frozen leader looks like one whose keys do not change, also if
-//! another agent has forwarded it. So an agent is asked for its leader while reads wait for it.
+//! another agent has forwarded it. So an agent is asked for its leader while requests wait for it. These probes
+//! also find dead connections.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kvdb_net::Pool;
-use reqwest::Method;
+use futures_util::{FutureExt, StreamExt};
+use kvdb_net::{Call, Pool};
 use reqwest::header::HeaderMap;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::client::Agent;
+use crate::connections::Lane;
 
 /// The address of the leader. It takes no right, and no round trip between the servers.
 pub(crate) const LEADER: &str = "/v1/status/leader";
@@ -37,6 +38,7 @@ struct State {
     /// Probes in a row that have found no leader.
     misses: u8,
     next_probe: Option<Instant>,
+    next_watch_probe: Option<Instant>,
 }
 
 impl Route {
@@ -58,38 +60,43 @@ impl Route {
     }
 
     /// Returns whether the caller sends the probe of this period, and when the next period begins.
-    fn claim(&self) -> (bool, Instant) {
+    fn claim(&self, lane: Lane) -> (bool, Instant) {
         let (mut state, now) = (self.state(), Instant::now());
-        match state.next_probe {
+        let next_probe = match lane {
+            Lane::Requests => &mut state.next_probe,
+            Lane::WatchProbes => &mut state.next_watch_probe,
+        };
+        match *next_probe {
             Some(next) if next > now => (false, next),
-            _ => (true, *state.next_probe.insert(now + PERIOD)),
+            _ => (true, *next_probe.insert(now + PERIOD)),
         }
     }
 }
 
 impl Agent {
-    /// Waits until a read should be sent again: this agent has another leader, or only other agents have one.
-    pub(crate) async fn until_rerouted(&self, agents: &Pool<Self>, headers: &HeaderMap) {
+    /// Waits until a read should be sent again: this agent has another leader, or only other agents have one. For a
+    /// write it only sends the probes, and never returns.
+    pub(crate) async fn until_rerouted(&self, call: Call, lane: Lane, agents: &Pool<Self>, headers: &HeaderMap) {
         let probes = async {
             let mut due = Instant::now() + PERIOD;
             loop {
                 sleep_until(due).await;
-                let (claimed, next) = self.route.claim();
+                let (claimed, next) = self.route.claim(lane);
                 due = next;
                 if claimed {
-                    self.probe(agents, headers).await;
+                    self.probe(lane, agents, headers).await;
                 }
             }
         };
         tokio::select! {
             biased;
-            () = self.route.changed.notified() => {}
+            () = self.route.changed.notified(), if call == Call::Read => {}
             () = probes => {}
         }
     }
 
-    async fn probe(&self, agents: &Pool<Self>, headers: &HeaderMap) {
-        if let Some(leader) = self.leader(headers).await {
+    async fn probe(&self, lane: Lane, agents: &Pool<Self>, headers: &HeaderMap) {
+        if let Some(leader) = self.leader(lane, headers).await {
             return self.route.leads_to(leader);
         }
         self.route.missed();
@@ -104,12 +111,21 @@ impl Agent {
     }
 
     async fn has_leader(&self, headers: &HeaderMap) -> bool {
-        self.leader(headers).await.map(|leader| self.route.leads_to(leader)).is_some()
+        self.leader(Lane::Requests, headers).await.map(|leader| self.route.leads_to(leader)).is_some()
     }
 
-    async fn leader(&self, headers: &HeaderMap) -> Option<String> {
-        let reply = async { self.prepare(Method::GET, LEADER, headers).send().await?.bytes().await };
-        let leader: String = serde_json::from_slice(&timeout(PERIOD, reply).await.ok()?.ok()?).ok()?;
+    async fn leader(&self, lane: Lane, headers: &HeaderMap) -> Option<String> {
+        let ask = || {
+            let request = self.connections.client(lane).get(self.url(LEADER)).headers(headers.clone());
+            Box::pin(async { request.send().await?.bytes().await })
+        };
+        let (sent, mut reply) = (Instant::now(), ask());
+        let Ok(body) = timeout(PERIOD, &mut reply).await else {
+            self.connections.replace(sent);
+            self.connections.compare(reply, ask().map(|reply| reply.is_ok()));
+            return None;
+        };
+        let leader: String = serde_json::from_slice(&body.ok()?).ok()?;
         Some(leader).filter(|leader| !leader.is_empty())
     }
 }

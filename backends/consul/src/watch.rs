@@ -1,15 +1,18 @@
 //! Watches. A range has a blocking query of its own while a connection is free, and otherwise waits for a shared one.
 //! Each read is a snapshot. Its differences from the previous one are delivered as one batch (contract 7.6).
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvdb_core::backend::{Backoff, Gate, Known};
 use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, KeyRange, Result, Retry, Revision, WatchSpec};
-use kvdb_net::{Source, backoff, feed, future_revision};
+use kvdb_net::{Call, Source, backoff, feed, future_revision};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::backend::Shared;
+use crate::error::silent;
 use crate::key_path::{common_prefix, plain_part};
 use crate::read::{Hold, RangeSnapshot};
 use crate::sightings::Inbox;
@@ -126,6 +129,7 @@ impl Source for Follower {
                     }
                 }
                 reply = self.ask() => reply,
+                never = self.report_silence(), if self.seen.is_none() => match never {},
             };
             self.shared.gate.note(Instant::now(), &reply);
             self.seen = reply.as_ref().ok().map(|(snapshot, _)| snapshot.revision);
@@ -151,6 +155,15 @@ impl Source for Follower {
 }
 
 impl Follower {
+    /// Reports an outage if the read after a failure is late. That read can take a minute to fail.
+    async fn report_silence(&self) -> Infallible {
+        const LATE: Duration = Duration::from_secs(1);
+        let began = Instant::now().max(self.ready);
+        tokio::time::sleep_until(began + LATE).await;
+        self.shared.gate.note::<()>(began, &Err(silent(Call::Read, LATE)));
+        std::future::pending().await
+    }
+
     /// Reads the range when it may have changed. Also returns whether that read was a blocking query.
     async fn ask(&self) -> Result<(RangeSnapshot, bool)> {
         tokio::time::sleep_until(self.ready).await;

@@ -1,9 +1,23 @@
-//! One busy handle on a server with stock limits.
+//! Slow scenarios: one busy handle on a server with stock limits, and dead connections.
+
+#[path = "silence.rs"]
+mod silence;
 
 use super::tenants::{Stock, until};
 use super::*;
 use futures_util::future::join_all;
+use kvdb_consul::FACTORY;
 use kvdb_core::{Event, KvdbExt};
+
+/// Options that make the periodic checks of a connection rare.
+const RARE_CHECKS: &[(&str, &str)] = &[("watch_wait", "10m")];
+
+/// Starts a server, and returns it with its port.
+fn single_server() -> (Consul, u16) {
+    let server = Consul::start(ConsulSetup::default().default_sessions()).unwrap();
+    let port = server.member(0).unwrap().port();
+    (server, port)
+}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]
@@ -45,4 +59,21 @@ async fn thousands_of_puts_locks_and_watches_take_at_most_32_connections() {
     assert!(most <= 32, "{most}");
     // The session of the locks is kept alive for one more TTL.
     until(|| stock.proxy().open() <= 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn calls_outlast_a_silence_of_old_and_new_connections() {
+    let (proxy, address) = proxy();
+    let (store, key) = (open_at(&[address], &ConsulConfig::default()).await, Key::from(prefix() + "k"));
+    written(&store, vec![], put(&key, "1")).await;
+    let writes = proxy.requests("PUT", "/v1/txn");
+    proxy.stall();
+    let heal = async {
+        // Longer than it takes to find a dead connection.
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        proxy.heal().unwrap();
+    };
+    tokio::join!(written(&store, vec![], put(&key, "2")), get(&store, &key), heal);
+    assert_eq!(proxy.requests("PUT", "/v1/txn"), writes + 1);
 }

@@ -1,0 +1,198 @@
+//! The packets of open connections vanish. The tests of etcd and ZooKeeper include this file, too.
+//!
+//! `RUST_TEST_NOCAPTURE=1 ./test deployments silence` runs these tests, and prints the measured times.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use kvdb_core::{Event, Handle, KvdbExt, Options, Outage, Watch};
+use kvdb_servers::Proxy;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use super::{FACTORY, RARE_CHECKS, single_server};
+
+/// How long a test waits for something that must happen.
+const LIMIT: Duration = Duration::from_secs(45);
+
+/// A server behind one port. Each new connection goes through the newest proxy, so a fault can spare later connections.
+struct Network {
+    port: u16,
+    target: u16,
+    proxies: Arc<Mutex<Vec<Proxy>>>,
+    _server: Box<dyn Send + Sync>,
+}
+
+impl Network {
+    async fn start() -> Self {
+        let (server, target) = single_server();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxies = Arc::new(Mutex::new(vec![Proxy::start(target).unwrap()]));
+        let (port, known) = (listener.local_addr().unwrap().port(), Arc::clone(&proxies));
+        tokio::spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                let port = known.lock().unwrap().last().unwrap().port();
+                tokio::spawn(async move {
+                    let mut proxy = TcpStream::connect(("127.0.0.1", port)).await?;
+                    client.set_nodelay(true).and(proxy.set_nodelay(true))?;
+                    tokio::io::copy_bidirectional(&mut client, &mut proxy).await
+                });
+            }
+        });
+        Self { port, target, proxies, _server: Box::new(server) }
+    }
+
+    /// Opens a handle through the proxies, and leaves it as many unused connections as a burst of calls does.
+    async fn open(&self, options: &Options) -> Handle {
+        let kv = connect(self.port, options).await;
+        kv.put("k", "old").await.unwrap();
+        join_all((0..12).map(async |_| kv.get("k").await.unwrap())).await;
+        kv
+    }
+
+    /// Swallows the packets of open and new connections.
+    fn cut_off(&self) {
+        self.proxies.lock().unwrap().last().unwrap().stall();
+    }
+
+    /// Lets new connections work.
+    fn reopen(&self) {
+        self.proxies.lock().unwrap().push(Proxy::start(self.target).unwrap());
+    }
+
+    /// Swallows the packets of open connections, and returns when that began.
+    fn lose_connections(&self) -> Instant {
+        self.cut_off();
+        self.reopen();
+        Instant::now()
+    }
+
+    /// Changes the key past the proxies, and waits until `watch` delivers the change.
+    async fn deliver(&self, watch: &mut Watch) {
+        connect(self.target, &Options::new()).await.put("k", "new").await.unwrap();
+        let delivered =
+            async { while !matches!(watch.next().await.unwrap().unwrap(), Event::Put(pair) if pair.value == "new") {} };
+        timeout(LIMIT, delivered).await.expect("the watch delivers the change");
+    }
+}
+
+async fn connect(port: u16, options: &Options) -> Handle {
+    Handle::connect(&FACTORY, vec![format!("127.0.0.1:{port}")], "app", options).await.unwrap()
+}
+
+/// Reads a watch while nothing changes.
+async fn idle(watch: &mut Watch, time: Duration) {
+    let _ = timeout(time, async { while watch.next().await.unwrap().is_ok() {} }).await;
+}
+
+/// Repeats a put until it works. The first one is ambiguous if it was sent on a dead connection.
+async fn put_at_last(kv: &Handle) {
+    timeout(LIMIT, async { while kv.put("k", "mine").await.is_err() {} }).await.expect("a put works");
+}
+
+/// Options with which no timeout and no periodic check ends a call during a test.
+fn patient() -> Options {
+    RARE_CHECKS.iter().fold(Options::new().set("timeout", "10m"), |options, (name, value)| options.set(*name, *value))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn a_read_on_a_dead_connection_is_sent_again() {
+    for (name, options) in [("default", Options::new()), ("patient", patient())] {
+        let network = Network::start().await;
+        let kv = network.open(&options).await;
+        let lost = network.lose_connections();
+        timeout(LIMIT, async { while kv.get("k").await.is_err() {} }).await.expect("a get works");
+        put_at_last(&kv).await;
+        println!("a get and a put, {name} options: {:.1?}", lost.elapsed());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn a_write_on_a_dead_connection_ends_before_its_timeout() {
+    for (name, options) in [("default", Options::new()), ("patient", patient())] {
+        let network = Network::start().await;
+        let kv = network.open(&options).await;
+        let lost = network.lose_connections();
+        put_at_last(&kv).await;
+        println!("a put, {name} options: {:.1?}", lost.elapsed());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn calls_leave_the_only_connection_of_a_handle() {
+    join_all(["get", "put"].map(async |call| {
+        let network = Network::start().await;
+        let kv = connect(network.port, &Options::new()).await;
+        kv.put("k", "old").await.unwrap();
+        let lost = network.lose_connections();
+        if call == "get" {
+            timeout(LIMIT, async { while kv.get("k").await.is_err() {} }).await.expect("a get works");
+        }
+        put_at_last(&kv).await;
+        println!("a {call} on the only connection: {:.1?}", lost.elapsed());
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn a_watch_leaves_a_dead_connection() {
+    join_all([100, 2500, 5500].map(Duration::from_millis).map(async |age| {
+        let network = Network::start().await;
+        let mut watch = network.open(&Options::new()).await.watch_key("k").await.unwrap();
+        idle(&mut watch, age).await;
+        let lost = network.lose_connections();
+        network.deliver(&mut watch).await;
+        println!("a watch that is {age:?} old: {:.1?}", lost.elapsed());
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn a_lock_with_the_default_ttl_is_kept() {
+    join_all([100, 5000].map(Duration::from_millis).map(async |age| {
+        let network = Network::start().await;
+        let kv = network.open(&Options::new()).await;
+        let lock = kv.lock("job").await.unwrap();
+        sleep(age).await;
+        let lost = network.lose_connections();
+        put_at_last(&kv).await;
+        println!("a put beside a lock that is {age:?} old: {:.1?}", lost.elapsed());
+        // Longer than the TTL.
+        sleep(Duration::from_secs(20).saturating_sub(lost.elapsed())).await;
+        assert!(lock.is_held());
+        lock.release().await.unwrap();
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn a_handle_that_only_watches_reports_an_outage() {
+    let network = Network::start().await;
+    let (sender, mut is_out) = tokio::sync::watch::channel(false);
+    let options = Options::new().on_outage(move |outage| {
+        sender.send_replace(matches!(outage, Outage::Began { .. }));
+    });
+    let kv = network.open(&options).await;
+    let mut watch = kv.watch_key("k").await.unwrap();
+    idle(&mut watch, Duration::from_millis(2500)).await;
+    network.cut_off();
+    let cut = Instant::now();
+    tokio::select! {
+        began = is_out.wait_for(|is_out| *is_out) => drop(began.unwrap()),
+        () = idle(&mut watch, LIMIT) => panic!("no outage is reported"),
+    }
+    println!("on_outage: {:.1?}", cut.elapsed());
+    idle(&mut watch, Duration::from_secs(5)).await;
+    network.reopen();
+    let healed = Instant::now();
+    network.deliver(&mut watch).await;
+    println!("a watch after the outage: {:.1?}", healed.elapsed());
+    timeout(LIMIT, is_out.wait_for(|is_out| !is_out)).await.expect("the end is reported").unwrap();
+}
