@@ -40,11 +40,11 @@ pub struct EtcdConfig {
     /// How long one attempt to connect to one endpoint may take, TLS included. Default 2 s.
     #[serde(with = "duration")]
     pub dial_timeout: Duration,
-    /// How long a connection with open calls or watches may be silent before a ping is sent. Default 6 s. etcd closes
+    /// How long a connection with open calls or watches may be silent before a ping is sent. Default 5.5 s. etcd closes
     /// the connections of clients that ping more often than its `--grpc-keepalive-min-time`, which is 5 s by default.
     #[serde(with = "duration")]
     pub keep_alive_time: Duration,
-    /// How long the reply to a ping may take before the connection counts as broken. Default 2 s.
+    /// How long the reply to a ping or a health check may take before the connection counts as broken. Default 2 s.
     #[serde(with = "duration")]
     pub keep_alive_timeout: Duration,
     /// How often a quiet watch requests its progress. Default 5 s.
@@ -79,7 +79,7 @@ impl Default for EtcdConfig {
             server_name: None,
             retry_count: None,
             dial_timeout: Duration::from_secs(2),
-            keep_alive_time: Duration::from_secs(6),
+            keep_alive_time: Duration::from_millis(5500),
             keep_alive_timeout: Duration::from_secs(2),
             watch_progress_interval: Duration::from_secs(5),
             max_request_bytes: REQUEST_BYTES,

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -29,7 +30,8 @@ pub(crate) struct ConnectionOptions {
 
 /// Connects and waits for the server's first frame. Without it, the connection may be useless: a stopped process
 /// accepts connections but never replies, and a server that requires a client certificate refuses the connection only
-/// then. Returns the sender for calls, and the future that drives the connection until it ends.
+/// then. Returns the sender for calls, and the future that drives the connection until it ends. Each read
+/// sets `received`.
 ///
 /// # Cancel safety
 /// A dropped future leaves nothing.
@@ -37,10 +39,11 @@ pub(crate) async fn connect(
     endpoint: &Endpoint,
     options: &ConnectionOptions,
     calls: Calls,
+    received: Arc<AtomicBool>,
 ) -> Result<(SendRequest<Body>, BoxFuture<'static, ()>), ConnectError> {
     let connecting = async {
         let io = options.connector.connect(endpoint).await?;
-        match start_http2(io, options, calls).await {
+        match start_http2(io, options, calls, received).await {
             // A server that wants TLS does not understand plain HTTP/2.
             Err(error) if !endpoint.tls && error.is_closed() => Err(ConnectError::Closed(
                 "the server closed the connection at once: if it wants TLS, write https:// in front of the endpoint",
@@ -58,8 +61,9 @@ async fn start_http2(
     io: kvdb_net::Connection,
     options: &ConnectionOptions,
     calls: Calls,
+    received: Arc<AtomicBool>,
 ) -> Result<(SendRequest<Body>, BoxFuture<'static, ()>), ConnectError> {
-    let (io, mut preface) = PrefaceReader::new(io);
+    let (io, mut preface) = PrefaceReader::new(io, received);
     let executor = ConnectionExecutor::default();
     let (sender, connection) = Builder::new(executor.clone())
         .timer(TokioTimer::new())
@@ -217,8 +221,13 @@ mod tests {
     async fn the_last_bytes_of_a_server_explain_the_error_also_if_a_write_fails_first() {
         let ((reader, mut server), writer) = (tokio::io::duplex(64), mpsc::unbounded_channel().0);
         tokio::spawn(async move { server.write_all(b"HTTP/1.1 400 Bad Request").await });
-        let started =
-            start_http2(Box::new(tokio::io::join(reader, Writes(writer))), &options(), Calls::default()).await;
+        let started = start_http2(
+            Box::new(tokio::io::join(reader, Writes(writer))),
+            &options(),
+            Calls::default(),
+            Arc::default(),
+        )
+        .await;
         let error = started.err().unwrap().to_string();
         assert!(error.contains("HTTP/1 only"), "{error}");
     }
@@ -228,8 +237,14 @@ mod tests {
         let ((reader, mut server), (writer, mut writes)) = (tokio::io::duplex(64), mpsc::unbounded_channel());
         let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         server.write_all(&empty_settings).await.unwrap();
-        let (mut sender, driver) =
-            start_http2(Box::new(tokio::io::join(reader, Writes(writer))), &options(), Calls::default()).await.unwrap();
+        let (mut sender, driver) = start_http2(
+            Box::new(tokio::io::join(reader, Writes(writer))),
+            &options(),
+            Calls::default(),
+            Arc::default(),
+        )
+        .await
+        .unwrap();
         tokio::spawn(driver);
         while writes.try_recv().is_ok() {}
         let mut open = Vec::new();

@@ -19,6 +19,7 @@ mod preface;
 mod range;
 mod read;
 mod router;
+mod silence;
 mod txn;
 mod watch;
 

@@ -2,6 +2,8 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -41,12 +43,14 @@ pub(crate) struct PrefaceReader<T> {
     io: T,
     listener: Option<oneshot::Sender<io::Result<Preface>>>,
     head: Vec<u8>,
+    /// Set by each read after the preface.
+    received: Arc<AtomicBool>,
 }
 
 impl<T> PrefaceReader<T> {
-    pub(crate) fn new(io: T) -> (Self, oneshot::Receiver<io::Result<Preface>>) {
+    pub(crate) fn new(io: T, received: Arc<AtomicBool>) -> (Self, oneshot::Receiver<io::Result<Preface>>) {
         let (listener, preface) = oneshot::channel();
-        (Self { io, listener: Some(listener), head: Vec::with_capacity(HEAD) }, preface)
+        (Self { io, listener: Some(listener), head: Vec::with_capacity(HEAD), received }, preface)
     }
 
     fn report(&mut self, preface: io::Result<Preface>) {
@@ -76,7 +80,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for PrefaceReader<T> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         if this.listener.is_none() {
-            return Pin::new(&mut this.io).poll_read(context, into);
+            let read = ready!(Pin::new(&mut this.io).poll_read(context, into));
+            this.received.store(true, Relaxed);
+            return Poll::Ready(read);
         }
         let before = into.filled().len();
         match ready!(Pin::new(&mut this.io).poll_read(context, into)) {
@@ -131,7 +137,7 @@ mod tests {
 
     async fn preface_of(pieces: &[&[u8]]) -> Preface {
         let (mut server, client) = tokio::io::duplex(64);
-        let (mut client, preface) = PrefaceReader::new(client);
+        let (mut client, preface) = PrefaceReader::new(client, Arc::default());
         let mut read = Vec::new();
         for piece in pieces {
             server.write_all(piece).await.unwrap();

@@ -5,6 +5,7 @@
 //! sent goes to the next member at once, so that no call fails because of a dead member while another one is alive.
 
 use std::pin::Pin;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 
@@ -27,6 +28,7 @@ use tower::util::{BoxCloneSyncService, service_fn};
 
 use crate::connection::{ConnectionOptions, Lost, Unreached, connect, is_unprocessed};
 use crate::error::{foreign, messages};
+use crate::silence;
 
 /// The path of the call that opens a watch. Without the header `hasleader`, a member without a leader would keep the
 /// watch open but send nothing.
@@ -159,13 +161,14 @@ impl Member {
     fn attempt(self: &Arc<Self>, options: &Arc<ConnectionOptions>) -> Attempt {
         let (member, options) = (Arc::clone(self), Arc::clone(options));
         let attempt = tokio::spawn(async move {
-            let calls = Arc::default();
-            match connect(&member.endpoint, &options, Arc::downgrade(&calls)).await {
+            let (calls, received) = (Arc::default(), Arc::default());
+            match connect(&member.endpoint, &options, Arc::downgrade(&calls), Arc::clone(&received)).await {
                 Ok((sender, driver)) => {
-                    tokio::spawn(drive(driver, Arc::downgrade(&member)));
                     let budget = Semaphore::new(IN_FLIGHT);
                     let connection = Arc::new(Connection { sender, watches: Arc::default(), calls, budget });
                     member.connection.store(Some(Arc::clone(&connection)));
+                    let dead = until_dead(Arc::downgrade(&member), Arc::downgrade(&connection), received, options);
+                    tokio::spawn(drive(driver, dead, Arc::downgrade(&member)));
                     Ok(connection)
                 }
                 Err(error) => {
@@ -179,6 +182,14 @@ impl Member {
         attempt.map(move |attempt| attempt.unwrap_or_else(|_| ended())).boxed().shared()
     }
 
+    /// Adds scheme and host, which HTTP/2 requests name.
+    fn address(&self, request: &mut Request<Body>) {
+        let mut parts = std::mem::take(request.uri_mut()).into_parts();
+        (parts.scheme, parts.authority) = (self.scheme.clone(), self.authority.clone());
+        // A request of gRPC has a path, so all three parts are there.
+        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+    }
+
     /// Sends one request. If it was certainly not sent, the error contains it.
     ///
     /// # Cancel safety
@@ -188,11 +199,7 @@ impl Member {
         connection: &Connection,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, TrySendError<Request<Body>>> {
-        // HTTP/2 requests name scheme and host.
-        let mut parts = std::mem::take(request.uri_mut()).into_parts();
-        (parts.scheme, parts.authority) = (self.scheme.clone(), self.authority.clone());
-        // A request of gRPC has a path, so all three parts are there.
-        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+        self.address(&mut request);
         let _permit = match request.uri().path() {
             KEEP_ALIVE => None,
             _ => connection.budget.acquire().await.ok(),
@@ -207,9 +214,35 @@ impl Member {
     }
 }
 
-/// Drives a connection until it ends. A member that closed the connection is ejected for a while.
-async fn drive(driver: BoxFuture<'static, ()>, member: Weak<Member>) {
-    driver.await;
+/// Waits until the packets of a connection vanish although its member accepts new connections.
+async fn until_dead(
+    member: Weak<Member>,
+    connection: Weak<Connection>,
+    received: Arc<AtomicBool>,
+    options: Arc<ConnectionOptions>,
+) {
+    let has_calls = || connection.upgrade().is_some_and(|connection| Arc::strong_count(&connection.calls) > 1);
+    let check = || async {
+        let mut request = silence::health_check()?;
+        member.upgrade()?.address(&mut request);
+        let mut sender = connection.upgrade()?.sender.clone();
+        sender.send_request(request).await.ok()
+    };
+    let connects = || async {
+        let Some(member) = member.upgrade() else { return false };
+        connect(&member.endpoint, &options, Weak::new(), Arc::default()).await.is_ok()
+    };
+    silence::until_dead(&received, options.keep_alive_timeout, has_calls, check, connects).await;
+    tracing::debug!("a connection to etcd does not reply, but a new one does; it is closed");
+}
+
+/// Drives a connection until it ends or is `dead`. Its member is then ejected for a while.
+async fn drive(driver: BoxFuture<'static, ()>, dead: impl Future<Output = ()>, member: Weak<Member>) {
+    tokio::select! {
+        biased;
+        () = driver => {}
+        () = dead => {}
+    }
     if let Some(member) = member.upgrade() {
         let closed = member.connection.load().as_ref().is_some_and(|connection| connection.sender.is_closed());
         if closed {
