@@ -20,7 +20,7 @@ use form::Form;
 /// Run a transaction from stdin: if, then, else
 #[derive(Debug, Args)]
 #[command(after_help = r#"
-The input has three parts, separated by empty lines: conditions, the operations if all of them hold, and the operations \
+The input has three parts, separated by empty lines: conditions, the operations if all of them hold, and the operations
 if not. It is the form that `etcdctl txn` reads.
 
   kvdb txn <<'END'
@@ -33,11 +33,11 @@ if not. It is the form that `etcdctl txn` reads.
   get config/greeting
   END
 
-Conditions compare value(KEY), mod(KEY), create(KEY), ver(KEY) or lease(KEY) by =, !=, < or > with a text in quotes. \
+Conditions compare value(KEY), mod(KEY), create(KEY), ver(KEY) or lease(KEY) by =, !=, < or > with a text in quotes.
 Revisions and versions of a key that does not exist are 0; a condition on its value never holds.
 
-Operations are put KEY VALUE [--ttl DURATION | --lease ID], get KEY and del KEY. Except on Consul and ZooKeeper, get and \
-del also take TEXT --prefix, KEY --from-key, or a range KEY END without its end. Parts can be empty, and the last ones \
+Operations are put KEY VALUE [--ttl DURATION | --lease ID], get KEY and del KEY. Except on Consul and ZooKeeper, get and
+del also take TEXT --prefix, KEY --from-key, or a range KEY END without its end. Parts can be empty, and the last ones
 left out. Text with blanks needs quotes: "\n \t \" \\ \x00 \u00fc are escapes", 'no escapes'.
 
 Examples:
@@ -45,7 +45,7 @@ Examples:
   printf '\nput a 1\nput b 2\n' | kvdb txn            two writes, both or none
   kvdb txn --json < steps.txt
 
-Prints SUCCESS or FAILURE for the part that ran, then each result: OK, a key and its value, or the number of deleted \
+Prints SUCCESS or FAILURE for the part that ran, then each result: OK, a key and its value, or the number of deleted
 keys. Exits with 0 in both cases."#)]
 pub(crate) struct Txn {
     #[command(flatten)]
