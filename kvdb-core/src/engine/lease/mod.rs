@@ -17,6 +17,7 @@ mod claims;
 mod cleanup;
 mod replaced;
 mod session;
+mod strays;
 mod ttl;
 
 use claims::Claims;
@@ -24,6 +25,7 @@ use cleanup::Cleanup;
 use replaced::TtlLeases;
 pub(crate) use session::{LeaseSession, SessionUse};
 use session::{Sessions, renew, until_due};
+pub(crate) use strays::delete_stray;
 
 /// How long a call tries to delete the claim of a lost lock. The store is often out of reach then.
 pub(crate) const AFTER_LOSS: Duration = Duration::from_secs(1);

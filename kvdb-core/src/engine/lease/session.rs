@@ -16,9 +16,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Leases;
+use super::strays::LeaseKeys;
 use crate::engine::core::closed_error;
 use crate::engine::deadline::{Deadline, later, later_than};
-use crate::{Backend, Error, ErrorKind, LeaseId, Result};
+use crate::{Backend, Error, ErrorKind, Key, LeaseId, Result};
 
 /// A lease that is kept alive.
 ///
@@ -35,6 +36,7 @@ pub(crate) struct LeaseSession {
     expires: Mutex<Instant>,
     lost: watch::Sender<bool>,
     users: AtomicUsize,
+    keys: Arc<LeaseKeys>,
 }
 
 /// The sessions of a handle by TTL and number: 0 is shared, 1 is shared and has a lock delay, any other is dedicated.
@@ -50,18 +52,30 @@ type Slot = Arc<tokio::sync::Mutex<Option<Arc<LeaseSession>>>>;
 pub(crate) struct SessionUse {
     session: Arc<LeaseSession>,
     released: AtomicBool,
+    /// The key of the lock's waiter on a shared session.
+    key: Option<Key>,
 }
 
 impl SessionUse {
     /// Creates a use that `users` counts already.
     fn counted(session: Arc<LeaseSession>) -> Self {
-        Self { session, released: AtomicBool::new(false) }
+        Self { session, released: AtomicBool::new(false), key: None }
+    }
+
+    /// Protects a waiter's key from being deleted as a stray, until the use ends. Call this before the key is written.
+    pub(crate) fn with_key(mut self, key: &Key) -> Self {
+        self.session.keys.attach(key.clone());
+        self.key = Some(key.clone());
+        self
     }
 
     /// Ends the use; a second call does nothing.
     pub(crate) fn release(&self) {
         if !self.released.swap(true, Ordering::AcqRel) {
             self.session.users.fetch_sub(1, Ordering::AcqRel);
+            if let Some(key) = &self.key {
+                self.session.keys.detach(key);
+            }
         }
     }
 }
@@ -105,6 +119,11 @@ impl LeaseSession {
         let mut lost = self.lost.subscribe();
         // The sender lives in `self`, so only a loss ends the wait.
         let _ = lost.wait_for(|lost| *lost).await;
+    }
+
+    /// Protects a key from being deleted as a stray, until the lease ends.
+    pub(crate) fn keep_key(&self, key: Key) {
+        self.keys.attach(key);
     }
 
     /// Marks the lease as lost, and ends its keep-alives.
@@ -255,6 +274,8 @@ impl Leases {
             None => self.grant(ttl, deadline).await?,
         };
         let granted = delay.map_or(granted, |longest| granted.min(longest));
+        let keys = LeaseKeys::new(lease.clone(), Key::from(self.core.domain.all_locks()), delay.is_some());
+        let sweep = Arc::clone(&keys).sweep(Arc::downgrade(&self.core), granted);
         let session = Arc::new(LeaseSession {
             lease,
             ttl: granted,
@@ -263,8 +284,15 @@ impl Leases {
             expires: Mutex::new(later_than(sent, granted)),
             lost: watch::Sender::new(false),
             users: AtomicUsize::new(1),
+            keys,
         });
-        self.core.runtime.spawn(Arc::clone(&session).keep_alive(Arc::downgrade(self), Arc::clone(&slot)));
+        let keep_alive = Arc::clone(&session).keep_alive(Arc::downgrade(self), Arc::clone(&slot));
+        self.core.runtime.spawn(async {
+            tokio::select! {
+                () = keep_alive => {}
+                () = sweep.then(|()| std::future::pending()) => {}
+            }
+        });
         *place = Some(Arc::clone(&session));
         drop(place);
         let session = SessionUse::counted(session);

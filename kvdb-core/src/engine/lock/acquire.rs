@@ -19,7 +19,7 @@ use super::wait::Cleared;
 use crate::engine::core::{closed_error, unique_id};
 use crate::engine::deadline::{Deadline, later, rounded};
 use crate::engine::keys::mismatched_reply;
-use crate::engine::lease::SessionUse;
+use crate::engine::lease::{SessionUse, delete_stray};
 use crate::types::Cancellation;
 use crate::{
     Batch, Bytes, Capabilities, Entry, Error, ErrorKind, Fetched, Guard, KvAction, LeaseId, LockLayout, LockMode,
@@ -120,6 +120,7 @@ impl Locks {
     }
 
     /// Writes a waiter's key, in one attempt. Returns its entry, and the queue if the store lists it in the same step.
+    /// `None` if a key with this id exists already.
     async fn enter(
         &self,
         request: &Request,
@@ -127,7 +128,7 @@ impl Locks {
         claim: Option<&Bytes>,
         lease: &LeaseId,
         deadline: &mut Deadline,
-    ) -> Result<(Entry, Option<View>)> {
+    ) -> Result<Option<(Entry, Option<View>)>> {
         let Request { directory, record, tail, .. } = request;
         let (key, value) = (keys.waiter.clone(), record.clone());
         let mut batch = Batch {
@@ -137,16 +138,16 @@ impl Locks {
         if let Some(value) = claim {
             let key = claim_of(&keys.waiter);
             self.leases.claims.note(keys.waiter.clone(), key.clone(), lease.clone());
+            batch.guards.push(Guard::Absent(key.clone()));
             batch.ops.push(Op::Put { key, value: value.clone(), lease: None, previous: false });
         }
         if !self.core.has(Capabilities::NATIVE_TXN) {
             return match deadline.write(|| self.core.backend.commit(&batch)).await? {
                 Outcome::Committed { results, .. } => match results.into_iter().next() {
-                    Some(OpResult::Put { entry, .. }) => Ok((entry, None)),
+                    Some(OpResult::Put { entry, .. }) => Ok(Some((entry, None))),
                     _ => Err(mismatched_reply()),
                 },
-                // No other client knows these keys, and the cancel key is only written after this attempt.
-                Outcome::Conflict => Err(mismatched_reply()),
+                Outcome::Conflict => Ok(None),
             };
         }
         let compares = batch.guards.iter().map(Into::into).collect();
@@ -156,11 +157,14 @@ impl Locks {
         let txn = NativeTxn { compares, then, otherwise: Vec::new() };
         let reply = deadline.write(|| self.core.backend.native_txn(&txn)).await?;
         self.core.saw(reply.revision);
+        if !reply.succeeded {
+            return Ok(None);
+        }
         let mut results = reply.results.into_iter();
         match (results.next(), results.next_back()) {
             (Some(NativeResult::Written(OpResult::Put { entry, .. })), Some(NativeResult::List(page))) => {
                 let view = View::new(*tail, directory, &entry, (page.entries, reply.revision));
-                Ok((entry, Some(view)))
+                Ok(Some((entry, Some(view))))
             }
             _ => Err(mismatched_reply()),
         }
@@ -201,7 +205,8 @@ impl Request {
         loop {
             let (session, keys) = if self.layout == LockLayout::Kvdb {
                 let session = leases.session(self.ttl, self.delay, &mut deadline).await?;
-                (session, WaiterKeys::new(self.directory.prefix(), &waiter_ids.take()))
+                let keys = WaiterKeys::new(self.directory.prefix(), &waiter_ids.take());
+                (session.with_key(&keys.waiter), keys)
             } else {
                 let session = leases.dedicated_session(self.ttl, self.delay, &mut deadline).await?;
                 let keys = self.directory.keys_of(&session.lease);
@@ -209,7 +214,19 @@ impl Request {
             };
             let entered = self.locks.enter(self, &keys, claim.as_ref(), &session.lease, &mut deadline).await;
             let error = match entered {
-                Ok((entry, queue)) => return Ok((Waiter { entry, session }, queue)),
+                Ok(Some((entry, queue))) => return Ok((Waiter { entry, session }, queue)),
+                // No other client knows these keys, so the store has lost the release of the last waiter with this id.
+                Ok(None) if !session.is_dedicated => {
+                    leases.claims.forget(&keys.waiter);
+                    if let Some(stray) = core.fetch(&keys.waiter, &mut deadline).await?.entry {
+                        let batch = delete_stray(&stray, core.backend.lock_delay().is_some());
+                        deadline.harmless(|| core.backend.commit(&batch)).await?;
+                    }
+                    let message = "the store has lost the last release of the lock; take the lock again";
+                    deadline.pause(Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe)).await?;
+                    continue;
+                }
+                Ok(None) => mismatched_reply(),
                 Err(error) => error,
             };
             let has_expired = *error.kind() == ErrorKind::LeaseNotFound;
@@ -230,12 +247,15 @@ impl Request {
                 deadline = deadline.renewed();
                 continue;
             } else if is_unknown {
-                // The key is unique, so an entry that is found is this waiter's.
-                if in_time && let Ok(Fetched { entry: Some(entry), .. }) = core.fetch(&keys.waiter, &mut deadline).await
+                // An entry with another record is that of an earlier waiter, whose release the store has lost.
+                if in_time
+                    && let Ok(Fetched { entry: Some(entry), .. }) = core.fetch(&keys.waiter, &mut deadline).await
+                    && entry.value == self.record
                 {
                     return Ok((Waiter { entry, session }, None));
                 }
                 // The attempt may still be on its way. Its cancel key makes it fail; the next one has other keys.
+                session.keep_key(keys.cancel.clone());
                 leases.cleanup.commit(cancel(keys.clone(), &session));
                 // That fails if the lease has ended, which leaves the claim.
                 leases.cleanup.delete_claim(keys.waiter);
@@ -264,11 +284,14 @@ impl Request {
                 Some(view) => view,
                 None => self.view(&waiter.entry).await?,
             };
+            let (View::Complete(queue) | View::Partial(_, queue)) = &view;
+            ensure_queued(queue, &waiter.entry)?;
             let queue = match view {
                 View::Complete(queue) => queue,
                 View::Partial(tail, queue) => match tail.blockers(&queue, &self.directory, &waiter.entry, self.mode)? {
                     Some(blockers) => {
-                        let left = blockers.into_iter().map(|one| self.locks.until_cleared(one, queue.revision));
+                        let own = Some(&waiter.entry);
+                        let left = blockers.into_iter().map(|one| self.locks.until_cleared(one, queue.revision, own));
                         left.collect::<FuturesUnordered<_>>().next().await;
                         self.locks.core.ensure_open()?;
                         continue;
@@ -286,7 +309,7 @@ impl Request {
             let then_holder = then_holder && queue.claims.is_empty();
             let delayed = blockers.keys().filter_map(|key| self.directory.waiter_of(key)).collect();
             let cleared = tokio::select! {
-                cleared = self.locks.until_cleared(blockers, queue.revision) => cleared,
+                cleared = self.locks.until_cleared(blockers, queue.revision, Some(&waiter.entry)) => cleared,
                 () = self.locks.until_delay_ends(delayed) => Cleared::Unclear,
             };
             self.locks.core.ensure_open()?;
@@ -330,6 +353,7 @@ impl Request {
             }
             error
         })?;
+        ensure_queued(&queue, &waiter.entry)?;
         let queue = self.locks.settle_orphans(&self.directory, queue, &waiter.entry, limit).await?;
         match queue.position(&self.directory, &waiter.entry.key, self.mode)? {
             Position::Holder if self.layout == LockLayout::Portworx => self.create_portworx_key(waiter, false).await,
@@ -379,6 +403,15 @@ impl Request {
         let until = if is_orphan { " until the lock delay of its ended lease is over" } else { "" };
         Error::new(ErrorKind::LockTimeout { holder }, format!("{who} holds it{until}; {waited}"))
     }
+}
+
+/// Checks that a waiter is in the queue. After lost writes, its key can be missing or belong to an earlier waiter.
+fn ensure_queued(queue: &Queue, waiter: &Entry) -> Result<()> {
+    if queue.waiters.iter().any(|other| other.key == waiter.key && other.modified == waiter.modified) {
+        return Ok(());
+    }
+    let message = "the lease expired while waiting, or the store has lost the waiter's key; take the lock again";
+    Err(Error::new(ErrorKind::LockLost, message).with_retry(Retry::Safe))
 }
 
 /// Creates the cancel key of an attempt to enter, and deletes the waiter's key if the attempt was applied. The cancel key

@@ -21,7 +21,7 @@ pub(super) const CLAIMS: &str = "hold/";
 const POLL: Duration = Duration::from_secs(1);
 
 /// The key of a waiter's claim.
-pub(super) fn claim_of(waiter: &Key) -> Key {
+pub(in crate::engine) fn claim_of(waiter: &Key) -> Key {
     let waiter = waiter.as_bytes();
     let (directory, id) = waiter.split_at(waiter.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1));
     Key::new([directory, CLAIMS.as_bytes(), id].concat())

@@ -1,4 +1,5 @@
-//! The ids of a handle's waiters. An id is used again once its waiter has certainly left.
+//! The ids of a handle's waiters. An id is used again once the store has confirmed that its waiter has left. If the store
+//! loses that write, the next waiter with the id finds the old key, deletes it, and takes another id.
 //!
 //! A store with history keeps deleted keys in its index, and passes them when it lists a queue. On etcd, taking a lock that
 //! had been taken 1,500 times took 160 us longer with a new id each time than with the same id.

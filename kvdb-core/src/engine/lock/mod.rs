@@ -38,6 +38,7 @@ mod queue;
 mod tail;
 mod wait;
 
+pub(super) use delay::claim_of;
 pub use guard::LockGuard;
 use queue::{Directory, Queue};
 

@@ -1,8 +1,14 @@
 //! Waits until earlier waiters have left the queue, by a watch.
+//!
+//! A watch that broke is not resumed: the present state is read instead. The store may have been restored meanwhile. If it
+//! has passed the revision of the watch again, a resumed watch misses deletions and reports no gap.
+
+use futures_util::StreamExt;
 
 use super::Locks;
-use crate::engine::feed::ResumingFeed;
-use crate::{Change, Changes, ErrorKind, Key, KeyRange, OnGap, Revision, WatchSpec};
+use crate::backend::Backoff;
+use crate::engine::deadline::may_pass;
+use crate::{Capabilities, Change, Changes, Entry, Error, ErrorKind, Key, KeyRange, Result, Revision, WatchSpec};
 
 /// The earlier waiters that must leave first.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,7 +28,7 @@ pub(super) struct Blockers {
 pub(super) enum Cleared {
     /// The deletions were seen.
     Deleted,
-    /// Not all of them were seen: the queue must be read again.
+    /// Not all of them were seen, or the waiter's own key is gone: the queue must be read again.
     Unclear,
 }
 
@@ -73,33 +79,93 @@ impl Blockers {
 impl Locks {
     /// Resolves when a key was deleted or overwritten. It must have existed at the revision `after`.
     pub(super) async fn until_changed(&self, key: &Key, written: Revision, after: Revision) {
-        self.until_cleared(Blockers::one(key.clone(), written), after).await;
+        self.until_cleared(Blockers::one(key.clone(), written), after, None).await;
     }
 
-    /// Resolves when enough blockers have left. All of them must have existed at the revision `after`.
-    pub(super) async fn until_cleared(&self, mut blockers: Blockers, after: Revision) -> Cleared {
-        let spec = WatchSpec::new(blockers.range.clone(), Some(after), false);
-        let mut feed = ResumingFeed::new(&self.core, spec, OnGap::Resync);
+    /// Resolves when enough blockers have left, or the store has lost the key of `waiter`. All blockers must have existed
+    /// at the revision `after`.
+    pub(super) async fn until_cleared(
+        &self,
+        mut blockers: Blockers,
+        after: Revision,
+        waiter: Option<&Entry>,
+    ) -> Cleared {
+        let (mut after, mut backoff) = (Some(after), Backoff::new());
         loop {
-            match feed.next().await {
-                Ok(step) => blockers.apply(&step.changes),
+            match self.follow(&mut blockers, after.take(), waiter).await {
+                Ok(cleared) => return cleared,
                 Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::StoreGone) => {
                     return Cleared::Unclear;
                 }
                 // The queue cannot be read, so it is unknown whether the blockers have left. The wait continues.
                 Err(error) => tracing::debug!(%error, "the queue of a lock cannot be read; trying again"),
             }
+            backoff.pause().await;
+        }
+    }
+
+    /// Follows the blockers with one watch, until that breaks. `after` is `None` if an earlier watch broke.
+    async fn follow(
+        &self,
+        blockers: &mut Blockers,
+        after: Option<Revision>,
+        waiter: Option<&Entry>,
+    ) -> Result<Cleared> {
+        let core = &self.core;
+        core.ensure_open()?;
+        let resumed = after.filter(|_| core.has(Capabilities::WATCH_RESUME));
+        let spec = WatchSpec::new(blockers.range.clone(), resumed, false);
+        // If the store refuses the watch for good, the read below still shows whether the blockers have left.
+        let feed = match core.deadline(None).one(core.open_feed(&spec)).await {
+            Err(error) if may_pass(&error) => return Err(error),
+            feed => feed,
+        };
+        let mut known = resumed.unwrap_or_default();
+        if resumed.is_none() {
+            // Boxed: otherwise every waiter and holder would reserve memory for this large future.
+            let (present, revision) = Box::pin(core.present(&blockers.range, core.deadline(None))).await?;
+            blockers.apply(&Changes::Resync { revision, present });
+            known = revision;
+        }
+        if let Some(cleared) = blockers.cleared() {
+            return Ok(cleared);
+        }
+        if after.is_none() && self.is_gone(waiter).await? {
+            return Ok(Cleared::Unclear);
+        }
+        let mut feed = feed?;
+        while let Some(changes) = feed.changes.next().await.transpose()? {
+            match &changes {
+                // The watch was opened before the present state was read, and repeats a part of it.
+                Changes::Batch { revision, .. } if *revision <= known => continue,
+                // A restored store goes back.
+                Changes::Resync { revision, .. } => {
+                    known = *revision;
+                    if self.is_gone(waiter).await? {
+                        return Ok(Cleared::Unclear);
+                    }
+                }
+                Changes::Batch { .. } | Changes::Progress(_) => {}
+            }
+            blockers.apply(&changes);
             if let Some(cleared) = blockers.cleared() {
-                return cleared;
+                return Ok(cleared);
             }
         }
+        Err(Error::new(ErrorKind::Unavailable, "the store ended the watch"))
+    }
+
+    /// Returns whether the key of a waiter is missing, or belongs to another waiter.
+    async fn is_gone(&self, waiter: Option<&Entry>) -> Result<bool> {
+        let Some(waiter) = waiter else { return Ok(false) };
+        let now = Box::pin(self.core.fetch(&waiter.key, &mut self.core.deadline(None))).await?;
+        Ok(now.entry.is_none_or(|entry| entry.modified != waiter.modified))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Entry;
 
     fn at(n: u64) -> Revision {
         Revision::new(n)

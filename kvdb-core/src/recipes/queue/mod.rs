@@ -111,7 +111,7 @@ pub struct Queue {
 #[derive(Default)]
 struct Shared {
     /// The leases of finished jobs. The next jobs need no new ones.
-    leases: Mutex<Vec<KeptLease>>,
+    leases: Mutex<Vec<ClaimLease>>,
     /// Only spawned tasks lock it, so a worker that is not polled does not block other workers. Lock it before the other mutexes.
     head: tokio::sync::Mutex<Head>,
     /// How often workers have asked for a job.
@@ -120,6 +120,22 @@ struct Shared {
     finished: Mutex<Vec<String>>,
     /// Among how many jobs a worker picks one: more than the first if others were faster lately.
     spread: AtomicUsize,
+}
+
+/// A lease that carries one claim after another.
+struct ClaimLease {
+    kept: KeptLease,
+    set_job: Box<SetJob>,
+}
+
+/// Sets the id of the job whose claim belongs on a lease. The engine deletes all other claims of that lease: those of
+/// finished jobs come back if the store loses its last writes.
+type SetJob = dyn FnMut(Option<&str>) + Send + Sync;
+
+impl fmt::Debug for ClaimLease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.kept.fmt(f)
+    }
 }
 
 impl Shared {
@@ -400,11 +416,19 @@ impl Queue {
     async fn claim(&self, id: &str) -> Result<Claim> {
         let key = |kind| self.key(kind, id);
         // No other job has this lease: whatever happens to this call, the claim goes with it.
-        let spare = self.leases().pop().filter(|lease| !lease.is_lost());
+        let spare = {
+            let mut leases = self.leases();
+            leases.retain(|lease| !lease.kept.is_lost());
+            leases.pop()
+        };
         let mut lease = match spare {
             Some(lease) => lease,
-            None => self.kv.lease(self.ttl).keep_alive().await?,
+            None => {
+                let kept = self.kv.lease(self.ttl).keep_alive().await?;
+                ClaimLease { set_job: Box::new(self.kv.engine().sweep(&kept, &key("claims"))?), kept }
+            }
         };
+        (lease.set_job)(Some(id));
         let mut tries: Option<KvPair> = None;
         let outcome = loop {
             let tried: u32 = tries.as_ref().and_then(|tries| tries.text()?.parse().ok()).unwrap_or(0);
@@ -414,7 +438,7 @@ impl Queue {
             let attempt = tried + 1;
             let reply = self
                 .if_free(id, tries.as_ref())
-                .then(txn::put(key("claims"), "").lease(&lease))
+                .then(txn::put(key("claims"), "").lease(&lease.kept))
                 .then(txn::put(key("tries"), attempt.to_string()))
                 .then(txn::get(key("jobs")))
                 .otherwise(txn::get(key("claims")))
@@ -425,7 +449,7 @@ impl Queue {
                 (true, Some(claim), _, Some(job)) => {
                     let (fence, value) = (self.kv.engine().fence(claim)?, job.value.clone());
                     // If the job is dropped, the claim stays until the lease has expired.
-                    lease.revoke_on_drop(false);
+                    lease.kept.revoke_on_drop(false);
                     let job = Job { id: id.to_owned(), value, attempt, queue: self.clone(), lease, fence };
                     return Ok(Claim::Won(Box::new(job)));
                 }
@@ -440,6 +464,7 @@ impl Queue {
                 (false, ..) => break Claim::Gone,
             }
         };
+        (lease.set_job)(None);
         self.leases().push(lease);
         Ok(outcome)
     }
@@ -479,7 +504,7 @@ impl Queue {
         format!("{}/turn", self.name)
     }
 
-    fn leases(&self) -> MutexGuard<'_, Vec<KeptLease>> {
+    fn leases(&self) -> MutexGuard<'_, Vec<ClaimLease>> {
         self.shared.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -551,7 +576,7 @@ pub struct Job {
     /// 1 for the first try, 2 for the second.
     pub attempt: u32,
     queue: Queue,
-    lease: KeptLease,
+    lease: ClaimLease,
     fence: Fence,
 }
 
@@ -589,7 +614,8 @@ impl Job {
         all.fenced_by(&self).await?.or_err()?;
         self.queue.forget(&self.id);
         let mut lease = self.lease;
-        lease.revoke_on_drop(true);
+        lease.kept.revoke_on_drop(true);
+        (lease.set_job)(None);
         self.queue.leases().push(lease);
         Ok(())
     }
@@ -606,12 +632,12 @@ impl Job {
         let key = |kind| self.queue.key(kind, &self.id);
         let earlier = txn::put(key("tries"), (self.attempt - 1).to_string());
         self.queue.kv.txn().fenced_by(&self).then(earlier).then(txn::delete(key("claims"))).await?.or_err()?;
-        self.lease.close().await
+        self.lease.kept.close().await
     }
 
     /// Resolves when another worker may get the job, because the store was out of reach for too long.
     pub async fn lost(&self) {
-        self.lease.lost().await;
+        self.lease.kept.lost().await;
     }
 
     /// Returns a fence for writes that must not happen after the job was lost: `kv.put(..).fenced_by(&job)`.

@@ -8,6 +8,7 @@ mod keep;
 mod late;
 mod layout;
 mod leave;
+mod lost_writes;
 mod queue;
 mod release;
 mod wait;
@@ -52,6 +53,13 @@ kvdb_testsuite::tests! {
     "8.11 locks of a handle share one kept-alive lease per TTL", needs(LEASES) => keep::one_lease;
     "8.12 unsupported: the lock layout of etcd's own clients", lacks(ETCD_LOCKS) => layout::etcd_unsupported;
     "8.13 unsupported: the lock layout of portworx/kvdb", lacks(PORTWORX_LOCKS) => layout::portworx_unsupported;
+    "8.17 a released key that comes back is deleted while its lease is in use", needs(LEASES) => lost_writes::release;
+    "8.17 a released key that comes back is found among many locks", needs(LEASES) => lost_writes::release_among_many;
+    "8.17 a lock call that meets its own released key gets the lock", needs(LEASES) => lost_writes::reused_id;
+    "8.17 a waiter whose key was lost gets LockLost", needs(LEASES) => lost_writes::enqueue;
+    "8.17 a waiter gets the lock although its watch has missed the release", needs(LEASES) => lost_writes::unseen_release;
+    "8.17 a job whose end was lost comes again", needs(LEASES) => lost_writes::finished_job;
+    "8.17 a queue goes on when the key of a worker that waited comes back", needs(LEASES) => lost_writes::watch_lock;
 }
 
 /// Returns how many waiters are in a lock's queue in the store, the holder included.
