@@ -171,3 +171,61 @@ async fn a_watch_behind_a_pooler_outlasts_a_restart() {
     let arrived = async { while !matches!(watch.next().await.unwrap().unwrap(), kvdb_core::Event::Put(_)) {} };
     timeout(SOON, arrived).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by ./test deployments"]
+async fn nothing_stays_blocked_after_a_failover_to_a_lagging_replica() {
+    use kvdb_core::recipes::Queue;
+    use kvdb_core::{ErrorKind, Event, OnGap};
+
+    // Long enough for the leases to outlast the failover on a busy machine.
+    const TTL: Duration = Duration::from_secs(15);
+    let (servers, config) = (Postgres::start(PostgresSetup::default().nodes(2)).unwrap(), owner());
+    let (primary, replica) =
+        (|text: &str| sql(&servers, &config, text), |text: &str| servers.psql(1, "postgres", text).unwrap());
+    let connect = async || handle(&servers, &config, Options::new()).await;
+    let (kv, other) = (connect().await, connect().await);
+    let lock = async |name| kv.lock(name).ttl(TTL).await.unwrap();
+    let (beside, job, again) = (lock("beside").await, lock("job").await, lock("again").await);
+    let queue = Queue::new(&kv, "q").ttl(TTL);
+    let id = queue.put("1").await.unwrap();
+    let claimed = queue.next().await.unwrap();
+    let mut fails = other.watch_key("k").await.unwrap();
+    let mut resyncs = other.watch_key("k").on_gap(OnGap::Resync).await.unwrap();
+    let reached = format!("SELECT pg_last_wal_replay_lsn() >= '{}'", primary("SELECT pg_current_wal_lsn()"));
+    eventually("the replica follows", async || replica(&reached) == "t").await;
+    replica("ALTER SYSTEM SET primary_conninfo = ''");
+    replica("SELECT pg_reload_conf()");
+    eventually("the replica lags", async || primary("SELECT count(*) FROM pg_stat_replication") == "0").await;
+
+    // The replica misses these writes.
+    let waiter = tokio::spawn({
+        let other = other.clone();
+        async move { other.lock("beside").wait(Duration::MAX).await }
+    });
+    let queued = async || kv.engine().lock_queue("beside", kvdb_core::LockLayout::Kvdb).await.unwrap() == 2;
+    eventually("the waiter is queued", queued).await;
+    job.release().await.unwrap();
+    again.release().await.unwrap();
+    claimed.finish().await.unwrap();
+    kv.put("k", "lost").await.unwrap();
+    for watch in [&mut fails, &mut resyncs] {
+        assert!(matches!(timeout(SOON, watch.next()).await.unwrap(), Some(Ok(Event::Put(_)))));
+    }
+    servers.member(0).unwrap().kill().unwrap();
+    assert_eq!(replica("SELECT pg_promote()"), "t");
+    eventually("the write is lost", async || matches!(kv.get("k").await, Ok(None))).await;
+
+    let ended = timeout(SOON, fails.next()).await.unwrap().unwrap().unwrap_err();
+    assert!(matches!(ended.kind(), ErrorKind::Compacted { .. }), "{ended}");
+    let mut next = async || timeout(SOON, resyncs.next()).await.unwrap().unwrap().unwrap();
+    let events = [next().await, next().await];
+    assert!(matches!(events, [Event::Delete(_), Event::Resynced { complete: false, .. }]), "{events:?}");
+
+    // This call has the id of the key that has come back.
+    kv.lock("again").ttl(TTL).wait(SOON).await.unwrap().release().await.unwrap();
+    assert_eq!(timeout(SOON, waiter).await.unwrap().unwrap().unwrap_err(), ErrorKind::LockLost);
+    other.lock("job").wait(SOON).await.unwrap().release().await.unwrap();
+    assert_eq!(timeout(SOON, Queue::new(&other, "q").next()).await.unwrap().unwrap().id, id);
+    kv.put("k", "fenced").fence(&beside).await.expect("the shared lease has outlasted the failover");
+}
