@@ -92,13 +92,10 @@ fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result
     }
     let mut checks_authority = has_authority || mode.starts_with("verify");
     match settings.file("PGSSLROOTCERT", "root.crt").filter(|_| !has_authority) {
-        Some(root) if root == Path::new("system") => {
-            if mode != "verify-full" {
-                return Err(invalid(
-                    "PGSSLROOTCERT=system needs `sslmode` or PGSSLMODE verify-full: change one of them",
-                ));
-            }
+        Some(root) if root == Path::new("system") && mode != "verify-full" => {
+            return Err(invalid("PGSSLROOTCERT=system needs `sslmode` or PGSSLMODE verify-full: change one of them"));
         }
+        Some(root) if root == Path::new("system") => {}
         // A program that was built without TLS uses plain text here.
         Some(_) if is_optional && kvdb_net::provider().is_err() => {}
         // In the other modes, libpq checks the certificate only if the file exists.

@@ -93,7 +93,7 @@ async fn put_at_last(kv: &Handle) {
 
 /// Options with which no timeout and no periodic check ends a call during a test.
 fn patient() -> Options {
-    RARE_CHECKS.iter().fold(Options::new().set("timeout", "10m"), |options, (name, value)| options.set(*name, *value))
+    RARE_CHECKS.iter().fold(Options::new().set("timeout", "10m"), |options, (name, value)| options.set(name, value))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -137,7 +137,7 @@ async fn a_watch_that_has_read_lost_writes_starts_again() {
         loop {
             match ahead.changes.next().await.expect("an end says why") {
                 Ok(_) => {}
-                Err(error) if error.kind() == &ErrorKind::Unavailable => {
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
                     // The connection to the lost server.
                     ahead = watch(&store, KeyRange::all(), Some(lost)).await;
                 }
