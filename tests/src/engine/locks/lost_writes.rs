@@ -53,6 +53,16 @@ async fn released(ctx: &Ctx, (kv, store): (&Handle, &dyn Backend), name: &str, t
     Ok(keys)
 }
 
+/// Runs the cases in turn, because some stores only run the first test of each rule.
+pub(super) async fn every_case(ctx: Ctx) -> Proof {
+    reused_id(ctx.clone()).await?;
+    release(ctx.clone()).await?;
+    finished_job(ctx.clone()).await?;
+    watch_lock(ctx.clone()).await?;
+    unseen_release(ctx.clone()).await?;
+    enqueue(ctx).await
+}
+
 pub(super) async fn release(ctx: Ctx) -> Proof {
     release_among(ctx, 0).await
 }
@@ -141,19 +151,19 @@ pub(super) async fn finished_job(ctx: Ctx) -> Proof {
 
 pub(super) async fn watch_lock(ctx: Ctx) -> Proof {
     let (kv, store) = open(&ctx).await?;
-    let queue = Queue::new(&kv, "q");
+    let queue = Queue::new(&kv, "waiting");
     let next = |queue: Queue| tokio::spawn(async move { queue.next().await });
-    let waiters = async || Ok::<_, kvdb_testsuite::Failure>(lock_entries(&ctx, &*store, "q/turn").await?.len());
+    let waiters = async || Ok::<_, kvdb_testsuite::Failure>(lock_entries(&ctx, &*store, "waiting/turn").await?.len());
     // A worker of another queue keeps the lease of the watch locks in use.
     let idle = next(Queue::new(&kv, "idle"));
     let worker = next(queue.clone());
     eventually("the worker waits", async || Ok(waiters().await? == 1)).await?;
-    let keys = lock_entries(&ctx, &*store, "q/turn").await?;
+    let keys = lock_entries(&ctx, &*store, "waiting/turn").await?;
     queue.put("first").await?;
     soon("the first job", worker).await???.finish().await?;
     eventually("the worker has left", async || Ok(waiters().await? == 0)).await?;
     put_back(&*store, keys).await?;
-    let worker = next(Queue::new(&ctx.open().await?, "q"));
+    let worker = next(Queue::new(&ctx.open().await?, "waiting"));
     queue.put("second").await?;
     soon("the second job", worker).await???.finish().await?;
     idle.abort();

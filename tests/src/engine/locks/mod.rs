@@ -53,6 +53,7 @@ kvdb_testsuite::tests! {
     "8.11 locks of a handle share one kept-alive lease per TTL", needs(LEASES) => keep::one_lease;
     "8.12 unsupported: the lock layout of etcd's own clients", lacks(ETCD_LOCKS) => layout::etcd_unsupported;
     "8.13 unsupported: the lock layout of portworx/kvdb", lacks(PORTWORX_LOCKS) => layout::portworx_unsupported;
+    "8.17 nothing stays blocked after lost writes", needs(LEASES) => lost_writes::every_case;
     "8.17 a released key that comes back is deleted while its lease is in use", needs(LEASES) => lost_writes::release;
     "8.17 a released key that comes back is found among many locks", needs(LEASES) => lost_writes::release_among_many;
     "8.17 a lock call that meets its own released key gets the lock", needs(LEASES) => lost_writes::reused_id;
