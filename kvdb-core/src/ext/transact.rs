@@ -45,12 +45,11 @@ where
             tx.fenced_by(fence)?;
         }
         let outcome = HAS_TURN.scope(is_nested || !turns.is_empty(), closure(tx.clone())).await;
-        let mut names = tx.read_names(true);
-        let may_join = std::mem::take(&mut is_first) && !is_nested && !names.is_empty();
+        let may_join = std::mem::take(&mut is_first) && !is_nested && Turns::exist();
         let failure = match outcome {
             Ok(result) if tx.has_ended() => return Ok(result),
             // A commit now would overtake the waiting calls. A task that does so in a loop would starve them.
-            Ok(_) if may_join && kv.info().turns.is_contended(&names) => None,
+            Ok(_) if may_join && kv.info().turns.is_contended(&tx.read_names(true)) => None,
             Ok(result) => match tx.commit().await {
                 Ok(_) => return Ok(result),
                 Err(error) if error == ErrorKind::Modified => Some(error),
@@ -69,6 +68,7 @@ where
             deadline.pause(contention.with_source(cause)).await?;
         }
         if turns.is_empty() && !is_nested {
+            let mut names = tx.read_names(true);
             if names.is_empty() {
                 names = tx.read_names(false);
             }

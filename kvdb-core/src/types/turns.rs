@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
+
+/// The number of queues of all handles.
+static QUEUES: AtomicUsize = AtomicUsize::new(0);
 
 /// A queue for each key on which transactions have had a conflict. It exists while one of them runs or waits.
 #[derive(Clone, Default)]
@@ -29,6 +32,11 @@ impl Turns {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns whether any handle has a queue. Asking a handle for its queues would add a tenth to a transaction on memory.
+    pub(crate) fn exist() -> bool {
+        QUEUES.load(Ordering::Relaxed) > 0
+    }
+
     /// Returns whether one of these keys has a queue.
     pub(crate) fn is_contended(&self, keys: &BTreeSet<String>) -> bool {
         let all = self.all();
@@ -43,6 +51,7 @@ impl Turns {
                 all.retain(|_, queue| queue.strong_count() > 0);
             }
             let queue = Arc::default();
+            QUEUES.fetch_add(1, Ordering::Relaxed);
             all.insert(key.to_owned(), Arc::downgrade(&queue));
             queue
         })
@@ -60,6 +69,12 @@ impl KeyQueue {
     /// Returns how many turns have begun.
     pub(crate) fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for KeyQueue {
+    fn drop(&mut self) {
+        QUEUES.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
