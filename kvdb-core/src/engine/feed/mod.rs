@@ -1,5 +1,5 @@
-//! Watches. [`resume`] has the one loop that opens a feed, follows it and resumes it after a break; watches, lock waiters
-//! and observers of locks read it. [`shared`] gives all watches of a range one feed, and [`watch`] is what users read.
+//! Watches. [`resume`] has the loop that opens a feed, follows it and resumes it after a break; watches and observers of
+//! locks read it. [`shared`] gives all watches of a range one feed, and [`watch`] is what users read.
 
 mod resume;
 mod shared;
