@@ -16,8 +16,11 @@ use crate::{Error, ErrorKind, Fence, Kvdb, Result};
 /// How long a closure is repeated by default.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a call waits in a queue that does not move. The closure that has the turn may be waiting for this call.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// How long a call first waits in a queue that does not move. The closure that has the turn may be waiting for this call.
+///
+/// A slow store also stops the queue, and all waiting calls then run at once and slow it further. So a call that has a conflict
+/// again waits for [`TIMEOUT`].
+const PATIENCE: Duration = Duration::from_secs(5);
 
 tokio::task_local! {
     /// Whether a closure around the running code has a turn.
@@ -38,7 +41,7 @@ where
 {
     let mut deadline = Deadline::from_now(timeout.unwrap_or(TIMEOUT));
     let is_nested = HAS_TURN.try_with(|has_turn| *has_turn).unwrap_or(false);
-    let (mut turns, mut is_first) = (Vec::new(), true);
+    let (mut turns, mut is_first, mut has_waited) = (Vec::new(), true, false);
     loop {
         let tx = Tx::new(kv);
         if let Some(fence) = &fence {
@@ -63,6 +66,10 @@ where
                 _ => return Err(error),
             },
         };
+        // The first runs of many calls slow each other down, so they can use up the time before any call has had a turn.
+        if timeout.is_none() && !has_waited && !is_nested {
+            deadline = Deadline::from_now(TIMEOUT);
+        }
         if let Some(cause) = failure {
             let contention = Error::new(ErrorKind::Contention, "others kept writing what the transaction read");
             deadline.pause(contention.with_source(cause)).await?;
@@ -72,27 +79,34 @@ where
             if names.is_empty() {
                 names = tx.read_names(false);
             }
-            turns = take_turns(&kv.info().turns, &names, timeout.map(|_| &mut deadline)).await;
-            if timeout.is_none() && !turns.is_empty() {
+            let patience = if has_waited { TIMEOUT } else { PATIENCE };
+            turns = take_turns(&kv.info().turns, &names, patience, timeout.map(|_| &mut deadline)).await;
+            if timeout.is_none() && !(has_waited && turns.is_empty()) {
                 deadline = Deadline::from_now(TIMEOUT);
             }
+            has_waited = true;
         }
     }
 }
 
 /// Waits for the turn at each name. All calls take them in the same order, so none waits for a call that waits for it.
-/// Returns no turn if a queue does not move, or at the deadline.
-async fn take_turns(all: &Turns, names: &BTreeSet<String>, mut deadline: Option<&mut Deadline>) -> Vec<Turn> {
+/// Returns no turn if a queue does not move for the time `patience`, or at the deadline.
+async fn take_turns(
+    all: &Turns,
+    names: &BTreeSet<String>,
+    patience: Duration,
+    mut deadline: Option<&mut Deadline>,
+) -> Vec<Turn> {
     let mut turns = Vec::new();
     for name in names {
         let queue = all.queue(name);
         let mut take = pin!(Arc::clone(&queue).take());
         loop {
             let taken = queue.taken();
-            let patience = deadline.as_mut().map_or(PATIENCE, |deadline| deadline.left().min(PATIENCE));
-            match select(take.as_mut(), pin!(sleep(patience))).await {
+            let wait = deadline.as_mut().map_or(patience, |deadline| deadline.left().min(patience));
+            match select(take.as_mut(), pin!(sleep(wait))).await {
                 Either::Left((turn, _)) => break turns.push(turn),
-                Either::Right(_) if patience == PATIENCE && queue.taken() != taken => {}
+                Either::Right(_) if wait == patience && queue.taken() != taken => {}
                 Either::Right(_) => return Vec::new(),
             }
         }

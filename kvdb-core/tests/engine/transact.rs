@@ -78,3 +78,17 @@ async fn without_native_transactions_only_the_necessary_keys_are_read() {
     assert!(kv.txn().await.unwrap().revision > before.modified_index);
     assert_eq!(faulty.take_calls(), ["get"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_first_run_does_not_use_up_the_default_timeout() {
+    let kv = kvdb::connect("mem:").await.unwrap();
+    let raised = kv.transact(async |tx| {
+        if tx.get("a").await?.is_none() {
+            kv.put("a", "of another writer").await?;
+            tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+        }
+        tx.put("a", "ours").map(drop)
+    });
+    raised.await.unwrap();
+    assert_eq!(kv.get("a").await.unwrap().unwrap().text(), Some("ours"));
+}
