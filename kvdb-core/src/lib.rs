@@ -13,6 +13,8 @@ pub mod options;
 mod outage;
 pub mod portworx;
 pub mod prelude;
+#[doc(hidden)]
+pub mod random;
 pub mod recipes;
 pub mod txn;
 mod types;

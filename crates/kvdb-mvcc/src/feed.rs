@@ -121,6 +121,7 @@ impl<S: Store> Cursor<S> {
                 // Boxed, so that a watch without it needs no memory for a timer.
                 let timer = OptionFuture::from(self.progress.map(|interval| Box::pin(tokio::time::sleep(interval))));
                 tokio::select! {
+                    biased;
                     Some(()) = timer => is_due = true,
                     () = poll_fn(|context| self.subscriber.poll_marked(context)) => {}
                     _ = self.closed.wait_for(|closed| *closed) => {}

@@ -315,7 +315,7 @@ impl<V: Payload> Stage<'_, V> {
         let ttl = checked_ttl(ttl)?;
         let id = loop {
             // Positive, so that every tool and language prints the same number.
-            let number = (rand::random::<u64>() >> 1).cast_signed();
+            let number = kvdb_core::random::within(1..=i64::MAX);
             if let Some(id) = LeaseNumber::new(number).filter(|id| self.lease(*id).is_none()) {
                 break id;
             }

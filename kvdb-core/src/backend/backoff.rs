@@ -47,7 +47,7 @@ impl Backoff {
         if self.until.is_some_and(|until| now.saturating_duration_since(until) >= LASTED) {
             self.pause = self.first;
         }
-        let pause = self.pause.mul_f64(rand::random_range(0.5..1.0));
+        let pause = self.pause.mul_f64(crate::random::within(0.5..1.0));
         self.pause = (self.pause * 2).min(self.longest);
         self.until = Some(now + pause);
         pause
@@ -71,6 +71,7 @@ impl Backoff {
     /// Waits for the next pause. Returns at once when `closed` turns true, see [`Gate::subscribe`](crate::backend::Gate).
     pub async fn pause_until_closed(&mut self, closed: &mut watch::Receiver<bool>) {
         tokio::select! {
+            biased;
             _ = closed.wait_for(|closed| *closed) => {}
             () = self.pause() => {}
         }

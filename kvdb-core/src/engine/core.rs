@@ -11,10 +11,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::runtime;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::deadline::Deadline;
 use super::domain::Domain;
+use super::latch::Latch;
 use crate::options::Compat;
 use crate::types::Turns;
 use crate::{
@@ -41,16 +42,10 @@ pub(crate) struct Core {
 }
 
 /// Whether the handle can be used.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Lifecycle {
-    closed: watch::Sender<bool>,
+    closed: Latch,
     runtime_ended: AtomicBool,
-}
-
-impl Default for Lifecycle {
-    fn default() -> Self {
-        Self { closed: watch::Sender::new(false), runtime_ended: AtomicBool::new(false) }
-    }
 }
 
 /// Closes the handle when its runtime ends, because the runtime then drops the task that owns this. Calls then return
@@ -60,7 +55,7 @@ struct RuntimeEnd(Arc<Lifecycle>);
 impl Drop for RuntimeEnd {
     fn drop(&mut self) {
         self.0.runtime_ended.store(true, Ordering::Release);
-        self.0.closed.send_replace(true);
+        self.0.closed.set();
     }
 }
 
@@ -115,7 +110,7 @@ impl Core {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        *self.lifecycle.closed.borrow()
+        self.lifecycle.closed.is_set()
     }
 
     pub(crate) fn ensure_open(&self) -> Result<()> {
@@ -124,14 +119,12 @@ impl Core {
 
     /// Marks the handle as closed. Returns false if it was closed before.
     pub(crate) fn close(&self) -> bool {
-        !self.lifecycle.closed.send_replace(true)
+        self.lifecycle.closed.set()
     }
 
     /// Resolves when the handle is closed.
     pub(crate) async fn until_closed(&self) {
-        let mut closed = self.lifecycle.closed.subscribe();
-        // The sender lives in `self`, so only a close ends the wait.
-        let _ = closed.wait_for(|closed| *closed).await;
+        self.lifecycle.closed.wait().await;
     }
 
     /// Runs a verb in the handle's runtime and adds operation, key and backend to its error.
@@ -299,5 +292,5 @@ pub(crate) fn closed_error() -> Error {
 
 /// 128 random bits as text: no two are ever equal.
 pub(crate) fn unique_id() -> String {
-    format!("{:032x}", rand::random::<u128>())
+    format!("{:032x}", crate::random::within(0..=u128::MAX))
 }

@@ -31,6 +31,7 @@ pub(crate) mod for_recipes;
 mod idle;
 mod keys;
 mod kvdb;
+mod latch;
 mod lease;
 mod lock;
 mod ready;

@@ -144,6 +144,7 @@ impl Kvdb for Engine {
             let task = self.core.runtime.spawn(close(Arc::clone(&self.core), Arc::clone(&self.leases)));
             let unfinished = |source| Error::new(ErrorKind::Internal, "the close did not finish").with_source(source);
             tokio::select! {
+                biased;
                 closed = task => closed.map_err(unfinished)?,
                 idle = self.core.until_idle(None) => Err(idle),
             }

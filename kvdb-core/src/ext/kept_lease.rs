@@ -50,6 +50,7 @@ impl KeptLease {
         let (renewed, store) = (lease.clone(), kv.clone());
         let task = kv.engine().runtime().spawn(async move {
             tokio::select! {
+                biased;
                 () = store.engine().keep_until_lost(&renewed, renewed.ttl, sent) => {}
                 () = store.engine().until_closed() => {}
             }

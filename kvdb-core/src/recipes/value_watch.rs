@@ -134,6 +134,7 @@ impl Handle {
             let mut reported = None;
             loop {
                 let next = tokio::select! {
+                    biased;
                     () = latest.closed() => return,
                     next = values.next() => next,
                 };

@@ -2,7 +2,7 @@
 //!
 //! No lease deletes a claim. So a handle that ends a lease on purpose deletes the claims of that lease, too.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::try_join_all;
@@ -19,10 +19,10 @@ struct Claim {
 
 /// The claims by the keys of their waiters. The lock is never held across an await.
 #[derive(Debug, Default)]
-pub(crate) struct Claims(Mutex<HashMap<Key, Claim>>);
+pub(crate) struct Claims(Mutex<BTreeMap<Key, Claim>>);
 
 impl Claims {
-    fn all(&self) -> MutexGuard<'_, HashMap<Key, Claim>> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<Key, Claim>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -83,11 +83,12 @@ async fn work(
     let mut jobs = FuturesUnordered::new();
     loop {
         tokio::select! {
+            biased;
+            Some(()) = jobs.next() => {}
             job = queue.recv() => match job {
                 Some(job) => jobs.push(until_done(Arc::clone(&backend), &claims, job)),
                 None => break,
             },
-            Some(()) = jobs.next() => {}
         }
     }
     // The handle is dropped and keeps no lease alive any more. If a job fails, its keys expire with their lease.

@@ -77,7 +77,9 @@ impl Granted {
 
     fn drain(&self) -> Vec<LeaseId> {
         let mut granted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        granted.drain().map(|(lease, _)| lease).collect()
+        let mut leases: Vec<LeaseId> = granted.drain().map(|(lease, _)| lease).collect();
+        leases.sort();
+        leases
     }
 }
 

@@ -3,7 +3,7 @@
 //! All locks of one TTL share a session. A lock whose layout other programs know has a dedicated one, see
 //! [`crate::engine::lock`].
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Leases;
 use super::strays::LeaseKeys;
 use crate::engine::core::closed_error;
 use crate::engine::deadline::{Deadline, later, later_than};
+use crate::engine::latch::Latch;
 use crate::{Backend, Error, ErrorKind, Key, LeaseId, Result};
 
 /// A lease that is kept alive.
@@ -34,7 +34,7 @@ pub(crate) struct LeaseSession {
     /// Whether the session belongs to a single lock.
     pub(crate) is_dedicated: bool,
     expires: Mutex<Instant>,
-    lost: watch::Sender<bool>,
+    lost: Latch,
     users: AtomicUsize,
     keys: Arc<LeaseKeys>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct LeaseSession {
 /// The map is never locked across an await.
 /// A slot is locked while its lease is being granted, so that two locks share one grant.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(Mutex<HashMap<(Duration, u64), Slot>>);
+pub(super) struct Sessions(Mutex<BTreeMap<(Duration, u64), Slot>>);
 
 type Slot = Arc<tokio::sync::Mutex<Option<Arc<LeaseSession>>>>;
 
@@ -111,14 +111,12 @@ impl LeaseSession {
     }
 
     pub(crate) fn is_alive(&self) -> bool {
-        !*self.lost.borrow() && Instant::now() < self.valid_until()
+        !self.lost.is_set() && Instant::now() < self.valid_until()
     }
 
     /// Resolves when the lease is lost.
     pub(crate) async fn until_lost(&self) {
-        let mut lost = self.lost.subscribe();
-        // The sender lives in `self`, so only a loss ends the wait.
-        let _ = lost.wait_for(|lost| *lost).await;
+        self.lost.wait().await;
     }
 
     /// Protects a key from being deleted as a stray, until the lease ends.
@@ -128,7 +126,7 @@ impl LeaseSession {
 
     /// Marks the lease as lost, and ends its keep-alives.
     pub(crate) fn lose(&self) {
-        self.lost.send_replace(true);
+        self.lost.set();
     }
 
     /// Sends three keep-alives per TTL until the lease is lost or nobody has used it for a whole TTL.
@@ -251,7 +249,7 @@ impl Leases {
         delay: Option<Duration>,
         deadline: &mut Deadline,
     ) -> Result<SessionUse> {
-        self.session_in(self.sessions.slot(ttl, rand::random_range(2..=u64::MAX)), true, ttl, delay, deadline).await
+        self.session_in(self.sessions.slot(ttl, crate::random::within(2..=u64::MAX)), true, ttl, delay, deadline).await
     }
 
     async fn session_in(
@@ -282,13 +280,14 @@ impl Leases {
             has_delay: delay.is_some(),
             is_dedicated,
             expires: Mutex::new(later_than(sent, granted)),
-            lost: watch::Sender::new(false),
+            lost: Latch::default(),
             users: AtomicUsize::new(1),
             keys,
         });
         let keep_alive = Arc::clone(&session).keep_alive(Arc::downgrade(self), Arc::clone(&slot));
         self.core.runtime.spawn(async {
             tokio::select! {
+                biased;
                 () = keep_alive => {}
                 () = sweep.then(|()| std::future::pending()) => {}
             }

@@ -309,6 +309,7 @@ impl Request {
             let then_holder = then_holder && queue.claims.is_empty();
             let delayed = blockers.keys().filter_map(|key| self.directory.waiter_of(key)).collect();
             let cleared = tokio::select! {
+                biased;
                 cleared = self.locks.until_cleared(blockers, queue.revision, Some(&waiter.entry)) => cleared,
                 () = self.locks.until_delay_ends(delayed) => Cleared::Unclear,
             };

@@ -245,6 +245,7 @@ impl Held {
         match &self.queue_key {
             None => gone.await,
             Some((key, written)) => tokio::select! {
+                biased;
                 () = gone => {}
                 () = self.locks.until_changed(key, *written, *written) => {}
             },

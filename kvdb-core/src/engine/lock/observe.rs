@@ -69,8 +69,9 @@ impl Holders {
         loop {
             self.locks.core.ensure_open()?;
             let mut next = tokio::select! {
-                changes = self.changes.next() => changes,
+                biased;
                 () = self.locks.core.until_closed() => return Err(closed_error()),
+                changes = self.changes.next() => changes,
             };
             // Applies all changes that are ready, so that a slow reader skips to the newest holder.
             while let Some(changes) = next {

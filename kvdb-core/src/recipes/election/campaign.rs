@@ -212,6 +212,7 @@ impl Campaign {
         self.resigned.send_replace(true);
         let mut ended = self.ended.clone();
         tokio::select! {
+            biased;
             () = async { while ended.changed().await.is_ok() {} } => {}
             idle = self.kv.engine().until_idle(None) => return Err(idle.with_operation(Operation::Unlock)),
         }

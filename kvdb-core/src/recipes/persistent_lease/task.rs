@@ -140,6 +140,7 @@ impl Owner {
                 }
             };
             tokio::select! {
+                biased;
                 step = follow.next() => match step {
                     Ok(step) => observed.take(step),
                     // The watch restarts by itself.

@@ -315,6 +315,7 @@ impl Queue {
                 self.wait(&mut lock).await
             };
             tokio::select! {
+                biased;
                 job = job => job,
                 never = polling => never,
             }
@@ -339,6 +340,7 @@ impl Queue {
         let idle = || Error::new(ErrorKind::LockLost, "the worker does not poll its call");
         // A worker that is not polled also stops waiting for the lock. Otherwise it would delay the others.
         let lock = tokio::select! {
+            biased;
             lock = self.kv.lock_opts(&name, options) => match lock {
                 Ok(lock) => lock,
                 Err(error) => return error,
@@ -348,6 +350,7 @@ impl Queue {
         let _ = first.send(());
         // The watch lock is released in the background.
         tokio::select! {
+            biased;
             lost = lock.lost() => lost,
             () = &mut unpolled => idle(),
         }
@@ -365,8 +368,9 @@ impl Queue {
                 return Ok(job);
             }
             tokio::select! {
-                change = changes.next() => drop(change.transpose()?),
+                biased;
                 error = end_of(lock) => return Err(error),
+                change = changes.next() => drop(change.transpose()?),
             }
         }
     }
@@ -671,7 +675,7 @@ fn new_id() -> String {
     let now = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
     let last = LAST.fetch_max(now, Ordering::Relaxed);
     let time = if last < now { now } else { LAST.fetch_add(1, Ordering::Relaxed) + 1 };
-    format!("{time:016x}-{:08x}", rand::random::<u32>())
+    format!("{time:016x}-{:08x}", crate::random::within(0..=u32::MAX))
 }
 
 #[cfg(test)]
