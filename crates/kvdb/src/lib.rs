@@ -36,5 +36,8 @@ pub use kvdb_core::{
     TxnReply, TxnResult, UserGrant, Watch, WatchOptions, WatchStart, backend, builders, contract, key_text, options,
     recipes, txn, wrapper,
 };
+#[cfg(feature = "sim")]
+#[doc(inline)]
+pub use kvdb_sim as sim;
 pub use linked::{backends, conventions, feature_of, wrappers};
 pub use uri::StoreUri;

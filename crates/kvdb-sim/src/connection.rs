@@ -1,0 +1,193 @@
+//! The backend of one handle: it shows the store with the limits and habits of a profile.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use kvdb_core::backend::{
+    AdminReply, AdminRequest, Backend, Batch, BoxStream, Bytes, Capabilities, Change, Changes, Entry, Error, ErrorKind,
+    Feed, Fetched, Gate, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Op, OpResult, Outcome,
+    Page, Read, Result, Revision, Scan, WatchSpec, async_trait, check_batch, check_txn,
+};
+
+use crate::Profile;
+use crate::store::{Owner, Store};
+
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) store: Arc<Store>,
+    pub(crate) profile: Profile,
+    pub(crate) owner: Owner,
+    pub(crate) gate: Arc<Gate>,
+}
+
+impl Connection {
+    fn open(&self) -> Result<&Arc<Store>> {
+        self.gate.check().map(|()| &self.store)
+    }
+
+    /// Refuses the lease of another handle, unless the store shares leases.
+    fn check_owner(&self, lease: &LeaseId) -> Result<()> {
+        if self.capabilities().contains(Capabilities::SHARED_LEASES) || self.store.owner_of(lease) == Some(self.owner) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::LeaseNotFound, format!("lease {lease} was not granted to this handle")))
+    }
+
+    fn grant_for(&self, ttl: Duration, lock_delay: Duration) -> Result<(LeaseId, Duration)> {
+        let Limits { ttl_min: min, ttl_max: max, ttl_granularity, .. } = self.limits();
+        if ttl < min || max.is_some_and(|max| ttl > max) {
+            return Err(Error::new(ErrorKind::TtlNotSupported { min, max }, format!("{ttl:?} is not granted")));
+        }
+        let is_partial = ttl_granularity == Duration::from_secs(1) && ttl.subsec_nanos() > 0;
+        let ttl = if is_partial { Duration::from_secs(ttl.as_secs() + 1) } else { ttl };
+        self.open()?.grant(self.owner, ttl, lock_delay)
+    }
+}
+
+/// Removes the details that the store of a profile does not return.
+fn conceal<'a>(profile: Profile, entries: impl IntoIterator<Item = &'a mut Entry>) {
+    for entry in entries {
+        entry.version.take_if(|_| !profile.capabilities().contains(Capabilities::KEY_VERSION));
+        entry.ttl.take_if(|_| !matches!(profile, Profile::Memory | Profile::File));
+    }
+}
+
+fn conceal_changes(profile: Profile, mut step: Changes) -> Changes {
+    if let Changes::Batch { changes, .. } = &mut step {
+        for change in changes {
+            match change {
+                Change::Put { entry, previous } => conceal(profile, previous.iter_mut().chain([entry])),
+                Change::Delete { previous, expired, .. } => {
+                    conceal(profile, previous);
+                    *expired &= matches!(profile, Profile::Memory | Profile::File | Profile::Postgres);
+                }
+            }
+        }
+    }
+    step
+}
+
+fn not_simulated(capability: Capabilities) -> Error {
+    let kind = Error::unsupported(capability).kind().clone();
+    Error::new(kind, format!("{capability} is not simulated; test this call on a real store"))
+}
+
+#[async_trait]
+impl Backend for Connection {
+    fn capabilities(&self) -> Capabilities {
+        self.profile.capabilities()
+    }
+
+    fn limits(&self) -> Limits {
+        self.profile.limits()
+    }
+
+    async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
+        if read.at.is_some() && !self.capabilities().contains(Capabilities::REVISION_READS) {
+            return Err(Error::unsupported(Capabilities::REVISION_READS));
+        }
+        let mut fetched = kvdb_mvcc::get(&**self.open()?, key, read)?;
+        conceal(self.profile, &mut fetched.entry);
+        Ok(fetched)
+    }
+
+    fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
+        let profile = self.profile;
+        let concealed = move |mut page: Page| {
+            conceal(profile, &mut page.entries);
+            page
+        };
+        kvdb_mvcc::list(Arc::clone(&self.store), Arc::clone(&self.gate), range, scan).map_ok(concealed).boxed()
+    }
+
+    async fn commit(&self, batch: &Batch) -> Result<Outcome> {
+        check_batch(batch, &self.limits())?;
+        for op in &batch.ops {
+            let Op::Put { key, lease: Some(lease), .. } = op else { continue };
+            self.check_owner(lease)?;
+            if self.store.is_delayed(key) {
+                return Err(Error::new(ErrorKind::Unavailable, "the lock delay of the key has not ended yet"));
+            }
+        }
+        let mut outcome = self.open()?.write(|stage| stage.commit(batch))?;
+        if let Outcome::Committed { results, .. } = &mut outcome {
+            for result in results {
+                match result {
+                    OpResult::Put { entry, previous } => conceal(self.profile, previous.iter_mut().chain([entry])),
+                    OpResult::Deleted { previous, .. } => conceal(self.profile, previous),
+                }
+            }
+        }
+        Ok(outcome)
+    }
+
+    async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
+        let Feed { revision, mut changes } = kvdb_mvcc::watch(self.open()?, &self.gate, spec)?;
+        // A store without history starts in the past only if the range has not changed since.
+        if spec.after.is_some() && !self.capabilities().contains(Capabilities::WATCH_RESUME) {
+            let Some(progress @ Ok(Changes::Progress(_))) = changes.next().await else {
+                let message =
+                    "the store keeps no history, and the range has changed since; watch from the present state";
+                return Err(Error::new(ErrorKind::Compacted { oldest: revision }, message));
+            };
+            changes = stream::once(ready(progress)).chain(changes).boxed();
+        }
+        let profile = self.profile;
+        Ok(Feed { revision, changes: changes.map_ok(move |step| conceal_changes(profile, step)).boxed() })
+    }
+
+    async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.grant_for(ttl, Duration::ZERO)
+    }
+
+    async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
+        self.open().and(self.check_owner(lease))?;
+        self.store.write(|stage| stage.keep_alive(lease))
+    }
+
+    async fn revoke(&self, lease: &LeaseId) -> Result<()> {
+        self.open().and(self.check_owner(lease))?;
+        self.store.write(|stage| stage.revoke(lease))
+    }
+
+    async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
+        kvdb_mvcc::lease_info(&**self.open()?, lease)
+    }
+
+    async fn compact(&self, before: Revision) -> Result<()> {
+        self.open()?.compact(Some(before))
+    }
+
+    async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
+        check_txn(txn, &self.limits())?;
+        self.open()?.write(|stage| stage.txn(txn))
+    }
+
+    async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
+        let needs = request.needs();
+        Err(if self.capabilities().contains(needs) { not_simulated(needs) } else { Error::unsupported(needs) })
+    }
+
+    fn portworx_lock(&self, _domain: &str, _name: &str, _id: &str) -> Result<(Key, Bytes)> {
+        Err(not_simulated(Capabilities::PORTWORX_LOCKS))
+    }
+
+    fn lock_delay(&self) -> Option<Duration> {
+        self.profile.lock_delay()
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.grant_for(ttl, self.lock_delay().unwrap_or_default().min(ttl))
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        Ok(self.open()?.is_delayed(key))
+    }
+
+    async fn close(&self) -> Result<()> {
+        self.gate.close();
+        Ok(())
+    }
+}

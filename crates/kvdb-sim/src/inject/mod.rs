@@ -1,0 +1,202 @@
+//! The fault injector of the simulator and of the test suite. It puts a [`Transport`] between the engine and any backend.
+
+mod skipping;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use kvdb_core::backend::{
+    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Bytes, Capabilities, Error, ErrorKind, Feed, Fetched,
+    Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision,
+    Scan, WatchSpec, async_trait,
+};
+pub use skipping::skip_states;
+use tokio::sync::oneshot;
+
+/// A call that the engine made.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Call {
+    /// `get` of a key, or the question whether the key has a lock delay.
+    Get(Key),
+    /// `list` of a range.
+    List(KeyRange),
+    /// `commit` of a batch.
+    Commit(Batch),
+    /// `native_txn`.
+    NativeTxn(NativeTxn),
+    /// `watch`.
+    Watch(WatchSpec),
+    /// `grant`.
+    Grant(Duration),
+    /// `keep_alive`.
+    KeepAlive(LeaseId),
+    /// `revoke`.
+    Revoke(LeaseId),
+    /// `lease_info`.
+    LeaseInfo(LeaseId),
+    /// `compact`.
+    Compact(Revision),
+    /// `admin`.
+    Admin,
+    /// `close`.
+    Close,
+}
+
+/// The way between the engine and a store. It decides if and when a request arrives, and if its reply does.
+pub trait Transport: fmt::Debug + Send + Sync + 'static {
+    /// Carries one call. The store gets the call when `request` is awaited, which may also happen later, in another task.
+    ///
+    /// The result `Ok` after the end of `request` hands the store's reply to the engine. An error replaces the reply. Of a
+    /// list, only the first page is carried.
+    fn carry(&self, call: Call, request: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<()>>;
+
+    /// Carries the changes of a watch whose call has just succeeded.
+    fn feed(&self, feed: Feed) -> Feed {
+        feed
+    }
+}
+
+/// A backend whose calls go through a [`Transport`].
+#[derive(Debug)]
+pub struct Injected {
+    store: Arc<dyn Backend>,
+    transport: Arc<dyn Transport>,
+}
+
+impl Injected {
+    /// Puts `transport` before `store`.
+    #[must_use]
+    pub fn new(store: Arc<dyn Backend>, transport: Arc<dyn Transport>) -> Self {
+        Self { store, transport }
+    }
+
+    fn send<T, F, M>(&self, call: Call, make: M) -> impl Future<Output = Result<T>> + use<T, F, M>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+        M: FnOnce(Arc<dyn Backend>) -> F,
+    {
+        let (sender, mut reply) = oneshot::channel();
+        let request = make(Arc::clone(&self.store)).map(|result| drop(sender.send(result)));
+        self.transport.carry(call, request.boxed()).map(move |carried| {
+            carried?;
+            reply.try_recv().map_err(|_| Error::new(ErrorKind::Internal, "the transport did not await the request"))?
+        })
+    }
+}
+
+/// Sends a call whose arguments are references. The request owns copies, because it may outlive the caller.
+macro_rules! send {
+    ($self:ident, $call:expr, $method:ident($($argument:ident),*)) => {{
+        let call = $call;
+        $(let $argument = $argument.clone();)*
+        $self.send(call, |store| async move { store.$method($(&$argument),*).await }).await
+    }};
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Backend for Injected {
+    fn capabilities(&self) -> Capabilities {
+        self.store.capabilities()
+    }
+
+    fn limits(&self) -> Limits {
+        self.store.limits()
+    }
+
+    async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
+        let (call, key, read) = (Call::Get(key.clone()), key.clone(), *read);
+        self.send(call, |store| async move { store.get(&key, &read).await }).await
+    }
+
+    fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
+        let (call, range, scan) = (Call::List(range.clone()), range.clone(), scan.clone());
+        let pages = self.send(call, |store| async move {
+            let mut pages = store.list(&range, &scan);
+            Ok(stream::iter(pages.try_next().await?.map(Ok)).chain(pages))
+        });
+        stream::once(pages).try_flatten().boxed()
+    }
+
+    async fn commit(&self, batch: &Batch) -> Result<Outcome> {
+        send!(self, Call::Commit(batch.clone()), commit(batch))
+    }
+
+    async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
+        send!(self, Call::Watch(spec.clone()), watch(spec)).map(|feed| self.transport.feed(feed))
+    }
+
+    async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.send(Call::Grant(ttl), |store| async move { store.grant(ttl).await }).await
+    }
+
+    async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
+        send!(self, Call::KeepAlive(lease.clone()), keep_alive(lease))
+    }
+
+    async fn revoke(&self, lease: &LeaseId) -> Result<()> {
+        send!(self, Call::Revoke(lease.clone()), revoke(lease))
+    }
+
+    async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
+        send!(self, Call::LeaseInfo(lease.clone()), lease_info(lease))
+    }
+
+    async fn compact(&self, before: Revision) -> Result<()> {
+        self.send(Call::Compact(before), |store| async move { store.compact(before).await }).await
+    }
+
+    async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
+        send!(self, Call::NativeTxn(txn.clone()), native_txn(txn))
+    }
+
+    /// Returns `None`, so that each key is read by a call of its own, which can have a fault.
+    async fn get_together(&self, _keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
+        Ok(None)
+    }
+
+    fn pin(&self) -> Option<Pin> {
+        self.store.pin()
+    }
+
+    /// Faults take time, so there are no calls without waiting.
+    fn at_once(&self) -> Option<&dyn AtOnce> {
+        None
+    }
+
+    async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
+        send!(self, Call::Admin, admin(request))
+    }
+
+    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
+        self.store.portworx_lock(domain, name, id)
+    }
+
+    fn lock_delay(&self) -> Option<Duration> {
+        self.store.lock_delay()
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.send(Call::Grant(ttl), |store| async move { store.grant_with_delay(ttl).await }).await
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        send!(self, Call::Get(key.clone()), is_delayed(key))
+    }
+
+    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
+        self.store.delete_abandoned_lock(key).await
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        self.store.details()
+    }
+
+    async fn close(&self) -> Result<()> {
+        send!(self, Call::Close, close())
+    }
+}

@@ -1,0 +1,152 @@
+//! The links between the clients and the store.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
+use kvdb_core::backend::{BoxStream, Changes, Error, ErrorKind, Feed, Result, Retry};
+use kvdb_core::random;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use crate::inject::{Call, Transport, skip_states};
+
+/// A watch that skips states joins the writes of this time. It is longer than the time between two calls of one task.
+const SKIPPED: Duration = Duration::from_millis(5);
+
+/// The most steps of a feed that travel together.
+const STEPS: usize = 256;
+
+/// The faults of one client's link.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Link {
+    pub(crate) is_cut: bool,
+    pub(crate) has_crashed: bool,
+    /// The store is down.
+    pub(crate) is_refused: bool,
+    pub(crate) delay: Duration,
+    /// How many of the next writes lose their reply.
+    pub(crate) lost_replies: usize,
+    /// Counts the connections. When it rises, open watches end and replies on their way are lost.
+    pub(crate) connection: u64,
+}
+
+/// A link, shared by the simulation and the handles of one client.
+#[derive(Debug, Default)]
+pub(crate) struct SharedLink {
+    link: Mutex<Link>,
+    changed: Notify,
+}
+
+impl SharedLink {
+    fn link(&self) -> MutexGuard<'_, Link> {
+        self.link.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn now(&self) -> Link {
+        *self.link()
+    }
+
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Link)) {
+        change(&mut self.link());
+        self.changed.notify_waiters();
+    }
+
+    async fn until(&self, condition: impl Fn(&Link) -> bool) -> Link {
+        loop {
+            let (changed, link) = (self.changed.notified(), self.now());
+            if condition(&link) {
+                return link;
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits while the link is cut: as in a partition, nothing reports the fault.
+    async fn until_connected(&self) -> Result<Link> {
+        let link = self.until(|link| !link.is_cut || link.has_crashed).await;
+        if link.has_crashed { Err(Error::new(ErrorKind::Closed, "the simulated client has crashed")) } else { Ok(link) }
+    }
+
+    /// Waits for the time of one way. It is never zero, so that paused time advances while a task loops over calls.
+    async fn travel(&self) {
+        sleep(self.now().delay.saturating_add(Duration::from_millis(random::within(1..=2)))).await;
+    }
+
+    async fn carry(self: Arc<Self>, call: Call, request: BoxFuture<'static, ()>) -> Result<()> {
+        let is_read = matches!(call, Call::Get(_) | Call::List(_) | Call::Watch(_) | Call::LeaseInfo(_));
+        let is_write = matches!(call, Call::Commit(_) | Call::NativeTxn(_));
+        let sent = self.until_connected().await?;
+        let link = Arc::clone(&self);
+        // In a task, because a request on its way also arrives if the caller has given up.
+        let arrived = tokio::spawn(async move {
+            link.travel().await;
+            let arrives = !link.now().is_refused;
+            if arrives {
+                request.await;
+            }
+            arrives
+        });
+        let arrived = arrived.await.map_err(|_| broken(Retry::Ambiguous))?;
+        let is_lost = arrived && is_write && {
+            let mut link = self.link();
+            link.lost_replies.checked_sub(1).inspect(|left| link.lost_replies = *left).is_some()
+        };
+        self.travel().await;
+        let is_lost = self.until_connected().await?.connection != sent.connection || is_lost;
+        match (arrived, is_lost) {
+            (false, _) => Err(Error::new(ErrorKind::Unavailable, "the simulated store is down")),
+            (true, true) => Err(broken(if is_read { Retry::Safe } else { Retry::Ambiguous })),
+            (true, false) => Ok(()),
+        }
+    }
+}
+
+fn broken(retry: Retry) -> Error {
+    Error::new(ErrorKind::Unavailable, "the simulated connection broke").with_retry(retry)
+}
+
+/// The transport of one handle.
+#[derive(Clone, Debug)]
+pub(crate) struct Wire {
+    pub(crate) link: Arc<SharedLink>,
+    pub(crate) skips_states: bool,
+}
+
+impl Wire {
+    /// Waits for the next steps of a feed, and for their way to the client.
+    async fn receive(&self, changes: &mut BoxStream<'static, Result<Changes>>) -> Option<Vec<Result<Changes>>> {
+        let mut steps = vec![changes.next().await?];
+        if self.skips_states {
+            sleep(SKIPPED).await;
+        }
+        steps.extend(std::iter::from_fn(|| changes.next().now_or_never().flatten()).take(STEPS));
+        self.link.travel().await;
+        Some(if self.skips_states { skip_states(steps) } else { steps })
+    }
+}
+
+impl Transport for Wire {
+    fn carry(&self, call: Call, request: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<()>> {
+        match call {
+            Call::Close => request.map(Ok).boxed(),
+            call => Arc::clone(&self.link).carry(call, request).boxed(),
+        }
+    }
+
+    fn feed(&self, feed: Feed) -> Feed {
+        let opened = self.link.now().connection;
+        let open = Some((self.clone(), feed.changes.fuse().boxed()));
+        let steps = stream::unfold(open, move |open| async move {
+            let (wire, mut changes) = open?;
+            let steps = tokio::select! {
+                biased;
+                _ = wire.link.until(|link| link.connection != opened) => return Some((vec![Err(broken(Retry::Safe))], None)),
+                steps = wire.receive(&mut changes) => steps?,
+            };
+            Some((steps, Some((wire, changes))))
+        });
+        Feed { revision: feed.revision, changes: steps.flat_map(stream::iter).boxed() }
+    }
+}

@@ -1,0 +1,250 @@
+//! A simulation: one store, its clients, and the faults that a test causes.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kvdb_core::random::{self, Seeded};
+use kvdb_core::{Backend, Capabilities, Handle, Options, Result};
+use kvdb_mvcc::Clock as _;
+
+use crate::Profile;
+use crate::connection::Connection;
+use crate::inject::Injected;
+use crate::network::{Link, SharedLink, Wire};
+use crate::store::{Owner, Store};
+
+/// A simulated store with named clients. Each client is an ordinary [`Handle`] with the real engine.
+///
+/// Time is tokio's, so under `#[tokio::test(start_paused = true)]` TTLs, timeouts and retries take no real time. Each request
+/// and each reply travels for 1 or 2 ms of that time.
+///
+/// When a simulation is dropped, it prints its seed and its faults. `cargo test` shows them for a test that failed.
+///
+/// # Panics
+/// The constructors panic outside of a tokio runtime. A method that causes a fault panics if no client has the name.
+#[derive(Debug)]
+pub struct Sim {
+    profile: Profile,
+    store: Arc<Store>,
+    clients: Mutex<Clients>,
+    /// The seed, then one line for each fault.
+    report: Mutex<String>,
+    _seeded: Seeded,
+}
+
+#[derive(Debug, Default)]
+struct Clients {
+    /// The link of each name, and its number. A client that starts again after a crash gets a new link.
+    links: BTreeMap<String, (usize, Arc<SharedLink>)>,
+    handles: usize,
+    is_down: bool,
+}
+
+impl Default for Sim {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Sim {
+    /// Starts an empty store that acts like `mem:`, with the seed 0.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::like(Profile::default())
+    }
+
+    /// Starts an empty store that acts like a real store, with the seed 0.
+    #[must_use]
+    pub fn like(profile: Profile) -> Self {
+        Self::with_seed(profile, 0)
+    }
+
+    /// Starts an empty store with a seed. The seed decides the random faults, the travel times, how late leases expire
+    /// within their slack, and the random numbers of every handle on this thread.
+    ///
+    /// On a current-thread runtime with paused time the same seed gives the same run, unless the test has chance of its own,
+    /// such as `select!` without `biased`. Time stamps, also those in the ids of jobs, come from the real clock.
+    #[must_use]
+    pub fn with_seed(profile: Profile, seed: u64) -> Self {
+        let seeded = random::seed_thread(seed);
+        let most = if matches!(profile, Profile::Memory | Profile::File) { 0.0 } else { 0.5 };
+        Self {
+            profile,
+            store: Store::start(profile.limits().ttl_slack.mul_f64(random::within(0.0..=most))),
+            clients: Mutex::default(),
+            report: Mutex::new(format!("kvdb::sim: Sim::with_seed(Profile::{profile:?}, {seed})\n")),
+            _seeded: seeded,
+        }
+    }
+
+    /// Opens a handle of the client `name`, without a domain. Handles of one name share their faults, as the handles of one
+    /// process do. After a crash, this starts the client again.
+    ///
+    /// # Errors
+    /// `InvalidConfig` outside of a tokio runtime.
+    pub fn client(&self, name: &str) -> Result<Handle> {
+        self.client_with(name, "", &Options::new())
+    }
+
+    /// As [`Sim::client`], with a domain and the options that all stores have, such as `timeout` and `lock_ttl`.
+    ///
+    /// # Errors
+    /// The errors of [`Handle::open`].
+    pub fn client_with(&self, name: &str, domain: &str, options: &Options) -> Result<Handle> {
+        Handle::open(self.profile.name(), self.backend(name), domain, options)
+    }
+
+    /// Connects the client `name` without an engine, for tests that put a decorator between the two.
+    #[must_use]
+    pub fn backend(&self, name: &str) -> Arc<dyn Backend> {
+        let Clients { links, handles, is_down } = &mut *self.clients();
+        *handles += 1;
+        links.retain(|other, (_, link)| other != name || !link.now().has_crashed);
+        let (number, link) = links.entry(name.to_owned()).or_insert_with(|| (*handles, Arc::default()));
+        link.change(|link| link.is_refused = *is_down);
+        let (profile, owner) = (self.profile, Owner { link: *number, handle: *handles });
+        let connection = Connection { store: Arc::clone(&self.store), profile, owner, gate: Arc::default() };
+        let skips_states = !profile.capabilities().contains(Capabilities::ORDERED_UPDATES);
+        Arc::new(Injected::new(Arc::new(connection), Arc::new(Wire { link: Arc::clone(link), skips_states })))
+    }
+
+    /// Cuts a client off until [`Sim::heal`]. Its calls and keep-alives get no reply, and its watches deliver nothing. Requests
+    /// that are on their way still arrive.
+    #[track_caller]
+    pub fn cut(&self, client: &str) {
+        self.change_link(client, format_args!("cut({client:?})"), |link| {
+            link.is_cut = true;
+            link.connection += 1;
+        });
+    }
+
+    /// Ends a client's cut and its delay. Its watches continue.
+    #[track_caller]
+    pub fn heal(&self, client: &str) {
+        self.change_link(client, format_args!("heal({client:?})"), |link| {
+            (link.is_cut, link.delay, link.lost_replies) = (false, Duration::ZERO, 0);
+        });
+    }
+
+    /// Makes each request, reply and event of a client travel longer by `delay`, until [`Sim::heal`]. A request also arrives
+    /// after its call has timed out.
+    #[track_caller]
+    pub fn delay(&self, client: &str, delay: Duration) {
+        self.change_link(client, format_args!("delay({client:?}, {delay:?})"), |link| link.delay = delay);
+    }
+
+    /// Loses the reply to the client's next write, after the store has applied the write.
+    #[track_caller]
+    pub fn lose_next_reply(&self, client: &str) {
+        self.change_link(client, format_args!("lose_next_reply({client:?})"), |link| link.lost_replies += 1);
+    }
+
+    /// Stops a client without releasing anything: its leases expire after their TTL, and its calls return `Closed`. The
+    /// test's own tasks go on until such an error or an abort ends them.
+    #[track_caller]
+    pub fn crash(&self, client: &str) {
+        self.change_link(client, format_args!("crash({client:?})"), |link| {
+            link.has_crashed = true;
+            link.connection += 1;
+        });
+    }
+
+    /// Ends a client's leases before their TTL, as Consul does when the health check of a node fails.
+    #[track_caller]
+    pub fn end_leases(&self, client: &str) {
+        self.store.end_leases(self.change_link(client, format_args!("end_leases({client:?})"), |_| ()));
+    }
+
+    /// Stops the store until [`Sim::recover`]. Every request is refused, and no lease expires.
+    pub fn outage(&self) {
+        self.note(format_args!("outage()"));
+        self.set_down(true);
+    }
+
+    /// Ends an outage. Each lease starts its TTL again.
+    pub fn recover(&self) {
+        self.note(format_args!("recover()"));
+        self.set_down(false);
+    }
+
+    /// Drops the store's history, so that a watch which is behind has a gap. Consul and ZooKeeper have no history to drop.
+    pub fn compact(&self) {
+        self.note(format_args!("compact()"));
+        if self.profile.capabilities().contains(Capabilities::COMPACT) {
+            // The present revision is not in the future.
+            let _ = self.store.compact(None);
+        }
+    }
+
+    /// Loses the store's last `count` writes, as a failover to an asynchronous replica does. Leases go back with them, all
+    /// connections break, and every watch has a gap. Later revisions are above the lost ones, as on PostgreSQL.
+    ///
+    /// Returns how many writes were lost: writes before a compaction or an earlier loss stay.
+    pub fn lose_writes(&self, count: u64) -> u64 {
+        self.note(format_args!("lose_writes({count})"));
+        self.clients().links.values().for_each(|(_, link)| link.change(|link| link.connection += 1));
+        self.store.lose_writes(count)
+    }
+
+    /// Ends the simulation, and returns the seed and the faults instead of printing them.
+    #[must_use]
+    pub fn into_report(self) -> String {
+        std::mem::take(&mut self.report())
+    }
+
+    /// Returns the names of the clients that have not crashed.
+    pub(crate) fn living(&self) -> Vec<String> {
+        self.clients()
+            .links
+            .iter()
+            .filter(|(_, (_, link))| !link.now().has_crashed)
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    fn set_down(&self, is_down: bool) {
+        let mut clients = self.clients();
+        clients.is_down = is_down;
+        for (_, link) in clients.links.values() {
+            link.change(|link| (link.is_refused, link.connection) = (is_down, link.connection + u64::from(is_down)));
+        }
+        self.store.set_down(is_down);
+    }
+
+    /// Returns the number of the link.
+    #[track_caller]
+    #[allow(clippy::panic, reason = "a test with a misspelled name must not pass without its fault")]
+    fn change_link(&self, client: &str, fault: fmt::Arguments<'_>, change: impl FnOnce(&mut Link)) -> usize {
+        let clients = self.clients();
+        let Some((number, link)) = clients.links.get(client) else {
+            panic!(
+                "no client is called {client:?}; `Sim::client` has opened {:?}",
+                Vec::from_iter(clients.links.keys())
+            );
+        };
+        self.note(fault);
+        link.change(change);
+        *number
+    }
+
+    fn note(&self, fault: fmt::Arguments<'_>) {
+        // Writing to a string cannot fail.
+        let _ = writeln!(self.report(), "{:10.3} s  {fault}", self.store.now().as_secs_f64());
+    }
+
+    fn clients(&self) -> MutexGuard<'_, Clients> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn report(&self) -> MutexGuard<'_, String> {
+        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Sim {
+    fn drop(&mut self) {
+        eprint!("{}", self.report());
+    }
+}

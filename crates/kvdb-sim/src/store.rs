@@ -1,0 +1,222 @@
+//! The data of a simulation: the index of the memory store, on tokio's clock.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, SystemTime};
+
+use kvdb_core::backend::{Bytes, Key, KeyRange, LeaseId, Result, Revision};
+use kvdb_mvcc::{Clock, Found, Index, LeaseNumber, LeaseUpdate, Meta, Stage};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+/// The client that was granted a lease: its link, and the handle on that link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Owner {
+    pub(crate) link: usize,
+    pub(crate) handle: usize,
+}
+
+/// A lease, also after its end: a loss of writes can bring it back.
+#[derive(Debug)]
+struct Grant {
+    owner: Owner,
+    ttl: Duration,
+    lock_delay: Duration,
+    /// The revisions of the store after the grant and after the end.
+    granted: Revision,
+    ended: Option<Revision>,
+}
+
+#[derive(Debug, Default)]
+struct Data {
+    index: Index<Bytes>,
+    grants: BTreeMap<LeaseNumber, Grant>,
+    /// The end of the lock delay of each key whose lease had one.
+    delayed: BTreeMap<Key, Duration>,
+    /// No lease expires while the store is down.
+    is_down: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Store {
+    data: Mutex<Data>,
+    began: Instant,
+    /// How long the keys of an expired lease stay.
+    lag: Duration,
+    /// Wakes the task that ends leases.
+    deadlines_changed: Arc<Notify>,
+}
+
+impl Store {
+    /// Makes an empty store, and starts the task that ends its leases.
+    pub(crate) fn start(lag: Duration) -> Arc<Self> {
+        let store =
+            Arc::new(Self { data: Mutex::default(), began: Instant::now(), lag, deadlines_changed: Arc::default() });
+        tokio::spawn(expire_leases(Arc::downgrade(&store), Arc::clone(&store.deadlines_changed)));
+        store
+    }
+
+    fn data(&self) -> MutexGuard<'_, Data> {
+        self.data.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Evaluates one request and publishes what it writes.
+    pub(crate) fn write<R>(&self, request: impl FnOnce(&mut Stage<'_, Bytes>) -> Result<R>) -> Result<R> {
+        self.write_at(self.now(), request)
+    }
+
+    fn write_at<R>(&self, now: Duration, request: impl FnOnce(&mut Stage<'_, Bytes>) -> Result<R>) -> Result<R> {
+        let Data { index, grants, delayed, .. } = &mut *self.data();
+        let mut stage = Stage::new(index, now, &|found: &Found<Bytes>| Ok(found.value.clone()));
+        let result = request(&mut stage)?;
+        let staged = stage.finish();
+        let revision = staged.rows.last().map_or(index.mvcc.revision(), |row| row.meta.modified);
+        for update in &staged.leases {
+            let LeaseUpdate::Remove(lease) = update else { continue };
+            let Some(grant) = grants.get_mut(lease) else { continue };
+            grant.ended = Some(revision);
+            if !grant.lock_delay.is_zero() {
+                delayed.extend(index.leases.keys(*lease).map(|key| (key.clone(), self.now() + grant.lock_delay)));
+            }
+        }
+        index.apply(staged);
+        index.watchers.wake();
+        Ok(result)
+    }
+
+    pub(crate) fn grant(&self, owner: Owner, ttl: Duration, lock_delay: Duration) -> Result<(LeaseId, Duration)> {
+        let (lease, ttl) = self.write(|stage| stage.grant(ttl))?;
+        let mut data = self.data();
+        let grant = Grant { owner, ttl, lock_delay, granted: data.index.mvcc.revision(), ended: None };
+        data.grants.extend(number_of(&lease).map(|number| (number, grant)));
+        self.deadlines_changed.notify_one();
+        Ok((lease, ttl))
+    }
+
+    pub(crate) fn owner_of(&self, lease: &LeaseId) -> Option<Owner> {
+        self.data().grants.get(&number_of(lease)?).map(|grant| grant.owner)
+    }
+
+    /// Ends the leases that were granted over a link.
+    pub(crate) fn end_leases(&self, link: usize) {
+        let is_open = |(_, grant): &(&LeaseNumber, &Grant)| grant.owner.link == link && grant.ended.is_none();
+        let leases: Vec<LeaseNumber> = self.data().grants.iter().filter(is_open).map(|(lease, _)| *lease).collect();
+        for lease in leases {
+            // It fails only if the lease has ended meanwhile.
+            let _ = self.write(|stage| stage.revoke(&LeaseId::Number(lease.get())));
+        }
+    }
+
+    pub(crate) fn is_delayed(&self, key: &Key) -> bool {
+        self.data().delayed.get(key).is_some_and(|end| self.now() < *end)
+    }
+
+    /// Drops the history before a revision, by default all of it.
+    pub(crate) fn compact(&self, before: Option<Revision>) -> Result<()> {
+        let mvcc = &mut self.data().index.mvcc;
+        let before = before.unwrap_or(mvcc.revision());
+        mvcc.check_not_future(before)?;
+        mvcc.compact(before, self.now());
+        Ok(())
+    }
+
+    /// Stops or continues the expiry of leases. After an outage each lease has its whole TTL, as with a new leader of a cluster.
+    pub(crate) fn set_down(&self, is_down: bool) {
+        let mut data = self.data();
+        if std::mem::replace(&mut data.is_down, is_down) && !is_down {
+            self.restart_leases(&mut data);
+        }
+    }
+
+    fn restart_leases(&self, data: &mut Data) {
+        for (lease, grant) in data.grants.iter().filter(|(_, grant)| grant.ended.is_none()) {
+            data.index.leases.set(*lease, grant.ttl, self.now() + grant.ttl);
+        }
+        self.deadlines_changed.notify_one();
+    }
+
+    /// Undoes the last revisions, as far as the history reaches, and the grants and ends of leases since. The store goes on
+    /// above all earlier revisions and without history. Returns how many revisions were undone.
+    pub(crate) fn lose_writes(&self, count: u64) -> u64 {
+        let data = &mut *self.data();
+        let old = std::mem::take(&mut data.index).mvcc;
+        let kept = Revision::new(old.revision().get().saturating_sub(count)).max(old.compacted());
+        data.index = Index::restore(old.revision().next(), old.revision().next());
+        let ControlFlow::<Infallible>::Continue(()) = old.scan(&KeyRange::all(), kept, false, |key, version| {
+            data.index.restore_row(key.clone(), version.meta, version.state.clone());
+            ControlFlow::Continue(())
+        });
+        data.grants.retain(|_, grant| grant.granted <= kept);
+        for grant in data.grants.values_mut() {
+            grant.ended.take_if(|ended| *ended > kept);
+        }
+        self.restart_leases(data);
+        data.index.restored();
+        old.revision().get() - kept.get()
+    }
+
+    /// Ends expired leases. Returns the time until the next lease is due.
+    fn expire(&self) -> Option<Duration> {
+        let next = || Some(self.data()).filter(|data| !data.is_down)?.index.leases.next_deadline();
+        if next()? + self.lag <= self.now() {
+            // Staging an expiry cannot fail.
+            let _ = self.write_at(self.now().saturating_sub(self.lag), |stage| {
+                stage.expire();
+                Ok(())
+            });
+        }
+        Some((next()? + self.lag).saturating_sub(self.now()))
+    }
+}
+
+fn number_of(lease: &LeaseId) -> Option<LeaseNumber> {
+    LeaseNumber::new(lease.number()?)
+}
+
+async fn expire_leases(store: Weak<Store>, deadlines_changed: Arc<Notify>) {
+    while let Some(next) = store.upgrade().map(|store| store.expire()) {
+        match next {
+            Some(next) => drop(timeout(next, deadlines_changed.notified()).await),
+            None => deadlines_changed.notified().await,
+        }
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.deadlines_changed.notify_one();
+    }
+}
+
+impl Clock for Store {
+    fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    fn wall(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + self.now()
+    }
+}
+
+impl kvdb_mvcc::Store for Store {
+    type Value = Bytes;
+    type View = ();
+
+    fn read<R>(&self, look: impl FnOnce(&Index<Bytes>, &()) -> R) -> Result<R> {
+        Ok(look(&self.data().index, &()))
+    }
+
+    fn load(&self, (): &(), _: &Meta, value: Bytes) -> Result<Bytes> {
+        Ok(value)
+    }
+
+    fn clock(&self) -> &dyn Clock {
+        self
+    }
+
+    fn list_life(&self) -> Duration {
+        Duration::from_secs(60)
+    }
+}
