@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use kvdb_core::backend::{KeyRange, Scan};
+use kvdb_core::backend::{Batch, KeyRange, Op, Scan};
 use kvdb_core::prelude::*;
 use kvdb_redb::FACTORY;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
@@ -65,6 +65,12 @@ async fn frame(stream: &mut UnixStream) -> Option<Vec<u8>> {
     Some(frame)
 }
 
+async fn pass_on(from: &mut UnixStream, to: &mut UnixStream) {
+    let frame = frame(from).await.unwrap();
+    to.write_u32(frame.len().try_into().unwrap()).await.unwrap();
+    to.write_all(&frame).await.unwrap();
+}
+
 fn writable(path: &Path) -> Option<File> {
     Some(File::options().read(true).write(true).open(path).unwrap())
 }
@@ -107,6 +113,32 @@ async fn owners_that_close_fail_no_call_and_apply_none_twice() {
     }
     writers.join_all().await;
     assert_eq!(open(&path).await.get("a").await.unwrap().unwrap().version, Some(300));
+}
+
+#[tokio::test]
+async fn a_write_is_ambiguous_if_the_owner_ends_before_its_reply() {
+    let (directory, path) = file();
+    let (owner, moved) = (open(&path).await, directory.path().join("moved"));
+    std::fs::rename(socket(&path), &moved).unwrap();
+    let listener = UnixListener::bind(socket(&path)).unwrap();
+    // Passes on the welcome and one call. Then it ends the connection in place of the reply, as a killed owner does.
+    let relay = async {
+        let (mut to_peer, mut to_owner) =
+            (listener.accept().await.unwrap().0, UnixStream::connect(&moved).await.unwrap());
+        to_peer.read_u8().await.unwrap();
+        prove(&to_owner, writable(&path));
+        pass_on(&mut to_owner, &mut to_peer).await;
+        pass_on(&mut to_peer, &mut to_owner).await;
+        frame(&mut to_owner).await.unwrap();
+    };
+    let write = async {
+        let peer = (FACTORY.connect)(vec![path.to_str().unwrap().to_owned()], shared()).await.unwrap();
+        let put = Op::Put { key: "a".into(), value: "1".into(), lease: None, previous: false };
+        peer.commit(&Batch { guards: Vec::new(), ops: vec![put] }).await.unwrap_err()
+    };
+    let ((), error) = tokio::time::timeout(PATIENCE, async { tokio::join!(relay, write) }).await.unwrap();
+    assert!(owner.get("a").await.unwrap().is_some());
+    assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, Retry::Ambiguous));
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use kvdb_core::{
     Backend, Batch, Entry, Feed, Fetched, Key, KeyRange, LeaseId, Limits, LockLayout, Op, Options, Outcome, Page, Read,
     Scan, WatchSpec,
 };
+use kvdb_testsuite::decorate::Without;
 use kvdb_testsuite::help::{eventually, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
@@ -86,6 +87,20 @@ async fn release_among(ctx: Ctx, others: usize) -> Proof {
     ctx.open().await?.try_lock("job").layout(LockLayout::Kvdb).await?.release().await?;
     ensure!(kv.get("data").await?.is_some(), "a user's key on the same lease was deleted");
     kv.put("fenced", "1").fence(&beside).await?;
+    Ok(())
+}
+
+/// Without `lease_info`, a handle lists the directories of its released locks, and remembers only the first few of them.
+pub(super) async fn release_after_many(ctx: Ctx) -> Proof {
+    let store = Arc::new(Without::new(ctx.backend().await?, Capabilities::LEASE_INFO));
+    let (kv, ttl) = (ctx.handle(store.clone(), ctx.domain(), Options::new())?, ctx.short_ttl());
+    let beside = kv.lock("beside").layout(LockLayout::Kvdb).ttl(ttl).await?;
+    for n in 0..20 {
+        released(&ctx, (&kv, &*store), &format!("other/{n}"), ttl).await?;
+    }
+    put_back(&*store, released(&ctx, (&kv, &*store), "job", ttl).await?).await?;
+    eventually("the keys are deleted", async || Ok(lock_entries(&ctx, &*store, "job").await?.is_empty())).await?;
+    ensure!(beside.is_held(), "the keys were deleted by the end of their lease");
     Ok(())
 }
 

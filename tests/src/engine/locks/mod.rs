@@ -56,6 +56,7 @@ kvdb_testsuite::tests! {
     "8.17 nothing stays blocked after lost writes", needs(LEASES) => lost_writes::every_case;
     "8.17 a released key that comes back is deleted while its lease is in use", needs(LEASES) => lost_writes::release;
     "8.17 a released key that comes back is found among many locks", needs(LEASES) => lost_writes::release_among_many;
+    "8.17 a released key that comes back is found after many locks without lease_info", needs(LEASES) => lost_writes::release_after_many;
     "8.17 a lock call that meets its own released key gets the lock", needs(LEASES) => lost_writes::reused_id;
     "8.17 a waiter whose key was lost gets LockLost", needs(LEASES) => lost_writes::enqueue;
     "8.17 a waiter gets the lock although its watch has missed the release", needs(LEASES) => lost_writes::unseen_release;
