@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use checks::{batch, feed, gone, key, kind, put, put_leased, read, step, write};
-use kvdb_core::{Backend, Change, ErrorKind, KeyRange, Options, Revision, WatchSpec};
+use kvdb_core::{Backend, Batch, Change, ErrorKind, Guard, KeyRange, Options, Outcome, Revision, WatchSpec};
 use kvdb_memory::{Clock, ManualClock};
 use kvdb_memory::{FACTORY, MemoryBackend, MemoryConfig};
 
@@ -26,6 +26,14 @@ async fn every_check_of_the_shared_index_holds() {
     let clock = Arc::new(ManualClock::new());
     let store = MemoryBackend::with_clock(&config(), Arc::clone(&clock) as Arc<dyn Clock>);
     checks::leases_move_with_their_keys(&store, |time| clock.advance(time)).await;
+}
+
+#[tokio::test]
+async fn one_of_two_concurrent_guarded_commits_wins() {
+    let store = MemoryBackend::new(&config());
+    let create = Batch { guards: vec![Guard::Absent(key("a"))], ops: vec![put("a", "1")] };
+    let (one, two) = tokio::join!(store.commit(&create), store.commit(&create));
+    assert_ne!(one.unwrap() == Outcome::Conflict, two.unwrap() == Outcome::Conflict);
 }
 
 #[tokio::test]
