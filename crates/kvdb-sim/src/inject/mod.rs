@@ -57,6 +57,11 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     fn feed(&self, feed: Feed) -> Feed {
         feed
     }
+
+    /// Returns another store that gets the next call, as after a failover. Capabilities and limits stay those of the first store.
+    fn redirect(&self) -> Option<Arc<dyn Backend>> {
+        None
+    }
 }
 
 /// A backend whose calls go through a [`Transport`].
@@ -80,7 +85,8 @@ impl Injected {
         M: FnOnce(Arc<dyn Backend>) -> F,
     {
         let (sender, mut reply) = oneshot::channel();
-        let request = make(Arc::clone(&self.store)).map(|result| drop(sender.send(result)));
+        let store = self.transport.redirect().unwrap_or_else(|| Arc::clone(&self.store));
+        let request = make(store).map(|result| drop(sender.send(result)));
         self.transport.carry(call, request.boxed()).map(move |carried| {
             carried?;
             reply.try_recv().map_err(|_| Error::new(ErrorKind::Internal, "the transport did not await the request"))?
@@ -116,7 +122,7 @@ impl Backend for Injected {
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
         let (call, range, scan) = (Call::List(range.clone()), range.clone(), scan.clone());
         let pages = self.send(call, |store| async move {
-            let mut pages = store.list(&range, &scan);
+            let mut pages = store.list(&range, &scan).fuse();
             Ok(stream::iter(pages.try_next().await?.map(Ok)).chain(pages))
         });
         stream::once(pages).try_flatten().boxed()

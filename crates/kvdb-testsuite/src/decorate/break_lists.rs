@@ -5,6 +5,8 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use kvdb_core::{Backend, Error, ErrorKind, KeyRange, Page, Result, Scan};
 
+use super::forward;
+
 /// A store whose lists end with an error after some pages.
 #[derive(Debug)]
 pub struct BreakLists {

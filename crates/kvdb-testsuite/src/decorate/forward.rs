@@ -137,3 +137,5 @@ macro_rules! forward {
         }
     };
 }
+
+pub(crate) use forward;

@@ -2,6 +2,8 @@ use std::sync::Arc;
 
 use kvdb_core::{Backend, Limits};
 
+use super::forward;
+
 /// A store with tighter limits, to check that the engine enforces them: the inner store would accept more.
 #[derive(Debug)]
 pub struct Limited {

@@ -1,17 +1,17 @@
 //! Decorators of a backend: shared views, removed capabilities, tighter limits and faults.
 
-#[macro_use]
-mod forward;
-
 mod break_lists;
 mod faulty;
+mod forward;
 mod limited;
 mod noted;
 mod shared;
 mod without;
 
 pub use break_lists::BreakLists;
-pub use faulty::{Call, Fault, Faulty};
+pub use faulty::{Fault, Faulty};
+pub(crate) use forward::forward;
+pub use kvdb_sim::inject::Call;
 pub use limited::Limited;
 pub(crate) use noted::{LastCall, Noted};
 pub use shared::Shared;

@@ -6,7 +6,7 @@ use kvdb_core::{
     AtOnce, Backend, Batch, Error, Feed, Fetched, Key, NativeReply, NativeTxn, Outcome, Read, Result, WatchSpec,
 };
 
-use super::Call;
+use super::{Call, forward};
 
 /// The last call that a test made on a store, and its error if it failed. A failed test shows it.
 #[derive(Clone, Default)]

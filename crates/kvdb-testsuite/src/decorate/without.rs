@@ -2,6 +2,8 @@ use std::sync::Arc;
 
 use kvdb_core::{Backend, Capabilities, Pin};
 
+use super::forward;
+
 /// A backend without some of its capabilities. The engine refuses calls that need them before it asks the store.
 #[derive(Debug)]
 pub struct Without {

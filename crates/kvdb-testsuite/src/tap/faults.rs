@@ -1,7 +1,10 @@
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures_util::FutureExt;
+use futures_util::future::{self, BoxFuture};
 use kvdb_core::{Error, ErrorKind, Retry};
+use kvdb_sim::inject::{self, Transport};
 use tokio::sync::watch;
 
 /// A point of a backend call where a fault can be.
@@ -57,7 +60,7 @@ enum Fault {
 /// Which calls fail now, and the switch that breaks the open feeds.
 #[derive(Debug)]
 pub struct Faults {
-    calls: Mutex<BTreeMap<Call, Fault>>,
+    calls: Arc<Mutex<BTreeMap<Call, Fault>>>,
     changed: watch::Sender<u64>,
     breaks: watch::Sender<u64>,
     held: watch::Sender<bool>,
@@ -66,7 +69,7 @@ pub struct Faults {
 impl Default for Faults {
     fn default() -> Self {
         Self {
-            calls: Mutex::default(),
+            calls: Arc::default(),
             changed: watch::Sender::new(0),
             breaks: watch::Sender::new(0),
             held: watch::Sender::new(false),
@@ -84,6 +87,16 @@ fn broken_connection(call: Call) -> Error {
 }
 
 impl Faults {
+    /// Returns another reference to the same faults.
+    pub(super) fn share(&self) -> Self {
+        Self {
+            calls: Arc::clone(&self.calls),
+            changed: self.changed.clone(),
+            breaks: self.breaks.clone(),
+            held: self.held.clone(),
+        }
+    }
+
     fn calls(&self) -> MutexGuard<'_, BTreeMap<Call, Fault>> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -153,7 +166,7 @@ impl Faults {
     }
 
     /// Returns the present error of a call, for calls that cannot wait.
-    pub(super) fn refuse(&self, call: Call) -> Option<Error> {
+    fn refuse(&self, call: Call) -> Option<Error> {
         self.calls().contains_key(&call).then(|| broken_connection(call))
     }
 
@@ -177,5 +190,34 @@ impl Faults {
                 Some(Fault::Stall) => changed.changed().await.map_err(|_| broken_connection(call))?,
             }
         }
+    }
+}
+
+/// The transport of a tap. It applies the faults that come before a call.
+#[derive(Debug)]
+pub(super) struct Requests(pub(super) Faults);
+
+impl Transport for Requests {
+    fn carry(&self, call: inject::Call, request: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<(), Error>> {
+        use inject::Call as Made;
+        let point = match call {
+            Made::Get(_) => Call::Get,
+            Made::Commit(_) | Made::NativeTxn(_) => Call::Commit,
+            Made::Watch(_) => Call::Watch,
+            Made::Grant(_) => Call::Grant,
+            Made::KeepAlive(_) => Call::KeepAlive,
+            Made::Revoke(_) => Call::Revoke,
+            Made::Compact(_) => Call::Compact,
+            Made::List(_) => match self.0.refuse(Call::List) {
+                Some(error) => return future::err(error).boxed(),
+                None => return request.map(Ok).boxed(),
+            },
+            Made::LeaseInfo(_) | Made::Admin | Made::Close => return request.map(Ok).boxed(),
+        };
+        let faults = self.0.share();
+        Box::pin(async move {
+            faults.pass(point).await?;
+            request.map(Ok).await
+        })
     }
 }

@@ -1,10 +1,9 @@
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream;
-use kvdb_core::{Backend, Change, Changes, Error, ErrorKind, Feed, Key, Result, Revision, WatchSpec};
-
+use kvdb_core::{Backend, Change, Changes, Error, ErrorKind, Feed, Result, WatchSpec};
+use kvdb_sim::inject::skip_states;
 use tokio::sync::watch;
 
 use super::record::Held;
@@ -53,58 +52,8 @@ const JOINED: usize = 4;
 /// Returns the feed of a store without ordered updates. All steps that are ready are joined to one batch with the last
 /// state of every key, deletions last and by name.
 pub(super) fn joined(feed: Feed) -> Feed {
-    let batches = feed.changes.ready_chunks(JOINED).flat_map(|steps| stream::iter(join(steps)));
+    let batches = feed.changes.ready_chunks(JOINED).flat_map(|steps| stream::iter(skip_states(steps)));
     Feed { revision: feed.revision, changes: batches.boxed() }
-}
-
-fn join(steps: Vec<Result<Changes>>) -> Vec<Result<Changes>> {
-    let mut out = Vec::new();
-    let mut last: BTreeMap<Key, Change> = BTreeMap::new();
-    let mut made: BTreeSet<Key> = BTreeSet::new();
-    let mut at = Revision::ZERO;
-    for step in steps {
-        match step {
-            Ok(Changes::Batch { revision, changes }) => {
-                at = revision;
-                for change in changes {
-                    let key = change.key().clone();
-                    let is_made = matches!(&change, Change::Put { entry, .. } if entry.created == entry.modified);
-                    if is_made && !last.contains_key(&key) {
-                        made.insert(key.clone());
-                    }
-                    // A key that was created and deleted within a batch is left out.
-                    match change {
-                        Change::Delete { .. } if made.remove(&key) => drop(last.remove(&key)),
-                        change => drop(last.insert(key, change)),
-                    }
-                }
-            }
-            other => {
-                out.extend(one_batch(std::mem::take(&mut last), at));
-                made.clear();
-                out.push(other);
-            }
-        }
-    }
-    out.extend(one_batch(last, at));
-    out
-}
-
-fn one_batch(last: BTreeMap<Key, Change>, at: Revision) -> Option<Result<Changes>> {
-    let mut changes: Vec<Change> = last
-        .into_values()
-        .map(|change| match change {
-            Change::Delete { key, previous, expired: _, revision: _ } => {
-                Change::Delete { key, previous, expired: false, revision: at }
-            }
-            put => put,
-        })
-        .collect();
-    changes.sort_by_key(|change| match change {
-        Change::Put { entry, .. } => (false, entry.modified),
-        Change::Delete { revision, .. } => (true, *revision),
-    });
-    (!changes.is_empty()).then_some(Ok(Changes::Batch { revision: at, changes }))
 }
 
 /// Returns a feed that counts how many of its values are still in use.

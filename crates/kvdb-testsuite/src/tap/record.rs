@@ -8,9 +8,9 @@ use kvdb_core::{Batch, LeaseId, WatchSpec};
 /// The calls that the engine has made.
 #[derive(Debug, Default)]
 pub struct Record {
-    log: Mutex<Log>,
+    log: Arc<Mutex<Log>>,
     open_feeds: Arc<AtomicUsize>,
-    reads: AtomicUsize,
+    reads: Arc<AtomicUsize>,
     pub(super) held: Held,
 }
 
@@ -57,6 +57,16 @@ struct Log {
 }
 
 impl Record {
+    /// Returns another reference to the same record.
+    pub(super) fn share(&self) -> Self {
+        Self {
+            log: Arc::clone(&self.log),
+            open_feeds: Arc::clone(&self.open_feeds),
+            reads: Arc::clone(&self.reads),
+            held: self.held.clone(),
+        }
+    }
+
     fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,0 +1,94 @@
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use kvdb_core::{Backend, Batch, Capabilities, Feed, LeaseId, NativeReply, NativeTxn, Outcome, Pin, Result, WatchSpec};
+
+use super::{Call, Faults, Record, feed};
+use crate::decorate::forward;
+
+/// The store behind a tap's transport. It does what depends on the store's reply, which a transport does not see: it records
+/// the calls that succeeded, and applies the faults of their replies.
+#[derive(Debug)]
+pub(super) struct Tapped {
+    pub(super) inner: Arc<dyn Backend>,
+    pub(super) without: Capabilities,
+    pub(super) clamp: Arc<Mutex<Option<Duration>>>,
+    pub(super) faults: Faults,
+    pub(super) record: Record,
+}
+
+impl Tapped {
+    async fn granted(&self, granted: (LeaseId, Duration)) -> Result<(LeaseId, Duration)> {
+        self.record.granted(&granted.0, granted.1);
+        self.faults.pass(Call::GrantReply).await.map(|()| granted)
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Backend for Tapped {
+    fn capabilities(&self) -> Capabilities {
+        self.inner.capabilities() - self.without
+    }
+
+    async fn commit(&self, batch: &Batch) -> Result<Outcome> {
+        let outcome = self.inner.commit(batch).await?;
+        self.record.committed(batch);
+        self.faults.pass(Call::CommitReply).await.map(|()| outcome)
+    }
+
+    async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
+        let reply = self.inner.native_txn(txn).await?;
+        self.faults.pass(Call::CommitReply).await.map(|()| reply)
+    }
+
+    async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
+        let broken = self.faults.on_break();
+        let feed = if self.without.contains(Capabilities::WATCH_RESUME) {
+            feed::forgetful(&self.inner, spec).await?
+        } else {
+            self.inner.watch(spec).await?
+        };
+        self.record.watched(spec);
+        // If the inner store itself has no ordered updates, its batches stay as they are. Two of them cannot be joined,
+        // because a key that is new in a batch may have existed before.
+        let removed = self.without & self.inner.capabilities();
+        let feed = if removed.contains(Capabilities::ORDERED_UPDATES) { feed::joined(feed) } else { feed };
+        Ok(feed::breakable(feed::counted(feed, &self.record.held), broken, &self.faults, &self.record))
+    }
+
+    async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        let clamp = *self.clamp.lock().unwrap_or_else(PoisonError::into_inner);
+        self.granted(self.inner.grant(clamp.unwrap_or(ttl)).await?).await
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.granted(self.inner.grant_with_delay(ttl).await?).await
+    }
+
+    async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
+        self.inner.keep_alive(lease).await.inspect(|_| self.record.kept(lease))
+    }
+
+    async fn revoke(&self, lease: &LeaseId) -> Result<()> {
+        let revoked = self.inner.revoke(lease).await;
+        self.record.revoked(lease);
+        revoked
+    }
+
+    /// A store without history keeps none for a snapshot either.
+    fn pin(&self) -> Option<Pin> {
+        if self.without.contains(Capabilities::WATCH_RESUME) { None } else { self.inner.pin() }
+    }
+
+    /// Leaves the store open, because other handles may use it.
+    async fn close(&self) -> Result<()> {
+        Ok(())
+    }
+
+    forward! {
+        limits get list lease_info compact get_together at_once admin portworx_lock lock_delay is_delayed
+        delete_abandoned_lock details
+    }
+}
