@@ -2,13 +2,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kvdb_core::{Backend, Handle, Options};
+use kvdb_core::{Backend, Batch, Capabilities, Handle, KeyRange, Op, Options};
 use kvdb_memory::{MemoryBackend, MemoryConfig};
+use kvdb_sim::Sim;
+use kvdb_testsuite::decorate::Without;
 use tokio::sync::mpsc;
 
-mod faulty;
+mod plan;
+mod transports;
 
-pub(crate) use faulty::Faulty;
+pub(crate) use plan::{ANY, Plan, broken, lost_reply, lost_request, refused};
+pub(crate) use transports::{Members, ShortLeases, count_down};
 
 /// How long anything may take before a test calls it missing.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
@@ -16,6 +20,27 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 /// A fresh memory store.
 pub(crate) fn backend() -> Arc<dyn Backend> {
     Arc::new(MemoryBackend::new(&MemoryConfig::default()))
+}
+
+/// A fresh memory store without these capabilities. Like a server, it has no pins.
+pub(crate) fn lacking(capabilities: Capabilities) -> Arc<dyn Backend> {
+    Arc::new(Without::pins(Arc::new(Without::new(backend(), capabilities))))
+}
+
+/// The name of the client that `simulated` opens.
+pub(crate) const CLIENT: &str = "client";
+
+/// A fresh simulated store, and a handle of its client.
+pub(crate) fn simulated(options: &Options) -> (Sim, Handle) {
+    let sim = Sim::new();
+    let kv = open(sim.backend(CLIENT), options);
+    (sim, kv)
+}
+
+/// Deletes all keys with a prefix directly in the store, not through a handle.
+pub(crate) async fn delete_all(store: &dyn Backend, prefix: &str) {
+    let ops = vec![Op::DeleteRange { range: KeyRange::prefix(prefix.as_bytes()) }];
+    store.commit(&Batch { guards: Vec::new(), ops }).await.unwrap();
 }
 
 /// Two ways into one fresh memory store, each with a life of its own.

@@ -1,11 +1,9 @@
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::{AdminRequest, CallOptions, Error};
 
-use crate::common::{Faulty, open, soon, store, two_stores, until};
+use crate::common::{CLIENT, simulated, soon, store, two_stores, until};
 
 #[tokio::test]
 async fn every_call_after_close_returns_closed_on_every_clone() {
@@ -60,13 +58,12 @@ async fn close_ends_a_call_that_waits() {
 
 #[tokio::test(start_paused = true)]
 async fn close_ends_in_time_on_a_store_that_does_not_reply() {
-    let faulty = Arc::new(Faulty::default());
-    let kv = open(Arc::clone(&faulty) as _, &Options::new());
+    let (sim, kv) = simulated(&Options::new());
     for _ in 0..20 {
         kv.lease(Duration::from_secs(60)).await.unwrap();
     }
     let _lock = kv.lock("job").await.unwrap();
-    faulty.silent.store(true, Ordering::SeqCst);
+    sim.cut(CLIENT);
     let began = tokio::time::Instant::now();
     kv.close().await.unwrap_err();
     assert!(began.elapsed() <= Duration::from_secs(20), "{:?}", began.elapsed());

@@ -1,41 +1,41 @@
 //! Conditions on a store that evaluates them itself: one call, refusals included, and never done twice.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use kvdb_core::prelude::*;
 use kvdb_core::txn::{delete, get, present};
 use kvdb_core::{Bytes, Retry};
+use kvdb_sim::Sim;
+use kvdb_testsuite::decorate::Without;
 
-use crate::common::{Faulty, open};
+use crate::common::{ANY, CLIENT, Members, Plan, lacking, lost_request, open, refused};
 
-fn store() -> (Arc<Faulty>, Handle) {
-    let faulty = Arc::new(Faulty::default());
-    faulty.native.store(true, Ordering::SeqCst);
-    let kv = open(Arc::clone(&faulty) as _, &Options::new());
-    (faulty, kv)
+fn store() -> (Plan, Handle) {
+    let plan = Plan::over(lacking(Capabilities::empty()));
+    let kv = plan.handle();
+    (plan, kv)
 }
 
 #[tokio::test]
 async fn a_condition_of_any_kind_takes_one_call_and_so_does_its_refusal() {
-    let (faulty, kv) = store();
+    let (plan, kv) = store();
     let first = kv.put("a", "1").await.unwrap();
     let (created, lock) = (first.created_index, kv.lock("job").await.unwrap());
     let gone = kv.lock("gone").await.unwrap();
     gone.release().await.unwrap();
-    faulty.take_calls();
-    let one = |faulty: &Faulty| {
-        let calls = faulty.take_calls();
+    plan.take_calls();
+    let one = |plan: &Plan| {
+        let calls = plan.take_calls();
         assert!(matches!(calls[..], ["native_txn" | "commit"]), "{calls:?}");
     };
     let set = kv.put("a", "2").if_value("1").previous().await.unwrap();
     assert_eq!((set.version, set.previous.unwrap().text()), (Some(2), Some("1")));
-    one(&faulty);
+    one(&plan);
     let set = kv.put("a", "3").if_created(created).if_value("2").fence(&lock).await.unwrap();
     assert_eq!((set.created_index, set.version), (created, Some(3)));
-    one(&faulty);
+    one(&plan);
     let set = kv.put("a", "4").if_unchanged(&set).if_created(created).if_present().await.unwrap();
-    one(&faulty);
+    one(&plan);
 
     let refused = [
         (kv.put("a", "x").if_value("other").await, ErrorKind::ValueMismatch),
@@ -50,49 +50,49 @@ async fn a_condition_of_any_kind_takes_one_call_and_so_does_its_refusal() {
         (kv.put("none", "x").if_created(Revision::ZERO).await, ErrorKind::NotFound),
         (kv.delete("a").if_value("other").await, ErrorKind::ValueMismatch),
     ];
-    let calls = faulty.take_calls();
+    let calls = plan.take_calls();
     assert_eq!(calls, ["native_txn"; 9]);
     for (result, kind) in refused {
         assert_eq!(*result.unwrap_err().kind(), kind);
     }
     let deleted = kv.delete("a").if_value("4").if_created(created).await.unwrap();
     assert_eq!(deleted.text(), Some("4"));
-    one(&faulty);
+    one(&plan);
 }
 
 #[tokio::test]
 async fn a_condition_too_large_for_one_call_is_looked_at_first() {
-    let (faulty, kv) = store();
+    let (plan, kv) = store();
     let large = Bytes::from(vec![b'x'; 9 << 20]);
     kv.put("a", large.clone()).await.unwrap();
-    faulty.take_calls();
+    plan.take_calls();
     assert_eq!(kv.put("a", large.clone()).if_value(large).await.unwrap().version, Some(2));
-    assert_eq!(faulty.take_calls(), ["get", "commit"]);
+    assert_eq!(plan.take_calls(), ["get", "commit"]);
 }
 
 #[tokio::test]
 async fn a_conditional_write_whose_request_was_lost_is_repeated_with_a_guard() {
-    let (faulty, kv) = store();
+    let (plan, kv) = store();
     kv.put("a", "1").await.unwrap();
-    faulty.lost_requests.store(1, Ordering::SeqCst);
+    plan.then("native_txn", 1, lost_request);
     assert_eq!(kv.put("a", "2").if_value("1").await.unwrap().version, Some(2));
     // The first put. Then: the lost attempt, a read, the cancel key with its lease, two reads, and the guarded write.
-    let calls = faulty.take_calls();
+    let calls = plan.take_calls();
     assert_eq!(calls, ["commit", "native_txn", "get", "grant", "commit", "get", "get", "commit"]);
     // A handle that has seen nothing of the key's past finds it in the history.
-    let fresh = open(Arc::clone(&faulty) as _, &Options::new());
-    faulty.lost_requests.store(1, Ordering::SeqCst);
+    let fresh = plan.handle();
+    plan.then("native_txn", 1, lost_request);
     assert_eq!(fresh.put("a", "3").if_value("2").await.unwrap().version, Some(3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_after_which_its_condition_still_holds_is_not_applied_twice() {
-    for forgets in [false, true] {
-        let (faulty, kv) = store();
-        faulty.forgets.store(forgets, Ordering::SeqCst);
+    for lacks in [Capabilities::empty(), Capabilities::WATCH_RESUME] {
+        let sim = Sim::new();
+        let kv = open(Arc::new(Without::new(sim.backend(CLIENT), lacks)), &Options::new());
         let created = kv.put("a", "same").await.unwrap().created_index;
         for round in 0..3 {
-            faulty.lost_replies.store(1, Ordering::SeqCst);
+            sim.lose_next_reply(CLIENT);
             let put = kv.put("a", "same");
             let put = if round == 0 { put.if_value("same") } else { put.if_created(created) };
             assert_eq!(put.await.unwrap_err().retry(), Retry::Ambiguous);
@@ -103,40 +103,44 @@ async fn a_write_after_which_its_condition_still_holds_is_not_applied_twice() {
 
 #[tokio::test]
 async fn an_unknown_outcome_whose_history_is_gone_stays_unknown() {
-    let (faulty, kv) = store();
-    let other = open(Arc::clone(&faulty) as _, &Options::new());
+    let (plan, kv) = store();
+    let other = plan.handle();
     kv.put("a", "1").await.unwrap();
     let last = other.put("a", "1").await.unwrap().modified_index;
     other.compact(last).await.unwrap();
-    faulty.lost_requests.store(1, Ordering::SeqCst);
+    plan.then("native_txn", 1, lost_request);
     let error = kv.put("a", "2").if_value("1").await.unwrap_err();
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
-    faulty.lost_requests.store(1, Ordering::SeqCst);
-    let fresh = open(Arc::clone(&faulty) as _, &Options::new());
+    plan.then(ANY, 1, lost_request);
+    let fresh = plan.handle();
     let error = fresh.create("b", "1").await.unwrap_err();
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
 }
 
 #[tokio::test]
 async fn after_a_restore_an_unknown_outcome_stays_unknown() {
-    let (faulty, kv) = store();
+    let (members, backend) = Members::of(lacking(Capabilities::empty()));
+    let plan = Plan::over(backend);
+    let kv = plan.handle();
     for _ in 0..10 {
         kv.put("a", "1").await.unwrap();
     }
-    faulty.restore();
-    faulty.lost_requests.store(1, Ordering::SeqCst);
+    members.restore();
+    plan.then(ANY, 1, lost_request);
     let error = kv.create("b", "1").await.unwrap_err();
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_that_only_reads_is_read_again() {
-    let (faulty, kv) = store();
+    let sim = Sim::new();
+    let plan = Plan::over(sim.backend(CLIENT));
+    let kv = plan.handle();
     kv.put("a", "1").await.unwrap();
-    faulty.refusals.store(2, Ordering::SeqCst);
+    plan.then(ANY, 2, refused);
     let reply = kv.txn().when(present("a")).then(get("a")).otherwise(get("b")).await.unwrap();
     assert_eq!(reply.results[0].pair().and_then(KvPair::text), Some("1"));
-    faulty.silent.store(true, Ordering::SeqCst);
+    sim.cut(CLIENT);
     let short = std::time::Duration::from_millis(20);
     let error = kv.txn().when(present("a")).then(get("a")).timeout(short).await.unwrap_err();
     assert_eq!((error.kind(), error.retry()), (&ErrorKind::Timeout, Retry::Safe));

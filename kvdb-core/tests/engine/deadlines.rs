@@ -1,22 +1,73 @@
-//! Deadlines and retries, over a memory store whose replies a test can hold back or lose.
+//! Deadlines and retries, over a store whose replies a test can hold back or lose.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::{self, BoxFuture};
 use kvdb_core::Retry;
 use kvdb_core::prelude::*;
 use kvdb_core::txn::{put, value};
 use kvdb_core::wrapper::{Before, Call, End, Interceptor, Placement};
+use kvdb_sim::inject::{self, Injected, Transport};
+use kvdb_testsuite::decorate::Fault;
 
-use crate::common::{Faulty, open, soon};
+use crate::common::{
+    ANY, CLIENT, Plan, broken, count_down, lacking, lost_reply, lost_request, open, refused, simulated, soon,
+};
 
 const SHORT: Duration = Duration::from_millis(20);
 
-fn store() -> (Arc<Faulty>, Handle) {
-    let faulty = Arc::new(Faulty::default());
-    let kv = open(Arc::clone(&faulty) as _, &Options::new().timeout(Duration::from_secs(5)));
-    (faulty, kv)
+fn options() -> Options {
+    Options::new().timeout(Duration::from_secs(5))
+}
+
+/// A store without NATIVE_TXN, so that a conditional write takes several calls: reads, then a commit.
+fn store() -> (Plan, Handle) {
+    let plan = Plan::over(lacking(Capabilities::NATIVE_TXN));
+    let kv = open(plan.backend(), &options());
+    (plan, kv)
+}
+
+/// Makes a commit late. The caller gets an error, and the store applies the commit just before the next one.
+#[derive(Default)]
+struct Late {
+    holds_next: AtomicBool,
+    /// The commit is applied earlier, before the read of this number, counted from now; 0: none.
+    before_read: AtomicUsize,
+    held: Mutex<Option<BoxFuture<'static, ()>>>,
+}
+
+impl fmt::Debug for Late {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Late")
+    }
+}
+
+impl Transport for Late {
+    fn carry(&self, call: inject::Call, request: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<()>> {
+        let is_due = match call {
+            inject::Call::Commit(_) if self.holds_next.swap(false, Ordering::SeqCst) => {
+                *self.held.lock().unwrap() = Some(request);
+                return future::err(broken()).boxed();
+            }
+            inject::Call::Commit(_) => true,
+            inject::Call::Get(_) => count_down(&self.before_read) && self.before_read.load(Ordering::SeqCst) == 0,
+            _ => false,
+        };
+        let late = self.held.lock().unwrap().take_if(|_| is_due);
+        future::OptionFuture::from(late).then(|_| request).map(Ok).boxed()
+    }
+}
+
+/// As `store`, with commits that can be late.
+fn late_store() -> (Arc<Late>, Plan, Handle) {
+    let late = Arc::new(Late::default());
+    let plan = Plan::over(Arc::new(Injected::new(lacking(Capabilities::NATIVE_TXN), late.clone())));
+    let kv = open(plan.backend(), &options());
+    (late, plan, kv)
 }
 
 /// Keeps how often the last call was repeated.
@@ -45,26 +96,25 @@ impl Interceptor for Retries {
 
 #[tokio::test]
 async fn every_wrapper_sees_how_often_a_call_was_repeated() {
-    let (faulty, kv) = store();
+    let (plan, kv) = store();
     let wrappers = ["one", "two"].map(|name| Arc::new(Retries(name, AtomicU64::default())));
     wrappers.iter().for_each(|wrapper| kv.wrap(Arc::clone(wrapper) as _).unwrap());
     let delivered = || wrappers.each_ref().map(|wrapper| wrapper.1.load(Ordering::SeqCst));
-    faulty.refusals.store(2, Ordering::SeqCst);
+    plan.then(ANY, 2, refused);
     kv.get("a").await.unwrap();
     assert_eq!(delivered(), [2, 2]);
     kv.get("a").await.unwrap();
     assert_eq!(delivered(), [0, 0]);
     // A task of its own writes.
-    faulty.refusals.store(3, Ordering::SeqCst);
+    plan.then(ANY, 3, refused);
     kv.put("a", "1").ttl(Duration::from_secs(60)).await.unwrap();
     assert_eq!(delivered(), [3, 3]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_cannot_be_settled_stays_ambiguous() {
-    let (faulty, kv) = store();
-    faulty.silent_after_reply.store(true, Ordering::SeqCst);
-    faulty.lost_replies.store(1, Ordering::SeqCst);
+    let (plan, kv) = store();
+    plan.then("commit", 1, lost_reply).then(ANY, usize::MAX, || Fault::Stall);
     let error = soon("the deadline", kv.create("a", "1").timeout(SHORT)).await.unwrap_err();
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
 }
@@ -72,10 +122,9 @@ async fn what_cannot_be_settled_stays_ambiguous() {
 #[tokio::test]
 async fn a_conditional_write_that_is_done_is_never_safe_to_repeat() {
     // The first try is lost on its way, the guard still holds; the second is done, and its reply is lost.
-    let (faulty, kv) = store();
+    let (plan, kv) = store();
     kv.put("a", "1").await.unwrap();
-    faulty.lost_requests.store(1, Ordering::SeqCst);
-    faulty.lost_replies.store(1, Ordering::SeqCst);
+    plan.then("commit", 1, lost_request).then("commit", 1, lost_reply);
     let set = kv.put("a", "2").if_value("1").await;
     assert!(set.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |_| true), "{set:?}");
     assert_eq!(kv.get("a").await.unwrap().unwrap().version, Some(2));
@@ -84,8 +133,8 @@ async fn a_conditional_write_that_is_done_is_never_safe_to_repeat() {
 #[tokio::test(start_paused = true)]
 async fn calls_that_share_a_watch_or_a_lease_do_not_queue_up_their_deadlines() {
     const WAIT: Duration = Duration::from_millis(200);
-    let (faulty, kv) = store();
-    faulty.silent.store(true, Ordering::SeqCst);
+    let (sim, kv) = simulated(&options());
+    sim.cut(CLIENT);
     let started = tokio::time::Instant::now();
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..50 {
@@ -107,12 +156,11 @@ async fn calls_that_share_a_watch_or_a_lease_do_not_queue_up_their_deadlines() {
 
 #[tokio::test(start_paused = true)]
 async fn closing_a_store_that_does_not_reply_takes_one_deadline_and_not_one_for_each_lease() {
-    let faulty = Arc::new(Faulty::default());
-    let kv = open(Arc::clone(&faulty) as _, &Options::new().timeout(Duration::from_millis(200)));
+    let (sim, kv) = simulated(&Options::new().timeout(Duration::from_millis(200)));
     for _ in 0..50 {
         kv.lease(Duration::from_secs(60)).await.unwrap();
     }
-    faulty.silent.store(true, Ordering::SeqCst);
+    sim.cut(CLIENT);
     let started = tokio::time::Instant::now();
     // The store did not take the leases back: they run out.
     let _ = soon("the close", kv.close()).await;
@@ -121,29 +169,30 @@ async fn closing_a_store_that_does_not_reply_takes_one_deadline_and_not_one_for_
 
 #[tokio::test(start_paused = true)]
 async fn a_write_that_is_applied_late_is_ambiguous() {
-    let (faulty, kv) = store();
+    let (late, plan, kv) = late_store();
     kv.put("a", "0").await.unwrap();
     for (round, by_value) in [(1, false), (2, true)] {
         let pair = kv.get("a").await.unwrap().unwrap();
         // The first attempt is late, so its guard still holds when it is read again. Then the first attempt is applied,
         // the second one conflicts with it, and the store no longer replies.
-        faulty.late_requests.store(1, Ordering::SeqCst);
+        late.holds_next.store(true, Ordering::SeqCst);
+        plan.then("commit", 2, || Fault::None).then(ANY, usize::MAX, || Fault::Stall);
         let put = kv.put("a", round.to_string()).timeout(Duration::from_millis(200));
         let put = if by_value { put.if_value("1") } else { put.if_unchanged(&pair) };
         let error = soon("the deadline", put).await.unwrap_err();
         assert_eq!(error.retry(), Retry::Ambiguous, "{round}: {error}");
-        faulty.silent.store(false, Ordering::SeqCst);
+        plan.heal();
         assert_eq!(kv.get("a").await.unwrap().unwrap().text(), Some(round.to_string().as_str()));
     }
 }
 
 #[tokio::test]
 async fn a_late_write_of_an_equal_value_is_not_applied_twice() {
-    let (faulty, kv) = store();
+    let (late, _, kv) = late_store();
     kv.put("a", "same").await.unwrap();
-    faulty.late_requests.store(1, Ordering::SeqCst);
+    late.holds_next.store(true, Ordering::SeqCst);
     // The first read checks the condition, the second the outcome. The third finds the first attempt applied.
-    faulty.late_reads.store(3, Ordering::SeqCst);
+    late.before_read.store(3, Ordering::SeqCst);
     let error = kv.put("a", "same").if_value("same").await.unwrap_err();
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
     assert_eq!(kv.get("a").await.unwrap().unwrap().version, Some(2));
@@ -151,11 +200,11 @@ async fn a_late_write_of_an_equal_value_is_not_applied_twice() {
 
 #[tokio::test]
 async fn a_late_first_try_of_a_transaction_does_not_let_the_other_branch_run_too() {
-    let (faulty, kv) = store();
+    let (late, _, kv) = late_store();
     kv.put("a", "1").await.unwrap();
-    faulty.late_requests.store(1, Ordering::SeqCst);
+    late.holds_next.store(true, Ordering::SeqCst);
     // The first read is the compare, the second checks the outcome. The third finds the first attempt applied.
-    faulty.late_reads.store(3, Ordering::SeqCst);
+    late.before_read.store(3, Ordering::SeqCst);
     let txn = kv.txn().when(value("a").eq("1")).then(put("a", "2")).otherwise(put("b", "x"));
     let error = txn.await.unwrap_err();
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
@@ -187,11 +236,11 @@ async fn a_ttl_that_ends_before_the_write_is_an_error_and_no_endless_try() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_is_registered_within_its_own_deadline_whatever_it_has_to_read() {
-    let (faulty, kv) = store();
+    let (sim, kv) = simulated(&options());
     let written = kv.put("d/a", "1").await.unwrap();
     // With the range watched already, only the readings are left to ask of the store.
     let _running = kv.watch_tree("d").await.unwrap();
-    faulty.silent.store(true, Ordering::SeqCst);
+    sim.cut(CLIENT);
     for watch in [
         kv.watch_tree("d").current(),
         kv.watch_tree("d"),

@@ -4,7 +4,7 @@ use std::time::Duration;
 use kvdb_core::prelude::*;
 use tokio::sync::mpsc;
 
-use crate::common::{backend, next, open, until};
+use crate::common::{backend, next, open, simulated, until};
 
 const SHORT: Duration = Duration::from_millis(10);
 
@@ -36,10 +36,10 @@ async fn the_callback_may_call_anything() {
     lock.release().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_released_lock_is_not_held_too_long() {
     let (delivered, mut received) = mpsc::unbounded_channel();
-    let kv = open(backend(), &Options::new().on_fatal(move |error| delivered.send(error.to_string()).unwrap()));
+    let (_sim, kv) = simulated(&Options::new().on_fatal(move |error| delivered.send(error.to_string()).unwrap()));
     kv.lock("job").hold(SHORT).await.unwrap().release().await.unwrap();
     drop(kv.lock("job").hold(SHORT).await.unwrap());
     tokio::time::sleep(5 * SHORT).await;

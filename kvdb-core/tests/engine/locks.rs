@@ -1,5 +1,4 @@
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -7,7 +6,7 @@ use kvdb_core::prelude::*;
 use kvdb_core::{Backend, Batch, CallOptions, Key, KeyRange, Kvdb, Op, Options, Scan};
 use tokio::task::JoinHandle;
 
-use crate::common::{Faulty, backend, open, soon, until};
+use crate::common::{Plan, backend, lacking, open, soon, until};
 
 /// The keys of all waiters.
 async fn waiters(store: &Arc<dyn Backend>) -> Vec<String> {
@@ -52,16 +51,15 @@ async fn locks_held_at_once_never_share_a_key() {
 }
 
 /// A handle over a store that evaluates transactions itself and counts its calls.
-fn counted() -> (Arc<Faulty>, Handle) {
-    let faulty = Arc::new(Faulty::default());
-    faulty.native.store(true, Ordering::SeqCst);
-    let kv = open(faulty.clone(), &Options::new());
-    (faulty, kv)
+fn counted() -> (Plan, Handle) {
+    let plan = Plan::over(lacking(Capabilities::empty()));
+    let kv = plan.handle();
+    (plan, kv)
 }
 
 /// Starts one more waiter for the lock. Adds its key to `queue`.
-async fn one_more(faulty: &Arc<Faulty>, kv: &Handle, queue: &mut Vec<String>) -> JoinHandle<Result<LockGuard>> {
-    let (kv, store) = (kv.clone(), Arc::clone(faulty) as Arc<dyn Backend>);
+async fn one_more(plan: &Plan, kv: &Handle, queue: &mut Vec<String>) -> JoinHandle<Result<LockGuard>> {
+    let (kv, store) = (kv.clone(), plan.backend());
     let waiting = tokio::spawn(async move { kv.lock("job").await });
     let key = soon("the waiter is queued", async {
         loop {
@@ -76,28 +74,28 @@ async fn one_more(faulty: &Arc<Faulty>, kv: &Handle, queue: &mut Vec<String>) ->
 }
 
 /// Waits until `times` watches of this key were opened: by its holder, and by each waiter that it blocks.
-async fn watched(faulty: &Faulty, key: &str, times: usize) {
+async fn watched(plan: &Plan, key: &str, times: usize) {
     let key = Key::from(key.to_owned());
-    let opened = || faulty.watches.lock().unwrap().iter().filter(|spec| spec.range.as_single() == Some(&key)).count();
+    let opened = || plan.watches().iter().filter(|spec| spec.range.as_single() == Some(&key)).count();
     until("the watches", || opened() == times).await;
 }
 
 /// Deletes a key directly in the store, not through a handle.
-async fn delete(faulty: &Faulty, key: &str) {
+async fn delete(plan: &Plan, key: &str) {
     let ops = vec![Op::Delete { key: Key::from(key.to_owned()), previous: false }];
-    faulty.commit(&Batch { guards: Vec::new(), ops }).await.unwrap();
+    plan.backend().commit(&Batch { guards: Vec::new(), ops }).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_waiter_with_one_blocker_gets_the_lock_without_listing_the_queue_again() {
-    let (faulty, kv) = counted();
-    let (held, mut queue) = (kv.lock("job").await.unwrap(), waiters(&(faulty.clone() as _)).await);
-    let waiting = one_more(&faulty, &kv, &mut queue).await;
-    watched(&faulty, &queue[0], 2).await;
-    faulty.take_calls();
+    let (plan, kv) = counted();
+    let (held, mut queue) = (kv.lock("job").await.unwrap(), waiters(&plan.backend()).await);
+    let waiting = one_more(&plan, &kv, &mut queue).await;
+    watched(&plan, &queue[0], 2).await;
+    plan.take_calls();
     held.release().await.unwrap();
     let next = soon("the next one holds", waiting).await.unwrap().unwrap();
-    let calls = faulty.take_calls();
+    let calls = plan.take_calls();
     assert!(!calls.contains(&"list"), "{calls:?}");
     kv.put("x", "1").fence(&next).await.unwrap();
     assert!(next.is_held());
@@ -105,11 +103,11 @@ async fn a_waiter_with_one_blocker_gets_the_lock_without_listing_the_queue_again
 
 #[tokio::test]
 async fn a_waiter_whose_key_was_deleted_loses_the_lock_and_its_fenced_writes_are_refused() {
-    let (faulty, kv) = counted();
-    let (held, mut queue) = (kv.lock("job").await.unwrap(), waiters(&(faulty.clone() as _)).await);
-    let waiting = one_more(&faulty, &kv, &mut queue).await;
-    watched(&faulty, &queue[0], 2).await;
-    delete(&faulty, &queue[1]).await;
+    let (plan, kv) = counted();
+    let (held, mut queue) = (kv.lock("job").await.unwrap(), waiters(&plan.backend()).await);
+    let waiting = one_more(&plan, &kv, &mut queue).await;
+    watched(&plan, &queue[0], 2).await;
+    delete(&plan, &queue[1]).await;
     held.release().await.unwrap();
     let next = soon("the next one gets the lock", waiting).await.unwrap().unwrap();
     assert_eq!(*kv.put("x", "1").fence(&next).await.unwrap_err().kind(), ErrorKind::LockLost);
@@ -120,14 +118,14 @@ async fn a_waiter_whose_key_was_deleted_loses_the_lock_and_its_fenced_writes_are
 
 #[tokio::test]
 async fn a_waiter_behind_two_does_not_hold_when_the_nearer_one_leaves() {
-    let (faulty, kv) = counted();
-    let (held, mut queue) = (kv.lock("job").await.unwrap(), waiters(&(faulty.clone() as _)).await);
-    let _nearer = one_more(&faulty, &kv, &mut queue).await;
-    watched(&faulty, &queue[0], 2).await;
-    let waiting = one_more(&faulty, &kv, &mut queue).await;
-    watched(&faulty, &queue[1], 1).await;
-    delete(&faulty, &queue[1]).await;
-    watched(&faulty, &queue[0], 3).await;
+    let (plan, kv) = counted();
+    let (held, mut queue) = (kv.lock("job").await.unwrap(), waiters(&plan.backend()).await);
+    let _nearer = one_more(&plan, &kv, &mut queue).await;
+    watched(&plan, &queue[0], 2).await;
+    let waiting = one_more(&plan, &kv, &mut queue).await;
+    watched(&plan, &queue[1], 1).await;
+    delete(&plan, &queue[1]).await;
+    watched(&plan, &queue[0], 3).await;
     assert!(!waiting.is_finished(), "two hold the lock");
     held.release().await.unwrap();
     let next = soon("the next one holds", waiting).await.unwrap().unwrap();
@@ -136,10 +134,10 @@ async fn a_waiter_behind_two_does_not_hold_when_the_nearer_one_leaves() {
 
 #[tokio::test]
 async fn a_waiter_fails_at_once_when_its_handle_revokes_its_lease() {
-    let (faulty, kv) = counted();
+    let (plan, kv) = counted();
     let held = kv.lock("job").ttl(Duration::from_secs(600)).await.unwrap();
-    let mut queue = waiters(&(faulty.clone() as _)).await;
-    let waiting = one_more(&faulty, &kv, &mut queue).await;
+    let mut queue = waiters(&plan.backend()).await;
+    let waiting = one_more(&plan, &kv, &mut queue).await;
     let beside = kv.lock("beside").await.unwrap();
     kv.lease_revoke(beside.lease.as_ref().unwrap(), CallOptions::default()).await.unwrap();
     match soon("the waiter gets the error", waiting).await.unwrap() {
@@ -150,16 +148,16 @@ async fn a_waiter_fails_at_once_when_its_handle_revokes_its_lease() {
     assert!(!beside.is_held());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn locks_that_are_released_at_once_are_never_watched_and_those_that_stay_are() {
-    let (faulty, kv) = counted();
+    let (plan, kv) = counted();
     for _ in 0..20 {
         kv.lock("brief").await.unwrap().release().await.unwrap();
     }
     let held = kv.lock("job").await.unwrap();
-    let queue = waiters(&(faulty.clone() as _)).await;
-    watched(&faulty, &queue[0], 1).await;
-    assert_eq!(faulty.watches.lock().unwrap().len(), 1);
+    let queue = waiters(&plan.backend()).await;
+    watched(&plan, &queue[0], 1).await;
+    assert_eq!(plan.watches().len(), 1);
     // `lost()` also reports a loss from before the watch.
     let other = kv.lock("other").await.unwrap();
     kv.lease_revoke(other.lease.as_ref().unwrap(), CallOptions::default()).await.unwrap();

@@ -1,22 +1,22 @@
 //! A handle whose runtime ends.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::Either;
+use kvdb_core::LockGuard;
 use kvdb_core::prelude::*;
-use kvdb_core::{LockGuard, Options};
+use kvdb_testsuite::decorate::Fault;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::common::{Faulty, open, soon};
+use crate::common::{ANY, Plan, lacking, soon};
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
 }
 
-/// A store that replies after a delay, so that calls wait.
+/// A store without the memory store's calls that never wait.
 async fn store() -> Handle {
-    open(Arc::new(Faulty::default()), &Options::new())
+    Plan::over(lacking(Capabilities::NATIVE_TXN)).handle()
 }
 
 #[test]
@@ -53,9 +53,9 @@ fn once_its_runtime_has_ended_every_call_reports_it() {
 #[test]
 fn a_call_under_way_ends_with_the_runtime() {
     let first = runtime();
-    let faulty = Arc::new(Faulty::default());
-    let kv = first.block_on(async { open(faulty.clone(), &Options::new()) });
-    faulty.silent.store(true, std::sync::atomic::Ordering::SeqCst);
+    let plan = Plan::over(lacking(Capabilities::NATIVE_TXN));
+    let kv = first.block_on(async { plan.handle() });
+    plan.then(ANY, usize::MAX, || Fault::Stall);
     runtime().block_on(async {
         let call = std::pin::pin!(kv.put("a", "1").into_future());
         let Either::Right((_, call)) =

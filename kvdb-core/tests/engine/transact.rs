@@ -1,11 +1,10 @@
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::txn::{absent, get, modified, present, put, value};
 
-use crate::common::{Faulty, open, store};
+use crate::common::{Plan, ShortLeases, lacking, open, store};
 
 #[tokio::test(start_paused = true)]
 async fn the_deadline_of_transact_counts_from_its_call() {
@@ -28,15 +27,15 @@ async fn the_deadline_of_transact_counts_from_its_call() {
 
 #[tokio::test]
 async fn a_ttl_that_ran_out_on_the_way_is_granted_again() {
-    let faulty = Arc::new(Faulty::default());
-    let kv = open(faulty.clone(), &Options::new());
+    let (leases, backend) = ShortLeases::of(lacking(Capabilities::NATIVE_TXN));
+    let kv = open(backend, &Options::new());
     let minute = Duration::from_secs(60);
-    faulty.short_leases.store(2, Ordering::SeqCst);
+    leases.end_next(2);
     kv.put("put", "1").ttl(minute).await.unwrap();
-    faulty.short_leases.store(2, Ordering::SeqCst);
+    leases.end_next(2);
     let reply = kv.txn().then(put("txn", "1").ttl(minute)).then(put("beside", "1")).await.unwrap();
     assert_eq!(reply.results[0].pair().unwrap().ttl, Some(minute));
-    faulty.short_leases.store(2, Ordering::SeqCst);
+    leases.end_next(2);
     let tx = kv.tx();
     tx.write(txn::put("tx", "1").ttl(minute)).unwrap();
     tx.commit().await.unwrap();
@@ -52,31 +51,30 @@ async fn a_ttl_that_ran_out_on_the_way_is_granted_again() {
 
 #[tokio::test]
 async fn without_native_transactions_only_the_necessary_keys_are_read() {
-    let faulty = Arc::new(Faulty::default());
-    faulty.native.store(false, Ordering::SeqCst);
-    let kv = open(faulty.clone(), &Options::new());
+    let plan = Plan::over(lacking(Capabilities::NATIVE_TXN));
+    let kv = plan.handle();
     let before = kv.put("a", "1").await.unwrap();
     kv.put("b", "1").await.unwrap();
-    faulty.take_calls();
+    plan.take_calls();
     // Conditions that are possible as guards are committed without a read, as in a `Tx`.
     let unchanged = modified("a").eq(before.modified_index);
     assert!(kv.txn().when(unchanged.clone()).when(absent("c")).then(put("a", "2")).await.unwrap().succeeded);
-    assert_eq!(faulty.take_calls(), ["commit"]);
+    assert_eq!(plan.take_calls(), ["commit"]);
     // After a conflict, it reads only until it has found a condition that fails.
     let reply = kv.txn().when(unchanged).when(absent("c")).when(absent("b")).then(put("a", "3")).await.unwrap();
     assert_eq!((reply.succeeded, reply.revision > before.modified_index), (false, true));
-    assert_eq!(faulty.take_calls(), ["commit", "get"]);
+    assert_eq!(plan.take_calls(), ["commit", "get"]);
     let refused = kv.txn().when(value("a").eq("1")).when(value("b").eq("1")).otherwise(put("c", "1")).await.unwrap();
     assert!(!refused.succeeded);
-    assert_eq!(faulty.take_calls(), ["get", "commit"]);
+    assert_eq!(plan.take_calls(), ["get", "commit"]);
     // One key needs one read. For two keys, a commit checks that they have not changed in between.
     assert_eq!(kv.txn().when(present("a")).then(get("a")).await.unwrap().results[0].pair().unwrap().value, "2");
-    assert_eq!(faulty.take_calls(), ["get"]);
+    assert_eq!(plan.take_calls(), ["get"]);
     kv.txn().then(get("a")).then(get("b")).await.unwrap().or_err().unwrap();
-    assert_eq!(faulty.take_calls(), ["get", "get", "commit"]);
+    assert_eq!(plan.take_calls(), ["get", "get", "commit"]);
     // One that does nothing reports the present revision.
     assert!(kv.txn().await.unwrap().revision > before.modified_index);
-    assert_eq!(faulty.take_calls(), ["get"]);
+    assert_eq!(plan.take_calls(), ["get"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,15 +1,14 @@
 //! Watches at the edges of history and under slow readers.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::call_back;
 use kvdb_core::{Backend, Change, Changes, KeyRange, Scan};
+use kvdb_testsuite::tap::{Call, Tap};
 
-use crate::common::{Faulty, next, open, soon, store};
+use crate::common::{Members, Plan, backend, lacking, next, open, soon, store};
 
 async fn item(watch: &mut Watch) -> Result<Event> {
     soon("the next event", watch.next()).await.expect("the watch has ended")
@@ -54,9 +53,8 @@ async fn after_a_gap_a_watch_delivers_the_differences_and_reports_the_gap() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_fell_behind_waits_out_an_outage() {
-    let faulty = Arc::new(Faulty::default());
-    faulty.forgets.store(true, Ordering::SeqCst);
-    let kv = open(faulty.clone(), &kvdb_core::Options::new());
+    let tap = Tap::without(backend(), Capabilities::NATIVE_TXN | Capabilities::WATCH_RESUME);
+    let kv = open(tap.clone(), &Options::new());
     let mut watch = kv.watch_tree("d").await.unwrap();
     // More than the watches of a range share.
     for n in 0..1100 {
@@ -64,11 +62,12 @@ async fn a_watch_that_fell_behind_waits_out_an_outage() {
     }
     // Time passes once everybody else has nothing to do.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    faulty.refusals.store(usize::MAX, Ordering::SeqCst);
+    // The shared watch stays open, so only the slow reader needs the store.
+    tap.faults.refuse_from_now(&[Call::Get, Call::List, Call::Watch]);
     let reading = tokio::spawn(async move { watch.next().await });
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(!reading.is_finished());
-    faulty.refusals.store(0, Ordering::SeqCst);
+    tap.faults.revive();
     let event = soon("the watch goes on", reading).await.unwrap().unwrap().unwrap();
     assert_eq!(event.pair().and_then(KvPair::text), Some("1099"));
 }
@@ -170,14 +169,12 @@ async fn state(backend: &dyn Backend) -> Changes {
 
 #[tokio::test]
 async fn an_older_state_does_not_undo_delivered_events() {
-    let faulty = Arc::new(Faulty::default());
-    faulty.forgets.store(true, Ordering::SeqCst);
-    let (script, batches) = tokio::sync::mpsc::unbounded_channel();
-    *faulty.script.lock().unwrap() = Some(batches);
-    let kv = open(faulty.clone(), &Options::new());
+    let (members, backend) = Members::of(lacking(Capabilities::NATIVE_TXN | Capabilities::WATCH_RESUME));
+    let script = members.script();
+    let kv = open(backend.clone(), &Options::new());
     kv.put("d/a", "1").await.unwrap();
     // The shared watch breaks and reads the state. After another write, a new watch starts and reads a newer state.
-    let before = state(&*faulty).await;
+    let before = state(&*backend).await;
     let Changes::Resync { revision, .. } = before else { unreachable!() };
     let delivered = kv.put("d/b", "1").await.unwrap().modified_index;
     let mut watch = kv.watch_tree("d").current().await.unwrap();
@@ -187,7 +184,7 @@ async fn an_older_state_does_not_undo_delivered_events() {
     assert_eq!(item(&mut watch).await.unwrap(), Event::Synced(delivered));
     script.send(before).unwrap();
     // The feed goes on behind that state.
-    let after = state(&*faulty).await;
+    let after = state(&*backend).await;
     let Changes::Resync { present, .. } = after else { unreachable!() };
     let again = present.into_iter().find(|entry| entry.modified == delivered).unwrap();
     assert!(revision < delivered);
@@ -196,7 +193,7 @@ async fn an_older_state_does_not_undo_delivered_events() {
         .unwrap();
     assert_eq!(item(&mut watch).await.unwrap(), Event::Resynced { revision: delivered, complete: false });
     let last = kv.put("d/c", "1").await.unwrap();
-    let present = match state(&*faulty).await {
+    let present = match state(&*backend).await {
         Changes::Resync { present, .. } => present,
         _ => unreachable!(),
     };
@@ -208,15 +205,16 @@ async fn an_older_state_does_not_undo_delivered_events() {
 
 #[tokio::test(start_paused = true)]
 async fn watches_that_end_at_once_are_retried_with_a_backoff() {
-    let faulty = Arc::new(Faulty::default());
-    faulty.ending.store(usize::MAX, Ordering::SeqCst);
-    let kv = open(faulty.clone(), &Options::new());
+    let (members, backend) = Members::of(lacking(Capabilities::NATIVE_TXN));
+    (0..100).for_each(|_| drop(members.script()));
+    let plan = Plan::over(backend);
+    let kv = plan.handle();
     let mut watch = kv.watch_tree("d").await.unwrap();
     tokio::time::sleep(Duration::from_millis(700)).await;
     // Pauses of 5, 10, 20 ms and so on, each between half of it and the whole.
-    let asked = faulty.take_calls().iter().filter(|call| **call == "watch").count();
+    let asked = plan.count("watch");
     assert!((2..=12).contains(&asked), "{asked} watches");
-    faulty.ending.store(0, Ordering::SeqCst);
+    members.drop_scripts();
     let written = kv.put("d/a", "1").await.unwrap();
     assert_eq!(item(&mut watch).await.unwrap().pair().unwrap().modified_index, written.modified_index);
 }

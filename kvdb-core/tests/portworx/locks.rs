@@ -4,7 +4,7 @@ use kvdb_core::Options;
 use kvdb_core::portworx::*;
 use tokio::sync::mpsc;
 
-use crate::common::{backend, next, open, store};
+use crate::common::{backend, next, open, simulated, store};
 
 const NO_LIMIT: Duration = Duration::ZERO;
 
@@ -20,10 +20,10 @@ async fn a_stale_unlock_does_not_free_the_next_holder() {
     assert!(second.fencing_token() > first.fencing_token());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_held_too_long_is_reported_once_and_stays() {
     let (delivered, mut received) = mpsc::unbounded_channel();
-    let kv = open(backend(), &Options::new().on_fatal(move |error| delivered.send(error.kind().clone()).unwrap()));
+    let (_sim, kv) = simulated(&Options::new().on_fatal(move |error| delivered.send(error.kind().clone()).unwrap()));
     let lock = kv.lock_with_timeout("job", "me", Duration::ZERO, Duration::from_millis(10)).await.unwrap();
     assert_eq!(next(&mut received).await, ErrLockHoldTimeoutTriggered);
     assert!(lock.is_held());

@@ -5,9 +5,10 @@ use std::time::Duration;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{PersistentLease, PersistentLeaseOptions, PersistentState};
 use kvdb_core::wrapper::{Before, Call, End, Interceptor, Placement};
-use kvdb_core::{Operation, Options};
+use kvdb_core::{Backend, Operation, Options};
+use kvdb_sim::Sim;
 
-use crate::common::{Faulty, open, soon, until};
+use crate::common::{CLIENT, Members, Plan, ShortLeases, delete_all, open, soon, until};
 
 /// Refuses puts while it is switched on, and writes down what passes.
 #[derive(Debug, Default)]
@@ -43,7 +44,7 @@ impl Interceptor for Guardian {
     fn after(&self, (): (), _call: &Call<'_>, _end: &End<'_>) {}
 }
 
-fn guarded(backend: Arc<Faulty>) -> (Handle, Arc<Guarded>) {
+fn guarded(backend: Arc<dyn Backend>) -> (Handle, Arc<Guarded>) {
     let (kv, guarded) = (open(backend, &Options::new()), Arc::new(Guarded::default()));
     kv.wrap(Arc::new(Guardian(Arc::clone(&guarded)))).unwrap();
     (kv, guarded)
@@ -53,23 +54,25 @@ fn lasting(ttl: Duration) -> PersistentLeaseOptions {
     PersistentLeaseOptions::default().ttl(ttl)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_that_ends_before_the_key_is_put_is_replaced_and_not_in_a_storm() {
-    let faulty = Arc::new(Faulty::default());
-    faulty.short_leases.store(5, Ordering::SeqCst);
-    let kv = open(faulty.clone(), &Options::new());
+    let sim = Sim::new();
+    let (leases, backend) = ShortLeases::of(sim.backend(CLIENT));
+    leases.end_next(5);
+    let plan = Plan::over(backend);
+    let kv = plan.handle();
     let held = PersistentLease::new(&kv, "a", "1", PersistentLeaseOptions::default()).await.unwrap();
     let pair = soon("the key", held.ready()).await.unwrap();
     assert_eq!(kv.get("a").await.unwrap().and_then(|pair| pair.lease), pair.lease);
-    let grants = faulty.take_calls().iter().filter(|call| **call == "grant").count();
-    assert_eq!(grants, 6);
+    assert_eq!(plan.count("grant"), 6);
     held.close().await.unwrap();
     assert_eq!(kv.get("a").await.unwrap(), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ready_returns_a_refusal_and_the_put_is_retried() {
-    let (kv, guarded) = guarded(Arc::new(Faulty::default()));
+    let sim = Sim::new();
+    let (kv, guarded) = guarded(sim.backend(CLIENT));
     guarded.refuses.store(true, Ordering::SeqCst);
     let held = PersistentLease::new(&kv, "a", "1", PersistentLeaseOptions::default()).await.unwrap();
     let error = soon("the refusal", held.ready()).await.unwrap_err();
@@ -89,14 +92,14 @@ async fn ready_returns_a_refusal_and_the_put_is_retried() {
     assert_eq!(kv.get("a").await.unwrap(), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn its_lease_is_kept_below_all_wrappers() {
-    let faulty = Arc::new(Faulty::default());
-    let (kv, guarded) = guarded(faulty.clone());
+    let sim = Sim::new();
+    let plan = Plan::over(sim.backend(CLIENT));
+    let (kv, guarded) = guarded(plan.backend());
     let held = PersistentLease::new(&kv, "a", "1", lasting(Duration::from_millis(60))).await.unwrap();
     let first = soon("the key", held.ready()).await.unwrap();
-    let kept = || faulty.calls.lock().unwrap().iter().filter(|call| **call == "keep_alive").count();
-    until("keep-alives", || kept() >= 5).await;
+    until("keep-alives", || plan.count("keep_alive") >= 5).await;
     let seen = guarded.seen.lock().unwrap().clone();
     assert!(!seen.contains(&Operation::LeaseKeepAlive) && seen.contains(&Operation::LeaseGrant), "{seen:?}");
     // So short a lease can end before its next keep-alive; then the key comes back.
@@ -108,30 +111,31 @@ async fn its_lease_is_kept_below_all_wrappers() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn it_continues_after_its_handle_was_dropped() {
-    let faulty = Arc::new(Faulty::default());
-    let kv = open(faulty.clone(), &Options::new());
+    let sim = Sim::new();
+    let plan = Plan::over(sim.backend(CLIENT));
+    let kv = plan.handle();
     let held = PersistentLease::new(&kv, "a", "1", PersistentLeaseOptions::default()).await.unwrap();
     soon("the key", held.ready()).await.unwrap();
     drop(kv);
     held.set_value("2").unwrap();
     assert_eq!(soon("the value", held.ready()).await.unwrap().text(), Some("2"));
-    faulty.take_calls();
+    plan.take_calls();
     drop(held);
-    until("the end of its lease", || faulty.calls.lock().unwrap().contains(&"revoke")).await;
+    until("the end of its lease", || plan.count("revoke") > 0).await;
 }
 
 /// On Consul and ZooKeeper a watch delivers snapshots. It does not show what happened between two of them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deletion_that_the_watch_leaves_out_is_healed() {
-    let faulty = Arc::new(Faulty::default());
-    let (_silent, script) = tokio::sync::mpsc::unbounded_channel();
-    *faulty.script.lock().unwrap() = Some(script);
-    let kv = open(faulty.clone(), &Options::new());
+    let sim = Sim::new();
+    let (members, backend) = Members::of(sim.backend(CLIENT));
+    let _silent = members.script();
+    let kv = open(backend, &Options::new());
     let held = PersistentLease::new(&kv, "a", "1", PersistentLeaseOptions::default()).await.unwrap();
     soon("the key", held.ready()).await.unwrap();
-    faulty.delete_all("").await;
+    delete_all(&*sim.backend("operator"), "").await;
     soon("the key again", async {
         while kv.get("a").await.unwrap().is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
