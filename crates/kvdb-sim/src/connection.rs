@@ -14,6 +14,12 @@ use kvdb_core::backend::{
 use crate::Profile;
 use crate::store::{Owner, Store};
 
+/// The longest TTL of the index, about 136 years. etcd grants longer ones.
+const LONGEST_TTL: Duration = Duration::from_secs(u32::MAX as u64);
+
+/// How often a server with history reports the progress of a watch whose range does not change.
+const PROGRESS: Duration = Duration::from_secs(5);
+
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) store: Arc<Store>,
@@ -42,7 +48,8 @@ impl Connection {
         }
         let is_partial = ttl_granularity == Duration::from_secs(1) && ttl.subsec_nanos() > 0;
         let ttl = if is_partial { Duration::from_secs(ttl.as_secs() + 1) } else { ttl };
-        self.open()?.grant(self.owner, ttl, lock_delay)
+        let (lease, granted) = self.open()?.grant(self.owner, ttl.min(LONGEST_TTL), lock_delay)?;
+        Ok((lease, granted.max(ttl)))
     }
 }
 
@@ -54,12 +61,16 @@ fn conceal<'a>(profile: Profile, entries: impl IntoIterator<Item = &'a mut Entry
     }
 }
 
-fn conceal_changes(profile: Profile, mut step: Changes) -> Changes {
+/// As [`conceal`]. A store without history returns the old value of a deleted key only on request.
+fn conceal_changes(profile: Profile, wants_previous: bool, mut step: Changes) -> Changes {
     if let Changes::Batch { changes, .. } = &mut step {
         for change in changes {
             match change {
                 Change::Put { entry, previous } => conceal(profile, previous.iter_mut().chain([entry])),
                 Change::Delete { previous, expired, .. } => {
+                    if !wants_previous && !profile.capabilities().contains(Capabilities::WATCH_RESUME) {
+                        previous.iter_mut().for_each(|entry| entry.value = Bytes::new());
+                    }
                     conceal(profile, previous);
                     *expired &= matches!(profile, Profile::Memory | Profile::File | Profile::Postgres);
                 }
@@ -124,7 +135,12 @@ impl Backend for Connection {
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
-        let Feed { revision, mut changes } = kvdb_mvcc::watch(self.open()?, &self.gate, spec)?;
+        let Feed { revision, mut changes } =
+            if self.capabilities().contains(Capabilities::SHARED | Capabilities::WATCH_RESUME) {
+                kvdb_mvcc::watch_with_progress(self.open()?, &self.gate, spec, PROGRESS)?
+            } else {
+                kvdb_mvcc::watch(self.open()?, &self.gate, spec)?
+            };
         // A store without history starts in the past only if the range has not changed since.
         if spec.after.is_some() && !self.capabilities().contains(Capabilities::WATCH_RESUME) {
             let Some(progress @ Ok(Changes::Progress(_))) = changes.next().await else {
@@ -134,8 +150,8 @@ impl Backend for Connection {
             };
             changes = stream::once(ready(progress)).chain(changes).boxed();
         }
-        let profile = self.profile;
-        Ok(Feed { revision, changes: changes.map_ok(move |step| conceal_changes(profile, step)).boxed() })
+        let (profile, previous) = (self.profile, spec.previous);
+        Ok(Feed { revision, changes: changes.map_ok(move |step| conceal_changes(profile, previous, step)).boxed() })
     }
 
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
@@ -170,8 +186,17 @@ impl Backend for Connection {
         Err(if self.capabilities().contains(needs) { not_simulated(needs) } else { Error::unsupported(needs) })
     }
 
-    fn portworx_lock(&self, _domain: &str, _name: &str, _id: &str) -> Result<(Key, Bytes)> {
-        Err(not_simulated(Capabilities::PORTWORX_LOCKS))
+    /// Returns the real store's key. No Go program reads the value here, so it is the plain id in every profile.
+    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
+        let domain = if domain.is_empty() { String::new() } else { format!("{domain}/") };
+        let key = match self.profile {
+            Profile::Etcd => format!("{domain}{domain}{name}"),
+            Profile::Consul => {
+                Vec::from_iter(domain.split('/').chain(name.split('/')).filter(|part| !part.is_empty())).join("/")
+            }
+            _ => return Err(Error::unsupported(Capabilities::PORTWORX_LOCKS)),
+        };
+        Ok((Key::from(key), Bytes::copy_from_slice(id.as_bytes())))
     }
 
     fn lock_delay(&self) -> Option<Duration> {
