@@ -21,6 +21,7 @@ mod redb;
 pub mod roundtrips;
 mod run;
 pub mod shared_locks;
+mod simulated;
 pub mod statements;
 mod stores;
 mod under;

@@ -48,6 +48,7 @@ pub fn print(tests: &[libtest_mimic::Trial]) -> ExitCode {
 pub fn test(names: Vec<String>) -> libtest_mimic::Trial {
     libtest_mimic::Trial::test("contract: each statement has a test, each test a statement", move || {
         check_tables();
+        crate::simulated::check_lists();
         compare(CONTRACT, &names).map_err(libtest_mimic::Failed::from)
     })
 }

@@ -5,7 +5,7 @@ use kvdb_testsuite::{Coverage, Store};
 
 use crate::network::Network;
 use crate::under::wrapped;
-use crate::{Memory, Redb, RedbPeer, engine};
+use crate::{Memory, Redb, RedbPeer, engine, simulated};
 
 /// The calls that memory and redb do not support: those for users and members.
 pub const WITHOUT_USERS_AND_MEMBERS: &[&str] = &[
@@ -39,7 +39,7 @@ pub struct Stores {
 ///
 /// Tests of the backend run on every store. Tests of the engine run completely on one store of each kind (in this
 /// process, with history, without history). On the other stores one test runs for each statement, because only their
-/// backends are different.
+/// backends are different. Tests of the engine that only wait for time run in the simulator instead.
 #[derive(Clone, Debug)]
 pub struct Way {
     /// The store.
@@ -62,9 +62,10 @@ impl Stores {
     pub fn tests(&self) -> Vec<libtest_mimic::Trial> {
         let ways = self.ways.iter().cloned().chain(wrapped(&self.plain));
         let tests = ways.flat_map(|Way { store, backend, engine }| {
+            let of_engine = engine::tests().filter(|test| simulated::belongs_on(&*store, test));
             mixed(
                 kvdb_testsuite::tests_on(&store, kvdb_testsuite::tests(), backend),
-                kvdb_testsuite::tests_on(&store, engine::tests(), engine),
+                kvdb_testsuite::tests_on(&store, of_engine, engine),
             )
         });
         tests.collect()
@@ -80,7 +81,8 @@ fn mixed<T>(one: Vec<T>, other: Vec<T>) -> impl Iterator<Item = T> {
     all.into_iter().map(|(_, test)| test)
 }
 
-/// One store of each kind: in this process, with history, without. All tests of the engine run on these.
+/// One store of each kind: in this process, with history, without. All tests of the engine run on these, or on
+/// their profiles in the simulator.
 const ONE_OF_EACH_KIND: &[&str] = &["mem", "etcdv3", "zookeeper"];
 
 /// Returns which tests of the engine a store runs.
@@ -110,7 +112,10 @@ pub fn stores() -> Stores {
     let mut stores = Stores::default();
     for name in NAMES.iter().filter(|name| wanted.is_empty() || wanted.contains(name)) {
         match *name {
-            "memory" => stores.add(Arc::new(Memory)),
+            "memory" => {
+                stores.add(Arc::new(Memory));
+                stores.ways.extend(simulated::ways());
+            }
             "redb" => {
                 stores.add(Arc::new(Redb));
                 stores.ways.push(Way {

@@ -1,6 +1,6 @@
 //! Every test of the contract, over every store. `--contract` prints its statements with their tests.
 //! `KVDB_TEST_STORES=memory,redb` narrows the stores, `KVDB_TEST_WRAPPERS=log,no-quorum` or `none` selects the wrappers
-//! under which the suite also runs.
+//! under which the suite also runs. The simulated stores belong to `memory`.
 
 use std::process::ExitCode;
 

@@ -16,7 +16,7 @@ pub const SOON: Duration = Duration::from_secs(60);
 /// How much a busy machine may add to a time that a store promises. The real durations are measured by benchmarks.
 pub const DELAY: Duration = Duration::from_secs(15);
 
-/// The pause between two checks of a condition.
+/// The shortest time between two checks of a condition.
 const AGAIN: Duration = Duration::from_millis(5);
 
 /// Returns pairs without the revision at which they were read. In a shared store, that rises with every write of other
@@ -53,8 +53,10 @@ where
     let late = Failure::new(format_args!("not within {within:?}: {what}"));
     async move {
         let looking = async {
+            let began = tokio::time::Instant::now();
             while !condition().await? {
-                tokio::time::sleep(AGAIN).await;
+                // The backoff grows, so that a long wait with paused time needs few checks.
+                tokio::time::sleep(AGAIN.max(began.elapsed() / 50)).await;
             }
             Ok(())
         };

@@ -5,12 +5,16 @@ use std::sync::{Arc, Mutex, Once, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use libtest_mimic::{Arguments, Conclusion, Failed};
+use tokio::runtime::Builder;
 
 use crate::decorate::LastCall;
 use crate::{Ctx, Failure, Proof, Store, Test, registry};
 
 /// The time limit of a test.
 const DEADLINE: Duration = Duration::from_secs(180);
+
+/// The time limit of a test on a paused clock. A test that hangs reaches it long before [`DEADLINE`].
+const PAUSED_DEADLINE: Duration = Duration::from_secs(3600);
 
 /// How many tests run at the same time. They mostly wait for timeouts and for the disk, so it is many even on a small
 /// machine.
@@ -127,17 +131,31 @@ fn statement(number: &str) -> Option<&'static str> {
 
 /// Runs one test in a runtime of its own, so that its tasks end with it.
 fn run_one(store: Arc<dyn Store>, test: &'static Test, thread: &str, last: LastCall) -> Proof {
+    let pauses_time = store.pauses_time();
+    let mut builder = if pauses_time { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name(thread).enable_all().build()?;
+        Arc::new(builder.worker_threads(2).start_paused(pauses_time).thread_name(thread).enable_all().build()?);
     let task = runtime.spawn(async move {
         let ctx = Ctx::new(store, test, last).await?;
-        (test.run)(ctx).await
+        if !pauses_time {
+            return (test.run)(ctx).await;
+        }
+        let late = |_| Failure::new(format_args!("the test took longer than {PAUSED_DEADLINE:?} of paused time"));
+        tokio::time::timeout(PAUSED_DEADLINE, (test.run)(ctx)).await.map_err(late)?
     });
     let (end, ended) = mpsc::sync_channel(1);
-    runtime.spawn(async move {
-        // After the deadline there is no receiver.
-        let _ = end.send(task.await);
-    });
+    if pauses_time {
+        // This thread runs the tasks. It has the test's name, so its panics belong to the test.
+        let runtime = Arc::clone(&runtime);
+        std::thread::Builder::new().name(thread.to_owned()).spawn(move || {
+            let proof = runtime.block_on(task);
+            drop(runtime);
+            // After the deadline there is no receiver.
+            let _ = end.send(proof);
+        })?;
+    } else {
+        runtime.spawn(async move { drop(end.send(task.await)) });
+    }
     // The deadline does not use the runtime's timer, because a test that keeps all workers busy would stop it.
     let proof = match ended.recv_timeout(DEADLINE) {
         Ok(Ok(proof)) => proof,
@@ -145,7 +163,10 @@ fn run_one(store: Arc<dyn Store>, test: &'static Test, thread: &str, last: LastC
         Err(_) => Err(Failure::new(format_args!("the test took longer than {DEADLINE:?}"))),
     };
     let mut panics = panics(thread);
-    runtime.shutdown_timeout(Duration::from_secs(2));
+    // A test with paused time that has missed the deadline still uses its runtime.
+    if let Some(runtime) = Arc::into_inner(runtime) {
+        runtime.shutdown_timeout(Duration::from_secs(2));
+    }
     // A watcher of the ZooKeeper client panics if it is read while the runtime ends its session. That cannot be
     // prevented.
     let at_the_end = self::panics(thread).into_iter().filter(|panic| !panic.contains("/src/session/watch.rs"));

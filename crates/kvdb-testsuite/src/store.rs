@@ -36,6 +36,12 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         false
     }
 
+    /// Whether the store's only clock is tokio's, as in `kvdb::sim`. Its tests then run on a current-thread runtime with
+    /// paused time, where a wait takes no real time. A store that waits for a disk, a network or a thread must return false.
+    fn pauses_time(&self) -> bool {
+        false
+    }
+
     /// The text at the end of its tests' names: the backend's name, unless the store is tested in several ways.
     fn label(&self) -> String {
         self.name().to_owned()

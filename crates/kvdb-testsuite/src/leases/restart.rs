@@ -1,7 +1,8 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::CallOptions;
 use kvdb_core::prelude::*;
+use tokio::time::Instant;
 
 use super::ttl::at_least;
 use crate::help::{eventually, next_event, soon};

@@ -1,6 +1,7 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
+use tokio::time::Instant;
 
 use crate::help::{DELAY, expect_kind, expect_next_key, next_change, next_event, next_pair};
 use crate::{Ctx, Proof, ensure, ensure_eq};
@@ -52,6 +53,8 @@ pub(super) async fn unsupported(ctx: Ctx) -> Proof {
 /// Reads the key until it is gone. It must not be gone before its TTL, and not exist after its TTL and the slack.
 async fn watch_it_go(kv: &Handle, ctx: &Ctx, key: &str, began: Instant, replied: Instant, ttl: Duration) -> Proof {
     let latest = ttl + ctx.limits().ttl_slack + DELAY;
+    // With paused time, the reads are all that takes real time.
+    let interval = if ctx.store().pauses_time() { ttl / 100 } else { Duration::from_millis(3) };
     loop {
         let asked = Instant::now();
         if kv.get(key).await?.is_none() {
@@ -61,7 +64,7 @@ async fn watch_it_go(kv: &Handle, ctx: &Ctx, key: &str, began: Instant, replied:
         }
         let age = asked.duration_since(replied);
         ensure!(age <= latest, "{key} with TTL {ttl:?} is still there after {age:?}");
-        tokio::time::sleep(Duration::from_millis(3)).await;
+        tokio::time::sleep(interval).await;
     }
 }
 

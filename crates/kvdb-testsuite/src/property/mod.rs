@@ -25,6 +25,8 @@ const LEAST: usize = 4;
 /// The same if the shortest TTL is some seconds long.
 const LEAST_OF_LONG_TTLS: usize = 2;
 const MOST: usize = 40;
+/// The number of programs with paused time, where they keep a processor busy.
+const WITH_PAUSED_TIME: usize = 3;
 /// The time limit for making a failed program shorter.
 const SHRINK: Duration = Duration::from_secs(15);
 
@@ -39,7 +41,8 @@ async fn random_programs(ctx: Ctx) -> Proof {
     let began = Instant::now();
     let quick = ctx.limits().ttl_min < Duration::from_millis(500);
     let least = if quick { LEAST } else { LEAST_OF_LONG_TTLS };
-    while programs < least || programs < MOST && began.elapsed() < BUDGET {
+    let (least, most) = if ctx.store().pauses_time() { (WITH_PAUSED_TIME, WITH_PAUSED_TIME) } else { (least, MOST) };
+    while programs < least || programs < most && began.elapsed() < BUDGET {
         let program = step::program(rng.next(), STEPS, can, quick);
         match run(&ctx, &program).await? {
             Ok(shares) => {

@@ -1,8 +1,9 @@
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::{Options, SnapshotOptions};
+use tokio::time::Instant;
 
 use super::kinds;
 use crate::decorate::{BreakLists, Call, Fault, Faulty, Without};

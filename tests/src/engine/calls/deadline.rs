@@ -1,11 +1,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::{CallOptions, Capabilities, ErrorKind, Handle, KvdbExt, LeaseId, LockOptions, Options, Retry};
 use kvdb_testsuite::decorate::{Call, Fault, Faulty};
 use kvdb_testsuite::help::{SOON, drop_after, expect_kind, soon};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
+use tokio::time::Instant;
 
 const SHORT: Duration = Duration::from_millis(150);
 

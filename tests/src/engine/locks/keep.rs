@@ -1,10 +1,11 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::{CallOptions, Kvdb, Options};
 use kvdb_testsuite::help::{DELAY, eventually, expect_error, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
+use tokio::time::Instant;
 
 use super::queued;
 
@@ -160,7 +161,7 @@ pub(super) async fn valid_until(ctx: Ctx) -> Proof {
     tap.faults.die();
     let end = lock.valid_until();
     let next = soon("the next holder", other.lock("job").into_future()).await??;
-    ensure!(end.is_none_or(|end| Instant::now() >= end), "the next holder came before {end:?}");
+    ensure!(end.is_none_or(|end| Instant::now().into_std() >= end), "the next holder came before {end:?}");
     ensure_eq!(lock.valid_until(), None);
     next.release().await?;
     ensure_eq!(next.valid_until(), None, "of a lock that was released");

@@ -1,10 +1,11 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::Options;
 use kvdb_core::prelude::*;
 use kvdb_testsuite::help::{eventually, expect_error, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
+use tokio::time::Instant;
 
 use super::queued;
 

@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Campaign, Election, ElectionEvent, ElectionOptions};
@@ -9,6 +9,7 @@ use kvdb_testsuite::help::{DELAY, eventually, expect_error, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Failure, Proof, ensure, ensure_eq};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::engine::locks::queued;
 

@@ -86,7 +86,9 @@ pub(super) async fn delivered_before(ctx: Ctx) -> Proof {
     let seen: Arc<Mutex<Vec<bool>>> = Arc::default();
     let (loss_of, saw) = (Arc::clone(&watched), Arc::clone(&seen));
     let faults = move |call: &decorate::Call| {
-        let deletes = matches!(call, decorate::Call::Commit(batch) if matches!(&batch.ops[..], [Op::Delete { .. }]));
+        // With a lock delay, a release deletes a second key.
+        let deletes =
+            matches!(call, decorate::Call::Commit(batch) if matches!(&batch.ops[..], [Op::Delete { .. }, ..]));
         if let (true, Some(loss)) = (deletes, &*loss_of.lock().unwrap_or_else(PoisonError::into_inner)) {
             // A task that waits for the loss must be woken at this moment, even if its budget is used up.
             let delivered = tokio::task::unconstrained(loss.lost()).now_or_never().is_some();

@@ -1,11 +1,10 @@
-use std::time::Instant;
-
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Member, MemberRecord, Membership, MembershipWatch, PersistentState};
 use kvdb_core::{Kvdb, Options};
 use kvdb_testsuite::help::{DELAY, eventually, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Failure, Proof, ensure, ensure_eq};
+use tokio::time::Instant;
 
 use super::persistent::{long, short};
 

@@ -1,10 +1,11 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{PersistentLease, PersistentLeaseOptions, PersistentState};
 use kvdb_core::{CallOptions, Kvdb};
 use kvdb_testsuite::help::{eventually, expect_error, expect_kind, soon};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
+use tokio::time::Instant;
 
 /// A TTL that is short enough to wait for its end.
 pub(super) fn short(ctx: &Ctx) -> PersistentLeaseOptions {

@@ -1,4 +1,4 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{OnConflict, PersistentLease, PersistentLeaseOptions, PersistentState};
@@ -6,6 +6,7 @@ use kvdb_core::{CallOptions, Kvdb, Options};
 use kvdb_testsuite::help::{eventually, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
+use tokio::time::Instant;
 
 use super::persistent::{is_back, long, short};
 

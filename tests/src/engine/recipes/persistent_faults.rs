@@ -1,4 +1,4 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::Options;
 use kvdb_core::prelude::*;
@@ -6,6 +6,7 @@ use kvdb_core::recipes::{PersistentLease, PersistentState};
 use kvdb_testsuite::help::{DELAY, SOON, eventually, soon};
 use kvdb_testsuite::tap::{Call, Tap};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
+use tokio::time::Instant;
 
 use super::persistent::{is_back, long, short};
 

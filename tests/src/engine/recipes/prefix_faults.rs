@@ -142,9 +142,14 @@ pub(super) async fn whole_transactions(ctx: Ctx) -> Proof {
             }
         }
     };
-    // This runs on a thread of its own, because decoding would block the worker thread of the reader.
+    // This runs on a thread of its own, because decoding would block the worker thread of the reader. Paused time
+    // would not advance while that thread runs.
     let runtime = tokio::runtime::Handle::current();
-    let reading = tokio::task::spawn_blocking(move || runtime.block_on(read_all));
+    let reading = if ctx.store().pauses_time() {
+        tokio::spawn(read_all)
+    } else {
+        tokio::task::spawn_blocking(move || runtime.block_on(read_all))
+    };
     soon("the reader", reading).await???;
     soon("the writer", writing).await???;
     Ok(())

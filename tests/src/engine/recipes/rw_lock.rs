@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::RwLock;
@@ -9,6 +9,7 @@ use kvdb_testsuite::help::{DELAY, drop_after, eventually, expect_error, expect_k
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::Instant;
 
 use super::looks;
 use crate::engine::locks::queued;

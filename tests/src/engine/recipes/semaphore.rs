@@ -1,6 +1,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{RwLock, Semaphore};
@@ -10,6 +10,7 @@ use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::looks;
 use crate::engine::locks::queued;

@@ -1,7 +1,7 @@
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::txn::{absent, delete, get, present, put, value};
@@ -9,6 +9,7 @@ use kvdb_core::{Error, Options, Retry, TxnReply};
 use kvdb_testsuite::decorate::{Call, Fault, Faulty};
 use kvdb_testsuite::help::{DELAY, soon};
 use kvdb_testsuite::{Ctx, Failure, Proof, ensure, ensure_eq, fail};
+use tokio::time::Instant;
 
 fn cut_off() -> Error {
     Error::new(ErrorKind::Unavailable, "cut off for the test").with_retry(Retry::Ambiguous)

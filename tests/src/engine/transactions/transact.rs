@@ -1,6 +1,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::Error;
 use kvdb_core::prelude::*;
@@ -8,6 +8,7 @@ use kvdb_core::txn::put;
 use kvdb_testsuite::help::{DELAY, expect_kind};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::LONG;
 

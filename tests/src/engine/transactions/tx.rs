@@ -286,7 +286,7 @@ pub(super) async fn with_ttl(ctx: Ctx) -> Proof {
     ensure_eq!(tx.get("short").await?.and_then(|pair| pair.ttl), Some(short));
     tx.prepare().await?;
     ensure_eq!(kv.get("short").await?, None, "what prepare left");
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     tx.commit().await?;
     let names = kv.list("").names().await?;
     ensure!(names == ["short", "stays"] || began.elapsed() >= short, "{names:?}");

@@ -1,8 +1,9 @@
 //! The steps about leases and TTLs.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb_core::{CallOptions, Capabilities, ErrorKind, KvAction, Kvdb, KvdbExt, Lease};
+use tokio::time::Instant;
 
 use super::{Check, Run, Stop, pairs, same};
 use crate::property::model::{Asked, bytes_of};
