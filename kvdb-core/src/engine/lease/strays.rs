@@ -1,9 +1,9 @@
 //! Stray keys: keys that this handle has deleted, and that came back because the store has lost its last writes
 //! (contract 8.17).
 //!
-//! If the lease of such a key is still renewed for other keys, it never expires, and only this handle knows that nobody
-//! uses the key. No store reports every such loss. So once a key of a lease was given up, the keys of that lease are
-//! compared with those in use, once per TTL.
+//! A stray key does not expire while the handle renews its lease for other keys, and no other client can know that the key is
+//! unused. No store reports every loss of writes. So after the first release on a lease, the handle compares the keys of that
+//! lease with the keys in use, once per TTL.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -70,14 +70,15 @@ impl LeaseKeys {
         key.as_bytes().starts_with(self.scope.as_bytes()) && !self.state().in_use.contains_key(key)
     }
 
-    /// Deletes the strays once per TTL. Resolves when the handle or the lease has ended.
+    /// Deletes the strays once per TTL. Resolves when the handle or the store has ended.
     pub(super) async fn sweep(self: Arc<Self>, core: Weak<Core>, ttl: Duration) {
         loop {
             tokio::time::sleep(ttl).await;
             let Some(core) = core.upgrade().filter(|core| !core.is_closed()) else { return };
             match self.delete_strays(&core).await {
                 Ok(()) => {}
-                Err(error) if matches!(error.kind(), ErrorKind::LeaseNotFound | ErrorKind::StoreGone) => return,
+                Err(error) if *error.kind() == ErrorKind::StoreGone => return,
+                // Also after `LeaseNotFound`: the store can lose the end of the lease before a keep-alive has noticed that end.
                 Err(error) => tracing::debug!(%error, "the keys of a lease cannot be checked; trying again later"),
             }
         }
