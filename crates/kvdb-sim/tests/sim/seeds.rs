@@ -1,0 +1,60 @@
+//! The engine under seeded faults. `./test sim FIRST COUNT` runs other seeds than the default ones.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kvdb_sim::Profile;
+
+use crate::run::run;
+
+/// The default run has the seeds below this number: ten for each profile.
+const COUNT: u64 = 60;
+
+fn profile_of(seed: u64) -> Profile {
+    Profile::ALL[usize::try_from(seed).unwrap() % Profile::ALL.len()]
+}
+
+fn variable(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|number| number.parse().unwrap_or_else(|_| panic!("{name} is no number")))
+}
+
+#[test]
+fn the_engine_keeps_its_promises_under_seeded_faults_and_works_again_afterwards() {
+    let first = variable("KVDB_SEED");
+    let count = variable("KVDB_SEEDS").unwrap_or(if first.is_some() { 1 } else { COUNT });
+    let (next, failures) = (AtomicU64::new(0), Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|n| *n < count);
+                for seed in seeds.map(|n| first.unwrap_or(0) + n) {
+                    let failure = run(profile_of(seed), seed).err().map(|story| (seed, story));
+                    failures.lock().unwrap().extend(failure);
+                }
+            });
+        }
+    });
+    let mut failures = failures.into_inner().unwrap();
+    failures.sort();
+    let line = |(seed, story): &(u64, String)| {
+        format!("./test sim {seed}  # {:?}: {}\n", profile_of(*seed), story.lines().next().unwrap())
+    };
+    let list: String = failures.iter().map(line).collect();
+    assert!(
+        failures.is_empty(),
+        "{} of {count} seeds failed:\n{list}\nThe first one: {}",
+        failures.len(),
+        failures[0].1
+    );
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run_and_another_seed_does_not() {
+    for seed in 0..variable("KVDB_SEEDS").map_or(6, |count| count / 10) {
+        let [one, again, other] =
+            [seed, seed, seed + 1].map(|n| run(profile_of(seed), n).unwrap_or_else(|story| story));
+        let difference = one.lines().zip(again.lines()).find(|(one, again)| one != again);
+        assert_eq!(difference, None, "seed {seed}");
+        assert_ne!(one.split_once('\n').unwrap().1, other.split_once('\n').unwrap().1);
+    }
+}
