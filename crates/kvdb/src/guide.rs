@@ -60,6 +60,7 @@ pub mod kubernetes {}
 pub mod security {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("testing.md"))]
+#[cfg_attr(feature = "sim", doc = "\nIn the reference: [`sim::Sim`], [`sim::Profile`], [`sim::Fault`].")]
 pub mod testing {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("command_line.md"))]

@@ -4,6 +4,8 @@
 
 mod as_typed;
 mod first_steps;
+#[cfg(feature = "sim")]
+mod profiles;
 mod uris;
 
 use kvdb::CallOptions;

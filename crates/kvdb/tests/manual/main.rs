@@ -3,4 +3,6 @@
 
 #[cfg(all(feature = "redb", feature = "log", feature = "no-quorum"))]
 mod examples;
+#[cfg(feature = "sim")]
+mod failover;
 mod links;
