@@ -59,10 +59,6 @@ const HEAVY: &[&str] = &[
     "10.7 no verb panics on any text",
 ];
 
-/// The simulator reads each key with a call of its own. Without native transactions, this test's reader then never gets past
-/// the writers.
-const READS_TOGETHER: &str = "4.8 readers see all of a transaction or nothing";
-
 /// The simulator has no users and no members.
 const NOT_SIMULATED: Capabilities = Capabilities::USERS.union(Capabilities::MEMBERS);
 
@@ -75,7 +71,7 @@ pub(crate) fn belongs_on(store: &dyn Store, test: &Test) -> bool {
 /// Checks that the lists name existing tests, and that the real stores keep the first test of each statement.
 pub(crate) fn check_lists() {
     let all: Vec<&Test> = engine::tests().chain(kvdb_testsuite::tests()).collect();
-    for name in ONLY_WAITS.iter().chain(NEEDS_THREADS).chain(HEAVY).chain([&READS_TOGETHER]) {
+    for name in ONLY_WAITS.iter().chain(NEEDS_THREADS).chain(HEAVY) {
         let test = all.iter().find(|test| test.name == *name).unwrap_or_else(|| panic!("no test is called {name:?}"));
         let is_first =
             all.iter().find(|first| first.number() == test.number()).is_some_and(|first| first.name == *name);
@@ -143,8 +139,7 @@ impl Store for Simulated {
     }
 
     fn runs(&self, test: &Test) -> bool {
-        let starves = test.name == READS_TOGETHER && !self.capabilities().contains(Capabilities::NATIVE_TXN);
-        self.real.runs(test) && !NEEDS_THREADS.contains(&test.name) && !HEAVY.contains(&test.name) && !starves
+        self.real.runs(test) && !NEEDS_THREADS.contains(&test.name) && !HEAVY.contains(&test.name)
     }
 
     async fn fixture(&self) -> Result<Box<dyn Fixture>> {

@@ -104,6 +104,17 @@ impl Backend for Connection {
         Ok(fetched)
     }
 
+    async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
+        let mut fetched = Vec::new();
+        // No read waits, so on a current-thread runtime nothing is written between them.
+        for key in keys {
+            fetched.push(self.get(key, &Read::default()).await?);
+        }
+        let is_one_revision =
+            fetched.windows(2).all(|pair| pair.first().map(|it| it.revision) == pair.last().map(|it| it.revision));
+        Ok(is_one_revision.then_some(fetched))
+    }
+
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
         let profile = self.profile;
         let concealed = move |mut page: Page| {

@@ -154,6 +154,10 @@ impl Transport for Wire {
         }
     }
 
+    fn reads_together(&self) -> bool {
+        true
+    }
+
     fn feed(&self, feed: Feed) -> Feed {
         let opened = self.link.now().connection;
         let open = Some((self.clone(), feed.changes.fuse().boxed()));

@@ -58,6 +58,11 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         feed
     }
 
+    /// Whether several keys are read by one call, a `Get` of the first key. By default each key has a call, which can have a fault.
+    fn reads_together(&self) -> bool {
+        false
+    }
+
     /// Returns another store that gets the next call, as after a failover. Capabilities and limits stay those of the first store.
     fn redirect(&self) -> Option<Arc<dyn Backend>> {
         None
@@ -160,9 +165,10 @@ impl Backend for Injected {
         send!(self, Call::NativeTxn(txn.clone()), native_txn(txn))
     }
 
-    /// Returns `None`, so that each key is read by a call of its own, which can have a fault.
-    async fn get_together(&self, _keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        Ok(None)
+    async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
+        let Some(first) = keys.first().filter(|_| self.transport.reads_together()) else { return Ok(None) };
+        let keys = keys.to_vec();
+        self.send(Call::Get(first.clone()), |store| async move { store.get_together(&keys).await }).await
     }
 
     fn pin(&self) -> Option<Pin> {
