@@ -106,7 +106,18 @@ impl Engine {
     /// Keeps a lease alive that was requested at `sent`. Resolves when it is lost: the store reports it, or a TTL has passed
     /// since the last successful keep-alive was sent.
     pub async fn keep_until_lost(&self, lease: &LeaseId, ttl: Duration, sent: Instant) {
-        self.leases.keep_until_lost(lease, ttl, sent).await;
+        self.keep_reporting(lease, ttl, sent, |_| ()).await;
+    }
+
+    /// As [`Engine::keep_until_lost`]. `on_renewal` gets the earliest moment at which the lease can expire, whenever that moves.
+    pub(crate) async fn keep_reporting(
+        &self,
+        lease: &LeaseId,
+        ttl: Duration,
+        sent: Instant,
+        on_renewal: impl Fn(Instant),
+    ) {
+        self.leases.keep_until_lost(lease, ttl, sent, on_renewal).await;
     }
 
     /// Releases all locks of the handle, and waits until the store has confirmed that. Other leases stay.

@@ -37,6 +37,7 @@ pub struct KeptLease {
     kv: Handle,
     lease: Lease,
     is_lost: watch::Receiver<bool>,
+    expires: watch::Receiver<Instant>,
     task: AbortHandle,
     /// Whether dropping this leaves the lease as it is.
     ended: bool,
@@ -47,16 +48,17 @@ impl KeptLease {
         let sent = Instant::now();
         let lease = kv.lease_grant(ttl, options).await?;
         let (sender, is_lost) = watch::channel(false);
+        let (renewal, expires) = watch::channel(sent.checked_add(lease.ttl).unwrap_or(sent));
         let (renewed, store) = (lease.clone(), kv.clone());
         let task = kv.engine().runtime().spawn(async move {
             tokio::select! {
                 biased;
-                () = store.engine().keep_until_lost(&renewed, renewed.ttl, sent) => {}
+                () = store.engine().keep_reporting(&renewed, renewed.ttl, sent, |next| _ = renewal.send_replace(next)) => {}
                 () = store.engine().until_closed() => {}
             }
             sender.send_replace(true);
         });
-        Ok(Self { kv: kv.clone(), lease, is_lost, task: task.abort_handle(), ended: false })
+        Ok(Self { kv: kv.clone(), lease, is_lost, expires, task: task.abort_handle(), ended: false })
     }
 
     /// Resolves when the lease is lost: somebody revoked it, the store was out of reach for too long, or the handle was
@@ -70,6 +72,11 @@ impl KeptLease {
     #[must_use]
     pub fn is_lost(&self) -> bool {
         *self.is_lost.borrow() || self.task.is_finished()
+    }
+
+    /// Returns the earliest moment at which the lease can expire; `None` once it is lost.
+    pub(crate) fn valid_until(&self) -> Option<std::time::Instant> {
+        (!self.is_lost()).then(|| self.expires.borrow().into_std())
     }
 
     /// Sets whether the lease ends at once when this is dropped. Otherwise it expires.

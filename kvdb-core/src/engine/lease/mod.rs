@@ -185,12 +185,19 @@ impl Leases {
     }
 
     /// Keeps a user's lease alive that was requested at `sent`. Resolves when it is lost: the store reports it, or a TTL
-    /// has passed since the last successful keep-alive was sent.
-    pub(crate) async fn keep_until_lost(&self, lease: &LeaseId, ttl: Duration, sent: Instant) {
+    /// has passed since the last successful keep-alive was sent. `on_renewal` gets that deadline each time it is set.
+    pub(crate) async fn keep_until_lost(
+        &self,
+        lease: &LeaseId,
+        ttl: Duration,
+        sent: Instant,
+        on_renewal: impl Fn(Instant),
+    ) {
         // The grant may have been retried during an outage.
         let sent = self.granted.sent(lease).map_or(sent, |last| last.max(sent));
         let mut expires = super::deadline::later_than(sent, ttl);
         loop {
+            on_renewal(expires);
             until_due(ttl, expires).await;
             let Some(next) = renew(&*self.core.backend, lease, ttl, expires).await else { return };
             expires = next;

@@ -644,6 +644,14 @@ impl Job {
         self.lease.kept.lost().await;
     }
 
+    /// Returns the earliest moment at which the claim of the job can expire: one TTL after the last successful keep-alive was
+    /// sent. `None` once the job is lost. Work that needs time to stop watches this, as with
+    /// [`LockGuard::valid_until`](crate::LockGuard::valid_until). A job has no lock delay on Consul.
+    #[must_use]
+    pub fn valid_until(&self) -> Option<std::time::Instant> {
+        self.lease.kept.valid_until()
+    }
+
     /// Returns a fence for writes that must not happen after the job was lost: `kv.put(..).fenced_by(&job)`.
     #[must_use]
     pub fn fence(&self) -> Fence {
