@@ -1,7 +1,7 @@
 //! What a command that kvdb runs gets in its environment: the store, and the lock around it.
 
 use clap::Args;
-use kvdb::{Fence, StoreUri};
+use kvdb::{Fence, Revision, StoreUri};
 
 use crate::failure::Failure;
 
@@ -13,6 +13,9 @@ const OUTER: &str = "KVDB_JOB_STORE";
 
 /// The fence of the innermost lock.
 const FENCE: &str = "KVDB_FENCE";
+
+/// The holders of all locks around a command, by which a nested kvdb recognizes them.
+const HOLDERS: &str = "KVDB_JOB_HOLDERS";
 
 /// Names and values of environment variables.
 pub(crate) type Variables = Vec<(&'static str, String)>;
@@ -50,6 +53,26 @@ pub(crate) fn store(uri: &str, is_argument: bool, domain: Option<&str>) -> Varia
 pub(crate) fn under_lock(store: &Variables, fence: &Fence) -> Variables {
     let lock = [("KVDB_FENCING_TOKEN", fence.token().to_string()), (FENCE, fence.to_string())];
     store.iter().cloned().chain(lock).collect()
+}
+
+/// As [`under_lock`], for the holder of a lock or the leader of an election.
+pub(crate) fn as_holder(store: &Variables, fence: &Fence, id: &str) -> Variables {
+    let holders = std::env::var(HOLDERS).unwrap_or_default() + &holder_text(fence.token(), id);
+    [under_lock(store, fence), vec![(HOLDERS, holders)]].concat()
+}
+
+/// Returns whether this process runs under any holder.
+pub(crate) fn is_nested() -> bool {
+    std::env::var_os(HOLDERS).is_some()
+}
+
+/// Returns whether this process runs under that holder.
+pub(crate) fn runs_under(token: Revision, id: &str) -> bool {
+    std::env::var(HOLDERS).is_ok_and(|holders| holders.contains(&holder_text(token, id)))
+}
+
+fn holder_text(token: Revision, id: &str) -> String {
+    format!("[{token} {id}]")
 }
 
 /// The option `--fenced`.

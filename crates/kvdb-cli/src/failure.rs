@@ -38,8 +38,12 @@ impl Failure {
 
     /// The same error with a next step behind its message.
     pub(crate) fn with_hint(error: &Error, hint: &str) -> Self {
-        let mut copy =
-            Error::new(error.kind().clone(), format!("{}; {hint}", error.message())).with_retry(error.retry());
+        Self::with_message(error, format!("{}; {hint}", error.message()))
+    }
+
+    /// The same error with another message.
+    pub(crate) fn with_message(error: &Error, message: String) -> Self {
+        let mut copy = Error::new(error.kind().clone(), message).with_retry(error.retry());
         if let Some(operation) = error.operation() {
             copy = copy.with_operation(operation);
         }

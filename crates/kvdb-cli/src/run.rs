@@ -7,12 +7,12 @@ use std::sync::{Arc, OnceLock};
 
 use kvdb::Retry;
 
-use crate::child;
 use crate::cli::{self, Cli};
 use crate::failure::{Failure, error_json};
 use crate::job::supervisor;
 use crate::output::{Output, cannot_write, note, print_error};
 use crate::store::Context;
+use crate::{child, signals};
 
 /// Runs the command with these arguments, of which the first is the program's name. Returns its exit code.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -39,7 +39,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     } else if let Some(message) = message {
         note(&message);
     }
-    ExitCode::from(failure.map_or(0, |failure| failure.exit_code()))
+    let code = failure.map_or(0, |failure| failure.exit_code());
+    signals::die_if_ended(code);
+    ExitCode::from(code)
 }
 
 fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
@@ -57,6 +59,7 @@ fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
         log: cli.log,
         missing_file: cli.command.missing_file(),
         outlasts_outages: cli.command.outlasts_outages(),
+        coordinates: cli.command.coordinates(),
         reads_once: cli.command.reads_once(),
         out: Output::new(cli.json),
         subject: cli.command.subject(),

@@ -90,6 +90,8 @@ pub(crate) struct Context {
     pub(crate) missing_file: MissingFile,
     /// Whether the command keeps running while the store cannot be reached.
     pub(crate) outlasts_outages: bool,
+    /// Whether the command is useless unless other processes use the same store.
+    pub(crate) coordinates: bool,
     /// Whether the command reads a copy of a file that it cannot write.
     pub(crate) reads_once: bool,
     pub(crate) out: Output,
@@ -145,6 +147,8 @@ impl Context {
     }
 
     async fn open_when_free(&self, wait: Duration) -> Result<Handle, Failure> {
+        let default_file = Path::new(DEFAULT_STORE.trim_start_matches("redb:"));
+        let is_new = self.coordinates && self.store.is_none() && !default_file.exists();
         let quietly = wait.min(FILE_WAIT);
         let mut opened = self.open_uri(self.uri(), quietly, self.missing_file).await;
         if quietly < wait
@@ -153,6 +157,15 @@ impl Context {
         {
             note(&format!("waiting for the file of the store; {}", file_owner(self.uri())));
             opened = self.open_uri(self.uri(), wait.saturating_sub(quietly), self.missing_file).await;
+        }
+        if is_new
+            && !self.out.is_json()
+            && let (Ok(_), Ok(path)) = (&opened, default_file.canonicalize())
+        {
+            let path = path.display();
+            note(&format!(
+                "created {path}; a command in another directory shares this store only by --store or KVDB_URL"
+            ));
         }
         match opened {
             Err(Failure::Store(error)) if *error.kind() == ErrorKind::StoreNotFound => {

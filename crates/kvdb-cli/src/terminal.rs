@@ -1,10 +1,15 @@
 //! Output that appears only at a terminal: a question and a progress bar.
 
-use std::io::{IsTerminal as _, Write as _, stderr, stdin};
+use std::io::{IsTerminal as _, Write as _, stderr, stdin, stdout};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::failure::Failure;
+
+/// Whether this process has a terminal, also if all its streams are redirected.
+pub(crate) fn has_terminal() -> bool {
+    stdin().is_terminal() || stdout().is_terminal() || stderr().is_terminal() || std::fs::File::open("/dev/tty").is_ok()
+}
 
 /// Asks at the terminal whether to do `action`, such as "delete 3 keys". Returns `Ok` if the answer is yes.
 ///

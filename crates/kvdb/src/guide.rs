@@ -66,6 +66,9 @@ pub mod testing {}
 #[cfg_attr(any(doc, doctest), doc = page!("command_line.md"))]
 pub mod command_line {}
 
+#[cfg_attr(any(doc, doctest), doc = page!("running_commands.md"))]
+pub mod running_commands {}
+
 #[cfg_attr(any(doc, doctest), doc = page!("import_and_export.md"))]
 pub mod import_and_export {}
 

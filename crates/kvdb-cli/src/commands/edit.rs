@@ -55,9 +55,11 @@ impl Run for Edit {
         file.write_all(&old).map_err(cannot_write)?;
         let path = file.into_temp_path();
         // Ctrl-C in an editor such as vim reaches all processes of the terminal. It must not end this one.
-        // Tokio's handler is not used for that: it delivers signals later, so one could still interrupt the write below.
-        signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::default())
-            .map_err(|error| Failure::Io("cannot listen for signals".to_owned(), error))?;
+        // `Signals` is not used for that: it delivers signals later, so one could still interrupt the write below.
+        if !crate::signals::is_ignored(rustix::process::Signal::INT) {
+            signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::default())
+                .map_err(|error| Failure::Io("cannot listen for signals".to_owned(), error))?;
+        }
         if let Err(failure) = run_editor(&path) {
             if std::fs::read(&path).is_ok_and(|text| text != old)
                 && let Ok(path) = path.keep()

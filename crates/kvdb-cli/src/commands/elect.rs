@@ -8,10 +8,10 @@ use kvdb::recipes::{Campaign, Election, ElectionOptions, Leader};
 use serde_json::{Value, json};
 
 use super::Run;
-use super::lock::this_process;
+use super::lock::{this_process, while_reporting};
 use crate::child::{self, Variables};
 use crate::failure::Failure;
-use crate::job::{self, Grace, Held};
+use crate::job::{self, Grace, Held, Job, JobOptions};
 use crate::output::{self, Output, note};
 use crate::signals::Signals;
 use crate::slashes::Subject;
@@ -35,9 +35,8 @@ until Ctrl-C. Several quick changes can be one line.
 With a command, kvdb exits with its code. KVDB_FENCING_TOKEN rises with every leader. A service that the command writes to \
 can reject a smaller token than the last.
 
-Two commands never run as leaders at the same time: the command is ended as described in `kvdb lock --help`. kvdb then \
-exits with 1, or campaigns again with --again. INT (Ctrl-C), TERM and HUP are passed on to the command; a second INT or TERM kills \
-it.")]
+The command is ended before another candidate can lead. kvdb then exits with 1, or campaigns again with --again. \
+`kvdb lock --help` has the exceptions, and says how signals reach the command.")]
 pub(crate) struct Elect {
     /// The name of the election; it is also the name of a lock that the leader holds
     #[arg(value_parser = key::parse)]
@@ -57,6 +56,8 @@ pub(crate) struct Elect {
     /// After a loss of leadership, campaign again and run the command again
     #[arg(long, requires = "command")]
     again: bool,
+    #[command(flatten)]
+    job: JobOptions,
     /// The command and its arguments
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -80,7 +81,7 @@ impl Run for Elect {
                 .with_store(async |kv, out| Signals::listen()?.end(observe(Election::new(kv, &self.name), out)).await)
                 .await;
         }
-        let mut signals = Signals::listen()?;
+        let mut signals = Signals::for_job()?;
         // Waits for a file that another process has open, because that process usually leads.
         let kv = signals.interrupt(context.open_within(Duration::MAX)).await?;
         let outcome = self.campaign(&kv, &context.for_child(), &mut signals).await;
@@ -91,21 +92,22 @@ impl Run for Elect {
 impl Elect {
     async fn campaign(&self, kv: &Handle, store: &Variables, signals: &mut Signals) -> Result<(), Failure> {
         use std::os::unix::ffi::OsStrExt as _;
-        let mut options = ElectionOptions::new();
-        options.id = Some(self.id.clone().unwrap_or_else(this_process));
+        let (mut options, id) = (ElectionOptions::new(), self.id.clone().unwrap_or_else(this_process));
+        options.id = Some(id.clone());
         options.ttl = self.ttl;
         let value = Bytes::copy_from_slice(self.value.as_bytes());
         let grace = Grace::of_lock(kv, self.ttl, self.grace)?;
         loop {
             let mut campaign = Election::new(kv, &self.name).campaign(value.clone(), options.clone()).await?;
-            let ended = match signals.interrupt(async { Ok(campaign.elected().await?) }).await {
-                Ok(fence) => self.lead(&mut campaign, &child::under_lock(store, &fence), grace, signals).await,
+            let elected = while_reporting(kv, &self.name, async { Ok(campaign.elected().await?) });
+            let ended = match signals.interrupt(elected).await {
+                Ok(fence) => self.lead(&mut campaign, &child::as_holder(store, &fence, &id), grace, signals).await,
                 Err(failure) => Err(failure),
             };
             let resigned = campaign.resign().await;
             match ended {
                 Err(Failure::Store(error))
-                    if self.again && !signals.received && *error.kind() == ErrorKind::LockLost =>
+                    if self.again && !signals.is_ending && *error.kind() == ErrorKind::LockLost =>
                 {
                     note(&format!("{error}; campaigning again"));
                 }
@@ -128,7 +130,7 @@ impl Elect {
         signals: &mut Signals,
     ) -> Result<(), Failure> {
         let held = Leadership { name: &self.name, campaign };
-        let status = job::run(&self.command, variables, grace, held, signals).await?;
+        let status = Job::new(&self.command, variables, self.job, grace).run(held, signals).await?;
         // If leadership expired before the command ended by itself, the command was not protected.
         if !campaign.is_leader() {
             return Err(lost(&self.name));

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::Run;
 use crate::child::Variables;
 use crate::failure::Failure;
-use crate::job::{self, Grace};
+use crate::job::{self, Grace, Job, JobOptions};
 use crate::key;
 use crate::output::{self, Output, note};
 use crate::owned_key::{OwnedKeyOptions, held};
@@ -45,7 +45,7 @@ Consul within twice the TTL. The command gets its id in KVDB_MEMBER_ID.
 If the group has a member with this id already, the command does not run: exit code 4. --force takes the id over. After a \
 crash, the same command does not need --force: it waits until the old member has expired.
 
-Exits with the code of the command. INT (Ctrl-C), TERM and HUP are passed on to it; a second INT or TERM kills it. If kvdb itself \
+Exits with the code of the command. Signals reach the command as they would without kvdb; see `kvdb lock --help`. If kvdb itself \
 is killed, the command gets TERM, and KILL 5 seconds later.")]
     Join(Join),
     /// Print the members: id, revision at which it joined, data
@@ -75,6 +75,8 @@ struct Join {
     data: OsString,
     #[command(flatten)]
     owned: OwnedKeyOptions,
+    #[command(flatten)]
+    job: JobOptions,
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -99,7 +101,7 @@ impl Run for Group {
         // Signals are received only once the store is open: until then they end the process by themselves.
         context
             .with_store(async |kv, out| match self.action {
-                Action::Join(join) => join.run(kv, variables, &mut Signals::listen()?).await,
+                Action::Join(join) => join.run(kv, variables, &mut Signals::for_job()?).await,
                 Action::List(GroupName { group }) => {
                     for member in Membership::new(kv, &group).members().await? {
                         out.print(|| member_json(&member), || member_line(&member))?;
@@ -128,7 +130,7 @@ impl Join {
         let member = signals.interrupt(join).await?;
         let key = held(member.states(), member.id());
         variables.push(("KVDB_MEMBER_ID", member.id().to_owned()));
-        let ended = job::run(&self.command, &variables, Grace::SELF_HEALING, key, signals).await;
+        let ended = Job::new(&self.command, &variables, self.job, Grace::SELF_HEALING).run(key, signals).await;
         let left = member.leave().await;
         let status = ended?;
         if let Err(error) = left {

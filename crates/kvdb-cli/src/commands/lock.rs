@@ -1,15 +1,17 @@
 use std::ffi::OsString;
+use std::io::{IsTerminal as _, stderr};
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use kvdb::prelude::*;
+use kvdb::recipes::Election;
 use kvdb::{LockLayout, LockMode, Operation};
 
 use super::Run;
 use crate::child::{self, Variables};
 use crate::failure::Failure;
-use crate::job::{self, Grace};
+use crate::job::{self, Grace, Job, JobOptions};
 use crate::output::note;
 use crate::signals::Signals;
 use crate::slashes::Subject;
@@ -37,15 +39,25 @@ The command gets the store and the domain in KVDB_URL, without a password that o
 
 KVDB_FENCING_TOKEN rises with every holder. A service that the command writes to can reject a smaller token than the last.
 
-Two commands never run under one lock. If the store cannot be reached, the command gets TERM and then KILL before another \
-process can get the lock, with every process that it started, and kvdb exits with 1. With the defaults, a TTL of 16s and a \
-grace of 4s, TERM comes 10s after the last successful keep-alive and KILL after 14s.
+The command is ended before another process can get the lock. If the store cannot be reached, the command gets TERM and then \
+KILL, with every process that it started, and kvdb exits with 1. With the defaults, a TTL of 16s and a grace of 4s, TERM comes 10s \
+after the last successful keep-alive and KILL after 14s. A second process, `kvdb __supervise`, does the same if kvdb itself is \
+killed or stopped.
 
-A second process, `kvdb __supervise`, does the same if kvdb itself is killed or stopped. Only if both are killed at once, \
-as by `pkill -9 -f kvdb`, the command runs on. Processes of the command are found by the variable KVDB_JOB: on Linux \
-`env -u KVDB_JOB setsid -f COMMAND` starts one that may continue without the lock.
+Work can overlap with the next holder in these cases:
+  - The command ends and leaves processes in the background. kvdb prints a
+    note; --wait-all keeps the lock until they have ended.
+  - A process belongs to another user, as after `-- sudo job.sh`, so kvdb may
+    not signal it. kvdb warns; write `sudo kvdb lock` instead.
+  - Both kvdb processes are killed at once, as by `pkill -9 -f kvdb`.
+  - Somebody breaks the lock, or the machine is suspended. Use --fenced.
 
-INT (Ctrl-C), TERM and HUP are passed on to the command; a second INT or TERM kills it.")]
+Processes of the command are found by the variable KVDB_JOB: on Linux `env -u KVDB_JOB setsid -f COMMAND` starts one that may \
+continue without the lock.
+
+The terminal works as without kvdb. TERM, INT and HUP that a process sends to kvdb are passed on to all processes of the command, or \
+with --kill-mode mixed to the command alone. A second TERM or INT, half a second later or more, kills them. QUIT, USR1, USR2, ALRM \
+and WINCH are passed on to the command alone. A signal that was ignored, as under nohup, stays ignored.")]
 pub(crate) struct Lock {
     /// The name of the lock
     #[arg(value_parser = key::parse)]
@@ -65,6 +77,8 @@ pub(crate) struct Lock {
     /// The name of this holder, which others see while they wait [default: user, host and process]
     #[arg(long)]
     id: Option<String>,
+    #[command(flatten)]
+    job: JobOptions,
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -86,7 +100,7 @@ impl Run for Lock {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        let mut signals = Signals::listen()?;
+        let mut signals = Signals::for_job()?;
         let started = Instant::now();
         let kv = signals.interrupt(self.open(&context)).await?;
         let outcome = self.run_command(&kv, &context.for_child(), started, &mut signals).await;
@@ -116,9 +130,9 @@ impl Lock {
         signals: &mut Signals,
     ) -> Result<(), Failure> {
         let grace = Grace::of_lock(kv, self.ttl, self.grace)?;
-        let lock = signals.interrupt(self.acquire(kv, started)).await?;
-        let variables = child::under_lock(store, &lock.fence());
-        let ended = job::run(&self.command, &variables, grace, &lock, signals).await;
+        let lock = signals.interrupt(while_reporting(kv, &self.name, self.acquire(kv, started))).await?;
+        let variables = child::as_holder(store, &lock.fence(), lock.id());
+        let ended = Job::new(&self.command, &variables, self.job, grace).run(&lock, signals).await;
         // If the lock expired before the command ended by itself, the command was not protected.
         let expired = !lock.is_held();
         let released = lock.release().await;
@@ -153,6 +167,38 @@ impl Lock {
                 acquired => return Ok(acquired?),
             }
         }
+    }
+}
+
+/// Waits for a lock. After a second, a terminal shows who holds it. A holder that runs this very process is always reported.
+pub(super) async fn while_reporting<T>(
+    kv: &Handle,
+    name: &str,
+    acquire: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let waiters = async || Election::new(kv, name).candidates().await.unwrap_or_default();
+    let is_nested = async || child::is_nested() && waiters().await.iter().any(|it| child::runs_under(it.token, &it.id));
+    let nested = "the kvdb around this command holds that lock, and cannot release it before this command has ended";
+    let report = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if is_nested().await {
+            note(&format!("`{}` waits for itself: {nested}", key::shown(name)));
+        } else if stderr().is_terminal()
+            && let Ok(Some(holder)) = Election::new(kv, name).leader().await
+        {
+            note(&format!("waiting for `{}`, which `{}` holds", key::shown(name), key::shown(&holder.id)));
+        }
+        std::future::pending().await
+    };
+    let acquired = tokio::select! {
+        acquired = acquire => acquired,
+        never = report => never,
+    };
+    match acquired {
+        Err(Failure::Store(error)) if matches!(error.kind(), ErrorKind::LockTimeout { .. }) && is_nested().await => {
+            Err(Failure::with_hint(&error, nested))
+        }
+        acquired => acquired,
     }
 }
 

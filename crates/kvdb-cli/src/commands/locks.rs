@@ -25,7 +25,8 @@ Examples:
 Shows locks, elections and semaphores. The age is the time since the holder asked for the lock, by its own clock.
 
 `break` removes exactly the holder that it shows. The next waiter gets the lock at once, and the fenced writes of the old holder \
-fail. Its other work can go on for a moment, or for ever if it hangs. Exits with 3 if the lock is not held, and with 4 if its holder \
+fail. If the holder is `kvdb lock` or `kvdb elect`, its command is killed. The work of the old holder can go on for a moment, or for \
+ever if it hangs. Exits with 3 if the lock is not held, and with 4 if its holder \
 has changed.")]
 pub(crate) struct Locks {
     #[command(subcommand)]
@@ -99,7 +100,10 @@ impl Break {
             age_text(holder)
         );
         if !self.yes {
-            confirm_or(&format!("take the lock {shown}"), "add --yes to do it")?;
+            confirm_or(
+                &format!("take the lock {shown}, and kill the holder's command if kvdb runs one"),
+                "add --yes to do it",
+            )?;
         }
         if !LockInspector::new(kv).break_lock(&name, holder.token).await? {
             return Err(failed(

@@ -117,7 +117,7 @@ impl Mirror {
             Ok(ended) => report.end("done", &ended?, out),
             Err(signal) => {
                 report.end("interrupted", &report.last, out)?;
-                if self.once { Err(Failure::signal(signal)) } else { Ok(()) }
+                if self.once { Err(crate::signals::ended_by(signal)) } else { Ok(()) }
             }
         }
     }

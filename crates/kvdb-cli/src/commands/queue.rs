@@ -1,6 +1,8 @@
 use std::ffi::OsString;
 use std::io::{Seek as _, Write as _};
 use std::path::Path;
+use std::pin::pin;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -12,9 +14,9 @@ use super::Run;
 use super::cluster::table;
 use crate::child::{self, Variables};
 use crate::failure::Failure;
-use crate::job::{self, Grace, SelfHealing};
+use crate::job::{self, Grace, JobOptions};
 use crate::output::{self, Output, note};
-use crate::signals::Signals;
+use crate::signals::{self, Signals};
 use crate::store::{Context, MissingFile};
 use crate::{arguments, key};
 
@@ -24,13 +26,17 @@ use crate::{arguments, key};
 Examples:
   kvdb queue put mail 'welcome user 7'
   kvdb queue work mail -- ./send.sh    the job is on its stdin
+  kvdb queue work mail --until-empty -- ./send.sh    for cron
   kvdb queue stats
   kvdb queue dead mail
   kvdb queue retry mail --all
 
 `work` runs the command for one job at a time, until Ctrl-C. Exit code 0 finishes the job. After another code the job comes again \
 when the TTL is over, and after --tries it is dead. A job can be done twice, so write its result with `kvdb put --fenced`. The \
-command also gets KVDB_JOB_ID and KVDB_JOB_ATTEMPT.")]
+command also gets KVDB_JOB_ID and KVDB_JOB_ATTEMPT.
+
+TERM, INT and HUP stop the worker. They reach the command, and unless it exits with 0 the job is given back without using up a try. \
+If the store cannot be reached, the command is ended as described in `kvdb lock --help`, before another worker can get the job.")]
 pub(crate) struct Queue {
     #[command(subcommand)]
     action: Action,
@@ -83,6 +89,17 @@ struct Work {
     /// When a job comes again after a failure or a crash [default: 16s]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     ttl: Option<Duration>,
+    /// The time between TERM and KILL if the store cannot be reached [default: a quarter of the TTL]
+    #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
+    grace: Option<Duration>,
+    /// End when the queue is empty: no job waits, runs at another worker or will be tried again
+    #[arg(long)]
+    until_empty: bool,
+    /// At the first TERM or Ctrl-C, let the running job finish
+    #[arg(long)]
+    finish_job: bool,
+    #[command(flatten)]
+    job: JobOptions,
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -151,22 +168,30 @@ async fn stats(kv: &Handle, name: Option<String>, out: Output) -> Result<(), Fai
     if out.is_json() { Ok(()) } else { out.line(&table(["NAME", "WAITING", "CLAIMED", "DEAD"], rows.into_iter())) }
 }
 
+/// The TTL of a queue without `--ttl`, as far as the store grants it.
+const DEFAULT_TTL: Duration = Duration::from_secs(16);
+
+/// How often a worker with `--until-empty` counts the jobs while it waits for one.
+const COUNT_EVERY: Duration = Duration::from_millis(500);
+
+/// How long a worker that ends waits for a claim that is on its way. A claim that is dropped uses up a try.
+const LAST_CLAIM: Duration = Duration::from_millis(250);
+
+/// How long a worker waits for its own signal after a failure. A command that handles TERM can exit with any code.
+const OWN_SIGNAL: Duration = Duration::from_millis(30);
+
 impl Work {
     async fn run(self, kv: &Handle, store: &Variables, out: Output) -> Result<(), Failure> {
-        let (mut queue, mut signals) = (recipes::Queue::new(kv, &self.name), Signals::listen()?);
-        if let Some(ttl) = self.ttl {
-            queue = queue.ttl(ttl);
-        }
+        let ttl = self.ttl.unwrap_or_else(|| kv.limits().nearest_ttl(DEFAULT_TTL));
+        let grace = Grace::within(ttl, self.grace)?;
+        let (mut queue, mut signals) = (recipes::Queue::new(kv, &self.name).ttl(ttl), Signals::for_job()?);
         if let Some(tries) = self.tries {
             queue = queue.tries(tries);
         }
         for _ in 0..self.count.unwrap_or(u64::MAX) {
-            let job = tokio::select! {
-                job = queue.next() => job?,
-                _ = signals.next() => break,
-            };
+            let Some(job) = self.next(&queue, &mut signals).await? else { break };
             let (id, attempt) = (job.id.clone(), job.attempt);
-            let failure = self.work_on(job, store, &mut signals).await?;
+            let failure = self.work_on(job, store, grace, &mut signals).await?;
             match &failure {
                 _ if out.is_json() => {
                     out.line(&json!({ "id": id, "attempt": attempt, "error": failure }).to_string())?
@@ -181,33 +206,65 @@ impl Work {
         Ok(())
     }
 
+    /// Waits for the next job. Returns `None` if the worker has to end.
+    async fn next(&self, queue: &recipes::Queue, signals: &mut Signals) -> Result<Option<Job>, Failure> {
+        let empty = async {
+            // Errors that last also end the wait for a job.
+            while !queue.is_empty().await.unwrap_or(false) {
+                tokio::time::sleep(COUNT_EVERY).await;
+            }
+        };
+        let mut next = pin!(queue.next());
+        let signal = tokio::select! {
+            biased;
+            signal = signals.next() => Some(signal),
+            job = &mut next => return Ok(Some(job?)),
+            () = empty, if self.until_empty => None,
+        };
+        match (tokio::time::timeout(LAST_CLAIM, next).await, signal) {
+            (Ok(job), None) => return Ok(Some(job?)),
+            (Ok(Ok(job)), Some(_)) => drop(job.give_back().await),
+            _ => {}
+        }
+        signal.filter(|signal| !signals::asks_to_end(*signal)).map_or(Ok(None), |signal| Err(signals::ended_by(signal)))
+    }
+
     /// Returns why the job is not finished. An error means that no other job would fare better.
-    async fn work_on(&self, job: Job, store: &Variables, signals: &mut Signals) -> Result<Option<String>, Failure> {
+    async fn work_on(
+        &self,
+        job: Job,
+        store: &Variables,
+        grace: Grace,
+        signals: &mut Signals,
+    ) -> Result<Option<String>, Failure> {
         let mut variables = child::under_lock(store, &job.fence());
         variables
             .extend([("KVDB_JOB_ID", key::shown(&job.id).into_owned()), ("KVDB_JOB_ATTEMPT", job.attempt.to_string())]);
-        let lost = SelfHealing::new(async {
-            job.lost().await;
-            Error::new(ErrorKind::LockLost, "another worker may have the job").into()
-        });
         let ran = async {
             let input = tempfile::tempfile()
                 .and_then(|mut file| file.write_all(&job.value).and_then(|()| file.rewind()).map(|()| file));
             let input =
                 input.map_err(|error| Failure::Io("cannot write the job to a temporary file".to_owned(), error))?;
-            job::run_with_input(&self.command, input.into(), &variables, Grace::SELF_HEALING, lost, signals).await
+            let mut command = job::Job::new(&self.command, &variables, self.job, grace);
+            (command.input, command.finishes, signals.passed_on) = (Some(input), self.finish_job, false);
+            command.run(&job, signals).await
         };
-        Ok(match ran.await {
+        let ran = ran.await;
+        if !ran.as_ref().is_ok_and(ExitStatus::success) {
+            signals.wait_for_end(OWN_SIGNAL).await;
+        }
+        let is_stopped = |status| !self.finish_job || signals.passed_on || job::is_stopped(status);
+        Ok(match ran {
             Ok(status) if status.success() => job.finish().await.err().map(|error| error.to_string()),
-            // The job is not at fault, so the try does not count.
-            Ok(_) if signals.received => {
-                Some(job.give_back().await.map_or_else(|error| error.to_string(), |()| "it was given back".to_owned()))
-            }
-            Ok(status) => Some(format!("the command ended with {status}")),
+            Ok(status) if !signals.received || !is_stopped(status) => Some(format!("the command ended with {status}")),
             Err(Failure::Store(lost)) => Some(lost.to_string()),
-            Err(failure) => {
+            Err(failure) if !signals.received => {
                 let _ = job.give_back().await;
                 return Err(failure);
+            }
+            // The job is not at fault, so the try does not count. The signal may also have hit the supervisor as it started.
+            _ => {
+                Some(job.give_back().await.map_or_else(|error| error.to_string(), |()| "it was given back".to_owned()))
             }
         })
     }

@@ -6,7 +6,7 @@ use kvdb::recipes::PersistentLease;
 
 use super::Run;
 use crate::failure::Failure;
-use crate::job::{self, Grace};
+use crate::job::{self, Grace, Job, JobOptions};
 use crate::key;
 use crate::output::note;
 use crate::owned_key::{OwnedKeyOptions, held};
@@ -28,7 +28,7 @@ written again. After a crash of kvdb it expires within its TTL, on Consul within
 If the key exists already, the command does not run: exit code 4. --force takes the key over. After a crash, the same \
 command does not need --force: it waits until the old key has expired.
 
-Exits with the code of the command. INT (Ctrl-C), TERM and HUP are passed on to it; a second INT or TERM kills it. If kvdb itself \
+Exits with the code of the command. Signals reach the command as they would without kvdb; see `kvdb lock --help`. If kvdb itself \
 is killed, the command gets TERM, and KILL 5 seconds later.")]
 pub(crate) struct Temp {
     #[arg(value_parser = key::parse)]
@@ -38,6 +38,8 @@ pub(crate) struct Temp {
     value: OsString,
     #[command(flatten)]
     owned: OwnedKeyOptions,
+    #[command(flatten)]
+    job: JobOptions,
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -62,7 +64,7 @@ impl Run for Temp {
         context
             .with_store(async |kv, _| {
                 // Signals are caught only once the store is open. An earlier signal ends the process directly.
-                let mut signals = Signals::listen()?;
+                let mut signals = Signals::for_job()?;
                 let create = async {
                     self.owned.report_wait(kv, &self.key).await;
                     let lease = PersistentLease::new(kv, &self.key, value, self.owned.lease()).await?;
@@ -72,7 +74,8 @@ impl Run for Temp {
                 let lease = signals.interrupt(async { create.await.map_err(OwnedKeyOptions::explain) }).await?;
                 variables.push(("KVDB_KEY", key::shown(lease.key()).into_owned()));
                 let key = held(lease.states(), lease.key());
-                let ended = job::run(&self.command, &variables, Grace::SELF_HEALING, key, &mut signals).await;
+                let ended =
+                    Job::new(&self.command, &variables, self.job, Grace::SELF_HEALING).run(key, &mut signals).await;
                 let closed = lease.close().await;
                 let status = ended?;
                 if let Err(error) = closed {

@@ -4,21 +4,27 @@
 //! - on Linux those that detached from it, as `setsid -f` and daemons do. They are found by an environment variable that
 //!   they inherit. Jenkins finds the processes that a build leaves behind in the same way.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, test_kill_process, waitpid};
 
 /// The variable that all processes of a command inherit. It has the marks of all jobs around them, the innermost last.
 const VARIABLE: &str = "KVDB_JOB";
+
+/// How long the ids of processes are remembered after a search. Later they may belong to other programs.
+const REMEMBERED: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Process {
     pid: i32,
     parent: i32,
     group: i32,
+    is_zombie: bool,
 }
 
 /// The processes of one command.
@@ -30,6 +36,8 @@ pub(super) struct Processes {
     mark: String,
     /// The processes found so far. Without the mark, a process whose parent has ended cannot be found again.
     known: HashSet<i32>,
+    searched: Instant,
+    command: Option<i32>,
 }
 
 /// The variable that marks a new command, and its value.
@@ -45,7 +53,31 @@ pub(super) fn marked(mark: &str) -> (&'static str, OsString) {
 impl Processes {
     pub(super) fn new(command: Option<Pid>, group: Pid, mark: &str) -> Self {
         let raw = |pid: Pid| pid.as_raw_nonzero().get();
-        Self { group: raw(group), mark: mark.to_owned(), known: command.map(raw).into_iter().collect() }
+        let (command, searched) = (command.map(raw), Instant::now());
+        Self { group: raw(group), mark: mark.to_owned(), known: command.into_iter().collect(), searched, command }
+    }
+
+    /// Notes that the command has ended, so that its id may belong to another program.
+    pub(super) fn forget_command(&mut self) {
+        self.command.take().map(|pid| self.known.remove(&pid));
+    }
+
+    /// Returns the processes of the last search that belong to another user, such as those that `sudo` starts.
+    pub(super) fn unreachable(&self) -> Vec<Pid> {
+        // The command is also asked if `/proc` hides the processes of other users.
+        let pids: BTreeSet<i32> = self.known.iter().copied().chain(self.command).collect();
+        pids.into_iter().filter_map(Pid::from_raw).filter(|pid| test_kill_process(*pid) == Err(Errno::PERM)).collect()
+    }
+
+    /// Whether all of them have ended, except those that cannot be signalled.
+    pub(super) fn only_unreachable_are_left(&mut self) -> bool {
+        self.find().into_iter().all(|pid| test_kill_process(pid).is_err())
+    }
+
+    fn forget_old_ids(&mut self) {
+        if std::mem::replace(&mut self.searched, Instant::now()).elapsed() > REMEMBERED {
+            self.known = self.command.into_iter().collect();
+        }
     }
 
     /// Whether all of them have ended.
@@ -56,6 +88,7 @@ impl Processes {
     /// Sends each of them a signal, once.
     pub(super) fn signal(&mut self, signal: Signal) {
         let mut reached = HashSet::new();
+        self.forget_old_ids();
         if signal == Signal::KILL {
             // At once, because a busy machine takes long to look through all processes.
             for pid in self.known.iter().filter_map(|pid| Pid::from_raw(*pid)) {
@@ -67,7 +100,7 @@ impl Processes {
             for pid in self.find() {
                 if reached.insert(pid) {
                     more = true;
-                    // One that has ended meanwhile needs no signal.
+                    // It has ended meanwhile, or `unreachable` reports it.
                     let _ = kill_process(pid, signal);
                 }
             }
@@ -78,8 +111,11 @@ impl Processes {
         }
     }
 
-    fn find(&mut self) -> Vec<Pid> {
-        let all = if Path::new("/proc/self/stat").exists() { from_proc() } else { from_ps() };
+    /// Returns those that run now.
+    pub(super) fn find(&mut self) -> Vec<Pid> {
+        self.forget_old_ids();
+        let mut all = if Path::new("/proc/self/stat").exists() { from_proc() } else { from_ps() };
+        all.retain(|process| !process.is_zombie);
         let marked = all.iter().map(|process| process.pid).filter(|pid| has_mark(*pid, &self.mark));
         let mut found: HashSet<i32> = marked.collect();
         loop {
@@ -103,6 +139,22 @@ impl Processes {
     }
 }
 
+/// Names some processes for a message; `None` if there are none.
+pub(super) fn named(pids: &[Pid]) -> Option<String> {
+    let shown: Vec<String> = pids.iter().take(5).map(|pid| pid.as_raw_nonzero().to_string()).collect();
+    let more = if pids.len() > shown.len() { " and more" } else { "" };
+    (!pids.is_empty()).then(|| format!("process{} {}{more}", if pids.len() > 1 { "es" } else { "" }, shown.join(", ")))
+}
+
+/// Reaps our children that have ended, except those that we have started. As the first process of a container, kvdb
+/// becomes the parent of every orphan.
+pub(super) fn reap_others(started: &[Option<Pid>]) {
+    let ours = from_proc().into_iter().filter(|it| it.is_zombie && it.parent == getpid().as_raw_nonzero().get());
+    for pid in ours.map(|process| Pid::from_raw(process.pid)).filter(|pid| pid.is_some() && !started.contains(pid)) {
+        let _ = waitpid(pid, WaitOptions::NOHANG);
+    }
+}
+
 /// Whether a process inherited this mark. Always false on systems other than Linux.
 fn has_mark(pid: i32, mark: &str) -> bool {
     let variables = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
@@ -111,7 +163,7 @@ fn has_mark(pid: i32, mark: &str) -> bool {
     values.any(|marks| marks.split(|byte| *byte == b',').any(|one| one == mark.as_bytes()))
 }
 
-/// All running processes, on Linux.
+/// All processes, on Linux.
 fn from_proc() -> Vec<Process> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     let stat = |entry: std::io::Result<std::fs::DirEntry>| {
@@ -126,7 +178,7 @@ fn from_proc() -> Vec<Process> {
     entries.filter_map(stat).collect()
 }
 
-/// All running processes, on other systems.
+/// All processes, on other systems.
 fn from_ps() -> Vec<Process> {
     let listed = Command::new("ps").args(["-A", "-o", "pid=", "-o", "stat=", "-o", "ppid=", "-o", "pgid="]).output();
     let text = listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
@@ -137,10 +189,13 @@ fn from_ps() -> Vec<Process> {
     text.lines().filter_map(line).collect()
 }
 
-/// `None` for a zombie.
 fn process(pid: i32, state: &str, parent: &str, group: &str) -> Option<Process> {
-    let ended = state.starts_with(['Z', 'X']);
-    (!ended).then_some(Process { pid, parent: parent.parse().ok()?, group: group.parse().ok()? })
+    Some(Process {
+        pid,
+        parent: parent.parse().ok()?,
+        group: group.parse().ok()?,
+        is_zombie: state.starts_with(['Z', 'X']),
+    })
 }
 
 #[cfg(test)]

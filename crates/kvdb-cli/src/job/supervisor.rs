@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
 
-use super::Deadlines;
+use super::grace::Deadlines;
 use super::processes::Processes;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -118,7 +118,7 @@ pub(crate) fn run(arguments: &[OsString]) -> Option<ExitCode> {
 async fn supervise(grace: Duration, mark: &str) -> Result<(), Failure> {
     let group = rustix::process::getpid();
     // Signals to the group must end only the command.
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::for_job()?;
     Output::new(false).line("ready")?;
     let (send, mut lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
@@ -138,10 +138,15 @@ async fn supervise(grace: Duration, mark: &str) -> Result<(), Failure> {
     };
     let mut processes = Processes::new(orders.command, group, mark);
     processes.signal(Signal::TERM);
+    // A command that Ctrl-Z has stopped could not clean up.
+    processes.signal(Signal::CONT);
     while !processes.have_ended() {
         let left = kill.saturating_sub(now());
         if left.is_zero() {
             processes.signal(Signal::KILL);
+            if processes.only_unreachable_are_left() {
+                break;
+            }
             tokio::time::sleep(POLL).await;
         } else {
             tokio::time::sleep(left.min(POLL)).await;

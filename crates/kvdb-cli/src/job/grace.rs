@@ -1,0 +1,91 @@
+//! When a command gets TERM and KILL, so that it has ended before its lease does.
+
+use std::time::{Duration, Instant};
+
+use kvdb::Handle;
+
+use crate::failure::Failure;
+use crate::output::note;
+
+/// The time between TERM and KILL, and the time between KILL and the end of the lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Grace {
+    pub(super) time: Duration,
+    pub(super) margin: Duration,
+}
+
+impl Grace {
+    /// For [`SelfHealing`]: the command gets TERM only if kvdb itself has ended.
+    pub(crate) const SELF_HEALING: Self = Self { time: Duration::from_secs(5), margin: Duration::from_secs(1) };
+
+    /// For a lease of this TTL: `time`, or a quarter of the TTL.
+    ///
+    /// A lease is refreshed after a third of its TTL. So TERM comes after half of it at the earliest, and KILL an eighth before
+    /// its end: with a sixteenth, 0.75 s of 12 s, two commands ran together once, on a machine with a load of six per
+    /// processor.
+    pub(crate) fn within(ttl: Duration, time: Option<Duration>) -> Result<Self, Failure> {
+        let (margin, longest) = (ttl / 8, ttl / 8 * 3);
+        match time {
+            Some(time) if time > longest => {
+                let needed = Duration::from_secs((time.as_secs_f64() * 8.0 / 3.0).ceil() as u64);
+                Err(Failure::Usage(format!(
+                    "--grace {time:?} does not fit into a TTL of {ttl:?}: use {longest:?} or less, or --ttl {needed:?}"
+                )))
+            }
+            time => Ok(Self { time: time.unwrap_or(ttl / 4), margin }),
+        }
+    }
+
+    /// For a lock of this handle. The grace shrinks if a keep-alive protects the lock for less than its TTL.
+    pub(crate) fn of_lock(kv: &Handle, ttl: Option<Duration>, time: Option<Duration>) -> Result<Self, Failure> {
+        let ttl = ttl.unwrap_or_else(|| kv.lock_ttl());
+        Self::within(ttl, time)?;
+        let valid = kv.engine().lock_validity(ttl);
+        Self::within(valid, time).or_else(|_| {
+            let longest = valid / 8 * 3;
+            note(&format!("the store protects a lock for {valid:?} after a keep-alive, so the grace is {longest:?}"));
+            Self::within(valid, Some(longest))
+        })
+    }
+
+    pub(super) fn deadlines(self, valid_until: Instant) -> Deadlines {
+        let before = |time| valid_until.checked_sub(time).unwrap_or_else(Instant::now);
+        Deadlines { term: before(self.time + self.margin), kill: before(self.margin) }
+    }
+
+    pub(super) fn starting_now(self, valid_until: Instant) -> Deadlines {
+        let term = Instant::now();
+        Deadlines { term, kill: self.deadlines(valid_until).kill.min(term + self.time) }
+    }
+}
+
+/// When the command gets TERM and KILL unless the lease is refreshed before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Deadlines {
+    pub(super) term: Instant,
+    pub(super) kill: Instant,
+}
+
+impl Deadlines {
+    /// Whether the command got TERM by now.
+    pub(super) fn have_passed(deadlines: Option<Self>) -> bool {
+        deadlines.is_some_and(|deadlines| Instant::now() >= deadlines.term)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_grace_that_does_not_fit_into_the_ttl_is_refused_with_numbers_that_do() {
+        let seconds = Duration::from_secs;
+        assert_eq!(Grace::within(seconds(16), None).unwrap(), Grace { time: seconds(4), margin: seconds(2) });
+        assert_eq!(Grace::within(seconds(16), Some(seconds(6))).unwrap().time, seconds(6));
+        let refused = Grace::within(seconds(16), Some(seconds(10))).unwrap_err();
+        assert_eq!(refused.exit_code(), 2);
+        let text = refused.message().unwrap();
+        assert!(["10s", "16s", "6s", "--ttl 27s"].iter().all(|number| text.contains(number)), "{text}");
+        assert!(Grace::within(seconds(27), Some(seconds(10))).is_ok());
+    }
+}

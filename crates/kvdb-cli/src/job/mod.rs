@@ -1,0 +1,91 @@
+//! Runs a command while something is held, such as a lock. `docs/running_commands.md` has the rule that this follows, as a
+//! table of events and effects.
+
+mod grace;
+mod held;
+mod processes;
+mod runner;
+pub(crate) mod supervisor;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
+
+use clap::{Args, ValueEnum};
+pub(crate) use grace::Grace;
+pub(crate) use held::{Held, SelfHealing};
+
+use crate::child::Variables;
+use crate::failure::Failure;
+use crate::signals::{self, Signals};
+
+/// The options of every command that runs another one.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct JobOptions {
+    /// After the command has ended, wait for the processes that it has left in the background
+    #[arg(long, requires = "command")]
+    wait_all: bool,
+    /// Which processes get a TERM, INT or HUP that kvdb passes on [default: all]
+    #[arg(long, value_name = "MODE", requires = "command")]
+    kill_mode: Option<KillMode>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum KillMode {
+    /// The command and every process that it has started
+    #[value(alias = "control-group")]
+    All,
+    /// Only the command, which stops its workers itself; a loss still ends all processes
+    Mixed,
+}
+
+/// A command, and how to run it.
+pub(crate) struct Job<'a> {
+    command: &'a [OsString],
+    variables: &'a Variables,
+    options: JobOptions,
+    grace: Grace,
+    /// Replaces stdin.
+    pub(crate) input: Option<File>,
+    /// The first INT or TERM does not reach the command.
+    pub(crate) finishes: bool,
+}
+
+impl<'a> Job<'a> {
+    pub(crate) const fn new(
+        command: &'a [OsString],
+        variables: &'a Variables,
+        options: JobOptions,
+        grace: Grace,
+    ) -> Self {
+        Self { command, variables, options, grace, input: None, finishes: false }
+    }
+
+    /// Runs the command while `held` lasts. `signals` come from [`Signals::for_job`].
+    ///
+    /// # Errors
+    /// The loss of what is held, after the command has ended.
+    pub(crate) async fn run(self, held: impl Held, signals: &mut Signals) -> Result<ExitStatus, Failure> {
+        let status = runner::Runner::start(self, held.valid_until()).await?.wait(held, signals).await?;
+        if is_stopped(status) {
+            signals.wait_for_own_copy().await;
+        }
+        Ok(status)
+    }
+}
+
+/// Whether the status is that of a command which INT, TERM, HUP or QUIT has ended.
+pub(crate) fn is_stopped(status: ExitStatus) -> bool {
+    status.signal().or(status.code().map(|code| code - 128)).is_some_and(signals::asks_to_end)
+}
+
+/// Makes the exit code of a command our own, as a shell does.
+pub(crate) fn exit_like(status: ExitStatus) -> Result<(), Failure> {
+    match (status.code(), status.signal()) {
+        (Some(0), _) => Ok(()),
+        (Some(code), _) => Err(Failure::Exit(u8::try_from(code).unwrap_or(1))),
+        (None, Some(signal)) => Err(signals::ended_by(signal)),
+        (None, None) => Err(Failure::Exit(1)),
+    }
+}
