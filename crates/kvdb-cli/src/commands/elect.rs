@@ -99,7 +99,7 @@ impl Elect {
         let grace = Grace::of_lock(kv, self.ttl, self.grace)?;
         loop {
             let mut campaign = Election::new(kv, &self.name).campaign(value.clone(), options.clone()).await?;
-            let elected = while_reporting(kv, &self.name, async { Ok(campaign.elected().await?) });
+            let elected = while_reporting(kv, &self.name, 1, async { Ok(campaign.elected().await?) });
             let ended = match signals.interrupt(elected).await {
                 Ok(fence) => self.lead(&mut campaign, &child::as_holder(store, &fence, &id), grace, signals).await,
                 Err(failure) => Err(failure),

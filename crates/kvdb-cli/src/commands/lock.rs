@@ -130,7 +130,8 @@ impl Lock {
         signals: &mut Signals,
     ) -> Result<(), Failure> {
         let grace = Grace::of_lock(kv, self.ttl, self.grace)?;
-        let lock = signals.interrupt(while_reporting(kv, &self.name, self.acquire(kv, started))).await?;
+        let holders = self.holders.map_or(1, |holders| holders.get() as usize);
+        let lock = signals.interrupt(while_reporting(kv, &self.name, holders, self.acquire(kv, started))).await?;
         let variables = child::as_holder(store, &lock.fence(), lock.id());
         let ended = Job::new(&self.command, &variables, self.job, grace).run(&lock, signals).await;
         // If the lock expired before the command ended by itself, the command was not protected.
@@ -170,14 +171,18 @@ impl Lock {
     }
 }
 
-/// Waits for a lock. After a second, a terminal shows who holds it. A holder that runs this very process is always reported.
+/// Waits for a lock. After a second, a terminal shows who holds it. It is always reported if all `holders` that the lock
+/// allows run this very process.
 pub(super) async fn while_reporting<T>(
     kv: &Handle,
     name: &str,
+    holders: usize,
     acquire: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let waiters = async || Election::new(kv, name).candidates().await.unwrap_or_default();
-    let is_nested = async || child::is_nested() && waiters().await.iter().any(|it| child::runs_under(it.token, &it.id));
+    let is_nested = async || {
+        child::is_nested() && waiters().await.iter().filter(|it| child::runs_under(it.token, &it.id)).count() >= holders
+    };
     let nested = "the kvdb around this command holds that lock, and cannot release it before this command has ended";
     let report = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
