@@ -247,6 +247,10 @@ impl<'a> Runner<'a> {
             }
             None => self.processes.signal(signal),
         }
+        if self.job.finishes {
+            // The terminal may have stopped the command, which runs in its background.
+            self.processes.signal(Signal::CONT);
+        }
         self.warn_of_unreachable();
     }
 

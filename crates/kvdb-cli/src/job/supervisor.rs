@@ -119,6 +119,10 @@ async fn supervise(grace: Duration, mark: &str) -> Result<(), Failure> {
     let group = rustix::process::getpid();
     // Signals to the group must end only the command.
     let mut signals = Signals::for_job()?;
+    // A terminal stops the whole group if the command uses it from the background.
+    for signal in [Signal::TTIN, Signal::TTOU] {
+        let _ = signal_hook::flag::register(signal.as_raw(), std::sync::Arc::default());
+    }
     Output::new(false).line("ready")?;
     let (send, mut lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
