@@ -158,6 +158,32 @@ async fn a_failed_job_comes_again_after_the_ttl_of_its_queue() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_other_worker_gets_a_job_before_its_valid_until() -> Result<()> {
+    for profile in Profile::ALL {
+        let sim = Sim::like(*profile);
+        let ttl = 20 * SECOND;
+        let (a, b) = (Queue::new(&sim.client("a")?, "mail").ttl(ttl), Queue::new(&sim.client("b")?, "mail"));
+        a.put("hello").await?;
+        let job = a.next().await?;
+        let valid_until = || job.valid_until().map(Instant::from);
+        // Keep-alives move it, and never further than one TTL.
+        for _ in 0..60 {
+            let left = valid_until().unwrap() - Instant::now();
+            assert!(ttl / 2 < left && left <= ttl, "{profile:?}: {left:?}");
+            sleep(SECOND).await;
+        }
+        sim.cut("a");
+        sleep(SECOND).await;
+        let promised = valid_until().unwrap();
+        assert_eq!(b.next().await?.attempt, 2);
+        assert!(Instant::now() >= promised, "{profile:?}");
+        job.lost().await;
+        assert_eq!(valid_until(), None, "{profile:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_report_has_the_seed_and_each_fault_with_its_time() -> Result<()> {
     let sim = Sim::with_seed(Profile::Consul, 7);
     let a = sim.client("a")?;
