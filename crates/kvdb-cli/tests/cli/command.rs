@@ -3,8 +3,11 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -18,6 +21,27 @@ pub(crate) fn binary() -> PathBuf {
     std::env::var_os("KVDB_TEST_COMMAND").unwrap_or_else(|| env!("CARGO_BIN_EXE_kvdb").into()).into()
 }
 
+/// The tests start with INT and QUIT ignored as a background job of a script, and with HUP ignored under `nohup`. A child
+/// inherits an ignored signal, but gets the default for a signal that has a handler.
+fn reset_signals_for_children() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        for signal in [Signal::INT, Signal::QUIT, Signal::HUP] {
+            signal_hook::flag::register_conditional_default(signal.as_raw(), Arc::new(AtomicBool::new(true))).unwrap();
+        }
+    });
+}
+
+/// Opens a pseudo-terminal. Returns the side of the keyboard and the screen, and the path of the side for programs.
+pub(crate) fn open_terminal() -> (File, String) {
+    use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+    grantpt(&terminal).unwrap();
+    unlockpt(&terminal).unwrap();
+    let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
+    (File::from(terminal), name)
+}
+
 /// A directory, and commands that run in it.
 pub(crate) struct Kvdb {
     directory: TempDir,
@@ -26,7 +50,9 @@ pub(crate) struct Kvdb {
 /// The output and the exit code of a command.
 #[derive(Debug)]
 pub(crate) struct Ran {
+    /// -1 if a signal has ended the command.
     pub(crate) code: i32,
+    pub(crate) signal: Option<Signal>,
     pub(crate) out: String,
     pub(crate) bytes: Vec<u8>,
     pub(crate) err: String,
@@ -46,6 +72,7 @@ impl Ran {
 
 impl Kvdb {
     pub(crate) fn new() -> Self {
+        reset_signals_for_children();
         Self { directory: tempfile::tempdir().unwrap() }
     }
 
@@ -90,18 +117,14 @@ impl Kvdb {
     }
 
     pub(crate) fn run_at(mut command: Command, answer: &str, stdout: bool) -> (Ran, String) {
-        use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-        let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-        grantpt(&terminal).unwrap();
-        unlockpt(&terminal).unwrap();
-        let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
+        let (mut terminal, name) = open_terminal();
         let open = || File::options().read(true).write(true).open(&name).unwrap();
         if stdout {
             command.stdout(open());
         }
         let child = command.stdin(open()).stderr(open()).spawn().unwrap();
         drop(command);
-        let (mut terminal, mut shown, mut part) = (File::from(terminal), String::new(), [0; 1024]);
+        let (mut shown, mut part) = (String::new(), [0; 1024]);
         let mut answered = false;
         while let Ok(count @ 1..) = terminal.read(&mut part) {
             shown.push_str(&String::from_utf8_lossy(part.get(..count).unwrap_or_default()));
@@ -140,6 +163,7 @@ fn finish(child: Child) -> Ran {
     let output = child.wait_with_output().unwrap();
     Ran {
         code: output.status.code().unwrap_or(-1),
+        signal: output.status.signal().and_then(Signal::from_named_raw),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         bytes: output.stdout,
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -175,7 +199,8 @@ impl Running {
         self.out.read_to_end(&mut bytes).unwrap();
         self.child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
         let code = status.code().unwrap_or(-1);
-        Ran { code, out: String::from_utf8_lossy(&bytes).into_owned(), bytes, err }
+        let signal = status.signal().and_then(Signal::from_named_raw);
+        Ran { code, signal, out: String::from_utf8_lossy(&bytes).into_owned(), bytes, err }
     }
 }
 

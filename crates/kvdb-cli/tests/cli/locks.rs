@@ -7,18 +7,6 @@ use rustix::process::{Signal, test_kill_process};
 use crate::command::{Kvdb, pid, until};
 
 #[test]
-fn the_exit_code_is_that_of_the_command() {
-    let kvdb = Kvdb::new();
-    assert_eq!(kvdb.ok(&["lock", "job", "--", "echo", "hello"]), "hello\n");
-    assert_eq!(kvdb.run(&["lock", "job", "--", "sh", "-c", "exit 7"]).code, 7);
-    assert_eq!(kvdb.run(&["lock", "job", "--", "sh", "-c", "kill -9 $$"]).code, 128 + 9);
-    let err = kvdb.fails(127, &["lock", "job", "--", "nosuchcommand"]);
-    assert!(err.contains("nosuchcommand"), "{err}");
-    // A directory cannot be executed.
-    kvdb.fails(126, &["lock", "job", "--", "/"]);
-}
-
-#[test]
 fn each_holder_gets_a_higher_fencing_token() {
     let kvdb = Kvdb::new();
     let token =
@@ -64,49 +52,6 @@ fn without_an_id_the_holder_is_named_by_user_host_and_process() {
         (!ran.err.contains("kvdb.redb")).then_some(ran.err)
     });
     assert!(err.contains(&expected), "{expected}: {err}");
-}
-
-#[test]
-fn an_interrupt_ends_the_command_and_releases_the_lock() {
-    for signal in [Signal::INT, Signal::TERM] {
-        let kvdb = Kvdb::new();
-        let script = "trap 'echo bye; exit 3' INT TERM; echo $$; while :; do sleep 0.05; done";
-        let mut lock = kvdb.start(&["lock", "job", "--ttl", "1h", "--", "sh", "-c", script]);
-        let child = pid(lock.line().parse().unwrap());
-        lock.signal(signal);
-        let ran = lock.end();
-        assert_eq!((ran.code, ran.out.as_str()), (3, "bye\n"), "{ran:?}");
-        assert!(test_kill_process(child).is_err());
-        kvdb.ok(&["lock", "job", "--wait", "0s", "--", "true"]);
-    }
-}
-
-#[test]
-fn a_second_interrupt_kills_a_command_that_ignores_the_first() {
-    let kvdb = Kvdb::new();
-    let script = "trap 'echo no' INT; echo $$; while :; do sleep 0.05; done";
-    let mut lock = kvdb.start(&["lock", "job", "--", "sh", "-c", script]);
-    let child = pid(lock.line().parse().unwrap());
-    lock.signal(Signal::INT);
-    assert_eq!(lock.line(), "no");
-    lock.signal(Signal::INT);
-    assert_eq!(lock.end().code, 128 + 9);
-    assert!(test_kill_process(child).is_err());
-}
-
-/// A terminal that closes sends HUP twice, and other programs reload when they get it.
-#[test]
-fn a_command_can_get_hup_any_number_of_times() {
-    let kvdb = Kvdb::new();
-    let script = "trap 'echo reload' HUP; echo up; while ! [ -e end ]; do sleep 0.05; done; exit 7";
-    let mut lock = kvdb.start(&["lock", "job", "--", "sh", "-c", script]);
-    assert_eq!(lock.line(), "up");
-    for _ in 0..3 {
-        lock.signal(Signal::HUP);
-        assert_eq!(lock.line(), "reload");
-    }
-    std::fs::write(kvdb.path("end"), "").unwrap();
-    assert_eq!(lock.end().code, 7);
 }
 
 /// After kvdb was stopped for longer than the TTL, the lock is lost. So the command and its processes must end.

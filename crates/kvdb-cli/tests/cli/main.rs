@@ -11,6 +11,7 @@ mod command;
 mod demo;
 mod deployments;
 mod elect;
+mod events;
 mod files;
 mod formats;
 mod group;

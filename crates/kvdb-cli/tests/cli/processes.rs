@@ -21,7 +21,7 @@ fn the_error_about_an_open_file_names_it() {
     assert!(err.contains(&format!("process {} (kvdb) has it open", first.pid().as_raw_nonzero())), "{err}");
     assert_eq!(kvdb.run(&["--json", "get", "a"]).error()["kind"], "AlreadyOpen");
     first.signal(Signal::TERM);
-    assert_eq!(first.end().code, 128 + 15);
+    assert_eq!(first.end().signal, Some(Signal::TERM));
     kvdb.ok(&["put", "a", "1"]);
 }
 
@@ -160,7 +160,7 @@ fn lock_waits_for_a_file_that_another_process_has_open() {
     assert!(err.starts_with(&note), "{err}");
     let mut second = kvdb.start(&["lock", "job", "--", "echo", "mine"]);
     first.signal(Signal::TERM);
-    assert_eq!(first.end().code, 128 + 15);
+    assert_eq!(first.end().signal, Some(Signal::TERM));
     assert_eq!(second.line(), "mine");
     assert_eq!(second.end().code, 0);
 }

@@ -1,5 +1,6 @@
 //! `kvdb wait`.
 
+use std::os::unix::process::ExitStatusExt as _;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -60,7 +61,7 @@ fn an_interrupt_ends_the_wait() {
         (ran.code == 1 && ran.err.contains("already open")).then_some(())
     });
     rustix::process::kill_process(rustix::process::Pid::from_child(&wait), Signal::INT).unwrap();
-    assert_eq!(wait.wait_with_output().unwrap().status.code(), Some(128 + 2));
+    assert_eq!(wait.wait_with_output().unwrap().status.signal(), Some(Signal::INT.as_raw()));
 }
 
 #[test]

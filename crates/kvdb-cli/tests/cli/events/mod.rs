@@ -1,0 +1,8 @@
+//! The table of events and effects in `docs/running_commands.md`. The name of each test begins with its row.
+
+mod exits;
+mod losses;
+mod scene;
+mod signals;
+mod terminal;
+mod workers;
