@@ -136,10 +136,11 @@ impl Kvdb {
         (finish(child), shown)
     }
 
-    /// Runs a command that must exit with 0. Returns its stdout.
+    /// Runs a command that must exit with 0, and has at most the note about a new file on stderr. Returns its stdout.
     pub(crate) fn ok(&self, arguments: &[&str]) -> String {
         let ran = self.run(arguments);
-        assert_eq!((ran.code, ran.err.as_str()), (0, ""), "kvdb {arguments:?}: {ran:?}");
+        let is_quiet = ran.err.lines().all(|line| line.starts_with("kvdb: created "));
+        assert!(ran.code == 0 && is_quiet, "kvdb {arguments:?}: {ran:?}");
         ran.out
     }
 

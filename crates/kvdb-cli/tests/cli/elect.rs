@@ -52,7 +52,7 @@ fn a_second_candidate_leads_after_the_first_has_ended() {
     assert_eq!(first.line(), "first");
     let mut second = kvdb.start(&["elect", "job", "--", "echo", "second"]);
     first.signal(Signal::TERM);
-    assert_eq!(first.end().code, 128 + 15);
+    assert_eq!(first.end().signal, Some(Signal::TERM));
     assert_eq!(second.line(), "second");
     assert_eq!(second.end().code, 0);
 }
