@@ -106,7 +106,11 @@ fn the_loss_of_leadership_ends_the_command() {
         let ran = leader.end();
         // A busy machine can cost it the short lease again, just when the signal arrives.
         let ended_by_signal = again && ran.err.ends_with("campaigning again\n");
-        assert_eq!(ran.code, if ended_by_signal { 128 + 15 } else { 1 }, "{ran:?}");
+        assert_eq!(
+            (ran.code, ran.signal),
+            if ended_by_signal { (-1, Some(Signal::TERM)) } else { (1, None) },
+            "{ran:?}"
+        );
         assert!(ran.err.contains("lock lost") && ran.err.contains("job"), "{ran:?}");
         for process in processes {
             until("the command has ended", || test_kill_process(process).is_err().then_some(()));
