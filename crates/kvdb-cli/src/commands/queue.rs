@@ -178,7 +178,7 @@ const COUNT_EVERY: Duration = Duration::from_millis(500);
 const LAST_CLAIM: Duration = Duration::from_millis(250);
 
 /// How long a worker waits for its own signal after a failure. A command that handles TERM can exit with any code.
-const OWN_SIGNAL: Duration = Duration::from_millis(30);
+const OWN_SIGNAL: Duration = Duration::from_millis(100);
 
 impl Work {
     async fn run(self, kv: &Handle, store: &Variables, out: Output) -> Result<(), Failure> {
