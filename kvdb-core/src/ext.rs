@@ -696,6 +696,34 @@ pub trait KvdbExt: Kvdb {
         async move { self.admin_opts(AdminRequest::Backup { path }, CallOptions::default()).await.map(drop) }
     }
 
+    /// Leaves a shared file to the other processes. Call this right before the process stops, as for Ctrl-Z: an owner that is
+    /// stopped blocks all of them. On every other store it does nothing.
+    ///
+    /// If this handle owns the file, it finishes the calls under way and closes the file. For the next second it does not take
+    /// the file again; its calls go to a new owner, or wait. Its locks, leases and watches go on. Its snapshots work as long as
+    /// the store keeps their history. The library installs no signal handler.
+    ///
+    /// ```no_run
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; fn stop_this_process() {}
+    /// let kv = kvdb::connect("redb:app.redb?shared=true").await?;
+    /// // After the app has received the signal TSTP:
+    /// kv.hand_over().await?;
+    /// stop_this_process();
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `Timeout` if the file is not closed in time; it is still closed afterwards.
+    fn hand_over(&self) -> impl Future<Output = Result<()>> + Send + '_ {
+        async move {
+            if self.capabilities().contains(AdminRequest::HandOver.needs()) {
+                self.admin_opts(AdminRequest::HandOver, CallOptions::default()).await?;
+            }
+            Ok(())
+        }
+    }
+
     /// Administers users and cluster members.
     ///
     /// ```no_run

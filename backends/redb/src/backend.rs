@@ -50,7 +50,7 @@ async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Bac
         _ => return Err(Error::new(ErrorKind::InvalidConfig, "a file store has one path")),
     };
     match sharing {
-        #[cfg(target_os = "linux")]
+        #[cfg(unix)]
         Sharing::On | Sharing::IfPossible => {
             // The engine has checked the option, and has the same default.
             let timeout = options.get("timeout").and_then(|text| kvdb_core::options::duration::parse(text).ok());
@@ -150,7 +150,7 @@ impl RedbBackend {
 }
 
 /// For the owner of a shared file.
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 impl RedbBackend {
     /// See [`file::open_if_free`].
     pub(crate) async fn open_if_free(

@@ -97,8 +97,8 @@ impl Sharing {
     pub(crate) fn read(option: Option<&str>, config: &RedbConfig) -> Result<Self> {
         let obstacle = if config.durability == Durability::None {
             Some("`durability=none` could lose writes that other processes have seen")
-        } else if cfg!(not(target_os = "linux")) {
-            Some("it needs Linux")
+        } else if cfg!(not(unix)) {
+            Some("sharing needs a Unix socket, which kvdb does not use on this system")
         } else {
             None
         };

@@ -83,6 +83,11 @@ impl From<&Error> for Failure {
 fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
     use redb::Error as E;
     match error {
+        E::DatabaseAlreadyOpen if cfg!(not(unix)) => (
+            ErrorKind::AlreadyOpen,
+            "another handle or process has the file open, and a file cannot be shared on this system: close it first, or read a \
+             copy with `copy=true`",
+        ),
         E::DatabaseAlreadyOpen => (
             ErrorKind::AlreadyOpen,
             "another handle or process has the file open: close it first, open it everywhere with `shared=true`, or read a copy with \

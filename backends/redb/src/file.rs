@@ -55,7 +55,7 @@ pub(crate) fn open(path: &Path, cache_bytes: usize, create: bool) -> Result<Open
 }
 
 /// Opens the database without waiting, and calls `when_locked` as soon as this handle has the file's lock.
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 pub(crate) fn open_if_free(
     path: &Path,
     cache_bytes: usize,

@@ -15,7 +15,7 @@ mod request;
 mod restore;
 mod rollback;
 mod row_cache;
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 mod shared;
 mod shrink;
 mod store;

@@ -162,8 +162,17 @@ impl FileStore {
         self.ended.send_replace(true);
     }
 
+    /// Returns why the store has failed, if it has.
+    #[cfg(unix)]
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        match &self.shared().phase {
+            Phase::Failed(failure) => Some(failure.clone()),
+            Phase::Open(_) | Phase::Closed => None,
+        }
+    }
+
     /// Waits until the store is closed or has failed.
-    #[cfg(target_os = "linux")]
+    #[cfg(unix)]
     pub(crate) async fn ended(&self) {
         drop(self.ended.subscribe().wait_for(|ended| *ended).await);
     }

@@ -119,8 +119,10 @@ async fn owners_that_close_fail_no_call_and_apply_none_twice() {
 async fn a_write_is_ambiguous_if_the_owner_ends_before_its_reply() {
     let (directory, path) = file();
     let (owner, moved) = (open(&path).await, directory.path().join("moved"));
-    std::fs::rename(socket(&path), &moved).unwrap();
-    let listener = UnixListener::bind(socket(&path)).unwrap();
+    // The name never is free, or the owner would take it again.
+    std::fs::hard_link(socket(&path), &moved).unwrap();
+    let listener = UnixListener::bind(directory.path().join("relay")).unwrap();
+    std::fs::rename(directory.path().join("relay"), socket(&path)).unwrap();
     // Passes on the welcome and one call. Then it ends the connection in place of the reply, as a killed owner does.
     let relay = async {
         let (mut to_peer, mut to_owner) =
@@ -182,6 +184,71 @@ async fn take_overs_keep_a_living_lease_and_do_not_renew_a_dead_one() {
     holder.put("done", "").fence(&lock).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_owner_that_hands_over_goes_on_as_a_peer_with_all_that_it_had() {
+    let (_directory, path) = file();
+    let (owner, peer) = (open(&path).await, open(&path).await);
+    owner.put("d/a", "old").await.unwrap();
+    let (lock, snapshot) = (owner.lock("job").await.unwrap(), owner.snapshot(&["d"]).await.unwrap());
+    let mut changes = owner.watch_tree("d").await.unwrap();
+    for round in ["1", "2", "3"] {
+        // Each of them owns the file in turn, and a peer has nothing to hand over.
+        owner.hand_over().await.unwrap();
+        peer.put("d/a", round).await.unwrap();
+        assert_eq!(changes.next().await.unwrap().unwrap().pair().unwrap().text(), Some(round));
+        owner.hand_over().await.unwrap();
+        peer.hand_over().await.unwrap();
+        owner.put("done", round).fence(&lock).await.unwrap();
+    }
+    assert_eq!(snapshot.get("d/a").await.unwrap().unwrap().text(), Some("old"));
+}
+
+#[tokio::test]
+async fn the_file_is_free_after_a_hand_over() {
+    let (_directory, path) = file();
+    let kv = open(&path).await;
+    kv.hand_over().await.unwrap();
+    let alone = open_with(&path, Options::new()).await.unwrap();
+    alone.put("a", "1").await.unwrap();
+    // It does not share the file, so it keeps the file.
+    alone.hand_over().await.unwrap();
+    assert_eq!(open_with(&path, Options::new()).await.unwrap_err(), ErrorKind::AlreadyOpen);
+    alone.close().await.unwrap();
+    assert!(kv.get("a").await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hand_overs_fail_no_call_and_apply_none_twice() {
+    let (_directory, path) = file();
+    let mut writers = tokio::task::JoinSet::new();
+    for _ in 0..3 {
+        let kv = open(&path).await;
+        writers.spawn(async move {
+            for _ in 0..3 {
+                let puts = futures_util::future::try_join_all((0..10).map(|_| kv.put("a", "1").into_future()));
+                let (puts, listed, handed) = tokio::join!(puts, kv.list(""), kv.hand_over());
+                puts.and(listed).and(handed).unwrap();
+            }
+            kv
+        });
+    }
+    assert_eq!(writers.join_all().await[0].get("a").await.unwrap().unwrap().version, Some(90));
+}
+
+#[tokio::test]
+async fn an_owner_replaces_a_socket_that_was_removed() {
+    let (directory, path) = file();
+    let owner = open(&path).await;
+    for round in ["1", "2"] {
+        std::fs::remove_file(socket(&path)).unwrap();
+        let peer = open(&path).await;
+        peer.put("a", round).await.unwrap();
+        peer.close().await.unwrap();
+    }
+    owner.close().await.unwrap();
+    assert_eq!(directory.path().read_dir().unwrap().count(), 1, "a socket or a knock is left");
+}
+
 #[tokio::test]
 async fn a_peer_never_takes_another_file_over() {
     let (_directory, path) = file();
@@ -190,6 +257,15 @@ async fn a_peer_never_takes_another_file_over() {
     std::fs::remove_file(&path).unwrap();
     let _new = open(&path).await;
     assert_eq!(peer.put("a", "1").await.unwrap_err(), ErrorKind::StoreGone);
+}
+
+#[tokio::test]
+async fn a_former_owner_never_takes_another_file_over() {
+    let (_directory, path) = file();
+    let kv = open(&path).await;
+    kv.hand_over().await.unwrap();
+    std::fs::remove_file(&path).unwrap();
+    assert_eq!(kv.put("a", "1").await.unwrap_err(), ErrorKind::StoreGone);
 }
 
 #[tokio::test]

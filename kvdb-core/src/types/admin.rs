@@ -212,6 +212,8 @@ pub enum AdminRequest {
         /// The fencing token of the holder.
         token: Revision,
     },
+    /// Leaves a shared file to other processes (BACKUP and SHARED); see [`KvdbExt::hand_over`](crate::KvdbExt::hand_over).
+    HandOver,
 }
 
 impl AdminRequest {
@@ -228,6 +230,7 @@ impl AdminRequest {
             | Self::RevokeUserAccess { .. }
             | Self::ListUsers => Capabilities::USERS,
             Self::Backup { .. } => Capabilities::BACKUP,
+            Self::HandOver => Capabilities::BACKUP.union(Capabilities::SHARED),
             Self::ListLocks { .. } | Self::BreakLock { .. } => Capabilities::empty(),
             _ => Capabilities::MEMBERS,
         }

@@ -1,5 +1,5 @@
 use crate::NoQuorumConfig;
-use kvdb_core::AdminRequest::{Defragment, Endpoints, ListMembers, SetEndpoints, UpdateMember};
+use kvdb_core::AdminRequest::{Defragment, Endpoints, HandOver, ListMembers, SetEndpoints, UpdateMember};
 use kvdb_core::Operation::{self, Close, LeaseKeepAlive, LeaseRevoke, Snapshot, Unlock, Watch};
 use kvdb_core::wrapper::{Before, Call, End, Interceptor, Placement, WrapperFactory};
 use kvdb_core::{Error, ErrorKind, Kvdb, KvdbExt, Result};
@@ -59,7 +59,7 @@ impl NoQuorum {
 const fn passes(call: &Call<'_>) -> bool {
     matches!(call.operation, Unlock | LeaseKeepAlive | LeaseRevoke | Close)
         || matches!(call.admin, Some(Endpoints | SetEndpoints(_) | ListMembers { .. }))
-        || matches!(call.admin, Some(UpdateMember { .. } | Defragment { .. }))
+        || matches!(call.admin, Some(UpdateMember { .. } | HandOver | Defragment { .. }))
 }
 
 /// Returns whether a call with this result has reached the store. `None` if it may not have asked the store.

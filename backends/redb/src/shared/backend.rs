@@ -5,23 +5,27 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvdb_core::backend::{
     AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Capabilities, Error, ErrorKind, Feed, Fetched, Gate,
     Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Retry,
     Revision, Scan, WatchSpec, async_trait, check_batch, check_txn,
 };
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::link::{Link, Replies};
-use super::role::{Role, Seeker, State};
+use super::role::{HandOvers, Role, Seeker, State};
 use super::wire::{self, Call, Reply};
 use crate::backend::CAPABILITIES;
 use crate::config::Sharing;
 use crate::store::Facts;
 use crate::{RedbBackend, RedbConfig, backup};
+
+/// How often a quiet watch of the owner reports its revision. After a hand-over it resumes there.
+const PROGRESS: Duration = Duration::from_secs(5);
 
 /// One of several handles of a file, in any process.
 pub(crate) struct SharedBackend {
@@ -41,15 +45,19 @@ impl SharedBackend {
     /// Opens the file or connects to its owner. Another process gets `timeout` to reply.
     pub(crate) async fn open(path: &Path, config: RedbConfig, sharing: Sharing, timeout: Duration) -> Result<Self> {
         let (role, mut roles) = watch::channel(Role::Idle);
+        let (hand_overs, requests) = mpsc::unbounded_channel();
         let state = State {
+            hand_overs,
             role,
             wanted: Notify::new(),
-            owned: OnceLock::new(),
+            owned: ArcSwapOption::empty(),
             first: OnceLock::new(),
             gate: Gate::default(),
         };
         let (state, limits) = (Arc::new(state), config.limits());
-        let seeker = Seeker { state: Arc::clone(&state), path: path.to_owned(), config, sharing, file: None };
+        let hand_overs = HandOvers { requests, left_until: Instant::now() };
+        let seeker =
+            Seeker { state: Arc::clone(&state), path: path.to_owned(), config, sharing, file: None, hand_overs };
         let task = Mutex::new(Some(tokio::spawn(seeker.run())));
         let backend = Self { state, path: path.display().to_string(), limits, task };
         // As in a call, the last tenth is left, so that this error comes before one that does not name the process.
@@ -74,34 +82,33 @@ impl State {
     /// Returns where a call goes. Waits while the file has no owner; an error means that nothing was sent.
     async fn route(&self) -> Result<Route> {
         self.gate.check()?;
-        if let Some(backend) = self.owned.get() {
-            return Ok(Route::File(Arc::clone(backend)));
+        if let Some(backend) = self.owned.load_full() {
+            return Ok(Route::File(backend));
         }
-        let mut roles = self.role.subscribe();
+        let (mut roles, mut late) = (self.role.subscribe(), wire::handed_over());
         loop {
             let role = roles.borrow_and_update().clone();
-            let late = match (role, self.owned.get()) {
-                (_, Some(backend)) => return Ok(Route::File(Arc::clone(backend))),
+            match (role, self.owned.load_full()) {
+                (_, Some(backend)) => return Ok(Route::File(backend)),
                 (Role::Peer(link), _) => return Ok(Route::Owner(link)),
                 (Role::Ended(failure), _) => return Err(failure.error()),
-                (Role::Seeking(failure), _) => failure.error(),
-                (Role::Idle, _) => {
-                    self.wanted.notify_one();
-                    wire::handed_over()
-                }
-                (Role::Loading | Role::Owner, _) => wire::handed_over(),
-            };
+                (Role::Seeking(failure), _) => late = failure.error(),
+                (Role::Idle, _) => self.wanted.notify_one(),
+                (Role::Loading | Role::Owner, _) => {}
+            }
             match Gate::queue_deadline() {
-                Some(deadline) => {
-                    drop(
-                        tokio::time::timeout_at(deadline, roles.changed())
-                            .await
-                            .map_err(|_| late.with_retry(Retry::Safe))?,
-                    );
+                Some(deadline) if tokio::time::timeout_at(deadline, roles.changed()).await.is_err() => {
+                    return Err(late.with_retry(Retry::Safe));
                 }
+                Some(_) => {}
                 None => drop(roles.changed().await),
             }
         }
+    }
+
+    /// Corrects the error of a file that this handle has handed over: the handle is not closed, and the next owner takes the call.
+    fn of_file(&self, error: Error) -> Error {
+        if error == ErrorKind::Closed && self.gate.check().is_ok() { wire::handed_over() } else { error }
     }
 
     /// Starts a list at the present owner.
@@ -140,7 +147,7 @@ impl Listing {
                 Some(pages) => pages,
                 None => self.pages.insert(self.state.pages(&self.range, &self.scan).await?),
             };
-            let mut page = match pages.try_next().await {
+            let mut page = match pages.try_next().await.map_err(|error| wire::as_outage(self.state.of_file(error))) {
                 Ok(Some(page)) => page,
                 Ok(None) => return Ok(None),
                 // The engine repeats a list whose first page fails.
@@ -174,7 +181,7 @@ fn mismatched() -> Error {
 macro_rules! call {
     ($self:ident.$method:ident($($argument:expr),*), $call:expr, $reply:pat => $result:expr) => {
         match $self.state.route().await? {
-            Route::File(backend) => Backend::$method(&*backend, $($argument),*).await,
+            Route::File(backend) => Backend::$method(&*backend, $($argument),*).await.map_err(|error| $self.state.of_file(error)),
             Route::Owner(link) => match link.start($call)?.in_time().await? {
                 $reply => Ok($result),
                 _ => Err(mismatched()),
@@ -194,13 +201,12 @@ impl Backend for SharedBackend {
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        call!(self.get(key, read), Call::Get(key.clone(), *read), Reply::Fetched(fetched) => fetched)
+        let get =
+            async { call!(self.get(key, read), Call::Get(key.clone(), *read), Reply::Fetched(fetched) => fetched) };
+        get.await.map_err(wire::as_outage)
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-        if let (Some(backend), Ok(())) = (self.state.owned.get(), self.state.gate.check()) {
-            return backend.list(range, scan);
-        }
         let listing = Listing {
             state: Arc::clone(&self.state),
             range: range.clone(),
@@ -218,10 +224,18 @@ impl Backend for SharedBackend {
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
         let mut replies = match self.state.route().await? {
-            Route::File(backend) => return backend.watch(spec).await,
+            Route::File(backend) => {
+                let state = Arc::clone(&self.state);
+                let corrected = move |error| wire::as_outage(state.of_file(error));
+                let feed = kvdb_mvcc::watch_with_progress(backend.store(), backend.gate(), spec, PROGRESS)
+                    .map_err(&corrected)?;
+                return Ok(Feed { revision: feed.revision, changes: feed.changes.map_err(corrected).boxed() });
+            }
             Route::Owner(link) => link.start(Call::Watch(spec.clone()))?,
         };
-        let Reply::Watching(revision) = replies.in_time().await? else { return Err(mismatched()) };
+        let Reply::Watching(revision) = replies.in_time().await.map_err(wire::as_outage)? else {
+            return Err(mismatched());
+        };
         let next = |(mut replies, state): (Replies, Arc<State>)| async move {
             state.gate.check()?;
             let Reply::Changes(changes) = replies.next().await? else { return Err(mismatched()) };
@@ -255,19 +269,26 @@ impl Backend for SharedBackend {
         call!(self.compact(before), Call::Compact(before), Reply::Done => ())
     }
 
-    /// A peer has no pins: one would not survive a take-over. Its snapshots are copies.
+    /// A peer has no pins: one would not survive a take-over. Its snapshots are copies. After a hand-over, the snapshots that
+    /// the handle took as the owner read the next owner's history.
     fn pin(&self) -> Option<Pin> {
-        self.state.owned.get()?.pin()
+        self.state.owned.load().as_ref()?.pin()
     }
 
     fn at_once(&self) -> Option<&dyn AtOnce> {
-        self.state.owned.get()?.at_once()
+        self.state.owned.load().is_some().then_some(self)
     }
 
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
+        if matches!(request, AdminRequest::HandOver) {
+            let (done, is_done) = oneshot::channel();
+            // Both fail if the handle has ended, and then it does not have the file.
+            let _ = (self.state.hand_overs.send(done), is_done.await);
+            return Ok(AdminReply::Done);
+        }
         let AdminRequest::Backup { path } = request else { return Err(Error::unsupported(request.needs())) };
         let mut replies = match self.state.route().await? {
-            Route::File(backend) => return backend.admin(request).await,
+            Route::File(backend) => return backend.admin(request).await.map_err(|error| self.state.of_file(error)),
             Route::Owner(link) => link.start(Call::Backup)?,
         };
         let (path, runtime): (PathBuf, _) = (path.clone(), tokio::runtime::Handle::current());
@@ -281,7 +302,7 @@ impl Backend for SharedBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        match (self.state.owned.get(), self.state.first.get()) {
+        match (self.state.owned.load_full(), self.state.first.get()) {
             (Some(backend), _) => backend.details(),
             (None, Some(&(store, epoch))) => Facts { path: Some(self.path.clone()), store, epoch }.details(),
             (None, None) => Vec::new(),
@@ -299,6 +320,18 @@ impl Backend for SharedBackend {
     }
 }
 
+impl AtOnce for SharedBackend {
+    /// After an error the async call decides, because the file may just have been handed over.
+    fn get(&self, key: &Key, read: &Read) -> Option<Result<Fetched>> {
+        self.state.gate.check().ok()?;
+        AtOnce::get(&**self.state.owned.load().as_ref()?, key, read).filter(Result::is_ok)
+    }
+
+    fn commit(&self, _batch: &Batch) -> Option<Result<Outcome>> {
+        None
+    }
+}
+
 impl Drop for SharedBackend {
     fn drop(&mut self) {
         self.state.gate.close();
@@ -307,7 +340,7 @@ impl Drop for SharedBackend {
 
 impl fmt::Debug for SharedBackend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_owner = self.state.owned.get().is_some();
+        let is_owner = self.state.owned.load().is_some();
         f.debug_struct("SharedBackend").field("path", &self.path).field("is_owner", &is_owner).finish_non_exhaustive()
     }
 }

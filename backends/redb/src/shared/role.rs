@@ -2,35 +2,49 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use kvdb_core::backend::{Backend as _, Backoff, Error, ErrorKind, Gate, Result};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::link::{Connection, Link, silent};
-use super::server;
 use super::socket::{Address, Socket, is_same};
+use super::{server, wire};
 use crate::config::Sharing;
 use crate::error::Failure;
 use crate::{RedbBackend, RedbConfig};
 
-/// How long an open waits for a process that has the file and no socket. An owner creates its socket right after it has the lock.
-const UNSHARED: Duration = Duration::from_secs(1);
+/// How long an open waits for a process that has the file and no socket. An owner creates its socket right after it has the lock,
+/// and replaces a lost socket or makes way within a fraction of this.
+const UNSHARED: Duration = Duration::from_secs(2);
+
+/// When a handle that finds no socket knocks first, and how often it knocks again.
+const FIRST_KNOCK: Duration = Duration::from_millis(100);
+const KNOCKS: Duration = Duration::from_millis(700);
+
+/// How long a handle leaves the file to others after a hand-over. A process that is about to stop has stopped by then.
+const LEFT_FOR: Duration = Duration::from_secs(1);
+
+const UNSHARED_ADVICE: &str = "does not share it: close it first, or open it there with `shared=true`. If it has that option, \
+                               one of the two processes has to be able to write the file's directory";
 
 /// What a handle is at the moment.
 #[derive(Clone)]
 pub(super) enum Role {
-    /// The owner has gone. A handle without calls does not take the file over, because that reads all keys.
+    /// The owner has gone, or a take-over has failed. A handle without calls does not take the file over, because that reads all keys.
     Idle,
     /// It looks for the owner. The failure is that of a call whose time ends now.
     Seeking(Failure),
     /// It has the file's lock and reads the store.
     Loading,
     Peer(Arc<Link>),
-    /// [`State::owned`] is set. An owner stays the owner.
+    /// [`State::owned`] is set.
     Owner,
     /// It cannot go on: the file is gone or damaged, or the handle is closed.
     Ended(Failure),
@@ -41,7 +55,9 @@ pub(super) struct State {
     pub(super) role: watch::Sender<Role>,
     /// A call waits for an owner.
     pub(super) wanted: Notify,
-    pub(super) owned: OnceLock<Arc<RedbBackend>>,
+    pub(super) owned: ArcSwapOption<RedbBackend>,
+    /// Requests to hand the file over. Each gets its reply when the handle does not have the file.
+    pub(super) hand_overs: mpsc::UnboundedSender<oneshot::Sender<()>>,
     /// The store's id and epoch, as the first owner has sent them.
     pub(super) first: OnceLock<(u128, u128)>,
     pub(super) gate: Gate,
@@ -59,13 +75,40 @@ pub(super) struct Seeker {
     pub(super) path: PathBuf,
     pub(super) config: RedbConfig,
     pub(super) sharing: Sharing,
-    /// The file that the handle has been a peer of. It is the peer's proof, and keeps the number of the inode taken.
+    /// The file that the handle has used. It is the peer's proof, and keeps the number of the inode taken.
     pub(super) file: Option<Arc<File>>,
+    pub(super) hand_overs: HandOvers,
+}
+
+/// The requests to hand the file over.
+pub(super) struct HandOvers {
+    pub(super) requests: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
+    /// The handle does not take the file before this time.
+    pub(super) left_until: Instant,
+}
+
+impl HandOvers {
+    fn grant(&mut self, request: Option<oneshot::Sender<()>>) {
+        self.left_until = Instant::now() + LEFT_FOR;
+        request.map(|request| request.send(()));
+    }
+
+    /// Runs `work`, during which the handle does not have the file, so that each request is granted at once.
+    async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                Some(request) = self.requests.recv() => self.grant(Some(request)),
+                done = &mut work => return done,
+            }
+        }
+    }
 }
 
 enum Found {
     Owner(Box<Connection>),
-    File(RedbBackend, Option<Socket>),
+    File(RedbBackend, Socket, Option<UnixListener>),
 }
 
 impl Drop for Seeker {
@@ -85,57 +128,107 @@ impl Seeker {
     /// Runs until the handle is closed. Returns the result of closing the file.
     pub(super) async fn run(mut self) -> Result<()> {
         let state = Arc::clone(&self.state);
+        let mut backoff = Backoff::between(Duration::from_millis(20), Duration::from_millis(500));
         loop {
-            let mut connection = match self.find().await {
-                Ok(Found::Owner(connection)) => connection,
-                Ok(Found::File(backend, socket)) => return self.own(Arc::new(backend), socket).await,
-                Err(error) => {
-                    state.role.send_replace(Role::Ended(Failure::from(&error)));
+            let is_first = state.first.get().is_none();
+            let failure = match self.find().await {
+                Ok(Found::Owner(connection)) => self.follow(connection).await,
+                Ok(Found::File(backend, socket, listener)) => self.own(Arc::new(backend), socket, listener).await?,
+                Err(error) => Some(Failure::from(&error)),
+            };
+            if let Some(failure) = failure {
+                let is_open = !is_first || state.first.get().is_some();
+                if !is_open || is_final(failure.kind()) {
+                    state.role.send_replace(Role::Ended(failure));
                     return Ok(());
                 }
-            };
-            let _ = state.first.set((connection.link.welcome.store, connection.link.welcome.epoch));
-            state.role.send_replace(Role::Peer(Arc::clone(&connection.link)));
-            tokio::select! {
-                () = connection.run() => {}
-                () = state.closed() => return Ok(()),
+                // An outage: the next call tries again.
+                let cause = wire::as_outage(failure.error());
+                let message = format!("the file cannot be taken over: {}", cause.message());
+                state.role.send_replace(Role::Seeking(Failure::new(ErrorKind::Unavailable, message)));
+                self.hand_overs.during(backoff.pause_until_closed(&mut state.gate.subscribe())).await;
+                state.role.send_replace(Role::Idle);
             }
-            // First, so that the calls that are repeated find no dead link.
-            state.role.send_replace(Role::Idle);
-            drop(connection);
             tokio::select! {
                 biased;
                 () = state.closed() => return Ok(()),
-                () = state.wanted.notified() => {}
+                () = self.hand_overs.during(state.wanted.notified()) => {}
             }
         }
     }
 
-    async fn own(&self, backend: Arc<RedbBackend>, socket: Option<Socket>) -> Result<()> {
+    /// Is a peer until the owner has gone or the handle is closed.
+    async fn follow(&mut self, mut connection: Box<Connection>) -> Option<Failure> {
         let state = &self.state;
-        let served = match socket
-            .map(|socket| server::start(Arc::clone(&backend), socket, state.gate.subscribe()))
-            .transpose()
-        {
-            Ok(served) => served,
-            Err(error) => {
-                let closed = backend.close().await;
-                state.role.send_replace(Role::Ended(self.cannot_share(&error)));
-                return closed;
-            }
-        };
-        let _ = state.owned.set(Arc::clone(&backend));
-        state.role.send_replace(Role::Owner);
-        state.closed().await;
-        let closed = match served {
-            Some(served) => served.await.unwrap_or(Ok(())),
-            None => Ok(()),
-        };
-        closed.and(backend.close().await)
+        let _ = state.first.set((connection.link.welcome.store, connection.link.welcome.epoch));
+        state.role.send_replace(Role::Peer(Arc::clone(&connection.link)));
+        tokio::select! {
+            () = self.hand_overs.during(connection.run()) => {}
+            () = state.closed() => {}
+        }
+        // Before the connection is dropped, so that the calls that are repeated find no dead link.
+        state.role.send_replace(Role::Idle);
+        None
     }
 
-    fn cannot_share(&self, error: &io::Error) -> Failure {
-        cannot_share(error).at(&self.path.display().to_string())
+    /// Is the owner until the handle is closed, hands the file over, or the store fails. Returns that failure.
+    ///
+    /// # Errors
+    /// The handle was closed, and closing the file has failed.
+    async fn own(
+        &mut self,
+        backend: Arc<RedbBackend>,
+        socket: Socket,
+        listener: Option<UnixListener>,
+    ) -> Result<Option<Failure>> {
+        let (state, (leave, leaves)) = (Arc::clone(&self.state), watch::channel(false));
+        let started = socket.file.try_clone().and_then(|file| {
+            self.remember(Arc::new(file))?;
+            server::start(Arc::clone(&backend), socket, listener, leaves)
+        });
+        let mut served = match started {
+            Ok(served) => served,
+            Err(error) => {
+                return Ok(backend
+                    .close()
+                    .await
+                    .err()
+                    .map_or(Some(cannot_share(&error)), |error| Some((&error).into())));
+            }
+        };
+        // If the runtime drops this task, `leave` is dropped, which closes the file.
+        state.owned.store(Some(Arc::clone(&backend)));
+        let _ = state.first.set((backend.store().facts().store, backend.store().facts().epoch));
+        state.role.send_replace(Role::Owner);
+        let (request, closed) = tokio::select! {
+            biased;
+            () = state.closed() => (None, None),
+            Some(request) = self.hand_overs.requests.recv() => (Some(request), None),
+            closed = &mut served => (None, Some(closed)),
+        };
+        state.role.send_replace(Role::Idle);
+        state.owned.store(None);
+        leave.send_replace(true);
+        let closed = match closed {
+            Some(closed) => closed,
+            None => served.await,
+        };
+        let failure = backend.store().failure();
+        if failure.is_none() || request.is_some() {
+            self.hand_overs.grant(request);
+        }
+        if state.gate.check().is_err() {
+            closed.unwrap_or(Ok(()))?;
+        }
+        Ok(failure)
+    }
+
+    /// Keeps the file that this handle uses, so that it never takes another one over.
+    fn remember(&mut self, file: Arc<File>) -> io::Result<()> {
+        // The app may change its directory before a take-over.
+        self.path = std::path::absolute(&self.path)?;
+        (self.file, self.config.create) = (Some(file), false);
+        Ok(())
     }
 
     /// Connects to the owner or opens the file, whichever succeeds first.
@@ -143,6 +236,7 @@ impl Seeker {
         let (is_first, name) = (self.file.is_none(), self.path.display().to_string());
         let mut backoff = Backoff::between(Duration::from_millis(1), Duration::from_millis(40));
         let mut seen_socket = Instant::now();
+        let (mut next_knock, mut knock) = (seen_socket + FIRST_KNOCK, None);
         loop {
             self.state.gate.check()?;
             self.check_identity()?;
@@ -151,30 +245,38 @@ impl Seeker {
                 Err(refusal) => refusal,
             };
             self.state.gate.check()?;
-            match self.open().await {
-                Err(error) if error == ErrorKind::AlreadyOpen => {}
-                Ok(found) => return self.check_identity().map(|()| found),
-                Err(error) => return self.check_identity().and(Err(error)),
-            }
-            let why = match refusal.kind() {
-                io::ErrorKind::NotFound => {
-                    "does not share it: close it first, or open it there with `shared=true`".to_owned()
+            if Instant::now() >= self.hand_overs.left_until {
+                match self.open().await {
+                    Err(error) if error == ErrorKind::AlreadyOpen => {}
+                    Ok(found) => return self.check_identity().map(|()| found),
+                    Err(error) => return self.check_identity().and(Err(error)),
                 }
-                _ => format!("its socket cannot be used: {refusal}"),
-            };
-            let message = format!("{name}: another handle or process has the file open, and {why}");
-            if !matches!(
-                refusal.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported
-            ) {
-                // An owner is opening or closing the file.
-                seen_socket = Instant::now();
-            } else if is_first && seen_socket.elapsed() > UNSHARED {
-                return Err(Error::new(ErrorKind::AlreadyOpen, message));
+                if Instant::now() >= next_knock {
+                    drop(knock.take());
+                    knock = File::open(&self.path)
+                        .and_then(|file| Address::of(&self.path, &file))
+                        .ok()
+                        .and_then(|at| at.knock());
+                    next_knock = Instant::now() + KNOCKS;
+                }
+                let why = match refusal.kind() {
+                    io::ErrorKind::NotFound => UNSHARED_ADVICE.to_owned(),
+                    _ => format!("its socket cannot be used: {refusal}"),
+                };
+                let message = format!("{name}: another handle or process has the file open, and {why}");
+                if !matches!(
+                    refusal.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported
+                ) {
+                    // An owner is opening or closing the file.
+                    seen_socket = Instant::now();
+                } else if is_first && seen_socket.elapsed() > UNSHARED {
+                    return Err(Error::new(ErrorKind::AlreadyOpen, message));
+                }
+                let kind = if is_first { ErrorKind::AlreadyOpen } else { ErrorKind::Unavailable };
+                self.state.role.send_replace(Role::Seeking(Failure::new(kind, message)));
             }
-            let kind = if is_first { ErrorKind::AlreadyOpen } else { ErrorKind::Unavailable };
-            self.state.role.send_replace(Role::Seeking(Failure::new(kind, message)));
-            backoff.pause().await;
+            self.hand_overs.during(backoff.pause()).await;
         }
     }
 
@@ -202,34 +304,51 @@ impl Seeker {
         let (stream, owner) = Address::of(&self.path, &file)?.connect(&file).await?;
         self.state.role.send_replace(Role::Seeking(silent(&owner).at(&self.path.display().to_string())));
         let connection = tokio::select! {
-            connection = Connection::open(stream, owner, &file) => connection?,
+            connection = self.hand_overs.during(Connection::open(stream, owner, &file)) => connection?,
             () = self.state.closed() => return Err(io::ErrorKind::Interrupted.into()),
         };
-        // The app may change its directory before a take-over.
-        self.path = std::path::absolute(&self.path)?;
-        (self.file, self.config.create) = (Some(file), false);
+        self.remember(file)?;
         Ok(connection)
     }
 
     /// Opens the file if it is free. The socket exists before the store is read, so that peers know that they can wait.
     async fn open(&self) -> Result<Found> {
         let (bound, mut socket) = oneshot::channel();
-        let (state, path, sharing) = (Arc::clone(&self.state), self.path.clone(), self.sharing);
+        let (state, path) = (Arc::clone(&self.state), self.path.clone());
+        // A handle that is open must not fail for want of a socket. It makes way for a process that can create one.
+        let needs_socket = self.sharing == Sharing::On && self.file.is_none();
         let when_locked = move |file: &File| {
             state.role.send_replace(Role::Loading);
-            match Socket::bind(&path, file) {
-                Ok(socket) => drop(bound.send(socket)),
-                Err(_) if sharing == Sharing::IfPossible => {}
-                Err(error) => return Err(cannot_share(&error)),
-            }
+            let mut socket = Socket::new(&path, file).map_err(|error| Failure::of(redb::Error::Io(error)))?;
+            let listener = match socket.bind() {
+                Err(error) if needs_socket => return Err(cannot_share(&error)),
+                listener => listener.ok(),
+            };
+            drop(bound.send((socket, listener)));
             Ok(())
         };
         let backend = RedbBackend::open_if_free(&self.path, self.config.clone(), when_locked).await?;
-        Ok(Found::File(backend, socket.try_recv().ok()))
+        let (socket, listener) =
+            socket.try_recv().map_err(|_| Error::new(ErrorKind::Internal, "the file has no socket: report this"))?;
+        Ok(Found::File(backend, socket, listener))
     }
 }
 
+/// Whether waiting cannot mend a failure. Others pass, such as a full disk or a lack of descriptors.
+const fn is_final(kind: &ErrorKind) -> bool {
+    matches!(
+        kind,
+        ErrorKind::Closed | ErrorKind::StoreGone | ErrorKind::StoreNotFound | ErrorKind::Corrupt | ErrorKind::Internal
+    )
+}
+
 fn cannot_share(error: &io::Error) -> Failure {
+    if error.kind() == io::ErrorKind::StorageFull {
+        return Failure::new(
+            ErrorKind::StorageFull,
+            "the disk has no room for the socket of the file: make room on it",
+        );
+    }
     let message = format!(
         "`shared=true` needs a socket in the directory of the file: {error}. Make the directory writable, or use `shared=auto`"
     );

@@ -9,12 +9,13 @@ use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvdb_core::backend::{Backend as _, BoxStream, Bytes, Error, ErrorKind, Gate, Result, check_batch, check_txn};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{MissedTickBehavior, timeout};
 
 use super::socket::{self, Socket};
 use super::wire::{self, Call, Frames, Reply, Request, Response, VERSION, WINDOW, Welcome};
@@ -33,22 +34,21 @@ const REPLIES: usize = 16;
 /// the history.
 const PROGRESS: Duration = Duration::from_millis(200);
 
-/// Serves peers until `closed` or until the store fails, then closes the file. The receiver gets the result of that.
+/// How often the owner checks that its socket is still there.
+const CHECK: Duration = Duration::from_millis(200);
+
+/// Serves peers until `closed`, until the store ends, or until an owner without a socket has to make way. Then it closes the
+/// file. The receiver gets the result of that.
 pub(super) fn start(
     backend: Arc<RedbBackend>,
     socket: Socket,
+    listener: Option<std::os::unix::net::UnixListener>,
     closed: watch::Receiver<bool>,
 ) -> io::Result<oneshot::Receiver<Result<()>>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (file, listener) = (socket.file.metadata()?, socket.listener.try_clone()?);
-    let (done, result) = oneshot::channel();
-    let listener = {
-        let _context = runtime.enter();
-        UnixListener::from_std(listener)
-    };
+    let file = socket.file.metadata()?;
     // A runtime must not be dropped in async code, which an error would do.
-    let runtime = Background(Some(runtime));
-    let listener = listener?;
+    let runtime = Background(Some(tokio::runtime::Builder::new_current_thread().enable_all().build()?));
+    let (done, result) = oneshot::channel();
     let serve = move || {
         let served = runtime.0.as_ref().map(|runtime| runtime.block_on(serve(backend, socket, listener, file, closed)));
         drop(done.send(served.unwrap_or(Ok(()))));
@@ -70,15 +70,18 @@ impl Drop for Background {
 
 async fn serve(
     backend: Arc<RedbBackend>,
-    socket: Socket,
-    listener: UnixListener,
+    mut socket: Socket,
+    listener: Option<std::os::unix::net::UnixListener>,
     file: Metadata,
     mut closed: watch::Receiver<bool>,
 ) -> Result<()> {
-    let mut peers = JoinSet::new();
+    let mut listener = listener.and_then(|listener| UnixListener::from_std(listener).ok());
+    let (mut peers, mut check, makes_way) = (JoinSet::new(), tokio::time::interval(CHECK), Notify::new());
+    check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let closing = async {
         tokio::select! {
             () = async { drop(closed.wait_for(|closed| *closed).await) } => backend.close().await,
+            () = makes_way.notified() => backend.close().await,
             // The owner's own calls go on to return the reason.
             () = backend.store().ended() => backend.join_writer().await,
         }
@@ -86,13 +89,23 @@ async fn serve(
     let mut closing = std::pin::pin!(closing);
     let result = loop {
         tokio::select! {
+            biased;
             result = &mut closing => break result,
-            accepted = listener.accept() => match accepted {
+            // Once the store has ended, the name may belong to the next owner.
+            _ = check.tick(), if backend.gate().check().is_ok() && backend.store().failure().is_none() => {
+                if listener.is_none() || !socket.is_found() {
+                    listener = socket.bind().and_then(UnixListener::from_std).ok();
+                }
+                if listener.is_none() && socket.has_knock() {
+                    makes_way.notify_one();
+                }
+            }
+            Some(_) = peers.join_next() => {}
+            Some(accepted) = OptionFuture::from(listener.as_ref().map(UnixListener::accept)) => match accepted {
                 Ok((stream, _)) => drop(peers.spawn(serve_peer(Arc::clone(&backend), stream, file.clone()))),
                 // No descriptor is left. Peers wait in the backlog.
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             },
-            Some(_) = peers.join_next() => {}
         }
     };
     drop((listener, socket));
@@ -231,7 +244,8 @@ async fn several(backend: Arc<RedbBackend>, call: Call) -> Result<BoxStream<'sta
         Call::Watch(spec) => {
             let gate: &Gate = backend.gate();
             let feed = kvdb_mvcc::watch_with_progress(backend.store(), gate, &spec, PROGRESS)?;
-            Ok(stream::iter([Ok(Reply::Watching(feed.revision))]).chain(feed.changes.map_ok(Reply::Changes)).boxed())
+            let changes = feed.changes.map_ok(Reply::Changes).map_err(wire::as_outage);
+            Ok(stream::iter([Ok(Reply::Watching(feed.revision))]).chain(changes).boxed())
         }
         // The peer writes the new file, with its own rights.
         Call::Backup => {

@@ -6,59 +6,99 @@
 use std::fs::{File, Metadata};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd as _, AsRawFd, OwnedFd};
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Gid, Mode, OFlags};
-use rustix::net::{
-    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags, SocketAddrUnix, SocketFlags, SocketType,
-};
+use rustix::fs::OFlags;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, SendAncillaryBuffer, SendAncillaryMessage};
 use rustix::process::geteuid;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-/// The longest path of a socket on Linux.
-const PATH_BYTES: usize = 107;
+use super::knock::{self, Knock};
+use super::system;
+
+/// The longest path of a socket on macOS and the BSDs. Linux allows 107 bytes.
+const PATH_BYTES: usize = 103;
+
+/// The most names of a file's socket. In a sticky directory, the killed owners of each other user can block one name.
+const NAMES: usize = 16;
 
 /// Returns whether two results of `stat` are of one file.
 pub(super) fn is_same(one: &Metadata, other: &Metadata) -> bool {
     (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
-/// Returns a path to an open file that is short, and that stays right if the file is renamed.
-fn path_of(open: &impl AsRawFd) -> PathBuf {
-    format!("/proc/self/fd/{}", open.as_raw_fd()).into()
-}
-
 /// The place of a file's socket: beside the file, after all symbolic links.
 #[derive(Debug)]
 pub(super) struct Address {
-    directory: File,
-    path: PathBuf,
+    directory: PathBuf,
+    /// It is in each name, so that a file that replaces this one has another socket.
+    inode: u64,
 }
 
 impl Address {
     pub(super) fn of(path: &Path, file: &File) -> io::Result<Self> {
-        let real = path.canonicalize()?;
-        let parent = real.parent().unwrap_or(Path::new("/"));
-        let directory = File::from(rustix::fs::open(parent, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
-        // By the inode, so that a file that replaces this one has another socket.
-        let name = format!(".kvdb-{}.sock", file.metadata()?.ino());
-        let short = Some(parent.join(&name)).filter(|path| path.as_os_str().len() <= PATH_BYTES);
-        Ok(Self { path: short.unwrap_or_else(|| path_of(&directory).join(name)), directory })
+        let directory = path.canonicalize()?.parent().unwrap_or(Path::new("/")).to_owned();
+        Ok(Self { directory, inode: file.metadata()?.ino() })
+    }
+
+    /// The names of the socket. An owner takes the first one that it can; 75ab508 knows only the first.
+    fn names(&self) -> impl Iterator<Item = String> {
+        let inode = self.inode;
+        (0..NAMES).map(move |n| if n == 0 { format!(".kvdb-{inode}.sock") } else { format!(".kvdb-{inode}.{n}.sock") })
+    }
+
+    fn knock_path(&self) -> PathBuf {
+        self.directory.join(format!(".kvdb-{}.knock", self.inode))
+    }
+
+    pub(super) fn knock(&self) -> Option<Knock> {
+        Knock::new(self.knock_path())
+    }
+
+    /// Returns a path to a name that is short enough for a socket. It is valid while the second value lives.
+    fn short_path(&self, name: &str) -> io::Result<(PathBuf, Box<dyn Send>)> {
+        let fits = |path: &Path| path.as_os_str().len() <= PATH_BYTES;
+        let direct = self.directory.join(name);
+        if fits(&direct) {
+            return Ok((direct, Box::new(())));
+        }
+        let by_link = || -> io::Result<(PathBuf, Box<dyn Send>)> {
+            let private =
+                tempfile::Builder::new().permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700)).tempdir()?;
+            let link = private.path().join("d");
+            std::os::unix::fs::symlink(&self.directory, &link)?;
+            let path = Some(link.join(name)).filter(|path| fits(path));
+            Ok((path.ok_or_else(|| io::Error::other("its path and TMPDIR are too long"))?, Box::new(private)))
+        };
+        by_link().or_else(|error| system::short_path(&self.directory, name).ok_or(error))
     }
 
     /// Connects to the owner. Returns also its name for messages.
     ///
     /// # Errors
-    /// `PermissionDenied` if its user is not known to be a writer of the file.
+    /// `NotFound` if there is no socket. `PermissionDenied` if the owner's user is not known to be a writer of the file.
     pub(super) async fn connect(&self, file: &File) -> io::Result<(UnixStream, String)> {
-        let stream = UnixStream::connect(&self.path).await?;
+        let mut refusal = io::ErrorKind::NotFound.into();
+        for name in self.names() {
+            match self.connect_to(&name, file).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+                Err(error) => refusal = error,
+                connected => return connected,
+            }
+        }
+        Err(refusal)
+    }
+
+    async fn connect_to(&self, name: &str, file: &File) -> io::Result<(UnixStream, String)> {
+        let socket = self.directory.join(name).symlink_metadata()?;
+        let (path, _valid) = self.short_path(name)?;
+        let stream = UnixStream::connect(path).await?;
         let owner = stream.peer_cred()?;
-        if !self.may_write(owner.uid(), owner.gid(), file)? {
+        if !self.may_write(owner.uid(), owner.gid(), file, &socket)? {
             let message = format!(
                 "user {} listens there, and neither owns the file nor is in a group that may write it",
                 owner.uid()
@@ -71,18 +111,16 @@ impl Address {
         Ok((stream, name))
     }
 
-    fn may_write(&self, uid: u32, gid: u32, file: &File) -> io::Result<bool> {
+    fn may_write(&self, uid: u32, gid: u32, file: &File, socket: &Metadata) -> io::Result<bool> {
         let found = file.metadata()?;
         if [0, found.uid(), geteuid().as_raw()].contains(&uid) {
             return Ok(true);
         }
         // With an ACL, the mode does not show the rights of the group.
-        let has_acl = rustix::fs::fgetxattr(file, "system.posix_acl_access", &mut [0_u8; 0]).is_ok();
-        if has_acl || found.mode() & 0o020 == 0 {
+        if system::has_acl(file) || found.mode() & 0o020 == 0 {
             return Ok(false);
         }
         // Only a member can give its socket to a group. In a directory that is open to all, the socket can inherit it.
-        let socket = self.path.symlink_metadata()?;
         let is_member =
             (socket.uid(), socket.gid()) == (uid, found.gid()) && self.directory.metadata()?.mode() & 0o002 == 0;
         Ok(gid == found.gid() || is_member || found.mode() & 0o002 != 0)
@@ -93,53 +131,71 @@ impl Address {
 #[derive(Debug)]
 pub(super) struct Socket {
     address: Address,
-    pub(super) listener: UnixListener,
-    /// The file, opened once more so that it has a lock of its own.
+    /// The number of the name at which it listens; `None` while it cannot be created.
+    bound: Option<usize>,
+    /// The last knock before this handle had the file.
+    old_knock: Option<(u64, i64, i64)>,
+    /// The file, opened once more so that it has a lock of its own. It is also the proof of this handle as a later peer.
     pub(super) file: File,
 }
 
 impl Socket {
-    /// Listens for the peers of a file that this handle has locked. Replaces the socket of an earlier owner.
-    pub(super) fn bind(path: &Path, locked: &File) -> io::Result<Self> {
-        let (file, found) = (File::open(path)?, locked.metadata()?);
-        if !is_same(&file.metadata()?, &found) {
+    /// Prepares the socket of a file that this handle has locked.
+    pub(super) fn new(path: &Path, locked: &File) -> io::Result<Self> {
+        let file = File::options().read(true).write(true).open(path)?;
+        if !is_same(&file.metadata()?, &locked.metadata()?) {
             return Err(io::Error::other("the file was replaced"));
         }
         let address = Address::of(path, &file)?;
-        match std::fs::remove_file(&address.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-        rustix::fs::fchmod(&socket, Mode::RUSR | Mode::WUSR)?;
-        rustix::net::bind(&socket, &SocketAddrUnix::new(&address.path)?)?;
-        if found.uid() != geteuid().as_raw() || found.mode() & 0o022 != 0 {
-            open_to_others(&address.path, found.gid())?;
-        }
-        // The system lowers the backlog to its own limit.
-        rustix::net::listen(&socket, i32::MAX)?;
-        Ok(Self { address, listener: socket.into(), file })
+        Ok(Self { old_knock: knock::identity(&address.knock_path()), address, bound: None, file })
     }
-}
 
-/// Lets other users connect; [`admit`] checks them. Another user may have put a link in the socket's place.
-fn open_to_others(path: &Path, group: u32) -> io::Result<()> {
-    let socket = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?);
-    let found = socket.metadata()?;
-    if !found.file_type().is_socket() || found.nlink() != 1 || found.uid() != geteuid().as_raw() {
-        return Err(io::Error::other("another program replaced the socket"));
+    /// Listens for peers. Replaces the socket of an earlier owner.
+    pub(super) fn bind(&mut self) -> io::Result<UnixListener> {
+        let (address, found) = (&self.address, self.file.metadata()?);
+        self.bound = None;
+        for (number, name) in address.names().enumerate() {
+            let path = address.directory.join(&name);
+            match std::fs::remove_file(&path) {
+                // It belongs to another user, in a sticky directory.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+            let (short, _valid) = address.short_path(&name)?;
+            let listener = UnixListener::bind(short)?;
+            listener.set_nonblocking(true)?;
+            // Each peer also has to prove its right, see [`admit`].
+            if found.uid() != geteuid().as_raw() || found.mode() & 0o022 != 0 {
+                system::set_rights(&path, 0o666, found.gid())?;
+            } else {
+                let _ = system::set_rights(&path, 0o600, found.gid());
+            }
+            self.bound = Some(number);
+            return Ok(listener);
+        }
+        Err(io::ErrorKind::PermissionDenied.into())
     }
-    // This fails for a user who is not in the group, and who then does not need it.
-    let _ = rustix::fs::chownat(&socket, "", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH);
-    Ok(rustix::fs::chmod(path_of(&socket), Mode::from_raw_mode(0o666))?)
+
+    /// Returns whether a new peer finds the socket. A cleaner of temporary files can remove it, or a name before it.
+    pub(super) fn is_found(&self) -> bool {
+        let exists = |name: String| self.address.directory.join(name).symlink_metadata().is_ok();
+        self.bound.is_some_and(|bound| self.address.names().take(bound + 1).all(exists))
+    }
+
+    /// Returns whether a process waits for the file that could create the socket.
+    pub(super) fn has_knock(&self) -> bool {
+        knock::identity(&self.address.knock_path()).is_some_and(|knock| Some(knock) != self.old_knock)
+    }
 }
 
 impl Drop for Socket {
     fn drop(&mut self) {
         // If the file is locked, the socket belongs to the next owner.
-        if self.file.try_lock().is_ok() {
-            let _ = std::fs::remove_file(&self.address.path);
+        if let Some(name) = self.bound.and_then(|bound| self.address.names().nth(bound))
+            && self.file.try_lock().is_ok()
+        {
+            let _ = std::fs::remove_file(self.address.directory.join(name));
             let _ = self.file.unlock();
         }
     }
@@ -151,7 +207,7 @@ pub(super) async fn prove(stream: &UnixStream, file: &File) -> io::Result<()> {
         let (mut space, files) = ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))], [file.as_fd()]);
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&files));
-        Ok(rustix::net::sendmsg(stream, &[IoSlice::new(b"k")], &mut control, SendFlags::NOSIGNAL)?)
+        Ok(rustix::net::sendmsg(stream, &[IoSlice::new(b"k")], &mut control, system::SEND)?)
     };
     stream.async_io(Interest::WRITABLE, send).await.map(drop)
 }
@@ -161,7 +217,7 @@ pub(super) async fn admit(stream: &UnixStream, file: &Metadata) -> io::Result<()
     let receive = || -> io::Result<Option<OwnedFd>> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
-        rustix::net::recvmsg(stream, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        rustix::net::recvmsg(stream, &mut [IoSliceMut::new(&mut [0])], &mut control, system::RECEIVE)?;
         Ok(control.drain().find_map(|message| match message {
             RecvAncillaryMessage::ScmRights(mut files) => files.next(),
             _ => None,

@@ -160,6 +160,17 @@ pub(super) fn handed_over() -> Error {
     Error::new(ErrorKind::Unavailable, "the file passes to another process: try again")
 }
 
+/// Turns the error of a read into an outage if the disk has ended the store: the file is opened again, so the read can be repeated.
+pub(super) fn as_outage(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::StorageFull => {
+            Error::new(ErrorKind::Unavailable, "the disk is full: make room on it").with_source(error)
+        }
+        ErrorKind::Unavailable => error.with_retry(Retry::Safe),
+        _ => error,
+    }
+}
+
 pub(super) type Frames = FramedRead<OwnedReadHalf, LengthDelimitedCodec>;
 
 /// Both ends have proved that they may write the file, so a frame is as long as its four bytes of length allow.
