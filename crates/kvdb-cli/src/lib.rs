@@ -27,6 +27,7 @@ mod run;
 mod signals;
 mod slashes;
 mod store;
+mod suspend;
 mod terminal;
 
 pub use failure::Failure;

@@ -45,7 +45,7 @@ fn ignored_by_proc() -> Option<u64> {
 
 /// Asks a shell, because `sigaction` needs unsafe code. By POSIX, a script cannot trap a signal that was ignored at its start.
 fn ignored_by_shell() -> Option<u64> {
-    let signals = ENDING.into_iter().chain(PASSED_ON).map(Signal::as_raw);
+    let signals = ENDING.into_iter().chain(PASSED_ON).chain(crate::suspend::STOPPING).map(Signal::as_raw);
     let script = r#"for n; do trap "echo $n" "$n"; kill "-$n" $$; done"#;
     let arguments = signals.clone().map(|signal| signal.to_string());
     let output = Command::new("/bin/sh").args(["-c", script, "sh"]).args(arguments).output().ok()?;

@@ -10,7 +10,7 @@ use crate::child::{self, Variables};
 use crate::failure::Failure;
 use crate::output::{Output, note};
 use crate::slashes::{self, Subject};
-use crate::{file_owner, notices, outage};
+use crate::{file_owner, notices, outage, suspend};
 
 /// The store if neither `--store` nor KVDB_URL names one.
 const DEFAULT_STORE: &str = "redb:kvdb.redb";
@@ -218,6 +218,8 @@ impl Context {
         // Reading a large file takes a while, which is no outage.
         let options = if is_file(uri) { options } else { outage::report(self, uri, options) };
         let connecting = kvdb::connect_with(uri, options);
+        let connecting =
+            async { if is_file(uri) { suspend::handing_over(connecting).await } else { connecting.await } };
         let Some(limit) = self.timeout else { return connecting.await };
         tokio::time::timeout(limit, connecting).await.unwrap_or_else(|_| {
             let error = Error::new(ErrorKind::Timeout, format!("no reply within {limit:?}"));

@@ -100,6 +100,50 @@ fn row_08_ctrl_z_stops_both_and_fg_continues_both() {
 }
 
 #[test]
+fn ctrl_z_in_the_owner_of_a_file_does_not_stop_the_others() {
+    only(&[Lock], |scene| {
+        let mut bash = scene.type_in_bash("./kvdb watch --tree --current");
+        bash.wait_for("synced");
+        let mut job = scene.start_script("", "up; hold; ./kvdb put last job --fenced");
+        for (round, value) in [(1, "first"), (2, "second")] {
+            bash.press(CTRL_Z);
+            bash.wait_for_times("Stopped", round);
+            assert_eq!(scene.run(&format!("./kvdb put key {value}")).0, End::Code(0));
+            bash.press("fg\n");
+            bash.wait_for(value);
+        }
+        bash.press(CTRL_Z);
+        bash.wait_for_times("Stopped", 3);
+        scene.proceed();
+        job.assert_end(End::Code(0));
+    });
+}
+
+#[test]
+fn an_owner_in_the_background_whose_command_reads_the_terminal_does_not_stop_the_others() {
+    only(&[Lock], |scene| {
+        let mut bash = scene.type_in_bash(&format!("{} &", scene.line("", "echo $PPID >parent; read word")));
+        until("kvdb is stopped", || (state(scene.pid("parent")) == Some('T')).then_some(()));
+        assert_eq!(scene.run("./kvdb put key value").0, End::Code(0));
+        bash.press("fg; exit\non\n");
+        bash.assert_end(End::Code(0));
+    });
+}
+
+/// No shell could continue it, as under `ssh -t`.
+#[test]
+fn ctrl_z_does_not_stop_the_leader_of_a_session() {
+    only(&[Lock], |scene| {
+        let mut watch = scene.start_at_terminal("./kvdb watch --tree --current");
+        watch.wait_for("synced");
+        watch.press(CTRL_Z);
+        pause();
+        assert_eq!(scene.run("./kvdb put key seen").0, End::Code(0));
+        watch.wait_for("seen");
+    });
+}
+
+#[test]
 fn row_09_a_closed_terminal_ends_the_command() {
     with(&[Bare, Flock], |scene| {
         let mut bash = scene.type_in_bash(&scene.line("", "echo $PPID >parent; up; hold"));
