@@ -127,7 +127,7 @@ fn io_meaning(error: &io::Error) -> (ErrorKind, &'static str) {
     }
     match error.kind() {
         K::StorageFull | K::QuotaExceeded | K::FileTooLarge => {
-            (ErrorKind::StorageFull, "the disk is full: make room, then open the file again")
+            (ErrorKind::StorageFull, "the disk is full: make room, and open the file again unless it is shared")
         }
         K::PermissionDenied | K::ReadOnlyFilesystem => {
             (ErrorKind::PermissionDenied, "the file may not be read and written by this user")

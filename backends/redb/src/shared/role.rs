@@ -143,8 +143,7 @@ impl Seeker {
                     return Ok(());
                 }
                 // An outage: the next call tries again.
-                let cause = wire::as_outage(failure.error());
-                let message = format!("the file cannot be taken over: {}", cause.message());
+                let message = format!("the file cannot be taken over: {}", cause_of_outage(&failure));
                 state.role.send_replace(Role::Seeking(Failure::new(ErrorKind::Unavailable, message)));
                 self.hand_overs.during(backoff.pause_until_closed(&mut state.gate.subscribe())).await;
                 state.role.send_replace(Role::Idle);
@@ -193,7 +192,7 @@ impl Seeker {
                     .close()
                     .await
                     .err()
-                    .map_or(Some(cannot_share(&error)), |error| Some((&error).into())));
+                    .map_or(Some(Failure::of(redb::Error::Io(error))), |error| Some((&error).into())));
             }
         };
         // If the runtime drops this task, `leave` is dropped, which closes the file.
@@ -246,7 +245,7 @@ impl Seeker {
             };
             self.state.gate.check()?;
             if Instant::now() >= self.hand_overs.left_until {
-                match self.open().await {
+                match self.open(knock.is_some()).await {
                     Err(error) if error == ErrorKind::AlreadyOpen => {}
                     Ok(found) => return self.check_identity().map(|()| found),
                     Err(error) => return self.check_identity().and(Err(error)),
@@ -285,6 +284,10 @@ impl Seeker {
         let Some(file) = &self.file else { return Ok(()) };
         match (file.metadata(), self.path.metadata()) {
             (Ok(known), Ok(found)) if is_same(&known, &found) => Ok(()),
+            // The file can still be in place, as in a directory that may not be read for a while.
+            (_, Err(error)) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                Err(Failure::of(redb::Error::Io(error)).at(&self.path.display().to_string()).error())
+            }
             _ => {
                 let path = self.path.display();
                 let message =
@@ -312,7 +315,7 @@ impl Seeker {
     }
 
     /// Opens the file if it is free. The socket exists before the store is read, so that peers know that they can wait.
-    async fn open(&self) -> Result<Found> {
+    async fn open(&self, has_knocked: bool) -> Result<Found> {
         let (bound, mut socket) = oneshot::channel();
         let (state, path) = (Arc::clone(&self.state), self.path.clone());
         // A handle that is open must not fail for want of a socket. It makes way for a process that can create one.
@@ -322,6 +325,10 @@ impl Seeker {
             let mut socket = Socket::new(&path, file).map_err(|error| Failure::of(redb::Error::Io(error)))?;
             let listener = match socket.bind() {
                 Err(error) if needs_socket => return Err(cannot_share(&error)),
+                // Otherwise the peers that cannot create a socket would pass the file among themselves.
+                Err(_) if !has_knocked && socket.has_knock_within(2 * KNOCKS) => {
+                    return Err(Failure::of(redb::Error::DatabaseAlreadyOpen));
+                }
                 listener => listener.ok(),
             };
             drop(bound.send((socket, listener)));
@@ -340,6 +347,15 @@ const fn is_final(kind: &ErrorKind) -> bool {
         kind,
         ErrorKind::Closed | ErrorKind::StoreGone | ErrorKind::StoreNotFound | ErrorKind::Corrupt | ErrorKind::Internal
     )
+}
+
+/// Describes a failure without the advice to open the file again, which the handle does by itself.
+fn cause_of_outage(failure: &Failure) -> String {
+    let error = failure.error();
+    match std::error::Error::source(&error) {
+        Some(source) if error == ErrorKind::Unavailable => source.to_string(),
+        _ => wire::as_outage(error).message().to_owned(),
+    }
 }
 
 fn cannot_share(error: &io::Error) -> Failure {

@@ -93,7 +93,7 @@ async fn serve(
             result = &mut closing => break result,
             // Once the store has ended, the name may belong to the next owner.
             _ = check.tick(), if backend.gate().check().is_ok() && backend.store().failure().is_none() => {
-                if listener.is_none() || !socket.is_found() {
+                if listener.is_none() || !socket.is_found() || socket.has_old_rights() {
                     listener = socket.bind().and_then(UnixListener::from_std).ok();
                 }
                 if listener.is_none() && socket.has_knock() {

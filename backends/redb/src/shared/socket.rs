@@ -10,6 +10,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::OFlags;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, SendAncillaryBuffer, SendAncillaryMessage};
@@ -29,6 +30,11 @@ const NAMES: usize = 16;
 /// Returns whether two results of `stat` are of one file.
 pub(super) fn is_same(one: &Metadata, other: &Metadata) -> bool {
     (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+/// Returns the user, the group and the mode of a file.
+fn rights(file: &Metadata) -> (u32, u32, u32) {
+    (file.uid(), file.gid(), file.mode())
 }
 
 /// The place of a file's socket: beside the file, after all symbolic links.
@@ -133,6 +139,8 @@ pub(super) struct Socket {
     address: Address,
     /// The number of the name at which it listens; `None` while it cannot be created.
     bound: Option<usize>,
+    /// The rights of the file when the socket was created. Those of the socket follow from them.
+    rights: (u32, u32, u32),
     /// The last knock before this handle had the file.
     old_knock: Option<(u64, i64, i64)>,
     /// The file, opened once more so that it has a lock of its own. It is also the proof of this handle as a later peer.
@@ -147,13 +155,14 @@ impl Socket {
             return Err(io::Error::other("the file was replaced"));
         }
         let address = Address::of(path, &file)?;
-        Ok(Self { old_knock: knock::identity(&address.knock_path()), address, bound: None, file })
+        let (rights, old_knock) = (rights(&file.metadata()?), knock::identity(&address.knock_path()));
+        Ok(Self { address, bound: None, rights, old_knock, file })
     }
 
     /// Listens for peers. Replaces the socket of an earlier owner.
     pub(super) fn bind(&mut self) -> io::Result<UnixListener> {
         let (address, found) = (&self.address, self.file.metadata()?);
-        self.bound = None;
+        (self.bound, self.rights) = (None, rights(&found));
         for (number, name) in address.names().enumerate() {
             let path = address.directory.join(&name);
             match std::fs::remove_file(&path) {
@@ -181,6 +190,17 @@ impl Socket {
     pub(super) fn is_found(&self) -> bool {
         let exists = |name: String| self.address.directory.join(name).symlink_metadata().is_ok();
         self.bound.is_some_and(|bound| self.address.names().take(bound + 1).all(exists))
+    }
+
+    /// Returns whether the file has other rights than when the socket was created, as after a `chmod`.
+    pub(super) fn has_old_rights(&self) -> bool {
+        self.file.metadata().is_ok_and(|found| rights(&found) != self.rights)
+    }
+
+    /// Returns whether a process has knocked lately, so that it probably still waits.
+    pub(super) fn has_knock_within(&self, time: Duration) -> bool {
+        let knocked = self.address.knock_path().symlink_metadata().and_then(|found| found.modified());
+        knocked.is_ok_and(|knocked| knocked.elapsed().is_ok_and(|age| age < time))
     }
 
     /// Returns whether a process waits for the file that could create the socket.
