@@ -11,6 +11,8 @@ mod command;
 mod demo;
 mod deployments;
 mod elect;
+// These tests use `/proc`, `flock` and `setsid`. On other systems `./test` reports them as skipped.
+#[cfg(target_os = "linux")]
 mod events;
 mod files;
 mod formats;
@@ -32,3 +34,5 @@ mod txn;
 mod verbs;
 mod wait;
 mod watches;
+#[cfg(target_os = "linux")]
+mod workstation;
