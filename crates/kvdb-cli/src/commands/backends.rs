@@ -59,6 +59,10 @@ const MEANING: &[(Capabilities, &str)] = &[
     (Capabilities::MEMBERS, "cluster members can be listed; etcd's also changed"),
 ];
 
+/// The note on the cell of SHARED for a file.
+const SHARED_FILE: &str =
+    "(1) By the processes of one machine. The command shares a file by default; an app sets `shared=true`.";
+
 /// A row of limits: its name, its meaning, and the text for a store.
 type LimitRow = (&'static str, &'static str, fn(&Limits) -> String);
 
@@ -76,17 +80,30 @@ fn table(backends: &[&BackendFactory], style: TableStyle) -> String {
     let head = ["", "means"].into_iter().map(str::to_owned);
     table.set_header(head.chain(backends.iter().map(|backend| backend.name.to_owned())));
     for (capability, meaning) in MEANING {
-        let cells = backends.iter().map(|backend| {
-            let has = backend.capabilities.contains(*capability);
-            if has { "yes" } else { "no" }.to_owned()
-        });
+        let cells = backends.iter().map(|backend| cell(backend, *capability).to_owned());
         table.add_row([capability.to_string(), (*meaning).to_owned()].into_iter().chain(cells));
     }
-    for (name, meaning, cell) in LIMITS {
-        let cells = backends.iter().map(|backend| cell(&(backend.limits)()));
+    for (name, meaning, text) in LIMITS {
+        let cells = backends.iter().map(|backend| text(&(backend.limits)()));
         table.add_row([*name, *meaning].into_iter().map(str::to_owned).chain(cells));
     }
-    table.trim_fmt()
+    let table = table.trim_fmt();
+    if backends.iter().any(|backend| is_file(backend)) { format!("{table}\n\n{SHARED_FILE}") } else { table }
+}
+
+/// A factory lists what all its handles can do. For a file, SHARED depends on an option.
+fn cell(backend: &BackendFactory, capability: Capabilities) -> &'static str {
+    if backend.capabilities.contains(capability) {
+        "yes"
+    } else if capability == Capabilities::SHARED && is_file(backend) {
+        "yes (1)"
+    } else {
+        "no"
+    }
+}
+
+pub(super) fn is_file(backend: &BackendFactory) -> bool {
+    backend.name == "redb"
 }
 
 fn backend_json(backend: &BackendFactory) -> Value {

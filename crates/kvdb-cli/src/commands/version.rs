@@ -1,7 +1,9 @@
 use clap::Args;
+use kvdb::backend::BackendFactory;
 use serde_json::json;
 
 use super::Run;
+use super::backends::is_file;
 use crate::failure::Failure;
 use crate::store::Context;
 
@@ -39,10 +41,18 @@ impl Run for Version {
             || {
                 let mut lines = vec![format!("kvdb {command}")];
                 lines.extend(backends.iter().map(|backend| format!("backend {}: {}", backend.name, backend.package)));
-                lines.extend(store.as_ref().map(|store| format!("store: API {}, {}", store.api, store.server)));
+                lines.extend(store.as_ref().map(|store| store_line(store, &backends)));
                 lines.join("\n")
             },
         )?;
         error.map_or(Ok(()), Err)
+    }
+}
+
+/// A file has no server. Its API keeps the name `boltv1` for programs of portworx/kvdb, but it is not a file of bolt.
+fn store_line(store: &kvdb::Version, backends: &[&BackendFactory]) -> String {
+    match backends.iter().find(|backend| is_file(backend) && backend.api == store.api) {
+        Some(file) => format!("store: a file, opened by {}", file.package),
+        None => format!("store: API {}, {}", store.api, store.server),
     }
 }

@@ -256,7 +256,33 @@ fn help_version_and_completions_need_no_store() {
     assert!(kvdb.ok(&["completions", "bash"]).contains("complete -F"));
     assert!(kvdb.ok(&["backends"]).contains("REVISION_READS"));
     assert_eq!(std::fs::read_dir(kvdb.path(".")).unwrap().count(), 0);
-    assert!(kvdb.ok(&["version", "--store", "redb:kvdb.redb"]).contains("store: API"));
+    assert!(kvdb.ok(&["version", "--store", "mem:"]).contains("store: API"));
+}
+
+#[test]
+fn version_calls_a_file_a_file_and_keeps_its_json() {
+    let (kvdb, version) = (Kvdb::new(), env!("CARGO_PKG_VERSION"));
+    for store in ["redb:kvdb.redb", "file:kvdb.redb"] {
+        let text = kvdb.ok(&["version", "--store", store]);
+        assert!(text.ends_with(&format!("store: a file, opened by kvdb-redb {version}\n")), "{text}");
+        let json = kvdb.run(&["version", "--json", "--store", store]).json();
+        assert_eq!(json["store"], serde_json::json!({ "api": "boltv1", "server": format!("boltv1 {version}") }));
+    }
+}
+
+#[test]
+fn backends_shows_that_a_file_can_be_shared_and_keeps_its_json() {
+    let kvdb = Kvdb::new();
+    let table = kvdb.ok(&["backends", "--markdown"]);
+    let row = |start: &str| table.lines().find(|line| line.starts_with(start)).unwrap().split('|').map(str::trim);
+    let shared: Vec<_> = row("|  ").zip(row("| SHARED ")).collect();
+    assert!(shared.contains(&("redb", "yes (1)")) && shared.contains(&("mem", "no")), "{table}");
+    assert!(
+        table.lines().last().is_some_and(|note| note.starts_with("(1)") && note.contains("shared=true")),
+        "{table}"
+    );
+    let json = kvdb.ok(&["backends", "--json"]);
+    assert!(!json.lines().find(|line| line.contains("kvdb-redb")).unwrap().contains("\"SHARED\""), "{json}");
 }
 
 #[test]
@@ -265,7 +291,7 @@ fn bash_completes_keys_and_does_not_execute_them() {
     for key in ["config/a", "config/b", "other", "config/$(touch executed)"] {
         kvdb.ok(&["put", key, "1"]);
     }
-    let script = "source <(kvdb completions bash); COMP_WORDS=(kvdb get config/); COMP_CWORD=2; \
+    let script = "eval \"$(kvdb completions bash)\"; COMP_WORDS=(kvdb get config/); COMP_CWORD=2; \
                   _kvdb_keys kvdb config/ get; printf '%s\\n' \"${COMPREPLY[@]}\"";
     let binary = std::path::Path::new(env!("CARGO_BIN_EXE_kvdb")).parent().unwrap();
     let path = format!("{}:{}", binary.display(), std::env::var("PATH").unwrap());
@@ -282,7 +308,7 @@ fn bash_completes_keys_and_does_not_execute_them() {
 
     // Completion uses the store on the command line, although bash splits its URI into several words.
     kvdb.ok(&["--store", "redb:b.redb", "put", "typed", "1"]);
-    let script = "source <(kvdb completions bash); COMP_LINE='kvdb --store \"redb:b.redb\" get '; \
+    let script = "eval \"$(kvdb completions bash)\"; COMP_LINE='kvdb --store \"redb:b.redb\" get '; \
                   COMP_WORDS=(kvdb --store '\"redb:b.redb\"' get ''); COMP_CWORD=4; \
                   _kvdb_keys kvdb '' get; printf '%s\\n' \"${COMPREPLY[@]}\"";
     completes(script, "typed\n");
