@@ -7,6 +7,7 @@ const MACHINE: &str = r#"
     exec 2>&1; mkdir -p bin crates/kvdb-servers; cp "$0/../test" .
     stub() { printf '#!/bin/sh\n%s\n' "$2" >"$1"; chmod +x "$1"; }
     stub bin/cargo 'echo "cargo [$KVDB_TEST_STORES] $*"'; stub bin/flock :; stub bin/setpriv :
+    stub bin/uname 'echo "${SYSTEM:-Linux}"'
     stub crates/kvdb-servers/fetch.sh 'for x; do [ $x != "$LACKS" ] || { echo "Install $x" >&2; exit 1; }; echo "$x 1.0"; done'
     PATH=$PWD/bin:$PATH
 "#;
@@ -36,6 +37,14 @@ fn a_store_without_a_server_is_skipped() {
     for text in ["SKIPPED consul: Install consul", "[memory,redb,etcd,zookeeper,postgres]", "--exclude kvdb-consul"] {
         assert!(said.contains(text), "{text}: {said}");
     }
+}
+
+#[test]
+fn on_macos_the_quick_run_passes_and_names_what_needs_linux() {
+    let said = run("SYSTEM=Darwin ./test memory redb", 0, "passed on memory redb; SKIPPED the tests that need: Linux");
+    assert!(said.contains("SKIPPED Linux: ") && !said.contains("util-linux"), "{said}");
+    let said = run("SYSTEM=Darwin ./test etcd", 1, "FAILED: servers");
+    assert!(said.contains("SKIPPED etcd: the test servers need Linux."), "{said}");
 }
 
 #[test]

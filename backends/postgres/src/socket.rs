@@ -17,6 +17,7 @@ pub(crate) struct Keepalives {
     pub(crate) idle: Duration,
     pub(crate) interval: Duration,
     pub(crate) count: u32,
+    #[cfg_attr(not(any(target_os = "linux", target_os = "android")), expect(dead_code, reason = "only Linux has it"))]
     pub(crate) user_timeout: Duration,
 }
 

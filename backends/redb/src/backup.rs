@@ -1,7 +1,7 @@
 //! Copies of a store that is in use. A plain `cp` would copy pages of different commits.
 
 use std::fs::File;
-use std::io::{self, Seek as _};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -33,16 +33,16 @@ fn write_into(store: &FileStore, file: File) -> Result<(), Failure> {
 }
 
 /// Writes the store as [`write`] does, to a file without a name. Returns it for reading from its start.
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 pub(crate) fn to_scratch(store: &FileStore) -> Result<File> {
     let mut file = scratch(0).map_err(in_scratch)?;
     write_into(store, file.try_clone().map_err(in_scratch)?).map_err(|failure| failure.at(SCRATCH).error())?;
-    file.rewind().map_err(in_scratch)?;
+    io::Seek::rewind(&mut file).map_err(in_scratch)?;
     Ok(file)
 }
 
 /// Writes the bytes of a backup to a new file.
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 pub(crate) fn receive(chunks: impl Iterator<Item = Result<kvdb_core::Bytes>>, to: &Path) -> Result<()> {
     let mut target = Target::new(to)?;
     for chunk in chunks {

@@ -1,6 +1,6 @@
 //! The option `shared`: hand-overs, the socket, and peers that misbehave. The conformance suite also runs through a peer.
 
-#![cfg(target_os = "linux")]
+#![cfg(unix)]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic in a helper fails the test")]
 
 use std::fs::File;

@@ -3,16 +3,14 @@
 use crate::wait::lock;
 use rand::RngExt;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::sync::Mutex;
 
 /// The ports that this process may still choose, and the reservations of all that it ever had.
 static RESERVED: Mutex<Reserved> = Mutex::new(Reserved { blocks: Vec::new(), left: Vec::new() });
 
 struct Reserved {
-    blocks: Vec<UnixListener>,
+    blocks: Vec<UdpSocket>,
     left: Vec<u16>,
 }
 
@@ -45,8 +43,8 @@ pub fn free(n: usize) -> io::Result<Vec<u16>> {
 }
 
 impl Reserved {
-    /// Reserves a block by a socket with its name, which the kernel gives to one process at a time and takes back when
-    /// that ends.
+    /// Reserves a block by binding its first port for UDP. The kernel gives that port to one process at a time, and takes
+    /// it back when the process ends. No server gets the first port, because Consul also listens for UDP.
     fn add_block(&mut self) -> io::Result<()> {
         let end = match ephemeral_begin() {
             end if end > LOWEST + 1000 => end,
@@ -54,10 +52,9 @@ impl Reserved {
         };
         for _ in 0..TRIES {
             let first = LOWEST + BLOCK * rand::rng().random_range(0..(end - LOWEST) / BLOCK);
-            let name = SocketAddr::from_abstract_name(format!("kvdb-servers, ports from {first}"))?;
-            if let Ok(reservation) = UnixListener::bind_addr(&name) {
+            if let Ok(reservation) = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)) {
                 self.blocks.push(reservation);
-                self.left.extend(first..first + BLOCK);
+                self.left.extend(first + 1..first + BLOCK);
                 return Ok(());
             }
         }

@@ -17,8 +17,8 @@ use crate::formats::Format;
 use crate::key;
 use crate::output::{self, Output};
 
-/// The longest path on Linux, including the NUL at its end.
-const MAX_PATH: usize = 4096;
+/// The longest path, including the NUL at its end.
+const MAX_PATH: usize = if cfg!(target_os = "linux") { 4096 } else { 1024 };
 
 /// Writes a snapshot to a file. Returns the number of keys and the size of the file.
 ///

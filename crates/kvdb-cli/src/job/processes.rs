@@ -249,10 +249,10 @@ mod tests {
     /// A command with a child in its group and one in a group of its own.
     #[test]
     fn all_processes_of_a_command_are_found_and_killed() {
-        let script = "sleep 600 & echo $!; setsid sleep 600 & echo $!; wait";
+        let script = "sleep 600 & echo $!; set -m; sleep 600 & echo $!; wait";
         let mut leader = Command::new("sleep").arg("600").process_group(0).spawn().unwrap();
         let group = Pid::from_child(&leader);
-        let mut command = Command::new("sh")
+        let mut command = Command::new("bash")
             .args(["-c", script])
             .stdout(Stdio::piped())
             .process_group(i32::try_from(leader.id()).unwrap())

@@ -20,7 +20,9 @@ fn real_tree(kvdb: &Kvdb) -> PathBuf {
     let root = kvdb.path("made");
     if Path::new(ZONEINFO).join("Europe/Berlin").exists() {
         eprintln!("the tree is {ZONEINFO}");
-        assert!(Command::new("cp").arg("-a").args([Path::new(ZONEINFO), &root]).status().unwrap().success());
+        // On macOS it is a link, which `cp -a` would copy as a link.
+        let directory = std::fs::canonicalize(ZONEINFO).unwrap();
+        assert!(Command::new("cp").arg("-a").args([&directory, &root]).status().unwrap().success());
         let _ = std::fs::remove_file(root.join("localtime"));
         return root;
     }
@@ -235,6 +237,7 @@ fn a_damaged_snapshot_is_an_error_and_nothing_is_written() {
 }
 
 #[test]
+#[cfg_attr(target_os = "macos", ignore = "needs a file name that is not UTF-8")]
 fn files_that_cannot_be_keys_are_listed_and_skipped_only_with_skip_bad() {
     let kvdb = Kvdb::new();
     let tree = kvdb.path("tree");
@@ -255,7 +258,7 @@ fn files_that_cannot_be_keys_are_listed_and_skipped_only_with_skip_bad() {
     symlink("nowhere", tree.join("dangling")).unwrap();
     symlink("..", tree.join("d/circle")).unwrap();
     symlink("d/good", tree.join("link")).unwrap();
-    rustix::fs::mkfifoat(rustix::fs::CWD, tree.join("fifo"), rustix::fs::Mode::RUSR).unwrap();
+    assert!(Command::new("mkfifo").arg(tree.join("fifo")).status().unwrap().success());
 
     let store = ["--store", "redb:kvdb.redb?max_value_bytes=1000"];
     let import = [&store, ["import", "tree"].as_slice()].concat();
@@ -400,6 +403,7 @@ fn exclude_matches_a_name_at_any_level_or_a_path_from_the_top() {
 }
 
 #[test]
+#[cfg_attr(target_os = "macos", ignore = "needs a file name that is not UTF-8")]
 fn control_characters_of_keys_are_escaped_in_errors() {
     let kvdb = Kvdb::new();
     let run = |arguments: &[&str]| kvdb.run(&[&["--store", "redb:a.redb"], arguments].concat());

@@ -11,6 +11,15 @@ use crate::command::{Kvdb, binary, until};
 const UNSHARED: [&str; 2] = ["--store", "redb:kvdb.redb?shared=false"];
 const HOLD: [&str; 6] = ["lock", "job", "--", "sh", "-c", "echo held; exec sleep 600"];
 
+/// The text about the process that has the file open. Only Linux shows which one it is.
+fn holder(process: rustix::process::Pid) -> String {
+    if cfg!(target_os = "linux") {
+        format!("process {} (kvdb) has it open", process.as_raw_nonzero())
+    } else {
+        "`lsof ".into()
+    }
+}
+
 #[test]
 fn the_error_about_an_open_file_names_it() {
     let kvdb = Kvdb::new();
@@ -18,7 +27,7 @@ fn the_error_about_an_open_file_names_it() {
     assert_eq!(first.line(), "held");
     let err = kvdb.fails(1, &["get", "a"]);
     assert!(err.contains("kvdb.redb") && err.contains("already open"), "{err}");
-    assert!(err.contains(&format!("process {} (kvdb) has it open", first.pid().as_raw_nonzero())), "{err}");
+    assert!(err.contains(&holder(first.pid())), "{err}");
     assert_eq!(kvdb.run(&["--json", "get", "a"]).error()["kind"], "AlreadyOpen");
     first.signal(Signal::TERM);
     assert_eq!(first.end().signal, Some(Signal::TERM));
@@ -156,7 +165,7 @@ fn lock_waits_for_a_file_that_another_process_has_open() {
     }
     // After 2 s it says what it waits for.
     let err = kvdb.fails(5, &["lock", "job", "--wait", "2100ms", "--", "true"]);
-    let note = format!("kvdb: waiting for the file of the store; process {} (kvdb)", first.pid().as_raw_nonzero());
+    let note = format!("kvdb: waiting for the file of the store; {}", holder(first.pid()));
     assert!(err.starts_with(&note), "{err}");
     let mut second = kvdb.start(&["lock", "job", "--", "echo", "mine"]);
     first.signal(Signal::TERM);

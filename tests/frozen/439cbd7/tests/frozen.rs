@@ -1,12 +1,28 @@
 //! Programs of 439cbd7 run on the present libraries.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use kvdb::prelude::*;
 
-/// Runs a program to its successful end, and returns what it printed. `timeout` ends one that hangs.
+/// Runs a program to its successful end, and returns what it printed. Kills one that hangs.
 fn run(command: &[&str]) -> String {
-    let output = Command::new("timeout").arg("120").args(command).env_remove("STORE").output().unwrap();
+    let (program, arguments) = command.split_first().unwrap();
+    let child = Command::new(program)
+        .args(arguments)
+        .env_remove("STORE")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let (pid, (sender, ended)) = (child.id(), std::sync::mpsc::channel());
+    std::thread::spawn(move || sender.send(child.wait_with_output()));
+    let output = ended.recv_timeout(Duration::from_secs(120)).or_else(|_| {
+        Command::new("sh").args(["-c", &format!("kill -KILL {pid}")]).status().unwrap();
+        ended.recv()
+    });
+    let output = output.unwrap().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -37,7 +53,7 @@ async fn the_third_party_store_serves_locks_conditions_lists_and_watches() -> Re
     let mut changes = other.watch_tree("results").await?;
 
     let lock = one.lock("job").await?;
-    assert!(other.lock("job").wait(std::time::Duration::ZERO).await.is_err());
+    assert!(other.lock("job").wait(Duration::ZERO).await.is_err());
     one.put("results/a", "1").fence(&lock).await?;
     lock.release().await?;
     other.lock("job").await?.release().await?;

@@ -36,16 +36,19 @@ programs! {
 
 fn main() -> ExitCode {
     if let Ok(wanted) = std::env::var(PROGRAM) {
+        // Ends a program that hangs.
+        std::thread::spawn(|| {
+            std::thread::sleep(std::time::Duration::from_secs(120));
+            eprintln!("the program still runs after 120 s");
+            std::process::exit(1);
+        });
         PROGRAMS.iter().find(|(name, ..)| *name == wanted).unwrap().1();
         return ExitCode::SUCCESS;
     }
     let tests = PROGRAMS.iter().map(|&(name, _, lines)| {
         Trial::test(format!("{name} of 75ab508 runs unedited"), move || {
             let directory = tempfile::tempdir()?;
-            // `timeout` ends a program that hangs.
-            let mut command = Command::new("timeout");
-            command.arg("120").arg(std::env::current_exe()?).env(PROGRAM, name).current_dir(&directory);
-            let output = command.output()?;
+            let output = Command::new(std::env::current_exe()?).env(PROGRAM, name).current_dir(&directory).output()?;
             let printed = String::from_utf8_lossy(&output.stdout);
             assert!(output.status.success(), "{output:?}");
             assert!(lines.iter().all(|line| printed.lines().any(|found| found == *line)), "{printed}");
