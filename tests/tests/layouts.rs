@@ -269,3 +269,19 @@ async fn a_released_mirror_excludes_another_and_is_resumed() -> Result<()> {
     assert_eq!(target.kv.list("conf").names().await?, ["conf/b", "conf/c", "conf/d"]);
     Ok(())
 }
+
+/// Later releases have to read this key.
+#[tokio::test]
+async fn the_reason_of_a_dead_job_is_a_key_beside_it() -> Result<()> {
+    let kv = Store::new().kv;
+    let queue = Queue::new(&kv, "mail").tries(1);
+    let id = queue.put("job").await?;
+    queue.next().await?.fail_with("no mailbox").await?;
+    let why = format!("mail/why/{id}");
+    assert_eq!(kv.list("mail").names().await?, [format!("mail/dead/{id}"), why.clone()]);
+    kv.put(&why, r#"{"at":1798000000000,"reason":"stored"}"#).await?;
+    let dead = queue.dead_jobs().await?.remove(0);
+    let at = std::time::UNIX_EPOCH + Duration::from_secs(1_798_000_000);
+    assert_eq!((dead.failed_at, dead.reason.as_deref()), (Some(at), Some("stored")));
+    Ok(())
+}

@@ -126,6 +126,11 @@ impl Engine {
         self.leases.release_locks().await;
     }
 
+    /// Lets a lease expire by its TTL, also if the handle is closed before.
+    pub(crate) fn leave_to_expire(&self, lease: &LeaseId) {
+        self.leases.leave_to_expire(lease);
+    }
+
     /// Revokes a lease in the background, however long the store cannot be reached.
     pub fn revoke_later(&self, lease: LeaseId) {
         self.leases.cleanup.revoke(lease);

@@ -118,6 +118,8 @@ impl Drop for KeptLease {
         self.task.abort();
         if !self.ended {
             self.kv.engine().revoke_later(self.lease.id.clone());
+        } else {
+            self.kv.engine().leave_to_expire(&self.lease.id);
         }
     }
 }

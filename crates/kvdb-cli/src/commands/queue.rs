@@ -3,11 +3,11 @@ use std::io::{Seek as _, Write as _};
 use std::path::Path;
 use std::pin::pin;
 use std::process::ExitStatus;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use kvdb::prelude::*;
-use kvdb::recipes::{self, Job};
+use kvdb::recipes::{self, DeadJob, Job};
 use serde_json::json;
 
 use super::Run;
@@ -18,6 +18,7 @@ use crate::job::{self, Grace, JobOptions};
 use crate::output::{self, Output, note};
 use crate::signals::{self, Signals};
 use crate::store::{Context, MissingFile};
+use crate::terminal::confirm_or;
 use crate::{arguments, key};
 
 /// Add jobs to a queue, work on them, and count them
@@ -30,6 +31,7 @@ Examples:
   kvdb queue stats
   kvdb queue dead mail
   kvdb queue retry mail --all
+  kvdb queue drop mail ID
 
 `work` runs the command for one job at a time, until Ctrl-C. Exit code 0 finishes the job. After another code the job comes again \
 when the TTL is over, and after --tries it is dead. A job can be done twice, so write its result with `kvdb put --fenced`. The \
@@ -59,7 +61,7 @@ enum Action {
         #[arg(value_parser = key::parse)]
         name: Option<String>,
     },
-    /// Print the ids and values of the jobs that failed too often
+    /// Print the ids and values of the jobs that failed too often; stderr has the time and the exit status of each
     Dead {
         #[arg(value_parser = key::parse)]
         name: String,
@@ -73,6 +75,19 @@ enum Action {
         /// All dead jobs
         #[arg(long)]
         all: bool,
+    },
+    /// Delete dead jobs
+    Drop {
+        #[arg(value_parser = key::parse)]
+        name: String,
+        #[arg(required_unless_present = "all", conflicts_with = "all", value_name = "ID")]
+        ids: Vec<String>,
+        /// All dead jobs, after a question
+        #[arg(long)]
+        all: bool,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -132,9 +147,28 @@ impl Run for Queue {
                 }
                 Action::Work(work) => work.run(kv, &store, out).await,
                 Action::Stats { name } => stats(kv, name, out).await,
-                Action::Dead { name } => recipes::Queue::new(kv, &name).dead().await?.iter().try_for_each(|job| {
-                    out.print(|| json!({ "id": job.key, "value": output::value_json(&job.value) }), || out.pair(job))
-                }),
+                Action::Dead { name } => recipes::Queue::new(kv, &name)
+                    .dead_jobs()
+                    .await?
+                    .into_iter()
+                    .try_for_each(|job| print_dead(job, out)),
+                Action::Drop { name, mut ids, all, yes } => {
+                    let queue = recipes::Queue::new(kv, &name);
+                    if all {
+                        ids = queue.dead().await?.into_iter().map(|job| job.key).collect();
+                    }
+                    if all && !yes && !ids.is_empty() {
+                        confirm_or(
+                            &format!("delete all dead jobs of `{}` ({})", key::shown(&name), ids.len()),
+                            "add --yes to do it",
+                        )?;
+                    }
+                    for id in ids {
+                        queue.discard(&id).await?;
+                        out.print(|| json!({ "id": id }), || format!("{} is deleted", key::shown(&id)))?;
+                    }
+                    Ok(())
+                }
                 Action::Retry { name, mut ids, all } => {
                     let queue = recipes::Queue::new(kv, &name);
                     if all {
@@ -149,6 +183,20 @@ impl Run for Queue {
             })
             .await
     }
+}
+
+/// Scripts read the id and the value from a line, so the last failure goes to stderr.
+fn print_dead(job: DeadJob, out: Output) -> Result<(), Failure> {
+    let failed_at = job
+        .failed_at
+        .filter(|at| *at < UNIX_EPOCH + YEAR_10000)
+        .map(|at| humantime::format_rfc3339_seconds(at).to_string());
+    let json = || json!({ "id": job.id, "value": output::value_json(&job.value), "failed_at": failed_at, "reason": job.reason });
+    out.print(json, || out.pair(&KvPair::new(job.id.clone(), job.value.clone())))?;
+    if let (Some(at), Some(reason), false) = (failed_at, job.reason, out.is_json()) {
+        note(&format!("{} failed at {at}: {reason}", key::shown(&job.id)));
+    }
+    Ok(())
 }
 
 async fn stats(kv: &Handle, name: Option<String>, out: Output) -> Result<(), Failure> {
@@ -167,6 +215,9 @@ async fn stats(kv: &Handle, name: Option<String>, out: Output) -> Result<(), Fai
     }
     if out.is_json() { Ok(()) } else { out.line(&table(["NAME", "WAITING", "CLAIMED", "DEAD"], rows.into_iter())) }
 }
+
+/// Later times have no text form.
+const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 
 /// The TTL of a queue without `--ttl`, as far as the store grants it.
 const DEFAULT_TTL: Duration = Duration::from_secs(16);
@@ -256,7 +307,14 @@ impl Work {
         let is_stopped = |status| !self.finish_job || signals.passed_on || job::is_stopped(status);
         Ok(match ran {
             Ok(status) if status.success() => job.finish().await.err().map(|error| error.to_string()),
-            Ok(status) if !signals.received || !is_stopped(status) => Some(format!("the command ended with {status}")),
+            Ok(status) if !signals.received || !is_stopped(status) => {
+                let failure = format!("the command ended with {status}");
+                match job.fail_with(&failure).await {
+                    Ok(true) => Some(format!("{failure}; that was its last try")),
+                    Ok(false) => Some(failure),
+                    Err(error) => Some(format!("{failure}; {error}")),
+                }
+            }
             Err(Failure::Store(lost)) => Some(lost.to_string()),
             Err(failure) if !signals.received => {
                 let _ = job.give_back().await;

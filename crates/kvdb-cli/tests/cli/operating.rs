@@ -44,6 +44,31 @@ fn a_lock_with_holders_is_a_semaphore() {
 }
 
 #[test]
+fn a_failed_job_keeps_its_delay_when_its_worker_ends() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["queue", "put", "mail", "job"]);
+    assert_eq!(kvdb.run(&["queue", "work", "mail", "--count", "1", "--ttl", "1h", "--", "false"]).code, 0);
+    let stats = kvdb.run(&["queue", "stats", "mail", "--json"]).json();
+    assert_eq!(stats, json!({ "name": "mail", "waiting": 0, "claimed": 1, "dead": 0 }));
+}
+
+#[test]
+fn the_last_failure_is_shown_with_its_job_and_dead_jobs_can_be_dropped() {
+    let kvdb = Kvdb::new();
+    let ids = ["one", "two", "three"].map(|job| kvdb.ok(&["queue", "put", "mail", job]).trim().to_owned());
+    kvdb.run(&["queue", "work", "mail", "--count", "3", "--tries", "1", "--ttl", "1h", "--", "sh", "-c", "exit 7"]);
+    let dead = kvdb.run(&["queue", "dead", "mail"]);
+    assert_eq!((dead.out.lines().count(), dead.err.matches("exit status: 7").count()), (3, 3), "{dead:?}");
+    kvdb.ok(&["queue", "drop", "mail", &ids[0], &ids[1]]);
+    kvdb.fails(3, &["queue", "drop", "mail", &ids[0]]);
+    let last = kvdb.run(&["queue", "dead", "mail", "--json"]).json();
+    assert!(last["id"] == ids[2] && last["failed_at"].as_str().unwrap().ends_with('Z'), "{last}");
+    assert!(kvdb.fails(1, &["queue", "drop", "mail", "--all"]).contains("--yes"));
+    kvdb.ok(&["queue", "drop", "mail", "--all", "--yes"]);
+    assert_eq!(kvdb.ok(&["ls"]), "");
+}
+
+#[test]
 fn a_job_fails_dies_is_retried_and_writes_its_result() {
     let (kvdb, inner) = (Kvdb::new(), binary());
     let stats = || kvdb.run(&["queue", "stats", "mail", "--json"]).json();
@@ -54,7 +79,7 @@ fn a_job_fails_dies_is_retried_and_writes_its_result() {
     until("the job is dead", || (stats()["dead"] == 1).then_some(()));
     failing.signal(rustix::process::Signal::TERM);
     assert_eq!(failing.end().code, 0);
-    assert_eq!(kvdb.ok(&["queue", "dead", "mail"]), format!("{id}\t$(hello)\n"));
+    assert_eq!(kvdb.run(&["queue", "dead", "mail"]).out, format!("{id}\t$(hello)\n"));
     assert!(kvdb.ok(&["queue", "stats"]).contains("mail"));
 
     kvdb.fails(3, &["queue", "retry", "mail", "nosuch"]);

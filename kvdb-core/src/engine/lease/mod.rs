@@ -205,6 +205,10 @@ impl Leases {
         }
     }
 
+    pub(crate) fn leave_to_expire(&self, lease: &LeaseId) {
+        self.granted.remove(lease);
+    }
+
     /// Ends the leases of all locks, and waits for the clean-up. The leases of users stay.
     pub(crate) async fn release_locks(&self) {
         self.sessions.drain().into_iter().for_each(|lease| self.cleanup.revoke(lease));

@@ -5,6 +5,7 @@
 //! only the claims are read each time.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use super::{Queue, WATCH_LOCK_LAYOUT, id_of};
@@ -17,8 +18,8 @@ const STEP: usize = 8;
 /// The most free jobs that one look keeps for the clones of a queue.
 const MOST_FREE: usize = 256;
 
-/// How many ids of the backlog may be read for each look, on average: about 5 kB.
-const IDS_PER_LOOK: usize = 64;
+/// How many ids of the backlog may be read for each job, on average: about 5 kB.
+const IDS_PER_JOB: usize = 64;
 
 /// Finding out that a kept id is finished costs as much as reading about this many ids.
 const IDS_PER_MISS: usize = 16;
@@ -90,6 +91,8 @@ impl Head {
         let picked: HashSet<String> = picked.map(|id| id.to_string()).collect();
         let workers = usize::try_from(looked.saturating_sub(self.looked)).unwrap_or(MOST_FREE);
         let wanted = workers.saturating_add(2 * ask.spread).min(MOST_FREE);
+        // The workers share this look, and each one earns a share of the next reading of the backlog.
+        self.credit = self.credit.saturating_add(IDS_PER_JOB.saturating_mul(workers.max(1)));
         self.free = match queue.kv.capabilities().contains(Capabilities::NATIVE_TXN) {
             true => self.behind_marks(queue, ask, wanted, &picked).await?,
             false => self.in_backlog(queue, ask, wanted + MOST_CHECKED, &picked).await?,
@@ -117,6 +120,8 @@ impl Head {
             // Most jobs between the marks are finished.
             self.marks.drain(..self.marks.len().saturating_sub(1));
         }
+        let [_, claims] = &page.parts;
+        queue.shared.has_claims.store(claims.before > 0 || !claims.names.is_empty(), Ordering::Relaxed);
         let waiting = if page.has_waiters { waiting(queue, ask).await? } else { 0 };
         let (mut free, mut claimed_in_a_row) = (VecDeque::new(), Some(0));
         loop {
@@ -168,7 +173,7 @@ impl Head {
             self.backlog.remove(&id);
         }
         let (jobs, claims) = (queue.key("jobs", ""), queue.key("claims", ""));
-        self.credit += IDS_PER_LOOK + ask.misses.min(1) * IDS_PER_MISS;
+        self.credit += ask.misses.min(1) * IDS_PER_MISS;
         let mut refill = self.credit >= self.backlog.len();
         loop {
             let jobs = async { if refill { queue.kv.keys(&jobs).await.map(Some) } else { Ok(None) } };
@@ -176,6 +181,7 @@ impl Head {
             if let Some(jobs) = jobs {
                 (self.backlog, self.credit) = (jobs.iter().map(|key| id_of(key).to_owned()).collect(), 0);
             }
+            queue.shared.has_claims.store(!claims.is_empty(), Ordering::Relaxed);
             let claims: HashSet<&str> = claims.iter().map(|key| id_of(key)).collect();
             let free = self.backlog.iter().filter(|id| !claims.contains(id.as_str()) && !picked.contains(*id));
             let free: VecDeque<String> = free.skip(waiting).take(wanted).cloned().collect();

@@ -2,7 +2,8 @@
 //!
 //! Keys below the name of the queue: `jobs/<id>` has the value of a job; ids are in the order of the puts. `claims/<id>` is
 //! there while a worker has the job, attached to a lease of its own, so it goes with the worker. `tries/<id>` counts the
-//! claims. `dead/<id>` is a job that was claimed too often without being finished.
+//! claims. `dead/<id>` is a job that was claimed too often without being finished, and `why/<id>` has the time and the reason
+//! of its last failure as JSON, if a worker gave one.
 //!
 //! Timing: a worker takes the first free job at once, by a look at the head and a claim. If there is none, it queues up for the *watch lock*
 //! `<name>/turn`. Its holder watches for jobs; the others send nothing meanwhile. Later workers leave the first free
@@ -11,27 +12,32 @@
 //!
 //! Loss: [`Job::lost`] reports it, and writes with the fence of a lost job are refused.
 
+mod dead;
 mod head;
+mod job;
+mod restored;
 mod stats;
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tracing::Instrument;
 
+pub use self::dead::DeadJob;
 use self::head::{Ask, Head};
+pub use self::job::Job;
 pub use self::stats::QueueStats;
 use super::KeptLease;
 use crate::backend::Backoff;
-use crate::types::reads_value;
 use crate::{
-    Capabilities, Error, ErrorKind, Fence, Handle, IntoValue, KvPair, Kvdb, KvdbExt, LockLayout, LockOptions, Result,
-    TxnOp, TxnResult, builders::TxnBuilder, txn,
+    Capabilities, Error, ErrorKind, Handle, IntoValue, KvPair, Kvdb, KvdbExt, LockLayout, LockOptions, Result,
+    TxnResult, builders::TxnBuilder, txn,
 };
 
 /// How often a job is claimed before it is put aside.
@@ -48,6 +54,12 @@ const WATCH_LOCK_LAYOUT: LockLayout = LockLayout::Kvdb;
 
 /// Workers that want the same job choose among more jobs, at most this many.
 const SPREAD: usize = 64;
+
+/// A worker takes the first job again if no worker of its `Queue` has lost a job to another one for this long.
+const SPREAD_LASTS: Duration = Duration::from_secs(1);
+
+/// How often a waiting worker searches for claims without a lease, at most. A busy one does that once per TTL.
+const SEARCH_WHILE_WAITING: Duration = Duration::from_secs(1);
 
 /// After so many claims that others won, a worker looks at the head again.
 const CONFLICTS_PER_LOOK: u32 = 3;
@@ -120,6 +132,12 @@ struct Shared {
     finished: Mutex<Vec<String>>,
     /// Among how many jobs a worker picks one: more than the first if others were faster lately.
     spread: AtomicUsize,
+    /// When another worker was faster last.
+    overtaken: Mutex<Option<Instant>>,
+    /// Whether the last look has seen a claim.
+    has_claims: AtomicBool,
+    /// When the claims were last searched for those without a lease.
+    searched: Mutex<Option<Instant>>,
 }
 
 /// A lease that carries one claim after another.
@@ -173,7 +191,7 @@ impl Queue {
     }
 
     /// Sets how often a job is tried before it is put aside as dead. 5 by default; `u32::MAX` never gives up. Only workers need
-    /// this: the one that claims the job decides.
+    /// this: the worker whose try fails decides, and after a crash the next one.
     #[must_use]
     pub fn tries(mut self, tries: u32) -> Self {
         self.tries = tries.max(1);
@@ -256,43 +274,8 @@ impl Queue {
         Ok(self.len().await? == 0)
     }
 
-    /// Returns the jobs that were claimed too often without being finished. The keys are their ids.
-    ///
-    /// # Errors
-    /// The errors of a list.
-    pub async fn dead(&self) -> Result<Vec<KvPair>> {
-        let directory = self.key("dead", "");
-        let mut dead = self.kv.list(&directory).await?;
-        for pair in &mut dead {
-            pair.key.drain(..directory.len());
-        }
-        Ok(dead)
-    }
-
-    /// Puts a dead job back into the queue, as if it had never been tried. On Consul and ZooKeeper up to 1/64 of the backlog can
-    /// pass it at each worker.
-    ///
-    /// # Errors
-    /// `NotFound` if no dead job has this id.
-    pub async fn revive(&self, id: &str) -> Result<()> {
-        let dead = self.key("dead", id);
-        loop {
-            let Some(job) = self.kv.get(&dead).await? else {
-                return Err(Error::new(ErrorKind::NotFound, "no dead job has this id").with_key(dead));
-            };
-            let moved = self
-                .kv
-                .txn()
-                .when(txn::modified(&*dead).eq(job.modified_index))
-                .then(txn::delete(&*dead))
-                .then(txn::put(self.key("jobs", id), job.value));
-            if moved.await?.succeeded {
-                return Ok(());
-            }
-        }
-    }
-
     async fn try_next(&self) -> Result<Job> {
+        self.expire_restored_claims(self.ttl).await?;
         if let Some(job) = self.take(false).await? {
             return Ok(job);
         }
@@ -333,6 +316,7 @@ impl Queue {
             hold: Some(Duration::ZERO),
             wait: Some(Duration::MAX),
             skips_delay: true,
+            purpose: crate::types::LockPurpose::Worker,
             ..LockOptions::default()
         };
         let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, polls.changed()).await {} };
@@ -367,9 +351,13 @@ impl Queue {
             if let Some(job) = self.take(true).await? {
                 return Ok(job);
             }
+            // A claim that this deletes is a change, too.
+            let has_claims = self.shared.has_claims.load(Ordering::Relaxed);
+            let due = if has_claims { self.expire_restored_claims(SEARCH_WHILE_WAITING).await? } else { None };
             tokio::select! {
                 biased;
                 error = end_of(lock) => return Err(error),
+                Some(()) = OptionFuture::from(due.map(tokio::time::sleep_until)) => {}
                 change = changes.next() => drop(change.transpose()?),
             }
         }
@@ -378,7 +366,9 @@ impl Queue {
     /// Claims the first free job. Without the watch lock, leaves the first jobs to those who wait already. Returns `None` if no
     /// other one is there.
     async fn take(&self, is_first: bool) -> Result<Option<Job>> {
-        let spread = self.shared.spread.load(Ordering::Relaxed).max(1);
+        let overtaken = || self.shared.overtaken.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_contended = overtaken().is_some_and(|at| at.elapsed() < SPREAD_LASTS);
+        let spread = if is_contended { self.shared.spread.load(Ordering::Relaxed).max(1) } else { 1 };
         let mut ask = Ask { ticket: self.shared.draw_ticket(), is_first, spread, misses: 0 };
         let (mut next_spread, mut conflicts) = (spread / 2, 0_u32);
         while let Some(id) = self.pick(ask).await? {
@@ -396,7 +386,7 @@ impl Queue {
                 Claim::Gone | Claim::Taken => {
                     // Others want the same job: each picks among more of them.
                     (ask.spread, ask.misses) = ((ask.spread * 2).min(SPREAD), 0);
-                    next_spread = ask.spread;
+                    (next_spread, *overtaken()) = (ask.spread, Some(Instant::now()));
                     conflicts += 1;
                     if conflicts % CONFLICTS_PER_LOOK == 0 {
                         ask.ticket = self.shared.draw_ticket();
@@ -441,7 +431,7 @@ impl Queue {
             }
             let attempt = tried + 1;
             let reply = self
-                .if_free(id, tries.as_ref())
+                .if_free(self.kv.txn(), id, tries.as_ref())
                 .then(txn::put(key("claims"), "").lease(&lease.kept))
                 .then(txn::put(key("tries"), attempt.to_string()))
                 .then(txn::get(key("jobs")))
@@ -452,9 +442,7 @@ impl Queue {
             match (reply.succeeded, pair(0), pair(1), pair(2)) {
                 (true, Some(claim), _, Some(job)) => {
                     let (fence, value) = (self.kv.engine().fence(claim)?, job.value.clone());
-                    // If the job is dropped, the claim stays until the lease has expired.
-                    lease.kept.revoke_on_drop(false);
-                    let job = Job { id: id.to_owned(), value, attempt, queue: self.clone(), lease, fence };
+                    let job = Job::new(self, (id.to_owned(), value), attempt, lease, fence);
                     return Ok(Claim::Won(Box::new(job)));
                 }
                 (true, ..) => return Err(Error::new(ErrorKind::Internal, "the reply to a claim lacks the job")),
@@ -473,23 +461,13 @@ impl Queue {
         Ok(outcome)
     }
 
-    /// Puts a job aside that was tried too often.
-    async fn put_aside(&self, id: &str, tries: Option<&KvPair>) -> Result<Claim> {
-        let Some(job) = self.kv.get(&self.key("jobs", id)).await? else { return Ok(Claim::Gone) };
-        let ended = ["jobs", "tries"].map(|kind| txn::delete(self.key(kind, id)));
-        let all = ended.into_iter().fold(self.if_free(id, tries), |all, op| all.then(op));
-        let moved = all.then(txn::put(self.key("dead", id), job.value)).await?;
-        tracing::debug!(id, moved.succeeded, queue = self.name, "the job was tried too often");
-        Ok(if moved.succeeded { Claim::PutAside } else { Claim::Taken })
-    }
-
-    /// A transaction that has no effect if the job is gone, or was claimed since `tries` was read.
-    fn if_free(&self, id: &str, tries: Option<&KvPair>) -> TxnBuilder<'_, Handle> {
+    /// Lets a transaction have no effect if the job is gone, or was claimed since `tries` was read.
+    fn if_free<'a>(&self, all: TxnBuilder<'a, Handle>, id: &str, tries: Option<&KvPair>) -> TxnBuilder<'a, Handle> {
         let untried = match tries {
             Some(tries) => txn::modified(self.key("tries", id)).eq(tries.modified_index),
             None => txn::absent(self.key("tries", id)),
         };
-        self.kv.txn().when(txn::absent(self.key("claims", id))).when(txn::present(self.key("jobs", id))).when(untried)
+        all.when(txn::absent(self.key("claims", id))).when(txn::present(self.key("jobs", id))).when(untried)
     }
 
     /// Whether the head keeps the ids of the backlog.
@@ -538,138 +516,6 @@ enum Claim {
     Gone,
     /// The job was tried too often.
     PutAside,
-}
-
-reads_value!(Job, value, id);
-
-/// A job that this worker has. Returned by [`Queue::next`].
-///
-/// If it is dropped without [`Job::finish`], it comes again after the TTL of the queue. After too many tries it is put aside.
-///
-/// ```
-/// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-/// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-/// use kvdb::recipes::Queue;
-///
-/// /// Sends one email. `stop` ends when the service shuts down.
-/// async fn send_next(kv: &Handle, emails: &Queue, stop: impl Future<Output = ()>) -> kvdb::Result<()> {
-///     let job = emails.next().await?;
-///     let send = async { kv.put("emails/last", &job.value).fenced_by(job.fence()).await };
-///     tokio::select! {
-///         sent = send => match sent {
-///             Ok(_) => job.finish().await?,
-///             Err(_) => job.fail(), // it comes again after the TTL
-///         },
-///         () = job.lost() => println!("another worker may have the job"),
-///         () = stop => job.give_back().await?,
-///     }
-///     Ok(())
-/// }
-/// # let emails = Queue::new(&kv, "emails");
-/// # emails.put("welcome user 7").await?;
-/// # send_next(&kv, &emails, std::future::pending()).await?;
-/// # assert!(emails.is_empty().await?);
-/// # Ok(()) }
-/// ```
-#[must_use = "the job comes again when this is dropped"]
-pub struct Job {
-    /// Its id. It stays the same at every try.
-    pub id: String,
-    /// Its value.
-    pub value: Bytes,
-    /// 1 for the first try, 2 for the second.
-    pub attempt: u32,
-    queue: Queue,
-    lease: ClaimLease,
-    fence: Fence,
-}
-
-impl Job {
-    /// Removes the job from the queue.
-    ///
-    /// # Errors
-    /// `LockLost` if the job was lost: another worker may have it. If the outcome is unknown, the job may be done again.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, the job is removed or comes again.
-    pub async fn finish(self) -> Result<()> {
-        self.finish_with([]).await
-    }
-
-    /// Removes the job and writes its results in one step: they are there exactly once, whatever happens meanwhile.
-    ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-    /// # let queue = kvdb::recipes::Queue::new(&kv, "sums"); queue.put("1 2").await?;
-    /// let job = queue.next().await?;
-    /// let sum = "3"; // the work
-    /// let key = format!("result/{}", job.id);
-    /// job.finish_with([txn::put(key, sum)]).await?;
-    /// # assert_eq!(kv.count("result").await?, 1); Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// As [`Job::finish`]. If the outcome is unknown, both are done or neither. `TooLarge` if job and results do not fit into
-    /// one transaction, see `kv.limits()`. After any error the job comes again.
-    pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
-        let ended = ["jobs", "tries", "claims"].map(|kind| txn::delete(self.queue.key(kind, &self.id)));
-        let all = ended.into_iter().chain(results).fold(self.queue.kv.txn(), |all, op| all.then(op));
-        all.fenced_by(&self).await?.or_err()?;
-        self.queue.forget(&self.id);
-        let mut lease = self.lease;
-        lease.kept.revoke_on_drop(true);
-        (lease.set_job)(None);
-        self.queue.leases().push(lease);
-        Ok(())
-    }
-
-    /// Ends this try, because the work failed. The job comes again after the TTL of the queue. The same as dropping it.
-    pub fn fail(self) {}
-
-    /// Gives the job to another worker at once, without counting this try: for a worker that shuts down.
-    ///
-    /// # Errors
-    /// `LockLost` if the job was lost. If the store cannot be reached, another worker gets the job when it is back, and the
-    /// try counts.
-    pub async fn give_back(self) -> Result<()> {
-        let key = |kind| self.queue.key(kind, &self.id);
-        let earlier = txn::put(key("tries"), (self.attempt - 1).to_string());
-        self.queue.kv.txn().fenced_by(&self).then(earlier).then(txn::delete(key("claims"))).await?.or_err()?;
-        self.lease.kept.close().await
-    }
-
-    /// Resolves when another worker may get the job, because the store was out of reach for too long.
-    pub async fn lost(&self) {
-        self.lease.kept.lost().await;
-    }
-
-    /// Returns the earliest moment at which the claim of the job can expire: one TTL after the last successful keep-alive was
-    /// sent. `None` once the job is lost. Work that needs time to stop watches this, as with
-    /// [`LockGuard::valid_until`](crate::LockGuard::valid_until). A job has no lock delay on Consul.
-    #[must_use]
-    pub fn valid_until(&self) -> Option<std::time::Instant> {
-        self.lease.kept.valid_until()
-    }
-
-    /// Returns a fence for writes that must not happen after the job was lost: `kv.put(..).fenced_by(&job)`.
-    #[must_use]
-    pub fn fence(&self) -> Fence {
-        self.fence.clone()
-    }
-}
-
-/// Allows `kv.put(..).fenced_by(&job)`.
-impl From<&Job> for Fence {
-    fn from(job: &Job) -> Self {
-        job.fence()
-    }
-}
-
-impl fmt::Debug for Job {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Job").field("id", &self.id).field("attempt", &self.attempt).finish_non_exhaustive()
-    }
 }
 
 fn id_of(key: &str) -> &str {

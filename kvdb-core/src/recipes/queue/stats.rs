@@ -18,6 +18,18 @@ pub struct QueueStats {
 }
 
 impl Queue {
+    /// Returns whether a key has the name of a claim of a job. A copy of a claim without its lease counts as expired.
+    ///
+    /// ```
+    /// assert!(!kvdb::recipes::Queue::is_claim("insurance/claims/7"));
+    /// ```
+    #[must_use]
+    pub fn is_claim(key: &str) -> bool {
+        let is_hex = |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let id = key.rsplit_once("claims/").and_then(|(_, id)| id.split_once('-'));
+        id.is_some_and(|(time, random)| is_hex(time, 16) && is_hex(random, 8))
+    }
+
     /// Counts the jobs. This reads all their names.
     ///
     /// # Errors

@@ -113,6 +113,11 @@ kvdb_testsuite::tests! {
     "13.16 a worker that waits for long is not reported as a lock that is held for too long", needs(LEASES) => queue::waits_for_long;
     "13.16 queues are found, and their jobs counted", needs(LEASES) => operating::queues_are_found_and_counted;
     "13.16 a job that nobody finishes is put aside and can be revived", needs(LEASES) => queue::dead_letters;
+    "13.16 a claim without a lease counts as expired", needs(LEASES) => queue::restored_claim;
+    "13.16 a failed job keeps its delay when its worker closes", needs(SHARED_LEASES) => queue::delay_after_close;
+    "13.16 few jobs pass a revived one although many workers share the queue", needs(LEASES) => queue::revived_among_many_workers;
+    "13.16 a worker that asks alone after contention gets the first job", needs(LEASES) => queue::alone_after_contention;
+    "13.16 the last failure puts a job aside with its time and reason", needs(LEASES) => queue::last_failure;
     "13.16 a call dropped at any await keeps no job", needs(LEASES) => queue::dropped_at_any_await;
     "13.17 a kept lease outlives its TTL and ends with its owner", needs(LEASES) => kept_lease::stays;
     "13.17 the loss of a kept lease is reported", needs(LEASES) => kept_lease::lost;

@@ -47,10 +47,13 @@ pub(super) async fn in_order(ctx: Ctx) -> Proof {
 
 /// Stores jobs with the ids `000`, `001` and so on, and claims for the first of them, as workers write them.
 async fn fill(kv: &Handle, jobs: usize, claimed: usize) -> Proof {
+    let lease = kv.lease(kv.limits().nearest_ttl(Duration::from_secs(600))).await?;
+    let put =
+        |key: &String| if key.contains("/claims/") { txn::put(key, "").lease(&lease) } else { txn::put(key, "1") };
     let keys = [("jobs", jobs), ("claims", claimed), ("tries", claimed)];
     let keys = keys.iter().flat_map(|(kind, count)| (0..*count).map(move |id| format!("jobs/{kind}/{id:03}")));
     for keys in keys.collect::<Vec<_>>().chunks(16) {
-        keys.iter().fold(kv.txn(), |all, key| all.then(txn::put(key, "1"))).await?.or_err()?;
+        keys.iter().fold(kv.txn(), |all, key| all.then(put(key))).await?.or_err()?;
     }
     Ok(())
 }
@@ -221,15 +224,11 @@ pub(super) async fn dead_letters(ctx: Ctx) -> Proof {
         if attempt == 1 {
             // A failed job is repeated later, so others are not delayed.
             next(&queue).await?.finish().await?;
+            ensure_eq!(queue.len().await?, 1);
         }
-        ensure_eq!(queue.len().await?, 1);
     }
-    eventually("the job is put aside", async || {
-        let none = tokio::time::timeout(QUIET, queue.next()).await;
-        ensure!(none.is_err(), "a third try");
-        Ok(queue.is_empty().await?)
-    })
-    .await?;
+    // No other worker is needed for that.
+    eventually("the job is put aside", async || Ok(queue.is_empty().await?)).await?;
     let dead = queue.dead().await?;
     ensure_eq!(dead.iter().map(|job| (&*job.key, job.text())).collect::<Vec<_>>(), [(&*id, Some("bad"))]);
     expect_kind(queue.revive("unknown").await, &ErrorKind::NotFound)?;
@@ -251,4 +250,93 @@ pub(super) async fn dropped_at_any_await(ctx: Ctx) -> Proof {
     }
     next(&other).await?.finish().await?;
     eventually("nothing is left", async || Ok(kv.list("jobs").names().await?.is_empty())).await
+}
+
+/// Writes a running job as an import does: its claim has no lease.
+async fn restore_running(kv: &Handle, id: &str) -> Proof {
+    for kind in ["claims", "jobs", "tries"] {
+        kv.put(&format!("jobs/{kind}/{id}"), "1").await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn restored_claim(ctx: Ctx) -> Proof {
+    let (kv, other) = (ctx.open().await?, ctx.open().await?);
+    let (queue, living) = (Queue::new(&kv, "jobs"), Queue::new(&other, "jobs"));
+    living.put("runs").await?;
+    let running = next(&living).await?;
+    restore_running(&other, "000").await?;
+    ensure_eq!(finish_next(&queue).await?, ("000".to_owned(), 2));
+    let restore = async {
+        eventually("it waits", async || Ok(kv.lock_holder("jobs/turn").await?.is_some())).await?;
+        restore_running(&other, "001").await
+    };
+    ensure_eq!(tokio::try_join!(finish_next(&queue), restore)?.0.0, "001");
+    Ok(running.finish().await?)
+}
+
+pub(super) async fn delay_after_close(ctx: Ctx) -> Proof {
+    let (kv, other) = (ctx.open().await?, ctx.open().await?);
+    let queue = Queue::new(&kv, "jobs").ttl(Duration::from_secs(600));
+    queue.put("fails").await?;
+    next(&queue).await?.fail();
+    kv.close().await?;
+    let stats = Queue::new(&other, "jobs").stats().await?;
+    ensure_eq!((stats.waiting, stats.claimed), (0, 1));
+    Ok(())
+}
+
+pub(super) async fn revived_among_many_workers(ctx: Ctx) -> Proof {
+    const BACKLOG: usize = 640;
+    const WORKERS: usize = 16;
+    let kv = ctx.open().await?;
+    fill(&kv, BACKLOG, 0).await?;
+    let queue = Queue::new(&kv, "jobs");
+    let round = || futures_util::future::try_join_all((0..WORKERS).map(|_| finish_next(&queue)));
+    round().await?;
+    kv.put("jobs/dead/0", "revived").await?;
+    queue.revive("0").await?;
+    let mut passed = 0;
+    while round().await?.iter().all(|(id, _)| id != "0") {
+        passed += WORKERS;
+        ensure!(passed <= BACKLOG / 64 + WORKERS, "{passed} jobs have passed it");
+    }
+    Ok(())
+}
+
+pub(super) async fn alone_after_contention(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    fill(&kv, 200, 0).await?;
+    let queues: Vec<Queue> = (0..12).map(|_| Queue::new(&kv, "jobs")).collect();
+    futures_util::future::try_join_all(queues.iter().map(finish_next)).await?;
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    for queue in &queues {
+        let first = kv.keys("jobs/jobs").await?.remove(0);
+        ensure_eq!(finish_next(queue).await?.0, first);
+    }
+    Ok(())
+}
+
+pub(super) async fn last_failure(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    let (queue, began) = (Queue::new(&kv, "jobs").tries(1), std::time::SystemTime::now() - Duration::from_secs(1));
+    let ids = [queue.put("one").await?, queue.put("two").await?];
+    next(&queue).await?.give_back().await?;
+    for reason in ["exit status: 3", &"long ".repeat(100)] {
+        ensure!(next(&queue).await?.fail_with(reason).await?, "it is not dead");
+    }
+    let (stats, dead) = (queue.stats().await?, queue.dead_jobs().await?);
+    ensure_eq!((stats.waiting, stats.claimed, stats.dead), (0, 0, 2));
+    ensure_eq!(
+        (&dead[0].id, &*dead[0].value, dead[0].reason.as_deref()),
+        (&ids[0], &b"one"[..], Some("exit status: 3"))
+    );
+    ensure!(dead[0].failed_at >= Some(began) && dead[1].reason.as_ref().map(String::len) == Some(200), "{dead:?}");
+    queue.discard(&ids[0]).await?;
+    expect_kind(queue.discard(&ids[0]).await, &ErrorKind::NotFound)?;
+    queue.revive(&ids[1]).await?;
+    expect_kind(queue.discard(&ids[1]).await, &ErrorKind::NotFound)?;
+    ensure_eq!(kv.list("jobs").names().await?, [format!("jobs/jobs/{}", ids[1])]);
+    ensure!(!next(&queue.clone().tries(2)).await?.fail_with("again").await?, "it has another try");
+    Ok(())
 }

@@ -1,0 +1,120 @@
+//! Jobs that were put aside, because they were tried too often.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::{Claim, Queue, id_of};
+use crate::builders::TxnBuilder;
+use crate::{Error, ErrorKind, Handle, KvPair, KvdbExt, Result, txn};
+
+/// The longest reason in characters, so that it fits into one transaction with the job.
+const REASON_CHARS: usize = 200;
+
+/// A job that was put aside.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadJob {
+    /// Its id.
+    pub id: String,
+    /// Its value.
+    pub value: Bytes,
+    /// When its last try failed, by the worker's clock. Only [`Job::fail_with`](super::Job::fail_with) records this.
+    pub failed_at: Option<SystemTime>,
+    /// The first 200 characters of the reason that the worker gave.
+    pub reason: Option<String>,
+}
+
+impl Queue {
+    /// Returns the jobs that were claimed too often without being finished. The keys are their ids.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn dead(&self) -> Result<Vec<KvPair>> {
+        let directory = self.key("dead", "");
+        let mut dead = self.kv.list(&directory).await?;
+        for pair in &mut dead {
+            pair.key.drain(..directory.len());
+        }
+        Ok(dead)
+    }
+
+    /// As [`Queue::dead`], with the time and the reason of each last failure.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn dead_jobs(&self) -> Result<Vec<DeadJob>> {
+        let (dead, reasons) = (self.dead().await?, self.kv.list(&self.key("why", "")).await?);
+        let reasons: BTreeMap<&str, Value> =
+            reasons.iter().filter_map(|pair| Some((id_of(&pair.key), pair.json().ok()?))).collect();
+        let job = |pair: KvPair| {
+            let field = |name| reasons.get(pair.key.as_str())?.get(name);
+            let failed_at =
+                field("at").and_then(Value::as_u64).and_then(|at| UNIX_EPOCH.checked_add(Duration::from_millis(at)));
+            let reason = field("reason").and_then(Value::as_str).map(str::to_owned);
+            DeadJob { id: pair.key, value: pair.value, failed_at, reason }
+        };
+        Ok(dead.into_iter().map(job).collect())
+    }
+
+    /// Deletes a dead job for good.
+    ///
+    /// # Errors
+    /// `NotFound` if no dead job has this id.
+    pub async fn discard(&self, id: &str) -> Result<()> {
+        let dead = self.key("dead", id);
+        let deleted =
+            self.kv.txn().when(txn::present(&*dead)).then(txn::delete(&*dead)).then(txn::delete(self.key("why", id)));
+        if deleted.await?.succeeded { Ok(()) } else { Err(not_dead(dead)) }
+    }
+
+    /// Puts a dead job back into the queue, as if it had never been tried. On Consul and ZooKeeper up to 1/64 of the backlog can
+    /// pass it at each worker.
+    ///
+    /// # Errors
+    /// `NotFound` if no dead job has this id.
+    pub async fn revive(&self, id: &str) -> Result<()> {
+        let dead = self.key("dead", id);
+        loop {
+            let Some(job) = self.kv.get(&dead).await? else {
+                return Err(not_dead(dead));
+            };
+            let moved = self
+                .kv
+                .txn()
+                .when(txn::modified(&*dead).eq(job.modified_index))
+                .then(txn::delete(&*dead))
+                .then(txn::delete(self.key("why", id)))
+                .then(txn::put(self.key("jobs", id), job.value));
+            if moved.await?.succeeded {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Puts a free job aside that was tried too often.
+    pub(super) async fn put_aside(&self, id: &str, tries: Option<&KvPair>) -> Result<Claim> {
+        let Some(job) = self.kv.get(&self.key("jobs", id)).await? else { return Ok(Claim::Gone) };
+        let moved = self.if_free(self.burial(id, job.value, None), id, tries).await?;
+        tracing::debug!(id, moved.succeeded, queue = self.name, "the job was tried too often");
+        Ok(if moved.succeeded { Claim::PutAside } else { Claim::Taken })
+    }
+
+    /// Returns the writes that put a job aside. The caller adds the condition.
+    pub(super) fn burial(&self, id: &str, value: Bytes, reason: Option<&str>) -> TxnBuilder<'_, Handle> {
+        let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs().saturating_mul(1000));
+        let why = match reason.map(|reason| reason.chars().take(REASON_CHARS).collect::<String>()) {
+            Some(reason) => txn::put(self.key("why", id), json!({ "at": at, "reason": reason }).to_string()),
+            // A release that does not know this key leaves it behind when it revives a job.
+            None => txn::delete(self.key("why", id)),
+        };
+        let ended = ["jobs", "tries", "claims"].map(|kind| txn::delete(self.key(kind, id)));
+        ended.into_iter().chain([txn::put(self.key("dead", id), value), why]).fold(self.kv.txn(), TxnBuilder::then)
+    }
+}
+
+fn not_dead(key: String) -> Error {
+    Error::new(ErrorKind::NotFound, "no dead job has this id").with_key(key)
+}

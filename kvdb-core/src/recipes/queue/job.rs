@@ -1,0 +1,198 @@
+//! A job that a worker has, and the ways in which its try ends.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::{ClaimLease, Queue};
+use crate::types::reads_value;
+use crate::{Fence, KvdbExt, Result, TxnOp, txn};
+
+reads_value!(Job, value, id);
+
+/// A job that this worker has. Returned by [`Queue::next`].
+///
+/// If it is dropped without [`Job::finish`], it comes again after the TTL of the queue. After too many tries it is put aside.
+///
+/// ```
+/// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+/// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+/// use kvdb::recipes::Queue;
+///
+/// /// Sends one email. `stop` ends when the service shuts down.
+/// async fn send_next(kv: &Handle, emails: &Queue, stop: impl Future<Output = ()>) -> kvdb::Result<()> {
+///     let job = emails.next().await?;
+///     let send = async { kv.put("emails/last", &job.value).fenced_by(job.fence()).await };
+///     tokio::select! {
+///         sent = send => match sent {
+///             Ok(_) => job.finish().await?,
+///             Err(_) => job.fail(), // it comes again after the TTL
+///         },
+///         () = job.lost() => println!("another worker may have the job"),
+///         () = stop => job.give_back().await?,
+///     }
+///     Ok(())
+/// }
+/// # let emails = Queue::new(&kv, "emails");
+/// # emails.put("welcome user 7").await?;
+/// # send_next(&kv, &emails, std::future::pending()).await?;
+/// # assert!(emails.is_empty().await?);
+/// # Ok(()) }
+/// ```
+#[must_use = "the job comes again when this is dropped"]
+pub struct Job {
+    /// Its id. It stays the same at every try.
+    pub id: String,
+    /// Its value.
+    pub value: Bytes,
+    /// 1 for the first try, 2 for the second.
+    pub attempt: u32,
+    queue: Queue,
+    lease: ClaimLease,
+    fence: Fence,
+    last_try: LastTry,
+}
+
+impl Job {
+    pub(super) fn new(
+        queue: &Queue,
+        (id, value): (String, Bytes),
+        attempt: u32,
+        mut lease: ClaimLease,
+        fence: Fence,
+    ) -> Self {
+        // If the job is dropped, the claim stays until the lease has expired.
+        lease.kept.revoke_on_drop(false);
+        let last_try =
+            LastTry((attempt >= queue.tries).then(|| (queue.clone(), id.clone(), value.clone(), fence.clone())));
+        Self { id, value, attempt, queue: queue.clone(), lease, fence, last_try }
+    }
+
+    /// Notes that the job has left the queue, and keeps its lease for the next job.
+    fn leave(mut self) {
+        self.last_try.0 = None;
+        self.queue.forget(&self.id);
+        self.lease.kept.revoke_on_drop(true);
+        (self.lease.set_job)(None);
+        self.queue.leases().push(self.lease);
+    }
+
+    /// Removes the job from the queue.
+    ///
+    /// # Errors
+    /// `LockLost` if the job was lost: another worker may have it. If the outcome is unknown, the job may be done again.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the job is removed or comes again.
+    pub async fn finish(self) -> Result<()> {
+        self.finish_with([]).await
+    }
+
+    /// Removes the job and writes its results in one step: they are there exactly once, whatever happens meanwhile.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// # let queue = kvdb::recipes::Queue::new(&kv, "sums"); queue.put("1 2").await?;
+    /// let job = queue.next().await?;
+    /// let sum = "3"; // the work
+    /// let key = format!("result/{}", job.id);
+    /// job.finish_with([txn::put(key, sum)]).await?;
+    /// # assert_eq!(kv.count("result").await?, 1); Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Job::finish`]. If the outcome is unknown, both are done or neither. `TooLarge` if job and results do not fit into
+    /// one transaction, see `kv.limits()`. After any error the job comes again.
+    pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
+        let ended = ["jobs", "tries", "claims"].map(|kind| txn::delete(self.queue.key(kind, &self.id)));
+        let all = ended.into_iter().chain(results).fold(self.queue.kv.txn(), |all, op| all.then(op));
+        all.fenced_by(&self).await?.or_err()?;
+        self.leave();
+        Ok(())
+    }
+
+    /// Ends this try, because the work failed; the same as dropping the job. It comes again after the TTL of the queue. After
+    /// its last try it is put aside in the background.
+    pub fn fail(self) {}
+
+    /// As [`Job::fail`]. After the last try it waits until the job is put aside, and stores the time and `reason` with it, which
+    /// [`Queue::dead_jobs`] returns. Returns whether the job is dead now.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// let emails = kvdb::recipes::Queue::new(&kv, "emails").tries(1);
+    /// emails.put("welcome user 7").await?;
+    /// assert!(emails.next().await?.fail_with("no such mailbox").await?);
+    /// assert_eq!(emails.dead_jobs().await?[0].reason.as_deref(), Some("no such mailbox"));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `LockLost` if the job was lost. After any error, the next worker that claims the job decides by its own `tries`.
+    pub async fn fail_with(self, reason: &str) -> Result<bool> {
+        if self.last_try.0.is_none() {
+            return Ok(false);
+        }
+        self.queue.burial(&self.id, self.value.clone(), Some(reason)).fenced_by(&self).await?.or_err()?;
+        self.leave();
+        Ok(true)
+    }
+
+    /// Gives the job to another worker at once, without counting this try: for a worker that shuts down.
+    ///
+    /// # Errors
+    /// `LockLost` if the job was lost. If the store cannot be reached, another worker gets the job when it is back, and the
+    /// try counts.
+    pub async fn give_back(mut self) -> Result<()> {
+        self.last_try.0 = None;
+        let key = |kind| self.queue.key(kind, &self.id);
+        let earlier = txn::put(key("tries"), (self.attempt - 1).to_string());
+        self.queue.kv.txn().fenced_by(&self).then(earlier).then(txn::delete(key("claims"))).await?.or_err()?;
+        self.lease.kept.close().await
+    }
+
+    /// Resolves when another worker may get the job, because the store was out of reach for too long.
+    pub async fn lost(&self) {
+        self.lease.kept.lost().await;
+    }
+
+    /// Returns the earliest moment at which the claim of the job can expire: one TTL after the last successful keep-alive was
+    /// sent. `None` once the job is lost. Work that needs time to stop watches this, as with
+    /// [`LockGuard::valid_until`](crate::LockGuard::valid_until). A job has no lock delay on Consul.
+    #[must_use]
+    pub fn valid_until(&self) -> Option<std::time::Instant> {
+        self.lease.kept.valid_until()
+    }
+
+    /// Returns a fence for writes that must not happen after the job was lost: `kv.put(..).fenced_by(&job)`.
+    #[must_use]
+    pub fn fence(&self) -> Fence {
+        self.fence.clone()
+    }
+}
+
+/// Allows `kv.put(..).fenced_by(&job)`.
+impl From<&Job> for Fence {
+    fn from(job: &Job) -> Self {
+        job.fence()
+    }
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Job").field("id", &self.id).field("attempt", &self.attempt).finish_non_exhaustive()
+    }
+}
+
+/// Puts a job aside in the background if it is dropped at its last try. It is no `Drop` of [`Job`], whose fields apps move out.
+struct LastTry(Option<(Queue, String, Bytes, Fence)>);
+
+impl Drop for LastTry {
+    fn drop(&mut self) {
+        let Some((queue, id, value, fence)) = self.0.take() else { return };
+        // If this fails, the next worker that claims the job puts it aside.
+        queue.kv.engine().runtime().clone().spawn(async move { queue.burial(&id, value, None).fenced_by(fence).await });
+    }
+}
