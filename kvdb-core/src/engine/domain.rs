@@ -138,6 +138,15 @@ impl Domain {
         Some(rest.split_once(&format!("/{RESERVED}/"))?.0)
     }
 
+    /// If an absolute key is in the directory of a lock of any domain, that domain and the directory.
+    pub(crate) fn of_lock(key: &Key) -> Option<(Self, String)> {
+        let everything = Self { prefix: String::new(), slashes: Slashes::Keep };
+        let prefix = std::str::from_utf8(everything.hiding_directory(key)?).ok()?.strip_suffix('/')?;
+        let domain = Self { prefix: prefix.strip_suffix(RESERVED)?.to_owned(), ..everything };
+        let directory = domain.lock_directory(domain.lock_name(key)?).ok()?;
+        Some((domain, directory))
+    }
+
     /// The key in which a recipe stores a note about a directory.
     pub(crate) fn note(&self, recipe: &str, prefix: &str) -> Result<Key> {
         let prefix = &*self.slashes.name(prefix);

@@ -128,6 +128,7 @@ impl Kvdb for Engine {
         let reply = async {
             match &request {
                 AdminRequest::ListLocks { name } => self.locks.states(name.as_deref()).await.map(AdminReply::Locks),
+                AdminRequest::ListLockDomains => self.locks.other_domains().await.map(AdminReply::LockDomains),
                 AdminRequest::BreakLock { name, token } => {
                     Ok(AdminReply::Locks(Vec::from_iter(self.locks.remove_holder(name, *token).await?)))
                 }

@@ -108,6 +108,7 @@ impl ElectionOptions {
             wait: Some(Duration::MAX),
             // There is no limit to how long one leads.
             hold: Some(Duration::ZERO),
+            purpose: crate::types::LockPurpose::Election,
             ..LockOptions::default()
         }
     }

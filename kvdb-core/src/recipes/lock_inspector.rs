@@ -28,7 +28,10 @@ impl LockInspector {
         Self { kv: kv.clone() }
     }
 
-    /// Returns the locks that have a holder or waiter, sorted by name.
+    /// Returns the locks that have a holder or waiter, or that Consul's lock delay keeps closed, sorted by name.
+    ///
+    /// Each domain has its own locks, see [`other_domains`](Self::other_domains). If the list is empty, show the
+    /// [`scope`](Self::scope) with it.
     ///
     /// With `lock_layout=etcd` this reads the whole domain, because such locks are among its keys. With `lock_layout=portworx`,
     /// a lock of the Go library is returned only while a process of kvdb waits for it.
@@ -39,7 +42,29 @@ impl LockInspector {
         locks(&self.kv, AdminRequest::ListLocks { name: None }).await
     }
 
+    /// Returns the full names of the domains inside of this one that have locks, sorted. A list of keys shows the keys of
+    /// such a domain, but [`list`](Self::list) does not return its locks. Locks in the layout `etcd` are not found.
+    ///
+    /// This reads the names of all keys of the domain.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn other_domains(&self) -> Result<Vec<String>> {
+        match self.kv.admin(AdminRequest::ListLockDomains).await? {
+            AdminReply::LockDomains(domains) => Ok(domains),
+            _ => Err(changed_reply()),
+        }
+    }
+
+    /// Returns a text for people that says where [`list`](Self::list) looks, and which locks it cannot show. Sends nothing.
+    #[must_use]
+    pub fn scope(&self) -> String {
+        self.kv.engine().lock_scope()
+    }
+
     /// Returns a stream with an item at its start, and after each change of a lock. It continues through outages.
+    ///
+    /// The end of a lock delay has no item. List again every second while [`LockState::delayed`] is not empty.
     #[must_use]
     pub fn changes(&self) -> BoxStream<'static, Result<()>> {
         self.kv.engine().lock_changes()
@@ -61,6 +86,10 @@ impl LockInspector {
 pub(super) async fn locks(kv: &Handle, request: AdminRequest) -> Result<Vec<LockState>> {
     match kv.admin(request).await? {
         AdminReply::Locks(locks) => Ok(locks),
-        _ => Err(Error::new(ErrorKind::Internal, "a wrapper has changed the reply to a request about locks")),
+        _ => Err(changed_reply()),
     }
+}
+
+fn changed_reply() -> Error {
+    Error::new(ErrorKind::Internal, "a wrapper has changed the reply to a request about locks")
 }

@@ -214,6 +214,9 @@ pub enum AdminRequest {
     },
     /// Leaves a shared file to other processes (BACKUP and SHARED); see [`KvdbExt::hand_over`](crate::KvdbExt::hand_over).
     HandOver,
+    /// Lists the domains inside of the handle's domain that have locks, on every store.
+    /// [`LockInspector`](crate::recipes::LockInspector) sends it; no backend gets it.
+    ListLockDomains,
 }
 
 impl AdminRequest {
@@ -231,7 +234,7 @@ impl AdminRequest {
             | Self::ListUsers => Capabilities::USERS,
             Self::Backup { .. } => Capabilities::BACKUP,
             Self::HandOver => Capabilities::BACKUP.union(Capabilities::SHARED),
-            Self::ListLocks { .. } | Self::BreakLock { .. } => Capabilities::empty(),
+            Self::ListLocks { .. } | Self::ListLockDomains | Self::BreakLock { .. } => Capabilities::empty(),
             _ => Capabilities::MEMBERS,
         }
     }
@@ -240,6 +243,7 @@ impl AdminRequest {
     pub(crate) fn subject(&self) -> (Operation, &str) {
         match self {
             Self::ListLocks { name } => (Operation::ListLocks, name.as_deref().unwrap_or_default()),
+            Self::ListLockDomains => (Operation::ListLocks, ""),
             Self::BreakLock { name, .. } => (Operation::BreakLock, name),
             _ => (Operation::Admin, ""),
         }
@@ -275,6 +279,8 @@ pub enum AdminReply {
     Users(BTreeMap<String, Vec<UserGrant>>),
     /// The locks that were listed, or the lock that was broken as it was before.
     Locks(Vec<LockState>),
+    /// The full names of the domains that have locks, sorted.
+    LockDomains(Vec<String>),
 }
 
 /// What a user can do in a subtree, as [`AdminRequest::GrantUserAccess`] granted it.

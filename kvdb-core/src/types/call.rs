@@ -193,4 +193,5 @@ pub struct LockOptions {
     pub cancellation: Cancellation,
     /// Passes the lock on without a lock delay. For recipes in which two holders do no harm.
     pub skips_delay: bool,
+    pub(crate) purpose: super::LockPurpose,
 }

@@ -126,6 +126,41 @@ pub fn escape(key: &str) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
+/// Returns a text for a screen: characters that are invisible or change the direction of text become `\xNN`, byte by byte.
+///
+/// Apply it to the result of [`escape`], or to a line that contains such results. [`unescape`] still returns the key.
+///
+/// ```
+/// use kvdb_core::key_text::{escape, unescape, visible};
+///
+/// assert_eq!(visible(&escape("a\u{202e}b")), r"a\xe2\x80\xaeb");
+/// assert_eq!(unescape(r"a\xe2\x80\xaeb"), "a\u{202e}b");
+/// ```
+#[must_use]
+pub fn visible(text: &str) -> Cow<'_, str> {
+    if !text.chars().any(is_invisible) {
+        return Cow::Borrowed(text);
+    }
+    let mut shown = String::with_capacity(2 * text.len());
+    for char in text.chars() {
+        if is_invisible(char) {
+            shown.extend(char.encode_utf8(&mut [0; 4]).as_bytes().escape_ascii().map(char::from));
+        } else {
+            shown.push(char);
+        }
+    }
+    Cow::Owned(shown)
+}
+
+/// Unicode's `Default_Ignorable_Code_Point`, the separators of lines and paragraphs, and the annotation characters.
+const fn is_invisible(char: char) -> bool {
+    matches!(char,
+        '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}'..='\u{1160}' | '\u{17b4}'..='\u{17b5}' | '\u{180b}'..='\u{180f}'
+        | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{3164}'
+        | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{ffa0}' | '\u{fff0}'..='\u{fffb}' | '\u{1bca0}'..='\u{1bca3}'
+        | '\u{1d173}'..='\u{1d17a}' | '\u{e0000}'..='\u{e0fff}')
+}
+
 /// Returns the key that [`escape`] shows as `text`.
 ///
 /// Each `\xNN` is a byte; every other backslash is a backslash.
@@ -246,6 +281,17 @@ mod tests {
         assert_eq!(escape(r"\x41"), r"\x5cx41");
         assert_eq!(unescape(r"\x5cx41"), r"\x41");
         assert_eq!(unescape(r"\xC3\xa4"), "ä");
+    }
+
+    #[test]
+    fn invisible_characters_are_shown_and_can_be_typed_back() {
+        for key in ["a\u{202e}b", "\\\u{200b}", "\\x4\u{feff}1", "\u{2066}\n\u{e0041}", "\u{ad}"] {
+            let shown = visible(&escape(key)).into_owned();
+            assert!(shown.is_ascii(), "{shown:?}");
+            assert_eq!(unescape(&shown), key);
+        }
+        assert_eq!(escape("a\u{202e}b"), "a\u{202e}b", "scripts and fences get the character");
+        assert_eq!(visible("ü/日本 שלום"), "ü/日本 שלום");
     }
 
     #[test]

@@ -112,7 +112,27 @@ impl fmt::Display for LockLayout {
     }
 }
 
-/// A lock, election or semaphore that somebody holds or waits for.
+/// What an exclusive lock is used for. Only a list of locks shows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum LockPurpose {
+    Election,
+    /// The idle workers of a queue take turns to watch for jobs.
+    Worker,
+    /// Also stands for a purpose that only a newer version knows.
+    #[default]
+    #[serde(other)]
+    Lock,
+}
+
+impl LockPurpose {
+    /// Returns the purpose of a record that names none.
+    pub(crate) const fn implied_by(value: &Bytes) -> Self {
+        if value.is_empty() { Self::Lock } else { Self::Election }
+    }
+}
+
+/// A lock, election or semaphore that somebody holds or waits for, or that a lock delay keeps closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockState {
@@ -122,16 +142,23 @@ pub struct LockState {
     pub holders: Vec<LockHolder>,
     /// The waiters, in queue order. A waiter keeps its token when it gets the lock.
     pub waiters: Vec<LockHolder>,
+    /// Former holders and waiters whose lease has ended. They keep their places until Consul's lock delay is over, for at
+    /// most 60 s. Their values are gone, and they cannot be broken.
+    pub delayed: Vec<LockHolder>,
 }
 
 impl LockState {
-    /// Returns `semaphore`, `shared`, `election` or `lock`. An election is a lock whose holder has a value.
+    /// Returns `semaphore`, `shared`, `election`, `lock`, or `worker` for the idle workers of a queue.
+    ///
+    /// Older versions and the layout `etcd` do not store the kind. There, a lock whose holder has a value is an `election`,
+    /// and idle workers are a `lock`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
-        match self.holders.first().or(self.waiters.first()) {
+        match self.holders.first().or(self.waiters.first()).or(self.delayed.first()) {
             Some(LockHolder { mode: LockMode::Permits(_), .. }) => "semaphore",
             Some(LockHolder { mode: LockMode::Shared, .. }) => "shared",
-            Some(holder) if !holder.value.is_empty() => "election",
+            Some(LockHolder { purpose: LockPurpose::Election, .. }) => "election",
+            Some(LockHolder { purpose: LockPurpose::Worker, .. }) => "worker",
             _ => "lock",
         }
     }
@@ -221,4 +248,5 @@ pub struct LockHolder {
     pub mode: LockMode,
     /// A value that the holder shows to others, see [`builders::Lock::value`](crate::builders::Lock::value).
     pub value: Bytes,
+    pub(crate) purpose: LockPurpose,
 }

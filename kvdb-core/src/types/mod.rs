@@ -39,6 +39,7 @@ pub use flags::{Consistency, KvFlags, Precondition};
 pub use key::{Key, KeyRange};
 pub use lease::{Lease, LeaseId, LeaseInfo};
 pub use limits::Limits;
+pub(crate) use lock::LockPurpose;
 pub use lock::{Fence, LockHolder, LockLayout, LockMode, LockState};
 pub use native_txn::{LeaseChange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn};
 pub use operation::Operation;

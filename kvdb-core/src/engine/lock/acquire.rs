@@ -21,6 +21,7 @@ use crate::engine::deadline::{Deadline, later, rounded};
 use crate::engine::keys::mismatched_reply;
 use crate::engine::lease::{SessionUse, delete_stray};
 use crate::types::Cancellation;
+use crate::types::LockPurpose;
 use crate::{
     Batch, Bytes, Capabilities, Entry, Error, ErrorKind, Fetched, Guard, KvAction, LeaseId, LockLayout, LockMode,
     LockOptions, NativeOp, NativeResult, NativeTxn, Op, OpResult, Outcome, Result, Retry, Revision, Scan,
@@ -60,6 +61,7 @@ pub(crate) struct Request {
     until: Instant,
     wait: Duration,
     mode: LockMode,
+    purpose: LockPurpose,
     /// `None` if the waiter reads the whole queue.
     tail: Option<Tail>,
     record: Bytes,
@@ -96,7 +98,7 @@ impl Locks {
         let request = Request {
             locks: Arc::clone(self),
             name: name.to_owned(),
-            record: directory.record(&id, options.mode, &options.value)?,
+            record: directory.record(&id, options.mode, options.purpose, &options.value)?,
             directory,
             layout,
             id,
@@ -111,6 +113,7 @@ impl Locks {
             until: later(wait),
             wait,
             mode: options.mode,
+            purpose: options.purpose,
             tail: Tail::of(options.mode).filter(|_| reads_tail && self.core.has(Capabilities::NATIVE_TXN)),
             cancellation: options.cancellation,
         };
@@ -201,7 +204,8 @@ impl Request {
         let Locks { core, leases, waiter_ids, .. } = &*self.locks;
         let mut deadline = Deadline::new(self.timeout);
         let mut expired = 0;
-        let claim = self.delay.map(|_| self.directory.record(&self.id, self.mode, &Bytes::new())).transpose()?;
+        let claim =
+            self.delay.map(|_| self.directory.record(&self.id, self.mode, self.purpose, &Bytes::new())).transpose()?;
         loop {
             let (session, keys) = if self.layout == LockLayout::Kvdb {
                 let session = leases.session(self.ttl, self.delay, &mut deadline).await?;

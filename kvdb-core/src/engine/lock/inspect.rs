@@ -1,19 +1,39 @@
 //! All locks of a domain, and breaking one (contract 8.14).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_core::stream::BoxStream;
 use futures_util::{StreamExt as _, stream};
 
-use super::queue::{Position, Queue};
+use super::queue::{Directory, Position, Queue};
 use super::{Locks, delete_if_ours};
+use crate::engine::Engine;
+use crate::engine::domain::Domain;
 use crate::engine::feed::ResumingFeed;
-use crate::types::LockState;
+use crate::types::{LockPurpose, LockState};
 use crate::{
-    Capabilities, Changes, Entry, ErrorKind, KeyRange, LockHolder, LockLayout, LockMode, OnGap, Outcome, Result,
+    Capabilities, Changes, Entry, ErrorKind, Key, KeyRange, LockHolder, LockLayout, LockMode, OnGap, Outcome, Result,
     Revision, Target, WatchSpec,
 };
+
+impl Engine {
+    /// Returns a text that says which locks a list has, and how to list the others.
+    pub(crate) fn lock_scope(&self) -> String {
+        let domain = match self.core.domain.name() {
+            "" => "outside of all domains".to_owned(),
+            name => format!("in the domain `{}`", crate::key_text::escape(name)),
+        };
+        let mut text = format!("kvdb looked {domain}; each domain has its own locks");
+        if self.core.has(Capabilities::ETCD_LOCKS) && self.locks.layout != LockLayout::Etcd {
+            text += "; for locks in the layout of etcdctl, add `lock_layout=etcd` to the URI";
+        }
+        if self.core.has(Capabilities::PORTWORX_LOCKS) {
+            text += "; a lock of the Go library portworx/kvdb shows only with `lock_layout=portworx`, while kvdb waits for it";
+        }
+        text
+    }
+}
 
 impl Locks {
     /// Returns a range with the keys of all waiters. In the layout `etcd` they can be anywhere in the domain.
@@ -57,6 +77,36 @@ impl Locks {
         Ok(states)
     }
 
+    /// Returns the other domains that have locks in kvdb's layout. It reads the names of all keys of this domain.
+    pub(crate) async fn other_domains(&self) -> Result<Vec<String>> {
+        self.core.ensure_open()?;
+        let scan = crate::Scan { keys_only: true, ..crate::Scan::default() };
+        let mut pages =
+            self.core.raw_pages(&self.core.target_range(Target::Tree(""))?, &scan, self.core.deadline(None));
+        let mut found = BTreeSet::new();
+        while let Some(page) = pages.next().await.transpose()? {
+            for key in &page.names {
+                let Some((domain, directory)) = Domain::of_lock(key) else { continue };
+                let (name, directory) = (domain.name(), Directory::kvdb(directory));
+                let is_new = name != self.core.domain.name() && !found.contains(name);
+                if is_new && (directory.is_waiter(key) || self.is_delayed(&directory, key).await?) {
+                    found.insert(name.to_owned());
+                }
+            }
+        }
+        Ok(found.into_iter().collect())
+    }
+
+    /// Returns whether a key is a claim whose lock delay runs.
+    async fn is_delayed(&self, directory: &Directory, claim: &Key) -> Result<bool> {
+        let Some(waiter) = directory.waiter_of(claim) else { return Ok(false) };
+        match self.core.deadline(None).read(|| self.core.backend.is_delayed(&waiter)).await {
+            // On Consul the question needs the right to write. Without a reply, the lock must not be shown as free.
+            Err(error) if error == ErrorKind::PermissionDenied => Ok(true),
+            delayed => delayed,
+        }
+    }
+
     async fn state(&self, name: String, is_foreign: bool, entries: Vec<Entry>) -> Result<Option<LockState>> {
         // A name that this handle cannot use, as with `trim_slashes`, has no waiters in its directory.
         let Ok(directory) = self.directory(&name, if is_foreign { LockLayout::Etcd } else { LockLayout::Kvdb }) else {
@@ -71,10 +121,24 @@ impl Locks {
                 token: waiter.created,
                 mode: LockMode::Exclusive,
                 value: crate::Bytes::new(),
+                purpose: LockPurpose::Lock,
             })
         };
+        let (mut delayed, mut with_delayed) =
+            (Vec::new(), Queue::new(&directory, queue.waiters.clone(), Revision::ZERO));
+        for claim in &queue.claims {
+            let is_orphan = queue.waiters.binary_search_by_key(&claim.created, |waiter| waiter.created).is_err();
+            if is_orphan && self.is_delayed(&directory, &claim.key).await? {
+                delayed.push(describe(claim));
+                with_delayed.insert(claim.clone());
+            }
+        }
+        delayed.sort_by_key(|former| former.token);
         let mut holders: Vec<LockHolder> = queue.waiters.iter().map(describe).collect();
         let holds = |(waiter, holder): &(&Entry, &LockHolder)| {
+            // A waiter without a claim may not know of claims.
+            let has_claim = queue.claims.iter().any(|claim| claim.created == waiter.created);
+            let queue = if has_claim { &with_delayed } else { &queue };
             matches!(queue.position(&directory, &waiter.key, holder.mode), Ok(Position::Holder))
         };
         let held = queue.holder(&directory).map_or(0, |_| queue.waiters.iter().zip(&holders).take_while(holds).count());
@@ -86,7 +150,7 @@ impl Locks {
             // A process of the Go library has the key that the first waiter needs.
             waiters.splice(..0, std::mem::replace(&mut holders, vec![other]));
         }
-        Ok((!queue.waiters.is_empty()).then_some(LockState { name, holders, waiters }))
+        Ok((!with_delayed.waiters.is_empty()).then_some(LockState { name, holders, waiters, delayed }))
     }
 
     /// Has an item at its start, and whenever a lock may have changed.

@@ -91,6 +91,7 @@ impl Locks {
                     token: entry.created,
                     mode: LockMode::Exclusive,
                     value: Bytes::new(),
+                    purpose: crate::types::LockPurpose::Lock,
                 }))
             }
             _ => first.map(|first| directory.holder(first)).transpose(),

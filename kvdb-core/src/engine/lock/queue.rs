@@ -21,6 +21,7 @@ use super::delay::CLAIMS;
 use super::wait::Blockers;
 use crate::engine::core::unique_id;
 use crate::key_text::short;
+use crate::types::LockPurpose;
 use crate::types::in_json::{from_base64, to_base64};
 use crate::{Entry, Error, ErrorKind, Key, KeyRange, LeaseId, LockHolder, LockMode, Result, Retry, Revision};
 
@@ -39,14 +40,18 @@ struct WaiterRecord {
         deserialize_with = "from_base64"
     )]
     value: Bytes,
+    /// Absent if the value implies it. Older versions ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    purpose: Option<LockPurpose>,
 }
 
 impl WaiterRecord {
     /// Encodes the record of a waiter that enters the queue now.
-    fn encode(id: &str, mode: LockMode, value: &Bytes) -> Result<Bytes> {
+    fn encode(id: &str, mode: LockMode, purpose: LockPurpose, value: &Bytes) -> Result<Bytes> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let since = since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
-        let record = Self { id: id.to_owned(), since, mode, value: value.clone() };
+        let purpose = (mode.is_exclusive() && purpose != LockPurpose::implied_by(value)).then_some(purpose);
+        let record = Self { id: id.to_owned(), since, mode, value: value.clone(), purpose };
         let text = serde_json::to_vec(&record).map_err(|source| {
             Error::new(ErrorKind::Serialization, "the lock's id has no JSON form").with_source(source)
         })?;
@@ -63,6 +68,7 @@ impl WaiterRecord {
             since: Some(UNIX_EPOCH + Duration::from_millis(record.since)),
             token: waiter.created,
             mode: record.mode,
+            purpose: record.purpose.unwrap_or(LockPurpose::implied_by(&record.value)),
             value: record.value,
         })
     }
@@ -144,8 +150,12 @@ impl Directory {
     }
 
     /// The value of a new waiter's key.
-    pub(super) fn record(&self, id: &str, mode: LockMode, value: &Bytes) -> Result<Bytes> {
-        if self.is_foreign && !value.is_empty() { Ok(value.clone()) } else { WaiterRecord::encode(id, mode, value) }
+    pub(super) fn record(&self, id: &str, mode: LockMode, purpose: LockPurpose, value: &Bytes) -> Result<Bytes> {
+        if self.is_foreign && !value.is_empty() {
+            Ok(value.clone())
+        } else {
+            WaiterRecord::encode(id, mode, purpose, value)
+        }
     }
 
     fn mode(&self, waiter: &Entry) -> LockMode {
@@ -164,6 +174,7 @@ impl Directory {
                 token: waiter.created,
                 mode: LockMode::Exclusive,
                 value: waiter.value.clone(),
+                purpose: LockPurpose::implied_by(&waiter.value),
             }),
             holder => holder,
         }
@@ -308,7 +319,12 @@ mod tests {
     #[test]
     fn a_record_is_decoded_as_it_was_encoded() {
         for mode in [Exclusive, Shared, permits(3)] {
-            let waiter = waiter("k", WaiterRecord::encode("me", mode, &Bytes::from_static(b"\xff1")).unwrap(), None, 7);
+            let waiter = waiter(
+                "k",
+                WaiterRecord::encode("me", mode, LockPurpose::Lock, &Bytes::from_static(b"\xff1")).unwrap(),
+                None,
+                7,
+            );
             let holder = WaiterRecord::decode(&waiter).unwrap();
             assert_eq!((holder.id.as_str(), holder.mode, &holder.value[..]), ("me", mode, &b"\xff1"[..]));
             assert_eq!(WaiterRecord::mode(&waiter), mode);
@@ -317,7 +333,7 @@ mod tests {
 
     #[test]
     fn an_exclusive_record_is_the_same_as_before_there_were_modes() {
-        let record = WaiterRecord::encode("me", Exclusive, &Bytes::new()).unwrap();
+        let record = WaiterRecord::encode("me", Exclusive, LockPurpose::Lock, &Bytes::new()).unwrap();
         let value: serde_json::Value = serde_json::from_slice(&record).unwrap();
         assert_eq!(value.as_object().unwrap().keys().collect::<Vec<_>>(), ["id", "since"]);
         let old = waiter("k", r#"{"id":"old","since":1}"#, None, 7);
@@ -355,15 +371,15 @@ mod tests {
 
     #[test]
     fn kvdbs_own_record_is_read_in_the_etcd_layout_and_a_candidates_value_is_stored_as_it_is() {
-        let record = foreign().record("me", Exclusive, &Bytes::new()).unwrap();
+        let record = foreign().record("me", Exclusive, LockPurpose::Lock, &Bytes::new()).unwrap();
         assert_eq!(foreign().holder(&waiter("app/job/a", record, Some(1), 7)).unwrap().id, "me");
-        assert_eq!(foreign().record("me", Exclusive, &Bytes::from_static(b"addr")).unwrap(), "addr");
+        assert_eq!(foreign().record("me", Exclusive, LockPurpose::Lock, &Bytes::from_static(b"addr")).unwrap(), "addr");
     }
 
     /// The blockers of the last of these waiters; `None` if it holds the lock.
     fn blockers(modes: &[LockMode]) -> Result<Option<(Blockers, bool)>> {
         let entry = |(n, mode): (usize, &LockMode)| {
-            let value = WaiterRecord::encode(&format!("w{n}"), *mode, &Bytes::new()).unwrap();
+            let value = WaiterRecord::encode(&format!("w{n}"), *mode, LockPurpose::Lock, &Bytes::new()).unwrap();
             waiter(&format!("q/{n}"), value, None, n as u64 + 1)
         };
         let queue = Queue {

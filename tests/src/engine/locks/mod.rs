@@ -8,6 +8,7 @@ mod keep;
 mod late;
 mod layout;
 mod leave;
+mod listing;
 mod lost_writes;
 mod queue;
 mod release;
@@ -57,6 +58,9 @@ kvdb_testsuite::tests! {
     "8.17 a released key that comes back is deleted while its lease is in use", needs(LEASES) => lost_writes::release;
     "8.17 a released key that comes back is found among many locks", needs(LEASES) => lost_writes::release_among_many;
     "8.17 a released key that comes back is found after many locks without lease_info", needs(LEASES) => lost_writes::release_after_many;
+    "8.14 the list tells locks, elections and idle workers apart", needs(LEASES) => listing::kinds;
+    "8.14 the domains with locks inside of a domain are found", needs(LEASES) => listing::other_domains;
+    "8.14 a lock is listed while its lock delay runs", needs(LEASES) => listing::lock_delay;
     "8.17 a lock call that meets its own released key gets the lock", needs(LEASES) => lost_writes::reused_id;
     "8.17 a waiter whose key was lost gets LockLost", needs(LEASES) => lost_writes::enqueue;
     "8.17 a waiter gets the lock although its watch has missed the release", needs(LEASES) => lost_writes::unseen_release;
