@@ -60,6 +60,30 @@ export class Store {
     this.run(["--timeout", "60s", "ls", "none"]);
   }
 
+  /** Starts a cluster of three, and returns its processes. */
+  async startEtcdCluster() {
+    const ports = await freePorts(6);
+    const [clients, peers] = [ports.slice(0, 3), ports.slice(3)].map((some) => some.map((port) => `127.0.0.1:${port}`));
+    const cluster = `--initial-cluster=${peers.map((peer, at) => `m${at}=http://${peer}`)}`;
+    const members = clients.map((client, at) => {
+      const urls = [`--listen-client-urls=http://${client}`, `--advertise-client-urls=http://${client}`, `--listen-peer-urls=http://${peers[at]}`];
+      return spawn(KVDB_ETCD, [...urls, `--name=m${at}`, `--initial-advertise-peer-urls=http://${peers[at]}`, cluster], { ...this.options, stdio: "ignore" });
+    });
+    this.children.push(...members);
+    this.uri = `etcd://${clients}/shop`;
+    this.run(["--timeout", "60s", "ls", "none"]);
+    return members;
+  }
+
+  /** Takes the locks `job-00000` and so on as `etcdctl lock` does, without a process for each. */
+  async holdEtcdLocks(count) {
+    const post = async (path, body) => (await fetch(`http://127.0.0.1:${this.ports[0]}/v3/${path}`, { method: "POST", body: JSON.stringify(body) })).json();
+    await post("lease/grant", { ID: 255, TTL: 600 });
+    const puts = Array.from({ length: count }, (_, n) => ({ requestPut: { key: btoa(`shop/job-${String(n).padStart(5, "0")}/ff`), lease: 255 } }));
+    while (puts.length > 0) await post("kv/txn", { success: puts.splice(0, 100) });
+    this.uri += "?lock_layout=etcd";
+  }
+
   stopEtcd() {
     return kill(this.etcd);
   }

@@ -1,6 +1,7 @@
 // The page of `kvdb ui` in a real browser.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { request } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -13,7 +14,7 @@ function withStore(name, body) {
   test(name, async (context) => {
     const store = new Store();
     context.after(() => store.close());
-    await body(store);
+    await body(store, context);
   });
 }
 
@@ -24,6 +25,12 @@ const hold = (store, ...words) => store.start([...words, "--", "sleep", "600"]);
 
 async function screenshot(page, name) {
   if (process.env.KVDB_SCREENSHOTS) await page.screenshot({ path: join(process.env.KVDB_SCREENSHOTS, `${name}.png`) });
+}
+
+/** Clicks a button, and returns the question that it asks. */
+async function answer(page, target, accepts) {
+  const asked = page.waitForEvent("dialog").then(async (dialog) => (await (accepts ? dialog.accept() : dialog.dismiss()), dialog.message()));
+  return (await Promise.all([asked, target.click()]))[0];
 }
 
 /** Returns the status of a request that no browser would send. */
@@ -52,7 +59,7 @@ withStore("changes, locks and jobs of other processes appear without a reload", 
   await button(page, "db").waitFor({ state: "detached" });
 
   await go(page, "Locks");
-  await sees(page, "No lock is held");
+  await sees(page, "No lock found");
   for (const words of [
     ["lock", "nightly-backup", "--id", "alice@web1"],
     ["lock", "nightly-backup", "--id", "cron@web2"],
@@ -66,8 +73,8 @@ withStore("changes, locks and jobs of other processes appear without a reload", 
     await sees(page, new RegExp(`^${words.at(-1)}`));
   }
   const cells = await page.getByRole("row", { name: "nightly-backup" }).getByRole("cell").allTextContents();
-  assert.deepEqual([cells[1], cells[2], cells[5].split(" ")[0]], ["lock", "alice@web1", "cron@web2"]);
-  await page.setViewportSize({ width: 1000, height: 285 });
+  assert.deepEqual([cells[1], cells[2].replace(/Break$/, ""), cells[5].split(" ")[0]], ["lock", "alice@web1", "cron@web2"]);
+  await page.setViewportSize({ width: 1000, height: 340 });
   await screenshot(page, "locks");
   await page.emulateMedia({ colorScheme: "dark" });
   await screenshot(page, "locks-dark");
@@ -174,6 +181,8 @@ withStore("requests without the token, from another site, or that write are refu
     [value, { headers: { Origin: "http://site.example" } }],
     [value, { headers: { Origin: "http://127.0.0.1:1" } }],
     [value, { method: "DELETE" }],
+    [`${url}api/locks?key=a&token=2`, { method: "DELETE" }],
+    [`${url}api/dead?key=a&id=1`, { method: "POST" }],
   ]) {
     assert.equal(await status(address, options), 403, `${address} ${JSON.stringify(options)}`);
   }
@@ -181,4 +190,192 @@ withStore("requests without the token, from another site, or that write are refu
   assert.match(described.headers.get("content-security-policy"), /^default-src 'none'/);
   assert.doesNotMatch(await described.text(), /canary/);
   assert.equal(store.run(["get", "a"]), "1");
+});
+
+withStore("the address names the chosen key", async (store) => {
+  const key = "a b/c?&#%+=é";
+  store.run(["put", key, "odd"]);
+  store.run(["put", "plain", "simple"]);
+  const url = await store.serve("--write");
+  const page = await store.open(browser, url);
+  await button(page, "a b/").click();
+  await page.getByRole("button", { name: "c?&#" }).click();
+  await page.reload();
+  await sees(page, /^odd$/);
+  await page.locator("#tree [aria-current=true]").getByText("c?&#").waitFor();
+  await button(page, "plain").click();
+  assert.equal(page.url(), `${url}#keys?key=plain`);
+  await go(page, "Locks");
+  await go(page, "Keys");
+  await sees(page, /^simple$/);
+  for (let step = 0; step < 3; step++) await page.goBack();
+  await sees(page, /^odd$/);
+
+  const address = page.url();
+  await button(page, "Edit").click();
+  await page.getByLabel("Value").fill("mine");
+  assert.equal(await answer(page, { click: () => page.goto(`${url}#keys?key=plain`) }, false), "Discard your edit?");
+  await page.waitForFunction((kept) => globalThis.location.href === kept, address);
+  assert.deepEqual([await page.getByLabel("Value").inputValue(), page.errors], ["mine", []]);
+});
+
+withStore("after a conflict the editor shows the other value, and replaces only that one", async (store) => {
+  store.run(["put", "color", "red"]);
+  const page = await store.open(browser, await store.serve("--write"));
+  await button(page, "color").click();
+  await button(page, "Edit").click();
+  await page.getByLabel("Value").fill("mine");
+  store.run(["put", "color", "theirs"]);
+  await button(page, "Save").click();
+  await sees(page, /^theirs$/);
+  store.run(["put", "color", "third"]);
+  await button(page, "Save anyway").click();
+  await sees(page, /^third$/);
+  store.run(["del", "color"]);
+  await button(page, "Save anyway").click();
+  await sees(page, "The key is deleted now");
+  await button(page, "Save anyway").click();
+  await sees(page, "4 bytes");
+  assert.equal(store.run(["get", "color"]), "mine");
+
+  await button(page, "New key").click();
+  await page.getByLabel("Key", { exact: true }).fill("color");
+  await page.getByLabel("Value").fill("new");
+  await button(page, "Save").click();
+  await sees(page, /^mine$/);
+  await button(page, "Save anyway").click();
+  await sees(page, "3 bytes");
+  assert.deepEqual([store.run(["get", "color"]), page.errors], ["new", []]);
+});
+
+withStore("Save and Delete look different from tabs and Cancel", async (store) => {
+  store.run(["put", "color", "red"]);
+  const page = await store.open(browser, await store.serve("--write"));
+  const look = (name) => button(page, name).evaluate((it) => globalThis.getComputedStyle(it).color);
+  await button(page, "color").click();
+  const looks = { tab: await look("Text"), other: await look("Bytes"), remove: await look("Delete") };
+  await button(page, "Edit").click();
+  assert.equal(new Set([looks.tab, looks.other, looks.remove, await look("Save")]).size, 4);
+  assert.equal(new Set([await look("Cancel"), looks.remove, await look("Save")]).size, 3);
+});
+
+withStore("a lock is broken after a question, and is readable at 420 px", async (store) => {
+  const lock = "billing/nightly-backup-of-the-database";
+  const url = await store.serve("--write");
+  const page = await store.open(browser, `${url}#locks`, { viewport: { width: 420, height: 560 } });
+  const first = store.start(["lock", lock, "--id", "alice@web1.example process 4711", "--", "sleep", "600"]);
+  await sees(page, "alice@web1");
+  hold(store, "lock", lock, "--id", "cron@web2");
+  await sees(page, "cron@web2");
+  await screenshot(page, "locks-narrow");
+  const boxes = await Promise.all((await page.locator("td").all()).map((cell) => cell.boundingBox()));
+  assert.ok(boxes.every(({ x, width, height }) => x + width <= 420 && width > 300 && height < 70), JSON.stringify(boxes));
+
+  const reader = await store.open(browser, `${await store.serve()}#locks`);
+  await sees(reader, "cron@web2");
+  assert.equal(await button(reader, "Break").count(), 0);
+  const holder = () => JSON.parse(store.run(["locks", "--json"])).holders[0];
+  const request = `${url}api/locks?key=${lock}&token=${holder().token}`;
+  assert.equal(await status(request, { method: "DELETE", headers: { Origin: "http://site.example" } }), 403);
+  assert.match(await answer(page, button(page, "Break"), false), /^Take the lock billing\S+ from alice@web1.* \(token \d+/);
+  assert.match(holder().id, /^alice/);
+  await Promise.all([once(first, "exit"), answer(page, button(page, "Break"), true)]);
+  await page.getByText("alice@web1").waitFor({ state: "detached" });
+  assert.equal(await status(request, { method: "DELETE" }), 409, "the old token does not remove the next holder");
+  assert.deepEqual([holder().id, page.errors], ["cron@web2", []]);
+});
+
+withStore("a dead job shows its failure, and is retried after a question", async (store) => {
+  store.run(["queue", "put", "mail", "<b>to bob</b>"]);
+  store.start(["queue", "work", "mail", "--tries", "1", "--count", "1", "--", "sh", "-c", "exit 7"]);
+  const page = await store.open(browser, `${await store.serve("--write")}#queues`);
+  await button(page, "Show").click();
+  await page.getByRole("row", { name: /<b>to bob<\/b> \d+ s ago .*7/ }).waitFor();
+  await screenshot(page, "dead");
+  assert.match(await answer(page, button(page, "Retry"), false), /^Put the dead job \S+ back into the queue mail\?/);
+  const reader = await store.open(browser, `${await store.serve()}#queues`, { viewport: { width: 420, height: 560 } });
+  await button(reader, "Show").click();
+  await sees(reader, "to bob");
+  await screenshot(reader, "dead-narrow");
+  assert.equal(await button(reader, "Retry").count(), 0);
+  await answer(page, button(page, "Retry"), true);
+  await page.getByRole("row", { name: "mail 1 0 0" }).waitFor();
+  assert.deepEqual([await page.getByText("to bob").count(), page.errors], [0, []]);
+});
+
+withStore("10,000 locks have pages and a filter", async (store, context) => {
+  await store.startEtcd();
+  await store.holdEtcdLocks(10_000);
+  const page = await store.open(browser, await store.serve());
+  const started = Date.now();
+  await go(page, "Locks");
+  await sees(page, "job-00049");
+  context.diagnostic(`the first locks after ${Date.now() - started} ms`);
+  assert.equal(await page.locator("tbody tr").count(), 50);
+  await button(page, "Next").click();
+  await sees(page, "51 to 100 of 10,000");
+  await screenshot(page, "locks-pages");
+  await page.getByLabel("Filter locks").fill("JOB-0999");
+  await sees(page, "job-09999");
+  assert.equal(await page.locator("tbody tr").count(), 10);
+  await page.getByLabel("Filter locks").fill("nothing");
+  await sees(page, "No lock matches the filter");
+});
+
+withStore("invisible characters are escapes", async (store) => {
+  const [raw, shown] = ["a\u202eb\u200bc", String.raw`a\xe2\x80\xaeb\xe2\x80\x8bc`];
+  store.run(["put", raw, `value ${raw}\n❤️`]);
+  hold(store, "elect", raw, "--id", raw, "--value", raw);
+  const page = await store.open(browser, await store.serve("--write"));
+  await page.locator("#tree button").click();
+  await sees(page, `value ${shown} ❤️`);
+  assert.equal(await answer(page, button(page, "Delete"), false), `Delete ${shown}?`);
+  await screenshot(page, "escapes");
+  await button(page, "Edit").click();
+  await sees(page, "This value has invisible characters");
+  await button(page, "Save").click();
+  await button(page, "Edit").waitFor();
+  assert.equal(store.run(["get", raw]), `value ${raw}\n❤️`);
+  await go(page, "Locks");
+  await sees(page, `${shown} (${shown})`);
+  assert.doesNotMatch(await page.locator("body").textContent(), /[\u202e\u200b]/);
+});
+
+withStore("with two of three members dead, the third is up and there is no quorum", async (store) => {
+  const members = await store.startEtcdCluster();
+  const page = await store.open(browser, `${await store.serve()}#members`);
+  await page.getByRole("row", { name: "leader healthy" }).waitFor();
+  members.slice(1).forEach((member) => member.kill("SIGKILL"));
+  await page.getByRole("row", { name: "m0 follower up, but has no leader" }).waitFor();
+  await sees(page, "There is no quorum");
+  assert.equal(await page.getByRole("row", { name: "voter no reply" }).count(), 2);
+  await page.getByRole("status").getByText("no quorum").waitFor();
+  await screenshot(page, "no-quorum");
+  assert.throws(() => store.run(["status"]), ({ stdout }) => /m0 .*up, but has no leader/.test(stdout) && /no quorum/.test(stdout));
+});
+
+withStore("the list of locks says where it looked, and names other domains and idle workers", async (store) => {
+  hold(store, "--domain", "billing", "lock", "nightly", "--id", "alice");
+  const inner = await store.open(browser, `${await store.serve("--domain", "billing")}#locks`);
+  await sees(inner, "alice");
+  const page = await store.open(browser, `${await store.serve("--write")}#locks`);
+  await sees(page, "No lock found: kvdb looked outside of all domains");
+  await sees(page, "Other domains have locks: billing.");
+  await screenshot(page, "other-domains");
+  store.start(["queue", "work", "mail", "--", "true"]);
+  await page.getByRole("row", { name: /mail\S* worker .*idle/ }).waitFor();
+  assert.deepEqual([await button(page, "Break").count(), page.errors], [0, []]);
+});
+
+// Only Consul has a lock delay, so the reply is a mock.
+withStore("a lock delay is shown until it ends, which no watch reports", async (store) => {
+  const page = await store.open(browser, await store.serve("--write"));
+  const delayed = [{ id: "alice", token: "7", since: null, value: "" }];
+  await page.route(/api\/locks/, (route) => route.fulfill({ json: { locks: [{ name: "nightly", kind: "lock", holders: [], waiters: [], delayed }] } }));
+  await go(page, "Locks");
+  await page.getByRole("row", { name: "nightly lock alice lock delay" }).waitFor();
+  assert.equal(await button(page, "Break").count(), 0);
+  await page.waitForTimeout(1500);
+  await page.unrouteAll();
+  await sees(page, "No lock found");
 });

@@ -3,8 +3,20 @@
 /** @param {string} id */
 export const byId = (id) => document.getElementById(id);
 
+/** Characters that are invisible or change the direction of text. White space and the color selector of an emoji are harmless. */
+const INVISIBLE = /(?![\t\n\r]|(?<=\p{Extended_Pictographic})\ufe0f)[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}]/gu;
+
+const encoder = new TextEncoder();
+
 /**
- * Makes an element. A child that is a string becomes text, never markup.
+ * Writes each byte of an invisible character as `\xNN`, which the command reads in a key.
+ * @param {string} text
+ */
+export const visible = (text) =>
+  text.replace(INVISIBLE, (found) => Array.from(encoder.encode(found), (byte) => `\\x${byte.toString(16).padStart(2, "0")}`).join(""));
+
+/**
+ * Makes an element. A child that is a string becomes visible text, never markup.
  * @param {string} tag
  * @param {Record<string, unknown>} properties
  * @param {...(Node | string | false | null | undefined)} children
@@ -12,7 +24,7 @@ export const byId = (id) => document.getElementById(id);
  */
 export function element(tag, properties, ...children) {
   const made = Object.assign(document.createElement(tag), properties);
-  made.append(...children.filter(Boolean));
+  made.append(...children.filter(Boolean).map((child) => (typeof child === "string" ? visible(child) : child)));
   return made;
 }
 
@@ -24,6 +36,13 @@ export const name = (text) => element("code", { className: "name" }, text);
 
 /** @param {string} text */
 export const problem = (text) => element("p", { className: "problem", role: "alert" }, text);
+
+/**
+ * @param {string} label
+ * @param {() => void} onclick
+ * @param {Record<string, unknown>} [more]
+ */
+export const button = (label, onclick, more) => element("button", { id: `button:${label}`, type: "button", onclick, ...more }, label);
 
 /**
  * Replaces the content of an element. The focus moves to the new element with the same id.

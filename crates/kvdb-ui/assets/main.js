@@ -1,6 +1,6 @@
 // The frame of the page: its views, the state of the store, and the loop that waits for changes.
 
-import { byId, call, element, name, sleep } from "./common.js";
+import { byId, call, element, name, sleep, visible } from "./common.js";
 import * as tables from "./tables.js";
 import * as tree from "./tree.js";
 import * as value from "./value.js";
@@ -10,10 +10,16 @@ const LOGGED = 8;
 
 function showView() {
   const links = [...document.querySelectorAll("nav a")];
-  const current = links.find((link) => link.hash === location.hash) ?? links[0];
+  const viewOf = ({ hash }) => hash.slice(1).split("?")[0];
+  const current = links.find((link) => viewOf(link) === viewOf(location)) ?? links[0];
   for (const link of links) {
     link.ariaCurrent = link === current ? "page" : null;
-    byId(`view-${link.hash.slice(1)}`).hidden = link !== current;
+    byId(`view-${viewOf(link)}`).hidden = link !== current;
+  }
+  const key = new URLSearchParams(location.hash.replace(/^[^?]*/, "")).get("key") || undefined;
+  if (current === links[0] && key !== value.chosen()) {
+    value.choose(key, "replaceState");
+    tree.reveal(value.chosen() ?? "");
   }
   tables.showView();
 }
@@ -24,7 +30,7 @@ function showView() {
  */
 function showState(state, problem) {
   Object.assign(byId("state"), { textContent: state, className: `badge ${problem ? "bad" : "good"}` });
-  Object.assign(byId("problem"), { textContent: problem ?? "", hidden: !problem });
+  Object.assign(byId("problem"), { textContent: visible(problem ?? ""), hidden: !problem });
 }
 
 /** @param {{ event: string, key?: string, revision?: string }[]} changes */
@@ -38,10 +44,11 @@ function log(changes) {
 
 async function describe() {
   const store = await call("store");
-  byId("store").textContent = store.domain ? `${store.title} · ${store.domain}` : store.title;
+  byId("store").textContent = visible(store.domain ? `${store.title} · ${store.domain}` : store.title);
   byId("mode").textContent = store.writable ? "read and write" : "read-only";
   document.title = `kvdb · ${byId("store").textContent}`;
   value.start(store);
+  tables.start(store);
 }
 
 async function follow() {
@@ -52,9 +59,10 @@ async function follow() {
     document.addEventListener("visibilitychange", () => hidden.abort(), { signal: hidden.signal });
     try {
       if (!byId("mode").textContent) await describe();
-      const { last, entries, outage, unwatched } = await call("changes", { after }, { signal: hidden.signal });
+      const { last, entries, outage, no_quorum: hasNoQuorum, unwatched } = await call("changes", { after }, { signal: hidden.signal });
       after = last;
-      if (outage) showState("outage", `The store does not reply, so what you see may be old. ${outage}`);
+      if (hasNoQuorum) showState("no quorum", "The cluster has no quorum: nothing can be written, and what you see may be old. See Members.");
+      else if (outage) showState("outage", `The store does not reply, so what you see may be old. ${outage}`);
       else if (unwatched) showState("not live", `Changes do not appear by themselves. ${unwatched}`);
       else showState("live");
       log(entries);
@@ -76,7 +84,7 @@ addEventListener("hashchange", showView);
 addEventListener("keydown", (event) => {
   if (event.key !== "/" || event.target.matches("input, textarea")) return;
   event.preventDefault();
-  location.hash = "#keys";
+  location.hash = byId("to-keys").hash;
   showView();
   byId("search").focus();
 });

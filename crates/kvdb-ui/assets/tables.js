@@ -1,14 +1,31 @@
 // The views of locks, queues and members.
 
-import { byId, call, dim, element, name, oneAtATime, problem, show } from "./common.js";
+import { button, byId, call, dim, element, name, oneAtATime, problem, show, visible } from "./common.js";
+
+/** The locks of a page. */
+const PAGE = 50;
+
+let isWritable = false;
+
+/** @param {{ writable: boolean }} store */
+export function start(store) {
+  isWritable = store.writable;
+}
 
 /**
  * @param {string[]} head
  * @param {(Node | string)[][]} rows
  */
 function table(head, rows) {
-  const row = (tag) => (cells) => element("tr", {}, ...cells.map((cell) => element(tag, {}, cell)));
-  return element("table", {}, element("thead", {}, row("th")(head)), element("tbody", {}, ...rows.map(row("td"))));
+  // A narrow window shows each cell on its own line, after its title.
+  const titled = (title, content) => {
+    const cell = element("td", {}, element("div", {}, content));
+    cell.dataset.title = title;
+    return cell;
+  };
+  const row = (cells) => element("tr", {}, ...cells.map((cell, at) => titled(head[at], cell)));
+  const titles = element("tr", {}, ...head.map((title) => element("th", {}, title)));
+  return element("table", {}, element("thead", {}, titles), element("tbody", {}, ...rows.map(row)));
 }
 
 /**
@@ -40,52 +57,145 @@ setInterval(() => document.querySelectorAll("time").forEach((time) => (time.text
  */
 const view = (id, content) =>
   oneAtATime(async () => {
-    if (byId(id).hidden) return;
+    if (byId(`view-${id}`).hidden) return;
     if (!byId(id).firstChild) show(byId(id), dim("Loading…"));
     show(byId(id), await content().catch((error) => problem(error.message)));
   }, 500);
 
-const locks = view("view-locks", async () => {
-  const all = await call("locks");
-  if (all.length === 0) return dim("No lock is held. ", name("kvdb lock NAME -- COMMAND"), " takes one.");
+/**
+ * Returns a button that asks, and then writes. A page that only reads has none.
+ * @param {string} label
+ * @param {Record<string, unknown>} properties
+ * @param {string} question
+ * @param {() => Promise<void>} write
+ */
+function action(label, properties, question, write) {
+  const onclick = async () => {
+    if (!confirm(visible(question))) return;
+    await write().catch((error) => alert(visible(error.message)));
+    deadJobs = undefined;
+    [locks, queues].forEach((refresh) => refresh());
+  };
+  return isWritable && button(label, onclick, properties);
+}
+
+/** The last list of locks with its scope, and the first row of the page. */
+let [listed, firstLock] = [undefined, 0];
+
+function lockRow({ name: lock, kind, holders, waiters, delayed }) {
   const who = ({ id, value }) => name(value ? `${id} (${value})` : id);
   const waiter = (one) => element("span", {}, who(one), " for ", clock(one.since));
-  const row = ({ name: lock, kind, holders, waiters }) => [
+  const holder = ({ id, value, token, since }) => {
+    const question = `Take the lock ${lock} from ${id} (token ${token}, age ${age(since)})?\n\n` +
+      "The next waiter gets it at once. If kvdb runs a command for the holder, the command is killed. Other work of the holder can go on.";
+    const write = () => call("locks", { key: lock, token }, { method: "DELETE" });
+    const last = kind === "worker" ? badge("idle") : action("Break", { id: `break:${lock}:${token}`, className: "danger" }, question, write);
+    return element("span", { className: "holder" }, who({ id, value }), last);
+  };
+  const former = (one) => element("span", { className: "holder" }, who(one), badge("lock delay", "bad"));
+  const owners = [...holders, ...delayed];
+  return [
     name(lock),
     badge(kind),
-    holders.length ? lines(holders.map(who)) : "nobody, until a lock delay ends",
-    lines(holders.map(({ since }) => clock(since))),
-    lines(holders.map(({ token }) => token)),
+    owners.length ? lines([...holders.map(holder), ...delayed.map(former)]) : "nobody",
+    lines(owners.map(({ since }) => clock(since))),
+    lines(owners.map(({ token }) => token)),
     waiters.length ? lines(waiters.map(waiter)) : "–",
   ];
-  return table(["Name", "Kind", "Holder", "Age", "Token", "Waiters, the next first"], all.map(row));
+}
+
+function lockPage() {
+  if (listed.locks.length === 0) return dim(`No lock found: ${listed.scope}.`);
+  const wanted = byId("filter").value.toLowerCase();
+  const texts = (lock) => [lock.name, ...[...lock.holders, ...lock.delayed, ...lock.waiters].flatMap(({ id, value }) => [id, value])];
+  const found = listed.locks.filter((lock) => !wanted || texts(lock).some((text) => visible(text).toLowerCase().includes(wanted)));
+  if (found.length === 0) return dim("No lock matches the filter.");
+  firstLock = Math.min(firstLock, Math.floor((found.length - 1) / PAGE) * PAGE);
+  const rows = found.slice(firstLock, firstLock + PAGE).map(lockRow);
+  const turn = (label, to) => button(label, () => showLocksFrom(to), { disabled: to < 0 || to >= found.length });
+  const [from, to, count] = [firstLock + 1, firstLock + rows.length, found.length].map((number) => number.toLocaleString("en"));
+  const pages = element("div", { className: "buttons" }, turn("Previous", firstLock - PAGE), turn("Next", firstLock + PAGE), dim(`${from} to ${to} of ${count}`));
+  return element("div", {}, found.length > PAGE && pages, table(["Name", "Kind", "Holder", "Age", "Token", "Waiters, the next first"], rows));
+}
+
+/** @param {number} first */
+function showLocksFrom(first) {
+  firstLock = first;
+  if (listed) show(byId("locks"), lockPage());
+}
+
+byId("filter").addEventListener("input", () => showLocksFrom(0));
+
+const locks = view("locks", async () => {
+  listed = await call("locks").catch((error) => {
+    listed = undefined;
+    throw error;
+  });
+  return lockPage();
 });
+
+// No watch reports the end of a lock delay.
+setInterval(() => !document.hidden && listed?.locks.some(({ delayed }) => delayed.length > 0) && locks(), 1000);
+
+/** Names the domains inside of this one that have locks. That reads all names, so it runs only when the view is opened. */
+const domains = oneAtATime(async () => {
+  if (byId("view-locks").hidden) return;
+  const named = (all) => all.slice(0, 10).join(", ") + (all.length > 10 ? ` and ${all.length - 10} more` : "");
+  const found = await call("domains").then(
+    (all) => all.length > 0 && element("p", {}, "Other domains have locks: ", name(named(all)), ". ", name("kvdb --domain NAME ui"), " shows them."),
+    (error) => dim(`The search for locks in other domains failed: ${error.message}`),
+  );
+  show(byId("domains"), found);
+}, 500);
 
 /** The names of the queues. Finding them reads all names, so changes keep them up to date. */
 let queueNames;
+/** The queue whose dead jobs are shown, and the request for them. It is repeated only after they have changed. */
+let [openQueue, deadJobs] = [];
 
-const queues = view("view-queues", async () => {
+/** @param {string} key */
+async function deadTable(key) {
+  const { jobs, count } = await (deadJobs ??= call("dead", { key }));
+  const row = ({ id, value, failed_at: failedAt, reason }) => {
+    const write = () => call("dead", { key, id }, { method: "POST" });
+    const retry = action("Retry", { id: `retry:${id}` }, `Put the dead job ${id} back into the queue ${key}? A worker will run it again.`, write);
+    const failed = failedAt === null ? "–" : element("span", { title: new Date(failedAt).toISOString() }, clock(failedAt), " ago");
+    return [element("span", { className: "holder" }, name(id), retry), name(value), failed, reason ? name(reason) : "–"];
+  };
+  const rest = count > jobs.length && dim(`These are the first ${jobs.length} of ${count}. `, name("kvdb queue dead"), " prints all.");
+  return element("div", { id: "dead" }, element("h2", {}, "Dead jobs of ", name(key)), table(["Job", "Value", "Failed", "Reason"], jobs.map(row)), rest);
+}
+
+const queues = view("queues", async () => {
   const names = (queueNames ??= new Set(await call("queues")));
+  let details;
   const row = async (key) => {
     const { waiting, claimed, dead } = await call("queue", { key });
-    return [name(key), String(waiting), String(claimed), dead ? badge(String(dead), "bad") : "0"];
+    if (dead && key === openQueue) details = await deadTable(key).catch((error) => problem(error.message));
+    const toggle = () => {
+      [openQueue, deadJobs] = [key === openQueue ? undefined : key];
+      queues();
+    };
+    const opener = button(key === openQueue ? "Hide" : "Show", toggle, { id: `dead:${key}`, ariaExpanded: key === openQueue });
+    return [name(key), String(waiting), String(claimed), dead ? element("span", { className: "holder" }, badge(String(dead), "bad"), opener) : "0"];
   };
   const rows = await Promise.all([...names].sort().map(row));
   if (rows.length === 0) return dim("No queue has jobs. ", name("kvdb queue put NAME VALUE"), " adds one.");
-  return table(["Name", "Waiting", "Claimed", "Dead"], rows);
+  return element("div", {}, table(["Name", "Waiting", "Claimed", "Dead"], rows), details);
 });
 
-const members = view("view-members", async () => {
-  const all = await call("members");
-  if (!all) return dim("This store has no members to show. The state at the top tells whether it replies.");
+const members = view("members", async () => {
+  const cluster = await call("members");
+  if (!cluster) return dim("This store has no members to show. The state at the top tells whether it replies.");
   const row = ({ name: member, role, healthy, alarms, version, latency_ms: latency }) => [
     name(member),
     role,
-    healthy ? badge("healthy", "good") : badge(alarms.join(", ") || "down", "bad"),
+    healthy ? badge("healthy", "good") : badge(alarms.join(", ") || (latency === null ? "no reply" : "up, but has no leader"), "bad"),
     version || "–",
     latency === null ? "–" : `${latency.toFixed(1)} ms`,
   ];
-  return table(["Name", "Role", "Health", "Version", "Reply time"], all.map(row));
+  const warning = !cluster.quorum && problem("There is no quorum. More than half of the voters must run and reach each other.");
+  return element("div", {}, warning, table(["Name", "Role", "Health", "Version", "Reply time"], cluster.members.map(row)));
 });
 
 // No watch reports the health of members.
@@ -96,6 +206,7 @@ export function update(changes) {
   const reloads = changes.some(({ event }) => event === "reload");
   const ofQueues = changes.flatMap(({ key }) => key?.match(/^(.*)\/(?:jobs|claims|dead)\/[0-9a-f]{16}-[0-9a-f]{8}$/)?.[1] ?? []);
   if (reloads) queueNames = undefined;
+  if (reloads || changes.some(({ key }) => key?.startsWith(`${openQueue}/dead/`))) deadJobs = undefined;
   ofQueues.forEach((queue) => queueNames?.add(queue));
   if (reloads || changes.some(({ event }) => event === "locks")) locks();
   if (reloads || ofQueues.length > 0) queues();
@@ -103,5 +214,5 @@ export function update(changes) {
 }
 
 export function showView() {
-  [locks, queues, members].forEach((refresh) => refresh());
+  [locks, domains, queues, members].forEach((refresh) => refresh());
 }

@@ -47,6 +47,17 @@ function toggle(directory) {
 }
 
 /**
+ * Opens the directories above a key.
+ * @param {string} key
+ */
+export function reveal(key) {
+  const above = search ? [] : [...key.matchAll(/\//g)].map(({ index }) => key.slice(0, index + 1));
+  above.filter((directory) => !open.has(directory)).forEach((directory) => open.set(directory, unread()));
+  draw();
+  refresh();
+}
+
+/**
  * @param {string} directory
  * @param {string} key
  */

@@ -1,6 +1,6 @@
 // The chosen key: its value, its history, and the editor.
 
-import { byId, call, dim, element, name, oneAtATime, problem, show } from "./common.js";
+import { button, byId, call, dim, element, name, oneAtATime, problem, show, visible } from "./common.js";
 
 let store = { writable: false, history: false };
 /** What the panel shows. `pair` is null for a key that does not exist. */
@@ -15,12 +15,20 @@ export function start(described) {
   draw();
 }
 
-/** @param {string} key */
-export function choose(key) {
-  if (view.isEditing && byId("text").value !== (view.pair?.text ?? "") && !confirm("Discard your edit?")) return;
-  view = { key };
-  draw();
-  refresh();
+/**
+ * Shows a key, unless the user keeps an edit. The address then names the key that is shown.
+ * @param {string | undefined} key
+ * @param {"pushState" | "replaceState"} [step] How the history of the browser changes.
+ */
+export function choose(key, step = "pushState") {
+  if (!view.isEditing || byId("text").value === (view.pair?.text ?? "") || confirm("Discard your edit?")) {
+    view = { key };
+    draw();
+    refresh();
+  }
+  const link = byId("to-keys");
+  link.href = view.key ? `#keys?key=${encodeURIComponent(view.key).replaceAll("%2F", "/")}` : "#keys";
+  if (!byId("view-keys").hidden && link.hash !== location.hash) window.history[step](null, "", link.hash);
 }
 
 /** @param {{ event: string, key?: string }[]} changes */
@@ -87,13 +95,6 @@ function history() {
   ]);
 }
 
-/**
- * @param {string} label
- * @param {() => void} onclick
- * @param {Record<string, unknown>} [more]
- */
-const button = (label, onclick, more) => element("button", { id: `button:${label}`, type: "button", onclick, ...more }, label);
-
 function draw() {
   const { key, pair, failure } = view;
   if (!key) return show(byId("value"), dim("Choose a key."));
@@ -108,11 +109,12 @@ function draw() {
     draw();
     refresh();
   };
-  const buttons = offered.map((other) => button(other, switchTo(other), { ariaPressed: other === tab }));
+  const switches = offered.map((other) => button(other, switchTo(other), { ariaPressed: other === tab }));
+  const buttons = [element("div", { className: "tabs" }, ...switches)];
   if (store.writable && pair) {
     // A text field would change every carriage return.
     if (pair.text !== null && !pair.text.includes("\r")) buttons.push(button("Edit", edit));
-    buttons.push(button("Delete", remove));
+    buttons.push(button("Delete", remove, { className: "danger" }));
   }
   const facts = pair && `revision ${pair.revision} · created at ${pair.created} · ${pair.size.toLocaleString("en")} ${pair.size === 1 ? "byte" : "bytes"}`;
   const about = dim(pair ? facts + (pair.lease ? ` · lease ${pair.lease}` : "") : "This key does not exist.");
@@ -120,19 +122,30 @@ function draw() {
   show(byId("value"), ...head, about, element("div", { className: "buttons" }, ...buttons), ...body);
 }
 
-/** @param {Error & { status?: number }} error */
-function refusal(error) {
+/**
+ * @param {Error & { status?: number }} error
+ * @param {string} [revision] The condition of the write; none for a new key.
+ */
+function refusal(error, revision) {
   if (error.status !== 409) return error.message;
-  return view.pair ? `Nothing was written: somebody else changed this key after revision ${view.pair.revision}.` : "Nothing was written: this key exists.";
+  return revision ? `Nothing was written: somebody else changed this key after revision ${revision}.` : "Nothing was written: this key exists.";
+}
+
+/** @param {{ text: string | null, revision: string, size: number } | null} pair What somebody else wrote. */
+function otherValue(pair) {
+  if (!pair) return [dim("The key is deleted now. Save anyway creates it again.")];
+  const text = pair.text ?? `(${pair.size} bytes that are not shown as text)`;
+  return [dim(`This is the value now, at revision ${pair.revision}. Save anyway replaces it, and Cancel keeps it.`), element("pre", {}, text || "(empty)")];
 }
 
 async function remove() {
   const shown = view;
-  if (!confirm(`Delete ${shown.key}?`)) return;
+  const { revision } = shown.pair;
+  if (!confirm(visible(`Delete ${shown.key}?`))) return;
   try {
-    await call("value", { key: shown.key, revision: shown.pair.revision }, { method: "DELETE" });
+    await call("value", { key: shown.key, revision }, { method: "DELETE" });
   } catch (error) {
-    alert(refusal(error));
+    alert(visible(refusal(error, revision)));
   }
   refresh();
 }
@@ -141,23 +154,35 @@ function edit() {
   const shown = Object.assign(view, { isEditing: true });
   const key = element("input", { ariaLabel: "Key", placeholder: "config/name", required: true });
   const text = element("textarea", { id: "text", ariaLabel: "Value", rows: 12, spellcheck: false, value: shown.pair?.text ?? "" });
-  const message = element("div", {});
+  const hasInvisible = visible(text.value) !== text.value;
+  const message = element("div", {}, hasInvisible && dim("This value has invisible characters. The editor keeps them, and does not show them."));
+  const save = element("button", { className: "primary" }, "Save");
+  // The next save replaces only the revision that the user has seen.
+  let revision = shown.pair?.revision;
+  key.oninput = () => {
+    [revision, save.textContent] = [undefined, "Save"];
+    show(message);
+  };
   const leave = (next) => {
-    view = { key: next };
-    draw();
-    refresh();
+    shown.isEditing = false;
+    choose(next, "replaceState");
   };
   const onsubmit = async (event) => {
     event.preventDefault();
-    const query = { key: shown.key ?? key.value, revision: shown.pair?.revision };
+    const query = { key: shown.key ?? key.value, revision };
+    save.disabled = key.disabled = true;
     try {
       await call("value", query, { method: "PUT", headers: { "Content-Type": "application/json" }, body: JSON.stringify(text.value) });
       if (view === shown) leave(query.key);
     } catch (error) {
-      show(message, problem(`${refusal(error)} Your text is still here.`));
+      const other = error.status === 409 ? await call("value", { key: query.key }).catch(() => undefined) : undefined;
+      show(message, problem(`${refusal(error, revision)} Your text is still here.`), ...(other === undefined ? [] : otherValue(other)));
+      if (other !== undefined) [revision, save.textContent] = [other?.revision, "Save anyway"];
+      text.focus();
     }
+    save.disabled = key.disabled = false;
   };
-  const buttons = element("div", { className: "buttons" }, element("button", {}, "Save"), button("Cancel", () => leave(shown.key)));
+  const buttons = element("div", { className: "buttons" }, save, button("Cancel", () => leave(shown.key)));
   const title = element("h2", {}, shown.key ? name(shown.key) : "New key");
   show(byId("value"), element("form", { onsubmit }, title, message, !shown.key && key, text, buttons));
   (shown.key ? text : key).focus();

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use crate::coordination::Cluster;
 use crate::page::Shared;
 
 /// How many changes are kept. A tab that is further behind reads everything that it shows again.
@@ -35,6 +36,8 @@ struct Log {
     /// Why the store does not reply, and why the keys cannot be watched.
     outage: Option<String>,
     unwatched: Option<String>,
+    /// Whether a member replies during the outage, and has no quorum.
+    has_no_quorum: bool,
 }
 
 /// The entry after which a tab reads everything again.
@@ -69,6 +72,16 @@ impl Changes {
         });
     }
 
+    fn report_quorum(&self, is_lost: bool) {
+        self.0.send_if_modified(|log| {
+            let is_new = std::mem::replace(&mut log.has_no_quorum, is_lost) != is_lost;
+            if is_new {
+                log.push(reload());
+            }
+            is_new
+        });
+    }
+
     /// Follows the store for ever.
     pub(crate) async fn follow(&self, kv: &Handle) {
         let keys = async {
@@ -87,7 +100,12 @@ impl Changes {
         };
         let health = async {
             loop {
-                self.report(|log| &mut log.outage, kv.check().await.err());
+                let outage = kv.check().await.err();
+                let is_out = outage.is_some();
+                self.report(|log| &mut log.outage, outage);
+                self.report_quorum(
+                    is_out && matches!(Cluster::of(kv).await, Ok(Some(Cluster { has_quorum: false, .. }))),
+                );
                 tokio::time::sleep(PAUSE).await;
             }
         };
@@ -132,5 +150,11 @@ pub(crate) async fn next(State(app): Shared, Query(Position { after }): Query<Po
     let known = after.and_then(|after| log.entries.len().checked_sub(log.last.checked_sub(after)?));
     let entries: Vec<Value> =
         known.map_or_else(|| vec![reload()], |known| log.entries.iter().skip(known).cloned().collect());
-    Json(json!({ "last": log.last, "entries": entries, "outage": log.outage, "unwatched": log.unwatched }))
+    Json(json!({
+        "last": log.last,
+        "entries": entries,
+        "outage": log.outage,
+        "no_quorum": log.has_no_quorum,
+        "unwatched": log.unwatched,
+    }))
 }

@@ -1,33 +1,70 @@
 //! Locks, queues and the members of a cluster.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::{Query, State};
 use kvdb::key_text::escape;
 use kvdb::prelude::*;
-use kvdb::recipes::{LockInspector, LockState, Queue};
-use kvdb::{AdminReply, AdminRequest, LockHolder, MemberInfo};
+use kvdb::recipes::{DeadJob, LockInspector, LockState, Queue};
+use kvdb::{AdminReply, AdminRequest, LockHolder, MemberInfo, Revision};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::page::Shared;
-use crate::reply::{Named, Reply};
+use crate::reply::{Name, Named, Reply};
+
+/// How many dead jobs are shown, and how many characters of each value.
+const DEAD_JOBS: usize = 50;
+const BRIEF: usize = 200;
+
+/// How long a member may take to reply, and how long the search for other domains may take.
+const WITHIN: Duration = Duration::from_secs(2);
+
+/// Returns a time as JavaScript counts it.
+fn milliseconds(time: Option<SystemTime>) -> Option<f64> {
+    Some(time?.duration_since(UNIX_EPOCH).ok()?.as_secs_f64() * 1e3)
+}
 
 pub(crate) async fn locks(State(app): Shared) -> Reply {
     let holder = |holder: &LockHolder| {
-        let since = holder.since.and_then(|since| since.duration_since(std::time::UNIX_EPOCH).ok());
         json!({
             "id": escape(&holder.id),
             "token": holder.token.to_string(),
-            "since": since.map(|since| since.as_secs_f64() * 1e3),
+            "since": milliseconds(holder.since),
             "value": String::from_utf8_lossy(&holder.value),
         })
     };
     let lock = |lock: &LockState| {
-        let [holders, waiters] = [&lock.holders, &lock.waiters].map(|all| all.iter().map(holder).collect::<Value>());
-        json!({ "name": escape(&lock.name), "kind": lock.kind(), "holders": holders, "waiters": waiters })
+        let [holders, waiters, delayed] =
+            [&lock.holders, &lock.waiters, &lock.delayed].map(|all| all.iter().map(holder).collect::<Value>());
+        json!({ "name": escape(&lock.name), "kind": lock.kind(), "holders": holders, "waiters": waiters, "delayed": delayed })
     };
-    Ok(Json(LockInspector::new(&app.kv).list().await?.iter().map(lock).collect()))
+    let inspector = LockInspector::new(&app.kv);
+    let locks: Value = inspector.list().await?.iter().map(lock).collect();
+    Ok(Json(Value::from_iter([("locks", locks), ("scope", inspector.scope().into())])))
+}
+
+/// Returns the domains inside of this one that have locks. The search reads all names.
+pub(crate) async fn lock_domains(State(app): Shared) -> Reply {
+    let found = tokio::time::timeout(WITHIN, LockInspector::new(&app.kv).other_domains()).await;
+    let found = found.map_err(|_| Error::new(ErrorKind::Timeout, format!("it was stopped after {WITHIN:?}")))??;
+    Ok(Json(found.iter().map(|name| escape(name)).collect()))
+}
+
+/// A lock with the token of the holder that the page shows.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Held {
+    key: Name,
+    token: u64,
+}
+
+pub(crate) async fn break_lock(State(app): Shared, Query(Held { key, token }): Query<Held>) -> Reply {
+    if !LockInspector::new(&app.kv).break_lock(&key.0, Revision::new(token)).await? {
+        let message = "that holder has left, or is no process of kvdb; nothing was removed";
+        return Err(Error::new(ErrorKind::Modified, message).with_key(key.0).into());
+    }
+    Ok(Json(Value::Null))
 }
 
 pub(crate) async fn queue_names(State(app): Shared) -> Reply {
@@ -39,23 +76,71 @@ pub(crate) async fn queue(State(app): Shared, Query(Named { key }): Query<Named>
     Ok(Json(json!({ "waiting": stats.waiting, "claimed": stats.claimed, "dead": stats.dead })))
 }
 
+/// Returns the first dead `jobs` of a queue, and the `count` of all.
+pub(crate) async fn dead_jobs(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
+    let job = |job: &DeadJob| {
+        let text = String::from_utf8_lossy(&job.value);
+        let value: String = text.chars().take(BRIEF).chain(text.chars().nth(BRIEF).map(|_| '…')).collect();
+        json!({ "id": escape(&job.id), "value": value, "failed_at": milliseconds(job.failed_at), "reason": job.reason })
+    };
+    let dead = Queue::new(&app.kv, &key.0).dead_jobs().await?;
+    Ok(Json(json!({ "jobs": dead.iter().take(DEAD_JOBS).map(job).collect::<Value>(), "count": dead.len() })))
+}
+
+/// A queue with the id of one of its dead jobs.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Dead {
+    key: Name,
+    id: Name,
+}
+
+pub(crate) async fn retry(State(app): Shared, Query(Dead { key, id }): Query<Dead>) -> Reply {
+    Queue::new(&app.kv, &key.0).revive(&id.0).await?;
+    Ok(Json(Value::Null))
+}
+
+/// The members of a store, and whether they have a quorum by the rule of `kvdb status`.
+pub(crate) struct Cluster {
+    members: Vec<MemberInfo>,
+    pub(crate) has_quorum: bool,
+}
+
+impl Cluster {
+    /// Returns `None` for a store without members.
+    pub(crate) async fn of(kv: &Handle) -> Result<Option<Self>> {
+        let request = AdminRequest::ListMembers { within: Some(WITHIN) };
+        let members: Vec<_> = match kv.admin_opts(request, CallOptions::default()).await {
+            Ok(AdminReply::Members(members)) => members.into_values().collect(),
+            Err(error) if !matches!(error.kind(), ErrorKind::Unsupported(_)) => return Err(error),
+            _ => return Ok(None),
+        };
+        let voters = members.iter().filter(|member| !member.learner);
+        let has_majority = voters.clone().filter(|member| member.healthy).count() > voters.count() / 2;
+        // A member votes also if it has an alarm, or cannot be reached from here. A linearizable read takes a quorum.
+        let has_quorum = (has_majority && members.iter().any(|member| member.leader))
+            || kv.get("ready").timeout(WITHIN).await.err().is_none_or(|error| error == ErrorKind::PermissionDenied);
+        Ok(Some(Self { members, has_quorum }))
+    }
+}
+
 /// Returns null for a store without members.
 pub(crate) async fn members(State(app): Shared) -> Reply {
-    let request = AdminRequest::ListMembers { within: Some(Duration::from_secs(2)) };
-    let members = match app.kv.admin_opts(request, CallOptions::default()).await {
-        Ok(AdminReply::Members(members)) => members,
-        Err(error) if !matches!(error.kind(), ErrorKind::Unsupported(_)) => return Err(error.into()),
-        _ => return Ok(Json(Value::Null)),
-    };
+    let Some(Cluster { members, has_quorum }) = Cluster::of(&app.kv).await? else { return Ok(Json(Value::Null)) };
     let member = |member: &MemberInfo| {
+        let role = match member {
+            MemberInfo { leader: true, .. } => "leader",
+            MemberInfo { learner: true, .. } => "learner",
+            MemberInfo { healthy: false, latency: None, .. } => "voter",
+            _ => "follower",
+        };
         json!({
             "name": if member.name.is_empty() { &member.id } else { &member.name },
-            "role": if member.leader { "leader" } else if member.learner { "learner" } else { "follower" },
+            "role": role,
             "healthy": member.healthy,
             "alarms": member.alarms,
             "version": member.version,
             "latency_ms": member.latency.map(|latency| latency.as_secs_f64() * 1e3),
         })
     };
-    Ok(Json(members.values().map(member).collect()))
+    Ok(Json(json!({ "members": members.iter().map(member).collect::<Value>(), "quorum": has_quorum })))
 }

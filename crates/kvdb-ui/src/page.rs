@@ -58,7 +58,7 @@ impl Page {
         Ok(Self { listener, access, app })
     }
 
-    /// Sets whether the page can create, edit and delete keys.
+    /// Sets whether the page can create, edit and delete keys, break locks and retry dead jobs.
     #[must_use]
     pub const fn writable(mut self, is_writable: bool) -> Self {
         (self.access.allows_writes, self.app.is_writable) = (is_writable, is_writable);
@@ -87,9 +87,11 @@ impl Page {
             .route(&path("api/keys"), get(browse::keys))
             .route(&path("api/value"), get(values::read).put(values::write).delete(values::delete))
             .route(&path("api/history"), get(values::history))
-            .route(&path("api/locks"), get(coordination::locks))
+            .route(&path("api/locks"), get(coordination::locks).delete(coordination::break_lock))
+            .route(&path("api/domains"), get(coordination::lock_domains))
             .route(&path("api/queues"), get(coordination::queue_names))
             .route(&path("api/queue"), get(coordination::queue))
+            .route(&path("api/dead"), get(coordination::dead_jobs).post(coordination::retry))
             .route(&path("api/members"), get(coordination::members))
             // JSON needs up to six bytes for one.
             .layer(DefaultBodyLimit::max(8 * values::TEXT_BYTES))

@@ -68,7 +68,8 @@ pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = 
     table.load_style(presets::UTF8_FULL_CONDENSED);
     table.set_header(head);
     for row in rows {
-        table.add_row(row);
+        // Before the widths of the columns are measured.
+        table.add_row(row.iter().map(|cell| crate::output::for_stdout(cell)));
     }
     table.trim_fmt()
 }
@@ -81,7 +82,12 @@ fn health(member: &MemberInfo) -> String {
     if !member.alarms.is_empty() {
         return format!("UNHEALTHY: {}", inline(member.alarms.join(", ").as_bytes()));
     }
-    if member.healthy { "healthy" } else { "UNHEALTHY" }.to_owned()
+    let health = match member {
+        MemberInfo { healthy: true, .. } => "healthy",
+        MemberInfo { latency: Some(_), .. } => "UNHEALTHY: up, but has no leader",
+        _ => "UNHEALTHY",
+    };
+    health.to_owned()
 }
 
 fn state(member: &MemberInfo) -> String {
