@@ -2,12 +2,14 @@
 
 use std::borrow::Cow;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::HumanCount;
 use kvdb::KvPair;
+use kvdb::key_text::visible;
 use serde_json::{Map, Value, json};
 
 use crate::failure::Failure;
@@ -68,6 +70,7 @@ impl Output {
 
     /// Prints a line and flushes it, because the output of a watch is read while it runs.
     pub(crate) fn line(self, line: &str) -> Result<(), Failure> {
+        let line = if self.json { line.into() } else { for_stdout(line) };
         let mut out = io::stdout().lock();
         writeln!(out, "{line}").and_then(|()| out.flush()).map_err(cannot_write)
     }
@@ -89,6 +92,12 @@ impl Output {
             .and_then(|()| out.flush())
             .map_err(cannot_write)
     }
+}
+
+/// A text for stdout. A terminal gets escapes for invisible characters, and a script gets the characters.
+pub(crate) fn for_stdout(text: &str) -> Cow<'_, str> {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    if *IS_TERMINAL { visible(text) } else { text.into() }
 }
 
 /// The failure of a command whose output nobody could read.
@@ -116,7 +125,7 @@ pub(crate) fn note(text: &str) {
             _ => line.push_str(&kvdb::key_text::escape(char.encode_utf8(&mut [0; 4]))),
         }
     }
-    print_error(&line);
+    print_error(&if io::stderr().is_terminal() { visible(&line) } else { line.as_str().into() });
 }
 
 /// A number of keys: `1 key`, `1,204 keys`.

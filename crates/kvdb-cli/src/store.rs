@@ -280,7 +280,9 @@ impl ForeignData {
     /// Prepares to open it; this does not connect.
     pub(crate) fn new(context: &Context) -> Result<Self, Failure> {
         let uri = context.uri().to_owned();
-        Ok(Self { options: context.options(&uri)?, setting: parse(&uri)?.conventions().foreign_data, uri })
+        // A URI that has the option overrides it, and its user has made a choice.
+        let setting = parse(&uri)?.conventions().foreign_data.filter(|(option, _)| !has_option(&uri, option));
+        Ok(Self { options: context.options(&uri)?, setting, uri })
     }
 
     /// Returns what to do if other programs stored data there. Call it only if nothing was found, because it connects again.
@@ -290,9 +292,13 @@ impl ForeignData {
         let found = async { plain.list_opts(target, ListOptions::default()).await?.collect().await }.await;
         // This only serves a hint, so errors do not matter.
         let _ = plain.close().await;
-        let has_data = found.ok()?.pairs.iter().any(|pair| !pair.value.is_empty());
+        // The plain layout of ZooKeeper also shows kvdb's own value nodes, whose names end with `=`.
+        let has_data = found.ok()?.pairs.iter().any(|pair| !pair.value.is_empty() && !pair.key.ends_with('='));
+        let joint = if self.uri.contains('?') { '&' } else { '?' };
         has_data.then(|| {
-            format!("another program stored data there: add `?{option}={value}` to the URI of the store to use it")
+            format!(
+                "another program stored data there: add `{joint}{option}={value}` to the URI of the store to use it"
+            )
         })
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn confirm_or(action: &str, advice: &str) -> Result<(), Failure> {
     if !stdin().is_terminal() || !stderr().is_terminal() {
         return refused(format!("this would {action}; {advice}"));
     }
-    let mut answer = String::new();
+    let (action, mut answer) = (kvdb::key_text::visible(action), String::new());
     let asked = write!(stderr(), "This will {action}. Continue? [y/N] ").and_then(|()| stdin().read_line(&mut answer));
     asked.map_err(|error| Failure::Io("cannot ask at the terminal".to_owned(), error))?;
     match answer.trim().to_lowercase().as_str() {

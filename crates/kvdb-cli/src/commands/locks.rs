@@ -9,10 +9,14 @@ use serde_json::{Value, json};
 use super::Run;
 use super::cluster::table;
 use crate::failure::Failure;
-use crate::output::{Output, brief, milliseconds, note, value_json};
+use crate::files::remark;
+use crate::output::{Output, brief, milliseconds, value_json};
 use crate::store::Context;
 use crate::terminal::confirm_or;
 use crate::{arguments, key};
+
+/// How long the search for the locks of other domains may take. It reads the names of all keys.
+const SEARCH: Duration = Duration::from_secs(2);
 
 /// Show who holds and waits for locks, or break one
 #[derive(Debug, Args)]
@@ -22,7 +26,8 @@ Examples:
   kvdb locks break nightly                     shows the holder, and asks
   kvdb locks break nightly --token 42 --yes    for scripts
 
-Shows locks, elections and semaphores. The age is the time since the holder asked for the lock, by its own clock.
+Shows the locks, elections and semaphores of one domain, and names the domains inside of it that have locks. The idle workers of \
+a queue have the kind `worker`. The state `lock delay` is a former holder for which Consul keeps the lock closed. The age is the time since the holder asked for the lock, by its own clock.
 
 `break` removes exactly the holder that it shows. The next waiter gets the lock at once, and the fenced writes of the old holder \
 fail. If the holder is `kvdb lock` or `kvdb elect`, its command is killed. The work of the old holder can go on for a moment, or for \
@@ -58,19 +63,42 @@ impl Run for Locks {
                 let inspector = LockInspector::new(kv);
                 let locks = inspector.list().await?;
                 match self.action {
-                    Some(Action::Break(lock)) => lock.run(kv, &locks, out).await,
-                    None if out.is_json() => locks.iter().try_for_each(|lock| out.line(&lock_json(lock).to_string())),
-                    None if locks.is_empty() => {
-                        note("no lock is held");
-                        Ok(())
+                    Some(Action::Break(lock)) => return lock.run(kv, &locks, out).await,
+                    None if out.is_json() => {
+                        locks.iter().try_for_each(|lock| out.line(&lock_json(lock).to_string()))?
                     }
+                    None if locks.is_empty() => remark(out, &format!("no lock found: {}", inspector.scope())),
                     None => {
-                        out.line(&table(["NAME", "KIND", "STATE", "ID", "AGE", "TOKEN"], locks.iter().flat_map(rows)))
+                        out.line(&table(["NAME", "KIND", "STATE", "ID", "AGE", "TOKEN"], locks.iter().flat_map(rows)))?;
                     }
                 }
+                // A script that has got locks does not wait for the search.
+                if (locks.is_empty() || !out.is_json())
+                    && let Some(text) = other_domains(&inspector).await
+                {
+                    remark(out, &text);
+                }
+                Ok(())
             })
             .await
     }
+}
+
+/// Returns a note about the locks of the domains inside of this one, or `None` if they have no locks.
+async fn other_domains(inspector: &LockInspector) -> Option<String> {
+    const NAMED: usize = 10;
+    let found = match tokio::time::timeout(SEARCH, inspector.other_domains()).await {
+        Ok(Ok(domains)) if domains.is_empty() => return None,
+        Ok(Ok(domains)) => {
+            let named: Vec<_> = domains.iter().take(NAMED).map(|name| format!("`{}`", key::shown(name))).collect();
+            let more =
+                if domains.len() > NAMED { format!(" and {} more", domains.len() - NAMED) } else { String::new() };
+            format!("other domains have locks: {}{more}", named.join(", "))
+        }
+        Ok(Err(error)) => format!("the search for locks in other domains failed: {}", error.message()),
+        Err(_) => format!("the search for locks in other domains was stopped after {SEARCH:?}"),
+    };
+    Some(format!("{found}; to list them, name their domain with --domain or in the URI"))
 }
 
 impl Break {
@@ -80,7 +108,15 @@ impl Break {
         let holders: Vec<&LockHolder> =
             locks.iter().filter(|lock| lock.name == name).flat_map(|lock| &lock.holders).collect();
         let holder = match (holders.as_slice(), self.token) {
-            ([], _) => return Err(failed(ErrorKind::NotFound, "this lock has no holder")),
+            ([], _) => {
+                let hint = if locks.iter().any(|lock| lock.name == name && !lock.delayed.is_empty()) {
+                    "Consul's lock delay keeps it closed for at most 60 s, and cannot be broken".to_owned()
+                } else {
+                    LockInspector::new(kv).scope()
+                };
+                let error = Error::new(ErrorKind::NotFound, "this lock has no holder").with_key(&name);
+                return Err(Failure::with_hint(&error, &hint));
+            }
             ([holder], None) => holder,
             (_, None) => {
                 return Err(Failure::Usage("the lock has several holders: choose one with --token".to_owned()));
@@ -127,8 +163,9 @@ fn age_text(holder: &LockHolder) -> String {
 }
 
 fn rows(lock: &LockState) -> impl Iterator<Item = [String; 6]> {
-    let all =
-        lock.holders.iter().map(|holder| ("holds", holder)).chain(lock.waiters.iter().map(|waiter| ("waits", waiter)));
+    let (holds, waits) = if lock.kind() == "worker" { ("idle", "idle") } else { ("holds", "waits") };
+    let groups = [(holds, &lock.holders), ("lock delay", &lock.delayed), (waits, &lock.waiters)];
+    let all = groups.into_iter().flat_map(|(state, group)| group.iter().map(move |holder| (state, holder)));
     all.map(|(state, holder)| {
         let value = if holder.value.is_empty() { String::new() } else { format!(" ({})", brief(&holder.value)) };
         let (name, id) = (key::shown(&lock.name).into_owned(), format!("{}{value}", key::shown(&holder.id)));
@@ -141,6 +178,7 @@ fn holder_json(holder: &LockHolder) -> Value {
 }
 
 fn lock_json(lock: &LockState) -> Value {
-    let [holders, waiters] = [&lock.holders, &lock.waiters].map(|all| all.iter().map(holder_json).collect::<Value>());
-    json!({ "name": key::shown(&lock.name), "kind": lock.kind(), "holders": holders, "waiters": waiters })
+    let [holders, waiters, delayed] =
+        [&lock.holders, &lock.waiters, &lock.delayed].map(|all| all.iter().map(holder_json).collect::<Value>());
+    json!({ "name": key::shown(&lock.name), "kind": lock.kind(), "holders": holders, "waiters": waiters, "delayed": delayed })
 }

@@ -160,7 +160,7 @@ impl Drawing {
         let mut leaves = self.leaves.items().peekable();
         let own = leaves.next_if(|leaf| leaf.as_ref().is_ok_and(|leaf| leaf.key.is_empty())).transpose()?;
         let root = label(if self.prefix.is_empty() { "." } else { &self.prefix }, own.as_ref())?;
-        writeln!(to, "{root}").map_err(cannot_write)?;
+        writeln!(to, "{}", output::for_stdout(&root)).map_err(cannot_write)?;
         let (mut indents, mut previous) = (Vec::new(), String::new());
         for leaf in leaves {
             let leaf = leaf?;
@@ -172,7 +172,7 @@ impl Drawing {
                     if is_last.next() == Some(true) { ("└── ", "    ") } else { ("├── ", "│   ") };
                 let whole = full.then(|| self.prefix.clone() + &names.split_at(level + 1).0.concat());
                 let label = label(whole.as_deref().unwrap_or(name), (level + 1 == names.len()).then_some(&leaf))?;
-                writeln!(to, "{}{branch}{label}", indents.concat()).map_err(cannot_write)?;
+                writeln!(to, "{}{branch}{}", indents.concat(), output::for_stdout(&label)).map_err(cannot_write)?;
                 indents.push(indent);
             }
             previous = leaf.key;

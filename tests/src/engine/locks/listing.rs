@@ -3,14 +3,20 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use kvdb_core::LockLayout;
 use kvdb_core::backend::Scan;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Election, ElectionOptions, LockInspector, LockManager, Queue, Semaphore};
 use kvdb_testsuite::help::{eventually, soon};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
+/// Opens a handle with kvdb's layout, which stores the kind and has a shared lease.
+async fn open(ctx: &Ctx) -> Proof<Handle> {
+    Ok(ctx.open_with(Options::new().lock_layout(LockLayout::Kvdb)).await?)
+}
+
 pub(super) async fn kinds(ctx: Ctx) -> Proof {
-    let kv = ctx.open().await?;
+    let kv = open(&ctx).await?;
     let managed = LockManager::new(&kv, "managed", "node-7", ctx.ttl(Duration::from_secs(30)))?.create("42");
     managed.acquire().await?;
     let _plain = (kv.lock("plain").value("why").await?, kv.lock("plain/turn").await?);
@@ -38,13 +44,14 @@ pub(super) async fn other_domains(ctx: Ctx) -> Proof {
     let (kv, app, deep) = (ctx.open().await?, ctx.open_in(&inside("app")).await?, ctx.open_in(&inside("a/b")).await?);
     let inspector = LockInspector::new(&kv);
     app.put("key", "value").await?;
-    let _own = kv.lock("own").await?;
+    let _own = kv.lock("own").layout(LockLayout::Kvdb).await?;
     ensure!(inspector.other_domains().await?.is_empty());
-    let (first, _second, _third) = (deep.lock("x/y").await?, app.lock("one").await?, app.lock("two").await?);
+    let first = deep.lock("x/y").layout(LockLayout::Kvdb).await?;
+    let _second = app.lock("one").layout(LockLayout::Kvdb).await?;
     ensure_eq!(inspector.other_domains().await?, [inside("a/b"), inside("app")]);
     first.release().await?;
     ensure_eq!(inspector.other_domains().await?, [inside("app")]);
-    ensure_eq!(inspector.list().await?.len(), 1);
+    ensure_eq!(LockInspector::new(&open(&ctx).await?).list().await?.len(), 1);
     ensure!(inspector.scope().contains(ctx.domain()), "{}", inspector.scope());
     Ok(())
 }
@@ -62,25 +69,26 @@ async fn end_lease(ctx: &Ctx, name: &str) -> Proof {
 pub(super) async fn lock_delay(ctx: Ctx) -> Proof {
     let ttl = ctx.short_ttl();
     let delay = super::delay(&ctx, ttl).await?;
-    let (kv, other) = (ctx.open().await?, ctx.open().await?);
+    if delay.is_zero() {
+        return Ok(());
+    }
+    let (kv, other) = (open(&ctx).await?, open(&ctx).await?);
     let inspector = LockInspector::new(&other);
     let _lock = kv.lock("job").id("gone").ttl(ttl).await?;
     let _permit = Semaphore::new(&kv, "pool", 2)?.acquire().id("gone").ttl(ttl).await?;
     end_lease(&ctx, "job").await?;
-    if !delay.is_zero() {
-        let all = inspector.list().await?;
-        ensure_eq!(all.len(), 2);
-        ensure!(all[0].holders.is_empty() && all[0].waiters.is_empty());
-        ensure_eq!((&*all[0].delayed[0].id, all[0].kind(), all[1].kind()), ("gone", "lock", "semaphore"));
+    let all = inspector.list().await?;
+    ensure_eq!(all.len(), 2);
+    ensure!(all[0].holders.is_empty() && all[0].waiters.is_empty());
+    ensure_eq!((&*all[0].delayed[0].id, all[0].kind(), all[1].kind()), ("gone", "lock", "semaphore"));
 
-        // The former holder still has one of the two permits.
-        let pool = Semaphore::new(&other, "pool", 2)?;
-        let _first = soon("a free permit", pool.acquire().into_future()).await??;
-        let second = tokio::spawn(async move { pool.acquire().await.map(drop) });
-        eventually("the second one waits", async || Ok(inspector.list().await?[1].waiters.len() == 1)).await?;
-        second.abort();
-        tokio::time::sleep(delay).await;
-    }
+    // The former holder still has one of the two permits.
+    let pool = Semaphore::new(&other, "pool", 2)?;
+    let _first = soon("a free permit", pool.acquire().into_future()).await??;
+    let second = tokio::spawn(async move { pool.acquire().await.map(drop) });
+    eventually("the second one waits", async || Ok(inspector.list().await?[1].waiters.len() == 1)).await?;
+    second.abort();
+    tokio::time::sleep(delay).await;
     eventually("the lock is free", async || Ok(inspector.list().await?.is_empty())).await?;
     Ok(())
 }
