@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use clap::Args;
 use kvdb::prelude::*;
-use kvdb::{Error, ErrorKind, MemberInfo};
+use kvdb::{Capabilities, Error, ErrorKind, MemberInfo};
 use serde_json::json;
 
 use super::Run;
@@ -11,11 +11,11 @@ use super::cluster::{health_table, list_members, member_json};
 use crate::arguments;
 use crate::failure::Failure;
 use crate::output::{Output, note};
-use crate::store::{Context, MissingFile};
+use crate::store::Context;
 
 const NO_QUORUM: &str = "UNHEALTHY: no quorum; nothing can be written";
 
-/// Print the health of each member of a cluster
+/// Check the health of the store and its members
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +27,10 @@ Exits with 0 if the cluster is healthy, and with 1 if a member is not, there is 
 without a quorum, except on an etcd with users: there a login needs a quorum.
 
 If you may not list the members, it checks only the quorum, with a read of the key `ready`. Then it exits with 0 if there \
-is a quorum, and `healthy` in JSON is null.")]
+is a quorum, and `healthy` in JSON is null.
+
+PostgreSQL, a file and memory have no members. They are healthy if a read of the key `ready` gets a reply, and `quorum` in \
+JSON is null. Otherwise the command fails with the error of the store.")]
 pub(crate) struct Status {
     /// How long a member may take to reply
     #[arg(long, default_value = "2s", value_parser = arguments::duration)]
@@ -42,14 +45,16 @@ struct Health<'m> {
 }
 
 impl Run for Status {
-    /// A file has no cluster anyway, and the error says so.
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Empty
-    }
-
     async fn run(self, context: Context) -> Result<(), Failure> {
         context
             .with_store(async |kv, out| {
+                if !kv.capabilities().contains(Capabilities::MEMBERS) {
+                    kv.get("ready").timeout(self.within).await?;
+                    return out.print(
+                        || json!({ "healthy": true, "quorum": null, "leader": null, "members": [] }),
+                        || "healthy: the store replies to a read".to_owned(),
+                    );
+                }
                 let members = match list_members(kv, Some(self.within)).await {
                     Err(Failure::Store(denied)) if *denied.kind() == ErrorKind::PermissionDenied => {
                         return quorum_only(kv, denied, out).await;

@@ -6,8 +6,7 @@ use crate::command::Kvdb;
 fn the_error_on_a_store_without_users_or_members_names_one_that_has_them() {
     let kvdb = Kvdb::new();
     for (arguments, hint) in [
-        (&["status"][..], "needs a cluster"),
-        (&["cluster", "members"], "needs a cluster"),
+        (&["cluster", "members"][..], "needs a cluster"),
         (&["cluster", "add", "m4", "10.0.0.4:2380"], "needs a cluster"),
         (&["cluster", "learner", "m4", "10.0.0.4"], "needs a cluster"),
         (&["cluster", "promote", "8e9e05c52164694d"], "needs a cluster"),
@@ -27,7 +26,7 @@ fn the_error_on_a_store_without_users_or_members_names_one_that_has_them() {
         assert_eq!(ran.error()["kind"], "Unsupported", "{arguments:?}");
         assert!(ran.error()["message"].as_str().unwrap().contains(hint), "{arguments:?}: {ran:?}");
     }
-    for command in ["status", "cluster members", "users list"] {
+    for command in ["cluster members", "users list"] {
         let without_store = kvdb.fails(1, &command.split(' ').collect::<Vec<_>>());
         assert!(without_store.contains("etcd"), "{command}: {without_store}");
     }
