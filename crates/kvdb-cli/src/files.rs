@@ -3,6 +3,7 @@
 mod compare;
 mod exclude;
 mod import;
+mod leased;
 mod name;
 mod scan;
 mod spool;
@@ -17,6 +18,7 @@ pub(crate) use compare::{Extent, compare};
 pub(crate) use exclude::Exclude;
 pub use import::import_directory;
 pub(crate) use import::{Item, Source, load};
+pub(crate) use leased::Leased;
 pub(crate) use name::refusal;
 pub(crate) use scan::{BadName, Scan, Selection, scan};
 pub(crate) use spool::Spool;

@@ -66,6 +66,9 @@ struct PortworxPair {
     created_index: Revision,
     #[serde(default)]
     modified_index: Revision,
+    /// The lease in an array of Consul's HTTP API.
+    #[serde(default, skip_serializing)]
+    session: Option<String>,
     /// Other fields are allowed: Consul's HTTP API returns such an array, too. `flatten` also keeps serde from reading
     /// an array such as `["env", "prod"]` as a pair.
     #[serde(flatten, skip_serializing)]
@@ -162,6 +165,7 @@ pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
         kvdb_index: pair.kvdb_index,
         created_index: pair.created_index,
         modified_index: pair.modified_index,
+        session: None,
         others: BTreeMap::new(),
     });
     serde_json::to_vec(&pairs.collect::<Vec<_>>())
@@ -375,6 +379,7 @@ fn from_portworx(dumped: PortworxPair) -> Result<KvPair> {
     pair.modified_index = dumped.modified_index;
     pair.kvdb_index = dumped.kvdb_index;
     pair.ttl = u64::try_from(dumped.ttl).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
+    pair.lease = dumped.session.filter(|session| !session.is_empty()).and_then(|session| session.parse().ok());
     Ok(pair)
 }
 

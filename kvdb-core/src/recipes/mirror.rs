@@ -19,12 +19,14 @@ use tokio::time::Instant;
 mod batch;
 mod copy;
 mod follow;
+mod leased;
 mod position;
 mod preview;
 mod progress;
 mod tail;
 mod target;
 
+use leased::Leased;
 use position::{Position, identity};
 pub use preview::{MirrorAction, MirrorChange, MirrorPreview};
 pub use progress::{MirrorProgress, MirrorReason, MirrorStage};
@@ -93,6 +95,7 @@ pub struct Mirror {
     once: bool,
     counted: bool,
     delete: bool,
+    leased: Leased,
     /// Whether the source had a key when the run began, or may be empty.
     is_checked: bool,
     id: Option<String>,
@@ -122,6 +125,7 @@ impl Mirror {
             once: false,
             counted: false,
             delete: false,
+            leased: Leased::default(),
             is_checked: false,
             id: None,
             ttl: None,
@@ -177,6 +181,22 @@ impl Mirror {
     /// ```
     pub fn delete(mut self) -> Self {
         self.delete = true;
+        self
+    }
+
+    /// Treats keys with a lease or a TTL as if the source did not have them. To delete the copies that an earlier run has
+    /// written, also set [`Mirror::compare`].
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::{prelude::*, recipes::Mirror};
+    /// # let (from, to) = (kvdb::connect("mem:").await?, kvdb::connect("mem:").await?);
+    /// let result = Mirror::new(&from, &to).skip_leased().once().run().await?;
+    /// println!("{} keys left out", result.leased);
+    /// # Ok(()) }
+    /// ```
+    pub fn skip_leased(mut self) -> Self {
+        self.leased.skips = true;
         self
     }
 
@@ -364,6 +384,7 @@ impl Mirror {
     }
 
     fn report(&mut self) {
+        self.progress.leased = self.leased.count();
         if let Some(callback) = &mut self.on_progress {
             callback(&self.progress);
         }

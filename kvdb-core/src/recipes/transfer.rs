@@ -1,9 +1,14 @@
 //! Copies and moves keys (contract 13.21). It writes only the new keys, and deletes only keys whose copy was written.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
 
 use crate::engine::for_recipes::directory;
 use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, KvdbExt, Result, txn};
+
+/// The most keys in one of several transactions. Small steps show progress, and an interruption loses little work.
+const PART: usize = 1_000;
 
 /// A copy or a move of a key, or of a directory.
 ///
@@ -23,6 +28,29 @@ pub struct Transfer {
     to: String,
     is_tree: bool,
     overwrites: bool,
+    resumes: bool,
+    on_progress: OnProgress,
+}
+
+#[derive(Clone)]
+struct OnProgress(Arc<dyn Fn(&TransferProgress) + Send + Sync>);
+
+impl fmt::Debug for OnProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
+}
+
+/// The progress of a [`Transfer`] that needs several transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TransferProgress {
+    /// The number of keys in the source.
+    pub keys: u64,
+    /// The number of keys that have their copy, also from an earlier run.
+    pub copied: u64,
+    /// The number of keys that a move has deleted from the source.
+    pub deleted: u64,
 }
 
 /// The result of a [`Transfer`].
@@ -47,7 +75,8 @@ impl Transfer {
     /// For one key. Sends nothing.
     pub fn key(kv: &Handle, from: &str, to: &str) -> Self {
         let [from, to] = [from, to].map(|name| kv.info().stored_name(name).into_owned());
-        Self { kv: kv.clone(), from, to, is_tree: false, overwrites: false }
+        let on_progress = OnProgress(Arc::new(|_| {}));
+        Self { kv: kv.clone(), from, to, is_tree: false, overwrites: false, resumes: false, on_progress }
     }
 
     /// For all keys below a directory. Other keys below `to` stay. Sends nothing.
@@ -62,6 +91,29 @@ impl Transfer {
         self
     }
 
+    /// Continues an interrupted transfer of a directory: a permanent key of the target with the value of its source counts
+    /// as copied. A directory of up to 1,000 keys that fits into one transaction is still refused, unless it is the rest of
+    /// a move, in which every key has its copy.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// # kv.put("staging/color", "red").await?;
+    /// let transfer = kvdb::recipes::Transfer::tree(&kv, "staging", "live").resume();
+    /// transfer.on_progress(|done| println!("{} of {} keys", done.copied, done.keys)).rename().await?;
+    /// # Ok(()) }
+    /// ```
+    pub const fn resume(mut self) -> Self {
+        self.resumes = self.is_tree;
+        self
+    }
+
+    /// Sets a function that is called before each transaction, if the keys need several. It must not block.
+    pub fn on_progress(mut self, callback: impl Fn(&TransferProgress) + Send + Sync + 'static) -> Self {
+        self.on_progress = OnProgress(Arc::new(callback));
+        self
+    }
+
     /// Copies the keys.
     ///
     /// # Errors
@@ -70,7 +122,7 @@ impl Transfer {
     /// part was done.
     ///
     /// # Cancel safety
-    /// If the future is dropped, a part of the keys may be copied. No value is lost.
+    /// If the future is dropped, a part of the keys may be copied. No value is lost, and [`Transfer::resume`] continues.
     pub async fn copy(self) -> Result<Transferred> {
         self.run(Step::Copy).await
     }
@@ -87,15 +139,21 @@ impl Transfer {
     }
 
     async fn run(&self, step: Step) -> Result<Transferred> {
-        let pairs = self.read().await?;
+        let (pairs, copied) = self.read().await?;
+        let (old, new) = pairs.split_at(copied);
         let done = |is_atomic| Transferred { keys: pairs.len() as u64, is_atomic };
-        match self.apply(&pairs, step).await {
-            Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => {}
-            applied => return applied.map(|()| done(true)),
+        let continues = !old.is_empty() && (pairs.len() > PART || (step == Step::Move && new.is_empty()));
+        if !continues {
+            match (self.apply(&pairs, step).await, old.first()) {
+                (Err(error), _) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => {}
+                // A small transaction leaves no part behind, so the key is not from an earlier run.
+                (Err(error), Some(pair)) if *error.kind() == ErrorKind::Modified => return Err(self.exists(pair)),
+                (applied, _) => return applied.map(|()| done(true)),
+            }
         }
-        self.in_parts(&pairs, Step::Copy).await?;
+        self.in_parts(new, pairs.len(), Step::Copy).await?;
         if step == Step::Move {
-            self.in_parts(&pairs, Step::Delete).await?;
+            self.in_parts(&pairs, pairs.len(), Step::Delete).await?;
         }
         Ok(done(false))
     }
@@ -104,8 +162,13 @@ impl Transfer {
         format!("{}{}", self.to, pair.key.strip_prefix(&self.from).unwrap_or_default())
     }
 
-    /// Reads the keys, and checks all that can be checked before a write.
-    async fn read(&self) -> Result<Vec<KvPair>> {
+    fn exists(&self, pair: &KvPair) -> Error {
+        Error::new(ErrorKind::AlreadyExists, "this run wrote nothing").with_key(self.target(pair))
+    }
+
+    /// Reads the keys, and checks all that can be checked before a write. The keys that have a copy come first, and their
+    /// number is returned.
+    async fn read(&self) -> Result<(Vec<KvPair>, usize)> {
         let (kv, from, to) = (&self.kv, &self.from, &self.to);
         if from == to || (self.is_tree && (from.starts_with(to) || to.starts_with(from))) {
             return Err(Error::invalid("the source and the target overlap; name another target").with_key(to));
@@ -114,29 +177,41 @@ impl Transfer {
         if pairs.is_empty() {
             return Err(Error::new(ErrorKind::NotFound, "there is nothing to copy").with_key(from));
         }
-        let taken: HashSet<String> = match (self.overwrites, self.is_tree) {
-            (true, _) => HashSet::new(),
-            (false, true) => kv.list(to).names().await?.into_iter().collect(),
-            (false, false) => kv.get(to).await?.map(|pair| pair.key).into_iter().collect(),
+        // The value is there if the key can count as a copy.
+        let as_copy = |pair: KvPair| (pair.key, (self.resumes && pair.lease.is_none()).then_some(pair.value));
+        let mut taken: HashMap<_, _> = match (self.overwrites, self.is_tree) {
+            (true, _) => HashMap::new(),
+            (false, true) => kv.list(to).names().await?.into_iter().map(|name| (name, None)).collect(),
+            (false, false) => kv.get(to).await?.map(as_copy).into_iter().collect(),
         };
+        if self.resumes && pairs.iter().any(|pair| taken.contains_key(&self.target(pair))) {
+            taken = kv.list(to).await?.into_iter().map(as_copy).collect();
+        }
         for pair in &pairs {
             let target = self.target(pair);
             if pair.lease.is_some() {
                 return Err(Error::invalid("it has a TTL or a lease, which its copy would outlive").with_key(&pair.key));
             }
-            if taken.contains(&target) {
-                return Err(Error::new(ErrorKind::AlreadyExists, "nothing was written").with_key(target));
+            if taken.get(&target).is_some_and(|copy| copy.as_ref() != Some(&pair.value)) {
+                return Err(self.exists(pair));
             }
             kv.engine().check_target(crate::Target::Key(&target))?;
         }
-        Ok(pairs)
+        let (mut pairs, new): (Vec<_>, Vec<_>) =
+            pairs.into_iter().partition(|pair| taken.contains_key(&self.target(pair)));
+        let copied = pairs.len();
+        pairs.extend(new);
+        Ok((pairs, copied))
     }
 
     async fn apply(&self, pairs: &[KvPair], step: Step) -> Result<()> {
         let mut all = self.kv.txn();
         for pair in pairs {
             all = all.when(txn::modified(&*pair.key).eq(pair.modified_index));
-            if step != Step::Delete {
+            if step == Step::Delete {
+                // Otherwise two moves in opposite directions could delete both keys.
+                all = all.when(txn::present(self.target(pair)));
+            } else {
                 all = all.then(txn::put(self.target(pair), &pair.value));
                 if !self.overwrites {
                     all = all.when(txn::absent(self.target(pair)));
@@ -153,9 +228,14 @@ impl Transfer {
     }
 
     /// Halves the size of a transaction until the store takes it. `TooLarge` means that nothing was written.
-    async fn in_parts(&self, pairs: &[KvPair], step: Step) -> Result<()> {
-        let (mut rest, mut size) = (pairs, (self.kv.limits().batch_ops / 3).max(1));
+    async fn in_parts(&self, mut rest: &[KvPair], all: usize, step: Step) -> Result<()> {
+        let mut size = (self.kv.limits().batch_ops / 3).clamp(1, PART);
         while !rest.is_empty() {
+            let (keys, done) = (all as u64, (all - rest.len()) as u64);
+            let (copied, deleted) = if step == Step::Copy { (done, 0) } else { (keys, done) };
+            (self.on_progress.0)(&TransferProgress { keys, copied, deleted });
+            // The caller can cancel here, also if the store never waits.
+            tokio::task::yield_now().await;
             let (part, later) = rest.split_at(size.min(rest.len()));
             match self.apply(part, step).await {
                 Ok(()) => rest = later,
@@ -163,13 +243,13 @@ impl Transfer {
                     size = part.len() / 2
                 }
                 Err(error) => {
-                    let (done, all) = (pairs.len() - rest.len(), pairs.len());
                     let state = if step == Step::Copy {
                         "were copied, and none deleted"
                     } else {
                         "were deleted, after all were copied"
                     };
-                    let message = format!("{done} of {all} keys {state}");
+                    let next = if self.resumes { "; run it again to continue" } else { "" };
+                    let message = format!("{done} of {all} keys {state}, and {} are left{next}", rest.len());
                     return Err(Error::new(error.kind().clone(), message).with_retry(error.retry()).with_source(error));
                 }
             }

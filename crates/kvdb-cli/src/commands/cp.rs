@@ -1,13 +1,17 @@
 use clap::Args;
 use kvdb::prelude::*;
-use kvdb::recipes::Transfer;
+use kvdb::recipes::{Transfer, TransferProgress};
 use serde_json::json;
+use tokio::sync::watch;
 
 use super::Run;
 use crate::failure::Failure;
+use crate::files::remark;
 use crate::key;
 use crate::output::{count_keys, note};
+use crate::signals::Signals;
 use crate::store::Context;
+use crate::terminal::progress_bar;
 
 /// Copy a key or a directory
 #[derive(Debug, Args)]
@@ -17,7 +21,7 @@ Examples:
   kvdb cp --tree staging live --force    overwrite; other keys of live/ stay
 
 It is one transaction if the keys fit into one, and tells you if not. Keys with a TTL or a lease are refused. Exits with 3 if there \
-is nothing to copy, and with 4 if a key exists.")]
+is nothing to copy, and with 4 if a key exists. If it is interrupted, the same command continues.")]
 pub(crate) struct Cp {
     #[command(flatten)]
     keys: Keys,
@@ -54,14 +58,27 @@ impl Keys {
         let of = if self.tree { Transfer::tree } else { Transfer::key };
         context
             .with_store(async |kv, out| {
+                let (mut signals, bar) = (Signals::listen()?, progress_bar(Some(0), "keys"));
+                let (shown, (sender, last)) = (bar.clone(), watch::channel(None));
+                let transfer = of(kv, &self.from, &self.to).overwrite(self.force).resume().on_progress(move |step| {
+                    // The bar of a move runs twice: for the copies, and for the deletions.
+                    shown.set_length(step.keys);
+                    shown.set_position(if step.copied < step.keys { step.copied } else { step.deleted });
+                    sender.send_replace(Some(*step));
+                });
                 let result =
-                    run(of(kv, &self.from, &self.to).overwrite(self.force)).await.map_err(|error| {
-                        match error.kind() {
-                            ErrorKind::AlreadyExists => Failure::with_hint(&error, "--force overwrites it"),
-                            ErrorKind::NotFound if !self.tree => Failure::with_hint(&error, "a directory needs --tree"),
-                            _ => error.into(),
-                        }
-                    })?;
+                    signals.interrupt(async { run(transfer).await.map_err(|error| self.explain(error)) }).await;
+                bar.finish_and_clear();
+                if signals.received {
+                    remark(
+                        out,
+                        &format!("interrupted{}; run the same command again to continue", state(*last.borrow())),
+                    );
+                }
+                let result = result?;
+                if let Some(hint) = self.slash_hint() {
+                    remark(out, &format!("wrote the key `{}`; {hint}", key::short(&kv.info().stored_name(&self.to))));
+                }
                 if !result.is_atomic && !out.is_json() {
                     note("the keys did not fit into one transaction, so they were copied first, in several steps");
                 }
@@ -71,5 +88,43 @@ impl Keys {
                 )
             })
             .await
+    }
+
+    fn explain(&self, error: Error) -> Failure {
+        match (error.kind(), self.slash_hint()) {
+            (ErrorKind::AlreadyExists, Some(hint)) => {
+                Failure::with_hint(&error, &format!("--force overwrites it; {hint}"))
+            }
+            (ErrorKind::AlreadyExists, None) => Failure::with_hint(&error, "--force overwrites it"),
+            (ErrorKind::NotFound, _) if !self.tree => Failure::with_hint(&error, "a directory needs --tree"),
+            _ => error.into(),
+        }
+    }
+
+    /// Returns a hint if the target of one key looks like a directory. It is still a valid key.
+    fn slash_hint(&self) -> Option<String> {
+        let name =
+            self.from.rsplit('/').next().filter(|name| !name.is_empty() && !self.tree && self.to.ends_with('/'))?;
+        Some(format!("for a key in that directory, name the target `{}`", key::short(&format!("{}{name}", self.to))))
+    }
+}
+
+/// Describes what an interrupted transfer has done. The store may still apply the transaction that was under way.
+fn state(last: Option<TransferProgress>) -> String {
+    let Some(TransferProgress { keys, copied, deleted, .. }) = last else {
+        return ": all keys were written, or none".to_owned();
+    };
+    if copied < keys {
+        format!(
+            ": copied at least {} and deleted none, up to {} left to copy",
+            count_keys(copied),
+            count_keys(keys - copied)
+        )
+    } else {
+        format!(
+            ": copied all keys and deleted at least {}, up to {} left to delete",
+            count_keys(deleted),
+            count_keys(keys - deleted)
+        )
     }
 }

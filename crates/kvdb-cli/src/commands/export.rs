@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::Run;
 use crate::failure::Failure;
-use crate::files::{remark, shown, write_file, write_stdout, write_tree};
+use crate::files::{Leased, remark, shown, write_file, write_stdout, write_tree};
 use crate::formats::Format;
 use crate::key;
 use crate::output::{Output, count_keys, note};
@@ -48,6 +48,9 @@ pub(crate) struct Export {
     /// Treat PATH as a directory
     #[arg(long)]
     dir: bool,
+    /// Leave out keys that have a lease or a TTL, such as those of `temp` and `group join`
+    #[arg(long)]
+    skip_leased: bool,
     /// Replace files that exist
     #[arg(long)]
     force: bool,
@@ -74,7 +77,7 @@ impl Run for Export {
             Some("-") => Destination::Stdout(format),
             _ => Destination::File(self.path, format),
         };
-        write(context, &self.prefix, destination, self.force).await?;
+        write(context, &self.prefix, destination, self.force, self.skip_leased).await?;
         if let Some(name) = named.map(Format::name) {
             remark(out, &format!("the file is a dump of kvdb in JSON; add --format {name} to write {name}"));
         }
@@ -95,11 +98,22 @@ pub(super) async fn write(
     prefixes: &[String],
     destination: Destination,
     force: bool,
+    skip_leased: bool,
 ) -> Result<(), Failure> {
     let prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
     context
         .with_store(async |kv, out| {
-            Signals::listen()?.interrupt(write_to(kv, &prefixes, &destination, force, out)).await
+            let mut leased = Leased::new(skip_leased);
+            Signals::listen()?.interrupt(write_to(kv, &prefixes, &destination, force, &mut leased, out)).await?;
+            // These two formats mark leased keys, so `import` prints the note.
+            let marks = matches!(
+                destination,
+                Destination::Stdout(Format::Kvdb | Format::Ls) | Destination::File(_, Format::Kvdb | Format::Ls)
+            );
+            if skip_leased || !marks {
+                leased.report(out, "after an import", "--skip-leased to this export");
+            }
+            Ok(())
         })
         .await
 }
@@ -109,6 +123,7 @@ async fn write_to(
     prefixes: &[&str],
     destination: &Destination,
     force: bool,
+    leased: &mut Leased,
     out: Output,
 ) -> Result<(), Failure> {
     let snapshot = kv.snapshot(prefixes).await?;
@@ -118,11 +133,11 @@ async fn write_to(
         );
     }
     let (path, (keys, bytes)) = match destination {
-        Destination::Stdout(format) => return write_stdout(&snapshot, *format, out).await,
-        Destination::File(path, format) => (path, write_file(&snapshot, path, *format, force).await?),
+        Destination::Stdout(format) => return write_stdout(&snapshot, *format, leased, out).await,
+        Destination::File(path, format) => (path, write_file(&snapshot, path, *format, force, leased).await?),
         Destination::Directory(path) => {
             let progress = progress_bar(None, "keys");
-            let written = write_tree(&snapshot, path, force, &progress, out).await;
+            let written = write_tree(&snapshot, path, force, leased, &progress, out).await;
             progress.finish_and_clear();
             (path, written?)
         }

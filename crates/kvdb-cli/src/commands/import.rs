@@ -10,7 +10,7 @@ use super::Run;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::{Failure, error_json};
 use crate::files::{
-    BadName, Exclude, Extent, Item, Scan, Selection, Spool, compare, load, refusal, remark, scan, shown,
+    BadName, Exclude, Extent, Item, Leased, Scan, Selection, Spool, compare, load, refusal, remark, scan, shown,
 };
 use crate::formats::{self, Format};
 use crate::key;
@@ -31,8 +31,8 @@ Examples:
   kvdb import backup.json --force           restore keys that were changed since
 
 If keys of the store have other values, nothing is imported without --force. Keys that are not in the input stay. Leases \
-and TTLs are not restored: the keys become permanent. Up to 1,000 keys are written in one transaction. If one fails, \
-earlier ones stay written, and the same command writes the rest.
+and TTLs are not restored: the keys become permanent, or --skip-leased leaves them out. Up to 1,000 keys are written in \
+one transaction. If one fails, earlier ones stay written, and the same command writes the rest.
 
 Dumps of kvdb, portworx/kvdb, Consul and etcdctl are recognized by their content, and JSON, YAML, TOML and env files by \
 their names. All may be gzipped or in UTF-16. Nothing is imported from a file that has an error.
@@ -62,6 +62,9 @@ pub(crate) struct Import {
     /// Skip files that cannot be keys
     #[arg(long)]
     skip_bad: bool,
+    /// Leave out keys that had a lease or a TTL, such as those of `temp` and `group join`
+    #[arg(long)]
+    skip_leased: bool,
     /// Also follow links that lead out of the directory
     #[arg(long)]
     follow_links: bool,
@@ -148,14 +151,16 @@ impl Import {
     fn read_file(&self, out: Output) -> Result<Spool, Failure> {
         let mut items = Spool::default();
         let limits = formats::Limits { megabytes: self.max_size };
-        let notes = formats::read(&self.path, self.format, limits, &mut |key, value| {
-            if !self.exclude.iter().any(|pattern| pattern.matches_key(&key)) {
+        let mut leased = Leased::new(self.skip_leased);
+        let notes = formats::read(&self.path, self.format, limits, &mut |key, value, is_leased| {
+            if !self.exclude.iter().any(|pattern| pattern.matches_key(&key)) && leased.admit(&key, is_leased) {
                 items.push(Item::new(key, value));
             }
         })?;
         for text in &notes {
             remark(out, text);
         }
+        leased.report(out, "after an import", "--skip-leased");
         Ok(items)
     }
 

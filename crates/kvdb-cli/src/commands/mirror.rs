@@ -12,6 +12,7 @@ use super::Run;
 use super::lock::this_process;
 use crate::dry_run::DryRun;
 use crate::failure::Failure;
+use crate::files::Leased;
 use crate::output::Output;
 use crate::signals::Signals;
 use crate::store::{Context, MissingFile};
@@ -30,7 +31,8 @@ Examples:
 
 The command first compares the two stores and writes the differences to TO. Then it applies every change of FROM. A \
 transaction of FROM is one transaction in TO, unless it is too large for TO. Leases and TTLs are not copied: a key in TO is \
-deleted when it is deleted in FROM. Keys are relative to the domain of their store.
+deleted when it is deleted in FROM, so it stays after the mirror has ended; --skip-leased leaves such keys out. \
+Keys are relative to the domain of their store.
 
 TO also stores the revision that has been copied. After any interruption, the same command continues there. If the history \
 of FROM does not reach back to it, the stores are compared again; Consul and ZooKeeper keep no history. Changes that others \
@@ -62,6 +64,9 @@ pub(crate) struct Mirror {
     /// Also delete and overwrite keys of TO that others wrote
     #[arg(long)]
     delete: bool,
+    /// Leave out keys that have a lease or a TTL, such as those of `temp` and `group join`
+    #[arg(long)]
+    skip_leased: bool,
     /// Print what would be created, overwritten and deleted in TO, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -112,6 +117,11 @@ impl Mirror {
             report.step(step, out)?;
         }
         report.bar.finish_and_clear();
+        if !matches!(ended, Ok(Err(_))) {
+            let mut leased = Leased::new(self.skip_leased);
+            leased.count = report.last.leased;
+            leased.report(out, "in the target", "--skip-leased --compare");
+        }
         match ended {
             Ok(Err(error)) if *error.kind() == ErrorKind::NotEmpty => Err(Failure::with_hint(&error, HINT)),
             Ok(ended) => report.end("done", &ended?, out),
@@ -141,6 +151,9 @@ impl Mirror {
         }
         if self.delete {
             recipe = recipe.delete();
+        }
+        if self.skip_leased {
+            recipe = recipe.skip_leased();
         }
         if let Some(ttl) = self.ttl {
             recipe = recipe.ttl(ttl);

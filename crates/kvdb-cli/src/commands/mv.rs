@@ -14,7 +14,9 @@ Examples:
   kvdb mv --tree staging live
 
 It is one transaction if the keys fit into one. Otherwise it copies all keys before it deletes one, and tells you so. Keys with a \
-TTL or a lease are refused. Exits with 3 if there is nothing to move, and with 4 if a key exists or was written meanwhile.")]
+TTL or a lease are refused. Exits with 3 if there is nothing to move, and with 4 if a key exists or was written meanwhile.
+
+If it is interrupted, the same command continues.")]
 pub(crate) struct Mv {
     #[command(flatten)]
     keys: Keys,

@@ -41,6 +41,6 @@ impl Run for Snapshot {
     async fn run(self, context: Context) -> Result<(), Failure> {
         let destination =
             self.file.map_or(Destination::Stdout(Format::Kvdb), |file| Destination::File(file, Format::Kvdb));
-        write(context, &self.prefix, destination, self.force).await
+        write(context, &self.prefix, destination, self.force, false).await
     }
 }

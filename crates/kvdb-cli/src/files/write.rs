@@ -11,9 +11,9 @@ use kvdb::prelude::*;
 use super::exclude::looks_internal;
 use super::name::path_of;
 use super::staging::{Staging, cannot_write};
-use super::{parents, remark};
+use super::{Leased, parents, remark};
 use crate::failure::Failure;
-use crate::formats::Format;
+use crate::formats::{Format, each_page};
 use crate::key;
 use crate::output::{self, Output};
 
@@ -29,25 +29,31 @@ pub(crate) async fn write_file(
     path: &Path,
     format: Format,
     force: bool,
+    leased: &mut Leased,
 ) -> Result<(u64, u64), Failure> {
     let mut staging = Staging::new(force);
     staging.check(path)?;
     let file = staging.create(path)?;
     let failed = |error| cannot_write(path, error);
-    let keys = format.write(snapshot, &file, &failed).await?;
+    let keys = format.write(snapshot, leased, &file, &failed).await?;
     let bytes = file.metadata().map_err(failed)?.len();
     staging.publish()?;
     Ok((keys, bytes))
 }
 
 /// Writes a snapshot to stdout.
-pub(crate) async fn write_stdout(snapshot: &Snapshot, format: Format, out: Output) -> Result<(), Failure> {
+pub(crate) async fn write_stdout(
+    snapshot: &Snapshot,
+    format: Format,
+    leased: &mut Leased,
+    out: Output,
+) -> Result<(), Failure> {
     if !io::stdout().is_terminal() {
-        return format.write(snapshot, io::stdout(), &output::cannot_write).await.map(drop);
+        return format.write(snapshot, leased, io::stdout(), &output::cannot_write).await.map(drop);
     }
     // All of it is checked before a terminal gets any.
     let mut content = Vec::new();
-    format.write(snapshot, &mut content, &output::cannot_write).await?;
+    format.write(snapshot, leased, &mut content, &output::cannot_write).await?;
     out.value(&content)
 }
 
@@ -59,12 +65,22 @@ pub(crate) async fn write_tree(
     snapshot: &Snapshot,
     root: &Path,
     force: bool,
+    leased: &mut Leased,
     progress: &ProgressBar,
     out: Output,
 ) -> Result<(u64, u64), Failure> {
-    let mut options = ListOptions::default();
-    options.keys_only = true;
-    let names = snapshot.list_opts(Target::Tree(""), options).await?.collect().await?.names;
+    let mut names = Vec::new();
+    if leased.skips {
+        let collect = |pairs: Vec<KvPair>, _| {
+            names.extend(pairs.into_iter().map(|pair| pair.key));
+            Ok(())
+        };
+        each_page(snapshot, &mut leased.clone(), collect).await?;
+    } else {
+        let mut options = ListOptions::default();
+        options.keys_only = true;
+        names = snapshot.list_opts(Target::Tree(""), options).await?.collect().await?.names;
+    }
     let directories: BTreeSet<&str> = names.iter().flat_map(|name| parents(name)).collect();
     let path = |key: &str| path_of(key, directories.contains(key));
 
@@ -88,17 +104,16 @@ pub(crate) async fn write_tree(
 
     progress.set_length(names.len() as u64);
     let (mut keys, mut bytes) = (0, 0);
-    let mut pages = snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?;
-    while let Some(page) = pages.next().await {
-        for pair in page?.pairs {
+    let write = |pairs: Vec<KvPair>, _| {
+        for pair in pairs {
             staging.file(&root.join(path(&pair.key)), &pair.value)?;
             keys += 1;
             bytes += pair.value.len() as u64;
             progress.inc(1);
         }
-        // Signals are handled here, between two pages.
-        tokio::task::yield_now().await;
-    }
+        Ok(())
+    };
+    each_page(snapshot, leased, write).await?;
     staging.publish()?;
     if let Some(name) = names.iter().find(|name| looks_internal(name)) {
         remark(out, &format!("to read keys such as `{}` back, `kvdb import` needs --all", key::short(name)));

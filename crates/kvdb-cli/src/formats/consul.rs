@@ -28,6 +28,9 @@ struct Entry {
     _others: BTreeMap<String, IgnoredAny>,
 }
 
+/// The flags that `consul lock` and Consul's Go client set on the key of a lock. An export does not name sessions.
+const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
+
 /// Returns the notes.
 pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<String>, String> {
     let damaged = |error| format!("it is not a whole output of `consul kv export`: {error}");
@@ -38,7 +41,7 @@ pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<String>, S
             first.get_or_insert_with(|| key::short(&key));
         }
         let value = value_from_base64(&key, &value.unwrap_or_default())?;
-        each(key_text::from_bytes(key.as_bytes()).into_owned(), value);
+        each(key_text::from_bytes(key.as_bytes()).into_owned(), value, flags == LOCK_FLAGS);
         Ok(())
     })?;
     let keys = count_keys(flagged);

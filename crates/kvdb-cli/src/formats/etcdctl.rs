@@ -8,7 +8,6 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::{Content, Unfit, value_from_base64};
-use crate::output::count_keys;
 
 /// etcdctl leaves out every field that is empty or zero. Unknown fields are refused, because a value under another name
 /// would be read as empty.
@@ -36,7 +35,7 @@ struct Entry {
     _version: Option<IgnoredAny>,
     #[serde(default)]
     value: String,
-    lease: Option<IgnoredAny>,
+    lease: Option<serde_json::Value>,
 }
 
 pub(super) fn read(text: &str) -> Result<Content, String> {
@@ -49,14 +48,11 @@ pub(super) fn read(text: &str) -> Result<Content, String> {
     if reply.more {
         content.notes.push("etcd has more keys than the file: `etcdctl get` stopped at its --limit".to_owned());
     }
-    let leased = reply.kvs.iter().filter(|entry| entry.lease.is_some()).count() as u64;
-    if leased > 0 {
-        content.notes.push(format!("leases are not kept: {} will be permanent", count_keys(leased)));
-    }
     for (index, entry) in reply.kvs.into_iter().enumerate() {
         let key = STANDARD.decode(entry.key).map_err(|_| format!("the key of entry {} is not base64", index + 1))?;
         let key = key_text::from_bytes(&key).into_owned();
         let value = value_from_base64(&key, &entry.value)?;
+        content.leased.extend(entry.lease.filter(|lease| *lease != 0).map(|_| key.clone()));
         content.pairs.push((key, value));
     }
     Ok(content)

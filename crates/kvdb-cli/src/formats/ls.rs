@@ -26,7 +26,10 @@ pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<(), String> {
     let damaged = |error| format!("it is not a whole output of `kvdb ls --json`: {error}");
     let mut from = BufReader::new(from);
     let head = from.fill_buf().map_err(serde_json::Error::io).map_err(damaged)?;
-    let mut each = |line| pair(line).map(|(key, value)| each(key, value));
+    let mut each = |line: Line| {
+        let is_leased = ["lease", "ttl_ms"].into_iter().any(|field| line.others.contains_key(field));
+        pair(line).map(|(key, value)| each(key, value, is_leased))
+    };
     if head.trim_ascii_start().starts_with(b"[") {
         return array::read(from, damaged, &mut each);
     }

@@ -19,6 +19,7 @@ mod tree;
 mod yaml;
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::error::Error as _;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
@@ -33,6 +34,7 @@ use kvdb::{ListOptions, Revision, key_text};
 use self::keys::Keys;
 pub(crate) use self::source::Limits;
 use crate::failure::Failure;
+use crate::files::Leased;
 use crate::key;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -86,6 +88,7 @@ impl Format {
     pub(crate) async fn write(
         self,
         snapshot: &Snapshot,
+        leased: &mut Leased,
         to: impl Write,
         failed: &impl Fn(io::Error) -> Failure,
     ) -> Result<u64, Failure> {
@@ -101,21 +104,26 @@ impl Format {
         let keys = if self == Self::Kvdb {
             let mut dump = DumpWriter::new(&mut to, snapshot.revision()).map_err(failed)?;
             let write = |pairs: Vec<KvPair>, _| pairs.into_iter().try_for_each(|pair| dump.write(pair)).map_err(failed);
-            let keys = each_page(snapshot, write).await?;
+            let keys = each_page(snapshot, leased, write).await?;
             dump.finish().map_err(failed)?;
             keys
         } else if self.is_document() {
-            let pairs = snapshot.list("").await?;
+            let mut pairs = snapshot.list("").await?;
+            leased.retain(&mut pairs);
             to.write_all(self.body(&pairs, 0).map_err(unfit)?.as_bytes()).map_err(failed)?;
             pairs.len()
         } else {
             if self == Self::Consul {
                 // Stdout cannot be taken back, so all keys are checked first.
-                each_page(snapshot, |pairs, before| self.body(&pairs, before).map(drop).map_err(unfit)).await?;
+                each_page(snapshot, &mut leased.clone(), |pairs, before| {
+                    self.body(&pairs, before).map(drop).map_err(unfit)
+                })
+                .await?;
             }
             let mut write = |text: String| to.write_all(text.as_bytes()).map_err(failed);
             write(self.head(snapshot.revision()))?;
-            let keys = each_page(snapshot, |pairs, before| write(self.body(&pairs, before).map_err(unfit)?)).await?;
+            let keys =
+                each_page(snapshot, leased, |pairs, before| write(self.body(&pairs, before).map_err(unfit)?)).await?;
             write(self.tail(keys))?;
             keys
         };
@@ -159,13 +167,15 @@ impl Format {
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Calls `each` with the pairs of each page and the number of pairs before them. Returns the number of all.
-async fn each_page(
+pub(crate) async fn each_page(
     snapshot: &Snapshot,
+    leased: &mut Leased,
     mut each: impl FnMut(Vec<KvPair>, usize) -> Result<(), Failure>,
 ) -> Result<usize, Failure> {
     let mut pages = snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?;
     let mut keys = 0;
-    while let Some(page) = pages.next().await.transpose()? {
+    while let Some(mut page) = pages.next().await.transpose()? {
+        leased.retain(&mut page.pairs);
         let count = page.pairs.len();
         each(page.pairs, keys)?;
         keys += count;
@@ -175,13 +185,15 @@ async fn each_page(
     Ok(keys)
 }
 
-/// Takes the key and the value of each pair of a file.
-pub(crate) type Sink<'a> = &'a mut dyn FnMut(String, Bytes);
+/// Takes the key and the value of each pair of a file, and whether the key had a lease or a TTL.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(String, Bytes, bool);
 
 /// What a file holds.
 #[derive(Debug, Default)]
 struct Content {
     pairs: Vec<(String, Bytes)>,
+    /// The keys that had a lease or a TTL.
+    leased: HashSet<String>,
     /// What the file has and the pairs do not.
     notes: Vec<String>,
 }
@@ -212,7 +224,10 @@ pub(crate) fn read(
         if text.trim().is_empty() {
             content.notes.push(format!("{name} is empty; check the program that wrote it"));
         }
-        content.pairs.into_iter().for_each(|(key, value)| each(key, value));
+        for (key, value) in content.pairs {
+            let is_leased = content.leased.contains(&key);
+            each(key, value, is_leased);
+        }
         Ok(content.notes)
     };
     read().map_err(|problem| {
@@ -233,9 +248,12 @@ fn parse(format: Format, text: &str, limits: Limits) -> Result<Content, String> 
     let mut keys = Keys::new(limits);
     match format {
         Format::Kvdb | Format::Consul | Format::Ls => {
-            let mut pairs = Vec::new();
-            let notes = read_dump(format, &mut text.as_bytes(), &mut |key, value| pairs.push((key, value)))?;
-            return Ok(Content { pairs, notes });
+            let (mut pairs, mut leased) = (Vec::new(), HashSet::new());
+            let notes = read_dump(format, &mut text.as_bytes(), &mut |key, value, is_leased| {
+                leased.extend(is_leased.then(|| key.clone()));
+                pairs.push((key, value));
+            })?;
+            return Ok(Content { pairs, leased, notes });
         }
         Format::Etcdctl => return etcdctl::read(text),
         Format::Json => json::read(text, &mut keys)?,
@@ -251,11 +269,13 @@ fn read_dump(format: Format, from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<
     match format {
         Format::Consul => return consul::read(from, each),
         Format::Ls => ls::read(from, each)?,
-        _ => recipes::deserialize_from(from, |pair| each(pair.key, pair.value)).map_err(|error| {
-            match error.source() {
-                Some(cause) => format!("{}: {cause}", error.message()),
-                None => error.message().to_owned(),
-            }
+        _ => recipes::deserialize_from(from, |pair| {
+            let is_leased = Leased::has_lease(&pair);
+            each(pair.key, pair.value, is_leased);
+        })
+        .map_err(|error| match error.source() {
+            Some(cause) => format!("{}: {cause}", error.message()),
+            None => error.message().to_owned(),
         })?,
     }
     Ok(Vec::new())

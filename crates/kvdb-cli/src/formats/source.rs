@@ -150,9 +150,9 @@ impl Input {
         let keys = Cell::new(0);
         let from = without_mark(&head).chain(rest);
         let mut from = Limited { from, packed, limits, limit, bytes: 0, keys: &keys, problem: None };
-        let parsed = parse(&mut from, &mut |key, value| {
+        let parsed = parse(&mut from, &mut |key, value, is_leased| {
             keys.set(keys.get() + 1);
-            each(key, value);
+            each(key, value, is_leased);
         });
         from.problem.map_or_else(|| Ok(parsed?), Err)
     }

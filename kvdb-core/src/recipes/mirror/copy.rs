@@ -21,7 +21,7 @@ impl Mirror {
         reason: MirrorReason,
     ) -> Result<(Position, Option<Snapshot>), Stop> {
         if !self.delete {
-            MirrorPreview::check(&self.from, &self.to, &self.prefix, &self.source).await?;
+            MirrorPreview::check(&self.from, &self.to, &self.prefix, &self.source, self.leased.skips).await?;
         }
         self.enter(MirrorStage::Copying(reason));
         let (from, to, prefix) = (self.from.clone(), self.to.clone(), self.prefix.clone());
@@ -64,6 +64,7 @@ impl Mirror {
             source.peek().await.map_err(gone)?;
             let Some(side) = next(&mut source, &mut present).await? else { break };
             self.progress.read += u64::from(!matches!(side, Side::Right(_)));
+            let Some(side) = self.leased.filter(side) else { continue };
             let (key, change) = match side {
                 Side::Both(ours, theirs) if is_same(&ours, &theirs) => (ours.key, None),
                 Side::Left(pair) | Side::Both(pair, _) => (pair.key, Some(Some(pair.value))),

@@ -49,7 +49,7 @@ impl Mirror {
             let portion = tokio::select! {
                 biased;
                 error = lock.lost() => return Err(error.into()),
-                portion = tail.next() => portion.map_err(gone)?,
+                portion = tail.next(&mut self.leased) => portion.map_err(gone)?,
             };
             self.progress.read += portion.read;
             let reached = portion.reached.max(self.progress.revision);

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::Mirror;
 use super::batch::is_same;
+use super::leased::Leased;
 use super::position::Position;
 use super::target::RECIPE;
 use crate::recipes::sorted::{Side, Sorted, next};
@@ -31,6 +32,7 @@ pub struct MirrorPreview<'a> {
     target: Sorted<'a>,
     /// The revision of this mirror's last commit to the target. Zero if there was none.
     own: Revision,
+    leased: Leased,
 }
 
 /// A key of the target that a mirror would change.
@@ -64,27 +66,38 @@ impl Mirror {
     /// # Errors
     /// `InvalidArgument` for a prefix that no key can have; those of a read.
     pub fn preview(&self) -> impl Future<Output = Result<MirrorPreview<'_>>> + Send {
-        MirrorPreview::new(&self.from, &self.to, &self.prefix, &self.source)
+        MirrorPreview::new(&self.from, &self.to, &self.prefix, &self.source, self.leased.skips)
     }
 }
 
 impl<'a> MirrorPreview<'a> {
     /// `source` is the identity of the source in the position.
-    async fn new(from: &'a Handle, to: &'a Handle, prefix: &str, source: &str) -> Result<Self> {
+    async fn new(from: &'a Handle, to: &'a Handle, prefix: &str, source: &str, skips_leased: bool) -> Result<Self> {
         let kept = to.engine().peek(&to.engine().note_key(RECIPE, prefix)?).await?;
         let ours = kept.filter(|(kept, _)| Position::read(kept, source).is_some());
         let (source, target) = (Sorted::new(from, prefix, None, None)?, Sorted::new(to, prefix, None, None)?);
-        Ok(Self { source, target, own: ours.map_or(Revision::ZERO, |(_, written)| written) })
+        Ok(Self {
+            source,
+            target,
+            own: ours.map_or(Revision::ZERO, |(_, written)| written),
+            leased: Leased::new(skips_leased),
+        })
     }
 
     /// Fails if a comparison would delete or overwrite keys that others wrote to the target.
-    pub(super) async fn check(from: &'a Handle, to: &'a Handle, prefix: &str, source: &str) -> Result<()> {
+    pub(super) async fn check(
+        from: &'a Handle,
+        to: &'a Handle,
+        prefix: &str,
+        source: &str,
+        skips_leased: bool,
+    ) -> Result<()> {
         /// The most keys that the error names.
         const NAMED: usize = 3;
-        if !Self::new(from, to, prefix, source).await?.has_foreign().await? {
+        if !Self::new(from, to, prefix, source, skips_leased).await?.has_foreign().await? {
             return Ok(());
         }
-        let mut preview = Self::new(from, to, prefix, source).await?;
+        let mut preview = Self::new(from, to, prefix, source, skips_leased).await?;
         let (mut deleted, mut overwritten, mut named) = (0_u64, 0_u64, Vec::new());
         while let Some(change) = preview.next().await? {
             if !change.foreign {
@@ -114,6 +127,7 @@ impl<'a> MirrorPreview<'a> {
     /// If the future is dropped, no change is lost.
     pub async fn next(&mut self) -> Result<Option<MirrorChange>> {
         while let Some(side) = next(&mut self.source, &mut self.target).await? {
+            let Some(side) = self.leased.filter(side) else { continue };
             let (pair, action) = match side {
                 Side::Both(ours, theirs) if is_same(&ours, &theirs) => continue,
                 Side::Left(pair) => (pair, MirrorAction::Create),

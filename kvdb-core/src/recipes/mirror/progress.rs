@@ -16,6 +16,9 @@ pub struct MirrorProgress {
     pub copied: u64,
     /// The number of keys that were deleted from the target.
     pub deleted: u64,
+    /// The number of keys with a lease or a TTL among those that were read. Their copies are permanent, unless
+    /// [`Mirror::skip_leased`](crate::recipes::Mirror::skip_leased) leaves them out. Claims of a queue are not counted.
+    pub leased: u64,
     /// The bytes of the written keys and values.
     pub bytes: u64,
     /// During a copy, the revision of the source that is copied. Later, the revision up to which the target has all changes.

@@ -3,6 +3,7 @@
 use futures_util::FutureExt as _;
 
 use super::batch::{Batch, Room};
+use super::leased::Leased;
 use crate::{Error, ErrorKind, Event, Result, Revision, Watch};
 
 /// All changes up to a revision that were not returned before.
@@ -51,7 +52,7 @@ impl Tail {
     ///
     /// # Cancel safety
     /// If the future is dropped, nothing is lost.
-    pub(super) async fn next(&mut self) -> Result<Portion> {
+    pub(super) async fn next(&mut self, leased: &mut Leased) -> Result<Portion> {
         loop {
             let Some(event) = self.event().await? else {
                 // All events of a revision arrive without a wait between them, so it is complete. A group may not be.
@@ -86,7 +87,8 @@ impl Tail {
                 self.part.reached = pair.modified_index;
             }
             self.part.read += 1;
-            self.part.batch.set(pair.key.clone(), value, &self.room);
+            let is_admitted = leased.admit(pair, value.is_some());
+            self.part.batch.set(pair.key.clone(), value.filter(|_| is_admitted), &self.room);
         }
     }
 
@@ -151,7 +153,7 @@ mod tests {
         let events = stream::iter(events.into_iter().map(Ok)).chain(stream::pending());
         let mut tail = Tail::new(Watch::new(Box::pin(events), Revision::ZERO), ordered, &room(ops));
         let mut found = Vec::new();
-        while let Some(portion) = tail.next().now_or_never() {
+        while let Some(portion) = tail.next(&mut Leased::default()).now_or_never() {
             let portion = portion.unwrap();
             found.push((portion.batch.ops().len(), portion.reached.get()));
         }

@@ -1,0 +1,50 @@
+//! Keys with a lease or a TTL, whose copies are permanent.
+
+use kvdb::KvPair;
+use kvdb::recipes::Queue;
+
+use super::remark;
+use crate::key;
+use crate::output::{Output, count_keys};
+
+/// Counts the leased keys of an import or an export, and decides whether they are left out.
+#[derive(Clone, Debug)]
+pub(crate) struct Leased {
+    pub(crate) skips: bool,
+    pub(crate) count: u64,
+    first: Option<String>,
+}
+
+impl Leased {
+    pub(crate) const fn new(skips: bool) -> Self {
+        Self { skips, count: 0, first: None }
+    }
+
+    pub(crate) const fn has_lease(pair: &KvPair) -> bool {
+        pair.lease.is_some() || pair.ttl.is_some()
+    }
+
+    /// Returns whether to copy a key. The claim of a job is not counted, because its copy blocks no worker.
+    pub(crate) fn admit(&mut self, key: &str, is_leased: bool) -> bool {
+        if is_leased && !Queue::is_claim(key) {
+            self.count += 1;
+            self.first.get_or_insert_with(|| key::short(key));
+        }
+        !(is_leased && self.skips)
+    }
+
+    pub(crate) fn retain(&mut self, pairs: &mut Vec<KvPair>) {
+        pairs.retain(|pair| self.admit(&pair.key, Self::has_lease(pair)));
+    }
+
+    /// Prints a note if there were leased keys. `place` is where they become permanent, and `flags` leave them out.
+    pub(crate) fn report(&self, out: Output, place: &str, flags: &str) {
+        let example = self.first.as_ref().map(|first| format!(", such as `{first}`")).unwrap_or_default();
+        let keys = format!("{} with a lease or a TTL{example}", count_keys(self.count));
+        match self.count {
+            0 => {}
+            _ if self.skips => remark(out, &format!("left out {keys}")),
+            _ => remark(out, &format!("found {keys}. Such keys never expire {place}; add {flags} to leave them out")),
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The keys of the source that have a lease or a TTL.
+
+use std::collections::HashSet;
+
+use crate::KvPair;
+use crate::recipes::Queue;
+use crate::recipes::sorted::Side;
+
+#[derive(Debug, Default)]
+pub(super) struct Leased {
+    /// Whether the mirror treats them as missing.
+    pub(super) skips: bool,
+    /// Those that this run has read and that still exist, without the claims of queues.
+    keys: HashSet<String>,
+}
+
+impl Leased {
+    pub(super) fn new(skips: bool) -> Self {
+        Self { skips, ..Self::default() }
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.keys.len() as u64
+    }
+
+    /// Records the new state of a key. Returns whether the target should have the key.
+    pub(super) fn admit(&mut self, pair: &KvPair, exists: bool) -> bool {
+        let is_leased = exists && (pair.lease.is_some() || pair.ttl.is_some());
+        if is_leased && !Queue::is_claim(&pair.key) {
+            self.keys.insert(pair.key.clone());
+        } else {
+            self.keys.remove(&pair.key);
+        }
+        exists && !(is_leased && self.skips)
+    }
+
+    /// Removes a skipped key of the source from a comparison.
+    pub(super) fn filter(&mut self, side: Side) -> Option<Side> {
+        match side {
+            Side::Left(ours) if !self.admit(&ours, true) => None,
+            Side::Both(ours, theirs) if !self.admit(&ours, true) => Some(Side::Right(theirs)),
+            side => Some(side),
+        }
+    }
+}
