@@ -26,7 +26,12 @@ const FILE: [(&str, &str); 1] = [("KVDB_URL", "redb:a.redb")];
 
 #[test]
 fn scripts_of_c81492b_work() {
-    replay(include_str!("c81492b.txt"), &FILE);
+    // A corrected wrong result: `status` reported a healthy file as a failure.
+    let (wrong, corrected) =
+        ("1 kvdb --json status --within 1s\n! kind=Unsupported\n", "0 kvdb --json status --within 1s\n");
+    let script = include_str!("c81492b.txt");
+    assert!(script.contains(wrong));
+    replay(&script.replace(wrong, corrected), &FILE);
 }
 
 #[test]
