@@ -24,7 +24,7 @@ fn with_jobs(count: usize) -> Kvdb {
 /// The numbers of waiting, claimed and dead jobs.
 fn counts(kvdb: &Kvdb) -> [u64; 3] {
     let stats = kvdb.run(&arguments("queue stats mail --json", "")).json();
-    ["waiting", "claimed", "dead"].map(|name| stats[name].as_u64().unwrap())
+    ["waiting", "claimed", "dead"].map(|name| stats.get(name).unwrap().as_u64().unwrap())
 }
 
 /// The counts after a worker with one try has emptied the queue. Only a worker finds that a job has used up its tries.
