@@ -61,7 +61,6 @@ pub(crate) struct Request {
     until: Instant,
     wait: Duration,
     mode: LockMode,
-    purpose: LockPurpose,
     /// `None` if the waiter reads the whole queue.
     tail: Option<Tail>,
     record: Bytes,
@@ -113,7 +112,6 @@ impl Locks {
             until: later(wait),
             wait,
             mode: options.mode,
-            purpose: options.purpose,
             tail: Tail::of(options.mode).filter(|_| reads_tail && self.core.has(Capabilities::NATIVE_TXN)),
             cancellation: options.cancellation,
         };
@@ -204,8 +202,9 @@ impl Request {
         let Locks { core, leases, waiter_ids, .. } = &*self.locks;
         let mut deadline = Deadline::new(self.timeout);
         let mut expired = 0;
-        let claim =
-            self.delay.map(|_| self.directory.record(&self.id, self.mode, self.purpose, &Bytes::new())).transpose()?;
+        // A claim has the released form: no value and no purpose.
+        let claim = self.delay.map(|_| self.directory.record(&self.id, self.mode, LockPurpose::Lock, &Bytes::new()));
+        let claim = claim.transpose()?;
         loop {
             let (session, keys) = if self.layout == LockLayout::Kvdb {
                 let session = leases.session(self.ttl, self.delay, &mut deadline).await?;
