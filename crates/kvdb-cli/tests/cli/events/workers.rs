@@ -27,7 +27,7 @@ fn counts(kvdb: &Kvdb) -> [u64; 3] {
     ["waiting", "claimed", "dead"].map(|name| stats.get(name).unwrap().as_u64().unwrap())
 }
 
-/// The counts after a worker with one try has emptied the queue. Only a worker finds that a job has used up its tries.
+/// The counts after a worker with one try has emptied the queue. A job that has used up a try is dead then.
 fn counts_after_last_tries(kvdb: &Kvdb) -> [u64; 3] {
     start(kvdb, "queue work mail --tries 1 --until-empty", "true").exits_with(0);
     counts(kvdb)
@@ -186,14 +186,14 @@ fn row_23_with_finish_job_a_job_that_reads_the_terminal_is_stopped_alone_and_can
 #[test]
 fn row_23_with_finish_job_a_job_that_fails_by_itself_uses_up_its_try() {
     let kvdb = with_jobs(1);
-    let mut worker = start(&kvdb, "queue work mail --finish-job --ttl 1h", &format!("{UNTIL_END}; exit 3"));
+    let mut worker = start(&kvdb, "queue work mail --finish-job --tries 1 --ttl 1h", &format!("{UNTIL_END}; exit 3"));
     worker.processes();
     worker.signal(Signal::TERM);
     worker.wait_for("ending after this job");
     let_jobs_end(&kvdb);
     let output = worker.exits_with(0);
     assert!(output.contains("exit status: 3"), "{output}");
-    assert_eq!(counts_after_last_tries(&kvdb), [0, 0, 1]);
+    assert_eq!(counts(&kvdb), [0, 0, 1]);
 }
 
 #[test]
