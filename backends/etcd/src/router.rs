@@ -318,7 +318,7 @@ impl Router {
             let watch = is_watch.then(|| Arc::clone(&connection.watches));
             let mut error = match member.send(&connection, request).await {
                 Ok(response) => {
-                    read_status(&member, &response)?;
+                    self.read_status(&member, &response)?;
                     return Ok(response.map(|body| Body::new(Reply { body, _watch: watch })));
                 }
                 Err(error) => error,
@@ -384,25 +384,37 @@ impl Router {
         }
         Err(failed)
     }
-}
 
-/// Reads the status of a reply, and ejects a member that cannot serve. Only errors have it in their headers.
-///
-/// # Errors
-/// If the reply is not etcd's. The gateway that sent it may have passed the call on.
-fn read_status(member: &Member, response: &Response<Incoming>) -> Result<(), tower::BoxError> {
-    let status = Status::from_header_map(response.headers());
-    if let Some(reply) = foreign::describe(response, status.as_ref()) {
-        member.health.failed();
-        let message =
-            format!("{} replied with {reply}, which is not from etcd: check the gateway there", member.endpoint);
-        return Err(Status::unavailable(message).into());
+    /// Reads the status of a reply, and leaves a member that cannot serve. Only errors have it in their headers.
+    ///
+    /// # Errors
+    /// If the reply is not etcd's. The gateway that sent it may have passed the call on.
+    fn read_status(&self, member: &Arc<Member>, response: &Response<Incoming>) -> Result<(), tower::BoxError> {
+        let status = Status::from_header_map(response.headers());
+        if let Some(reply) = foreign::describe(response, status.as_ref()) {
+            self.leave(member);
+            let message =
+                format!("{} replied with {reply}, which is not from etcd: check the gateway there", member.endpoint);
+            return Err(Status::unavailable(message).into());
+        }
+        // A learner of etcd 3.6 refuses with `FailedPrecondition`.
+        if status.is_some_and(|status| {
+            status.code() == Code::Unavailable || messages::text(status.message()) == messages::LEARNER
+        }) {
+            self.leave(member);
+        }
+        Ok(())
     }
-    // A learner of etcd 3.6 refuses with `FailedPrecondition`.
-    if status.is_some_and(|status| {
-        status.code() == Code::Unavailable || messages::text(status.message()) == messages::LEARNER
-    }) {
+
+    /// Ejects a member that has refused a call, and makes the next member the current one. The ejection alone is not enough:
+    /// it is short, and a call that comes after it would go to the same member again.
+    fn leave(&self, member: &Arc<Member>) {
         member.health.failed();
+        let pool = self.members.load();
+        if pool.current().is_some_and(|current| Arc::ptr_eq(current, member))
+            && let Some(next) = pool.candidates().iter().find(|candidate| !Arc::ptr_eq(candidate.server, member))
+        {
+            next.choose();
+        }
     }
-    Ok(())
 }

@@ -82,6 +82,24 @@ async fn a_watch_outlives_the_errors_of_a_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_handle_leaves_an_endpoint_that_refuses_also_if_the_next_call_comes_late() {
+    let etcd = start(EtcdSetup::default());
+    for (status, grpc) in [(502, None), (200, Some((14, "etcdserver: no leader")))] {
+        let endpoints = [gateway(status, grpc).await.0, etcd.endpoints().remove(0)];
+        // A handle begins with any endpoint.
+        let store = loop {
+            let store = backend(&endpoints, Options::new()).await.unwrap();
+            if store.get(&Key::from("a"), &Read::default()).await.is_err() {
+                break store;
+            }
+        };
+        // Longer than the first ejection, as the pauses of a watch are after a few attempts.
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        store.get(&Key::from("a"), &Read::default()).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_handle_leaves_a_learner_of_etcd_3_6() {
     let etcd = start(EtcdSetup::default());
     let (learner, calls) = gateway(200, Some((9, "etcdserver: rpc not supported for learner"))).await;
