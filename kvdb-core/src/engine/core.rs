@@ -29,6 +29,7 @@ pub(crate) struct Core {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) domain: Domain,
     pub(crate) compat: Compat,
+    pub(crate) password_file: Option<std::path::PathBuf>,
     /// The time limit of calls without a timeout of their own.
     pub(crate) timeout: Duration,
     /// The runtime in which the store was opened. Timers, tasks and connections belong to it.
@@ -79,6 +80,7 @@ impl Core {
             backend,
             domain,
             compat: Compat::None,
+            password_file: None,
             timeout,
             runtime,
             lifecycle,
@@ -95,6 +97,7 @@ impl Core {
             backend,
             domain: self.domain.clone(),
             compat: self.compat,
+            password_file: None,
             timeout: self.timeout,
             runtime: self.runtime.clone(),
             lifecycle: Arc::default(),
@@ -179,6 +182,7 @@ impl Core {
 
     /// Adds the operation, the key and the backend to an error.
     pub(crate) fn explain(&self, operation: Operation, key: &str, error: Error) -> Error {
+        let error = error.with_password_hint(self.password_file.as_deref());
         let error = error.with_operation(operation).with_backend(self.name);
         if key.is_empty() { error } else { error.with_key(key) }
     }

@@ -110,6 +110,7 @@ impl Engine {
         let runtime = Self::present_runtime().map_err(invalid)?;
         let mut core = Core::new(name, backend, domain, common.timeout, runtime);
         core.compat = common.compat;
+        core.password_file = options.password_file().map(Into::into);
         let core = Arc::new(core);
         let leases = Arc::new(Leases::new(Arc::clone(&core)));
         let settings =

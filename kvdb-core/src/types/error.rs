@@ -385,6 +385,22 @@ impl Error {
 }
 
 impl Error {
+    /// Adds to a refused login that the password in its file has a blank at one end, which an editor does not show.
+    /// Reads the file now, because backends use its newest password. A pipe is not read again.
+    pub(crate) fn with_password_hint(mut self, file: Option<&std::path::Path>) -> Self {
+        let file = file.filter(|file| self.0.kind == ErrorKind::Unauthenticated && file.is_file());
+        let Some(Ok(password)) = file.map(crate::Secret::from_file) else { return self };
+        let password = password.reveal();
+        for (end, char) in [("begins", password.chars().next()), ("ends", password.chars().next_back())] {
+            let blank = if char == Some(' ') { "a space" } else { "white space" };
+            let hint = format!("; the password in `password_file` {end} with {blank}, which counts as part of it");
+            if char.is_some_and(char::is_whitespace) && !self.0.message.contains(&hint) {
+                self.0.message.to_mut().push_str(&hint);
+            }
+        }
+        self
+    }
+
     /// Copies the error for several readers of one failure. The source becomes part of the message.
     pub(crate) fn duplicate(&self) -> Self {
         let inner = &self.0;

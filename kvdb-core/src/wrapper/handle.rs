@@ -94,9 +94,10 @@ impl Handle {
         let outages = options.detect_outages();
         let connecting = (factory.connect)(endpoints, options.clone().observed(outages.clone()));
         let backend = match &outages {
-            Some(outages) => outages.connecting(connecting).await?,
-            None => connecting.await?,
+            Some(outages) => outages.connecting(connecting).await,
+            None => connecting.await,
         };
+        let backend = backend.map_err(|error| error.with_password_hint(options.password_file()))?;
         let kv = Self::observed(factory.name, backend, outages, domain, options)?;
         if let Some(wait) = options.common()?.connect_wait {
             crate::engine::ready(&kv, wait).await?;
@@ -114,7 +115,8 @@ impl Handle {
     pub async fn version_of(factory: &BackendFactory, endpoint: &str, options: Options) -> Result<String> {
         // Without a runtime, a client of a network store would panic.
         Engine::present_runtime()?;
-        (factory.version)(endpoint.to_owned(), options).await
+        let version = (factory.version)(endpoint.to_owned(), options.clone()).await;
+        version.map_err(|error| error.with_password_hint(options.password_file()))
     }
 
     /// Makes a handle of a connected backend. `name` is the name of the backend, for messages.

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 
-use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup};
+use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup};
 
 use crate::command::Kvdb;
 
@@ -14,6 +14,26 @@ fn status_checks_the_quorum_if_the_members_may_not_be_listed() {
     let store = format!("consul://127.0.0.1:{port}/app?acl_token={token}");
     let status: serde_json::Value = Kvdb::new().run(&["--store", &store, "status", "--json"]).json();
     assert_eq!(status, serde_json::json!({"healthy": null, "leader": null, "members": [], "quorum": true}));
+}
+
+/// etcd refuses the password when the store is opened, and PostgreSQL at the first call.
+#[test]
+#[ignore = "needs a server, and a command with all stores as `--workspace` builds it"]
+fn a_refused_password_with_a_blank_at_one_end_of_its_file_is_explained() {
+    let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
+    let postgres = Postgres::start(PostgresSetup::default().auth()).unwrap();
+    for uri in [etcd.uri(), postgres.uri()] {
+        let (kvdb, store) = (Kvdb::new(), format!("{}password_file=word", uri.split_once("password_file=").unwrap().0));
+        let refusal = |password: &str| {
+            std::fs::write(kvdb.path("word"), password).unwrap();
+            let error = kvdb.run(&["--store", &store, "get", "a"]).err;
+            assert!(error.contains("not authenticated") && !error.contains("example"), "{error}");
+            error
+        };
+        assert_eq!(refusal("example \r\n").matches("`password_file` ends with a space").count(), 1, "{store}");
+        assert!(refusal("\texample").contains("`password_file` begins with white space"), "{store}");
+        assert!(!refusal("example\r\n").contains("space"), "{store}");
+    }
 }
 
 /// A mock replies as Consul does from 1.11 on.
