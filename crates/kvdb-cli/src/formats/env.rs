@@ -3,7 +3,7 @@
 //! Those libraries replace `$NAME` by a variable of the process, which would copy secrets into the store. So this module
 //! has its own parser, which expands nothing.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use kvdb::KvPair;
 
@@ -13,11 +13,15 @@ use crate::key;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
+const VARIABLE: &str = "variables are not expanded: a `$` stays text";
+const ESCAPE: &str = r"\n, \r and \t are text in single quotes, but a line break, a CR and a tab in double quotes";
+const BACK_QUOTES: &str = "back quotes around a value are read as quotes, and no command is run";
+const COMMENT: &str = "a `#` begins a comment unless the whole value is in quotes, so a value may be cut short";
+
 pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
     let text = text.replace("\r\n", "\n");
-    let mut reader = Reader { rest: &text, variable: false, line_break: false };
-    let mut names = HashSet::new();
-    let (mut with_variable, mut with_line_break) = (None, None);
+    let mut reader = Reader { rest: &text, notes: BTreeSet::new() };
+    let (mut names, mut examples) = (HashSet::new(), BTreeMap::new());
     while reader.skip_comments() {
         let start = text.len() - reader.rest.len();
         let at = |what: &str| format!("line {}: {what}", line_at(&text, start));
@@ -27,28 +31,21 @@ pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
         if !names.insert(name) {
             return Err(at(&format!("`{}` is set twice; delete one of the lines", key::short(name))));
         }
-        with_variable = with_variable.or(reader.variable.then_some(name));
-        with_line_break = with_line_break.or(reader.line_break.then_some(name));
+        for note in std::mem::take(&mut reader.notes) {
+            examples.entry(note).or_insert(name);
+        }
         keys.below(name, |keys| keys.value(value))?;
     }
-    if let Some(name) = with_variable {
-        keys.note(format!("variables are not expanded: a `$` stays text, as in `{}`", key::short(name)));
-    }
-    if let Some(name) = with_line_break {
-        let name = key::short(name);
-        keys.note(format!(
-            "\\n in double quotes is read as a line break, as in `{name}`; single quotes keep it as text"
-        ));
+    for (note, name) in examples {
+        keys.note(format!("{note}, as in `{}`", key::short(name)));
     }
     Ok(())
 }
 
 struct Reader<'a> {
     rest: &'a str,
-    /// Whether a value had a `$` that a shell would expand.
-    variable: bool,
-    /// Whether a value had a `\n` in double quotes, which a shell would keep as text.
-    line_break: bool,
+    /// Where other programs may read the last value differently.
+    notes: BTreeSet<&'static str>,
 }
 
 impl<'a> Reader<'a> {
@@ -84,12 +81,23 @@ impl<'a> Reader<'a> {
     /// Takes the value and the rest of its last line.
     fn value(&mut self) -> Result<String, &'static str> {
         let start = self.rest.trim_start_matches(BLANKS);
+        if let Some((value, rest)) = enclosed(start, '`') {
+            self.notes.insert(BACK_QUOTES);
+            self.rest = rest;
+            return self.after_quotes(value.to_owned());
+        }
+        if let Some((value, rest)) = enclosed(start, '\'').filter(|(value, _)| escapes_apostrophe(value)) {
+            self.rest = rest;
+            return self.after_quotes(value.replace(r"\'", "'"));
+        }
         if !start.starts_with(['\'', '"']) {
             let line = self.line();
             let end = [" #", "\t#"].iter().filter_map(|comment| line.find(comment)).min();
-            let value = end.and_then(|end| line.get(..end)).unwrap_or(line).trim_matches(BLANKS);
-            self.variable |= value.contains('$');
-            return Ok(value.to_owned());
+            let (value, comment) = line.split_at(end.unwrap_or(line.len()));
+            let is_cut = |quote| value.matches(quote).count() % 2 == 1 && comment.contains(quote);
+            self.notes.extend(['\'', '"', '`'].into_iter().any(is_cut).then_some(COMMENT));
+            self.notes.extend(value.contains('$').then_some(VARIABLE));
+            return Ok(value.trim_matches(BLANKS).to_owned());
         }
         self.rest = start;
         let mut value = String::new();
@@ -105,14 +113,17 @@ impl<'a> Reader<'a> {
             } else if let Some(rest) = self.rest.strip_prefix('"') {
                 self.rest = self.double_quoted(rest, &mut value).ok_or("the double quote is never closed")?;
             } else {
-                break;
+                return self.after_quotes(value);
             }
         }
-        let after = self.line().trim_start_matches(BLANKS);
-        if after.is_empty() || after.starts_with('#') {
-            return Ok(value);
-        }
-        Err("there is text after the closing quote; put the whole value in quotes")
+    }
+
+    /// Takes the rest of the line after a value in quotes.
+    fn after_quotes(&mut self, value: String) -> Result<String, &'static str> {
+        let after = self.line();
+        self.notes.extend(after.starts_with('#').then_some(COMMENT));
+        let why = r#"there is text after the closing quote; put the whole value in quotes, with "it's" for 'it\'s'"#;
+        ends_line(after).then_some(value).ok_or(why)
     }
 
     /// Adds the text up to the closing quote to `value`. Returns what follows.
@@ -124,18 +135,70 @@ impl<'a> Reader<'a> {
                 '\\' => match chars.next()? {
                     char @ ('"' | '\\' | '$' | '`') => value.push(char),
                     '\n' => {}
-                    'n' => {
-                        self.line_break = true;
-                        value.push('\n');
-                    }
+                    'n' => self.escaped('\n', value),
+                    'r' => self.escaped('\r', value),
+                    't' => self.escaped('\t', value),
                     char => value.extend(['\\', char]),
                 },
                 char => {
-                    self.variable |= char == '$';
+                    self.notes.extend((char == '$').then_some(VARIABLE));
                     value.push(char);
                 }
             }
         }
+    }
+
+    fn escaped(&mut self, char: char, value: &mut String) {
+        self.notes.insert(ESCAPE);
+        value.push(char);
+    }
+}
+
+/// Whether at most a comment is left of the line.
+fn ends_line(text: &str) -> bool {
+    text.trim_start_matches(BLANKS).chars().next().is_none_or(|char| matches!(char, '#' | '\n' | '\r'))
+}
+
+/// Splits off a value that is all in `quote`, as dotenv libraries do: a quote after a backslash does not close it.
+fn enclosed(text: &str, quote: char) -> Option<(&str, &str)> {
+    let (text, mut escaped) = (text.strip_prefix(quote)?, false);
+    let closes = |char| {
+        let closes = char == quote && !escaped;
+        escaped = char == '\\' && !escaped;
+        closes
+    };
+    text.split_once(closes).filter(|(_, rest)| ends_line(rest))
+}
+
+/// Whether the first `\'` is an apostrophe. In `'C:\dir\'` and `'a\'\''b'`, which released versions export, it is not.
+fn escapes_apostrophe(value: &str) -> bool {
+    let closes = |rest: &str| rest.starts_with(r"\'") || (ends_line(rest) && rest.contains('\n'));
+    value.split_once(r"\'").is_some_and(|(_, rest)| !closes(rest))
+}
+
+/// Returns the quote in which `sh`, Docker Compose, python-dotenv and Node's dotenv all read `value` unchanged.
+/// They have no escape in common.
+fn quote_for(value: &str) -> Result<&'static str, &'static str> {
+    let after = |char| value.split(char).skip(1);
+    // python-dotenv expands `${A}` and `${A:-b}` in single quotes, too.
+    let expands = |name: &str| name.split_once(':').is_none_or(|(_, default)| default.starts_with('-'));
+    let mut variables = value.rsplit('}').skip(1).flat_map(|closed| closed.split("${").skip(1));
+    let plain_in_double_quotes = !value.contains(['"', '`'])
+        && after('\\').all(|rest| !rest.starts_with(['\'', '$', '\n', '0', 'a', 'b', 'f', 'n', 'r', 't', 'v']))
+        && !value.contains("$$")
+        && after('$').all(|rest| rest.chars().next().is_none_or(|char| " \t\n.,:;/)".contains(char)));
+    if value.contains('\r') {
+        Err("its value has a carriage return, which dotenv libraries read as a line feed")
+    } else if value.ends_with('\\') || value.contains(r"\\") {
+        Err("its value has a backslash at the end or two in a row, which shells and dotenv libraries read differently")
+    } else if variables.any(expands) {
+        Err("its value has `${...}`, which python-dotenv expands even in quotes")
+    } else if !value.contains('\'') {
+        Ok("'")
+    } else if plain_in_double_quotes {
+        Ok("\"")
+    } else {
+        Err(r#"its value has an apostrophe and also `"`, `$`, `\` or a back quote, so no kind of quotes keeps it"#)
     }
 }
 
@@ -161,8 +224,8 @@ pub(super) fn write(pairs: &[KvPair]) -> Result<String, Unfit> {
         if value.contains('\0') {
             return unfit("its value has a NUL byte");
         }
-        // The quotes between CR and LF keep them from being read as the end of a line from Windows.
-        text.extend([name, "='", &value.replace('\'', r"'\''").replace("\r\n", "\r''\n"), "'\n"]);
+        let quote = quote_for(value).map_err(|why| Unfit::new(name, why))?;
+        text.extend([name, "=", quote, value, quote, "\n"]);
     }
     Ok(text)
 }

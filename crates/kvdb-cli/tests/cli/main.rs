@@ -11,6 +11,7 @@ mod command;
 mod demo;
 mod deployments;
 mod elect;
+mod env_files;
 // These tests use `/proc`, `flock` and `setsid`. On other systems `./test` reports them as skipped.
 #[cfg(target_os = "linux")]
 mod events;
