@@ -5,7 +5,8 @@ use std::sync::{Arc, LazyLock, Once};
 use std::time::Duration;
 
 use kvdb::prelude::*;
-use rustix::process::{Signal, getpgrp, getsid};
+use nix::unistd::{getpgrp, getsid};
+use rustix::process::Signal;
 use signal_hook::iterator::Signals;
 use tokio::sync::Mutex;
 
@@ -34,7 +35,8 @@ pub(crate) async fn handing_over(open: impl Future<Output = kvdb::Result<Handle>
 
 fn listen() -> std::io::Result<()> {
     // No shell could continue the group of a session's leader, as under `ssh -t`. The system ignores Ctrl-Z there.
-    if getsid(None) == Ok(getpgrp()) {
+    // A leader outside of our container has the id 0.
+    if getsid(None).is_ok_and(|session| session.as_raw() != 0 && session == getpgrp()) {
         return Ok(());
     }
     let stopping = Vec::from_iter(STOPPING.into_iter().filter(|signal| !is_ignored(*signal)).map(Signal::as_raw));

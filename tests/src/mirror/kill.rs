@@ -1,6 +1,7 @@
 //! A real process that mirrors from etcd into a file and is killed, again and again.
 
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -39,7 +40,8 @@ fn run(from: &str, to: &str, moment: Option<Duration>) -> Proof<Vec<Value>> {
         delivered.push(serde_json::from_str(&line?)?);
     }
     let status = child.wait()?;
-    ensure!(status.code().is_none_or(|code| code == 0), "the child ended with {status} after {delivered:?}");
+    let was_killed = moment.is_some() && status.signal() == Some(9);
+    ensure!(status.success() || was_killed, "the child ended with {status} after {delivered:?}");
     Ok(delivered)
 }
 
@@ -91,7 +93,7 @@ fn kills() -> Proof {
         }
         if now == there {
             // The kill came too early.
-            longest = longest * 5 / 4;
+            longest = (longest * 5 / 4).min(Duration::from_secs(5));
         }
         there = now;
         if resumed >= 3 && there > 0 && there < KEYS {

@@ -7,8 +7,9 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use kvdb::{Error, ErrorKind, Operation};
+use nix::unistd::{self, getpgid, getpgrp};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::MissedTickBehavior;
 
@@ -192,7 +193,8 @@ impl<'a> Runner<'a> {
     fn on_signal(&mut self, received: Received) -> bool {
         let Received { signal, is_from_terminal, at } = received;
         // A terminal signals its whole foreground group, and a second copy could mean more than the first.
-        let has_it = is_from_terminal && self.pid.is_some_and(|pid| getpgid(Some(pid)) == Ok(getpgrp()));
+        let group_of = |pid: Pid| getpgid(Some(unistd::Pid::from_raw(pid.as_raw_pid())));
+        let has_it = is_from_terminal && self.pid.map(group_of) == Some(Ok(getpgrp()));
         match signal {
             Signal::CHILD => {
                 processes::reap_others(&[self.pid, Some(self.supervisor.group)]);

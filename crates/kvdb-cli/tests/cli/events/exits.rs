@@ -125,3 +125,15 @@ fn row_20_the_first_process_of_a_container_reaps_orphans_and_exits_with_a_code()
         scene.assert_held(false);
     });
 }
+
+/// As under `nsenter`, and under the init of some virtual machines.
+#[test]
+#[ignore = "needs process ids of its own, by unshare"]
+fn a_file_is_opened_although_the_leaders_of_the_session_and_the_group_have_no_id() {
+    let kvdb = crate::command::Kvdb::new();
+    let mut unshare = std::process::Command::new("unshare");
+    unshare.args(["--map-root-user", "--pid", "--fork", "--mount-proc"]).arg(crate::command::binary());
+    let store = format!("redb:{}", kvdb.path("a.redb").display());
+    let output = unshare.args(["--store", &store, "lock", "a", "--", "echo", "ran"]).output().unwrap();
+    assert!(output.status.success() && output.stdout == b"ran\n", "{output:?}");
+}
