@@ -26,3 +26,11 @@ pub(crate) fn directory(name: &str) -> String {
     let slash = if name.is_empty() || name.ends_with('/') { "" } else { "/" };
     format!("{name}{slash}")
 }
+
+/// Names the first keys for a message, and counts the rest; `None` if there are none.
+pub(crate) fn examples(keys: &[String]) -> Option<String> {
+    const NAMED: usize = 20;
+    let named = Vec::from_iter(keys.iter().take(NAMED).map(|key| format!("`{}`", short(key)))).join(", ");
+    let more = if keys.len() > NAMED { format!(" and {} more", keys.len() - NAMED) } else { String::new() };
+    (!keys.is_empty()).then(|| named + &more)
+}

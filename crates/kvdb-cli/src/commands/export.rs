@@ -8,7 +8,7 @@ use serde_json::json;
 use super::Run;
 use crate::failure::Failure;
 use crate::files::{Leased, remark, shown, write_file, write_stdout, write_tree};
-use crate::formats::Format;
+use crate::formats::{Format, Writer};
 use crate::key;
 use crate::output::{Output, count_keys, note};
 use crate::signals::Signals;
@@ -25,10 +25,11 @@ Examples:
   kvdb export tree/                    a directory with one file per key
   kvdb export tree/ --prefix config    only the keys below config/
   kvdb export app.yaml --format yaml   db/host becomes `host` below `db`
+  kvdb export - --format yaml --lists  hosts/0 and hosts/1 become a list
   kvdb export - --format consul | consul kv import -
   kvdb --domain app export app.env --format env
 
-`kvdb import` reads all of them back exactly. A key that the format cannot hold is an error, and nothing is written.
+`kvdb import` reads all of them back exactly, except that settings leave out empty keys that end with a slash. A key that the format cannot hold is an error, and nothing is written.
 
 If a key has other keys below it, its value is in the file `.value` of its directory. Parts of keys that cannot be file \
 names (empty ones as in `a//b`, `..`, and those over 255 bytes) become files named `.key=..`. A key that is too long for \
@@ -45,6 +46,9 @@ pub(crate) struct Export {
     /// The format of the file, whatever its name [default: kvdb]
     #[arg(long, ignore_case = true, conflicts_with = "dir")]
     format: Option<Format>,
+    /// Write keys named 0, 1, 2 as a list in JSON, YAML and TOML
+    #[arg(long, requires = "format")]
+    lists: bool,
     /// Treat PATH as a directory
     #[arg(long)]
     dir: bool,
@@ -71,11 +75,11 @@ impl Run for Export {
         // The name chooses no format, because scripts rely on getting a dump under any name.
         let named =
             Format::of_name(&self.path).filter(|named| !tree && self.format.is_none() && *named != Format::Json);
-        let (format, out) = (self.format.unwrap_or(Format::Kvdb), context.out);
+        let (writer, out) = (Writer { format: self.format.unwrap_or(Format::Kvdb), lists: self.lists }, context.out);
         let destination = match self.path.to_str() {
             _ if tree => Destination::Directory(self.path),
-            Some("-") => Destination::Stdout(format),
-            _ => Destination::File(self.path, format),
+            Some("-") => Destination::Stdout(writer),
+            _ => Destination::File(self.path, writer),
         };
         write(context, &self.prefix, destination, self.force, self.skip_leased).await?;
         if let Some(name) = named.map(Format::name) {
@@ -87,8 +91,8 @@ impl Run for Export {
 
 #[derive(Debug)]
 pub(super) enum Destination {
-    Stdout(Format),
-    File(PathBuf, Format),
+    Stdout(Writer),
+    File(PathBuf, Writer),
     Directory(PathBuf),
 }
 
@@ -108,7 +112,7 @@ pub(super) async fn write(
             // These two formats mark leased keys, so `import` prints the note.
             let marks = matches!(
                 destination,
-                Destination::Stdout(Format::Kvdb | Format::Ls) | Destination::File(_, Format::Kvdb | Format::Ls)
+                Destination::Stdout(writer) | Destination::File(_, writer) if matches!(writer.format, Format::Kvdb | Format::Ls)
             );
             if skip_leased || !marks {
                 leased.report(out, "after an import", "--skip-leased to this export");
@@ -133,8 +137,8 @@ async fn write_to(
         );
     }
     let (path, (keys, bytes)) = match destination {
-        Destination::Stdout(format) => return write_stdout(&snapshot, *format, leased, out).await,
-        Destination::File(path, format) => (path, write_file(&snapshot, path, *format, force, leased).await?),
+        Destination::Stdout(writer) => return write_stdout(&snapshot, *writer, leased, out).await,
+        Destination::File(path, writer) => (path, write_file(&snapshot, path, *writer, force, leased, out).await?),
         Destination::Directory(path) => {
             let progress = progress_bar(None, "keys");
             let written = write_tree(&snapshot, path, force, leased, &progress, out).await;

@@ -34,8 +34,8 @@ If keys of the store have other values, nothing is imported without --force. Key
 and TTLs are not restored: the keys become permanent, or --skip-leased leaves them out. Up to 1,000 keys are written in \
 one transaction. If one fails, earlier ones stay written, and the same command writes the rest.
 
-Dumps of kvdb, portworx/kvdb, Consul and etcdctl are recognized by their content, and JSON, YAML, TOML and env files by \
-their names. All may be gzipped or in UTF-16. Nothing is imported from a file that has an error.
+Dumps of kvdb, portworx/kvdb, Consul, etcdctl and etcd v2 are recognized by their content. JSON, YAML, TOML, env files and \
+Java's properties are recognized by their names. All may be gzipped or in UTF-16. Nothing is imported from a file that has an error.
 
 In a directory, `.git` and the `..` entries of a ConfigMap are left out without --all. Links to files inside it are followed; others need --follow-links. A file named `.value` is the value of \
 the key that has the name of its directory. Empty directories are ignored. Files that cannot be keys are listed on stderr, \
@@ -47,6 +47,12 @@ pub(crate) struct Import {
     /// The format of the file [default: by its content and name]
     #[arg(long, ignore_case = true)]
     format: Option<Format>,
+    /// Import this document of a YAML file that has several; the first is 1
+    #[arg(long, value_name = "NUMBER", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    document: Option<usize>,
+    /// Write each empty table, such as `tls: {}`, as a key that is empty or has this value
+    #[arg(long, value_name = "VALUE", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    keep_empty: Option<String>,
     /// Leave out files or keys, such as '*.bak' or 'tmp/*'; can be repeated
     #[arg(long, value_name = "PATTERN", value_parser = Exclude::parse)]
     exclude: Vec<Exclude>,
@@ -150,9 +156,14 @@ impl Import {
 
     fn read_file(&self, out: Output) -> Result<Spool, Failure> {
         let mut items = Spool::default();
-        let limits = formats::Limits { megabytes: self.max_size };
+        let options = formats::Options {
+            format: self.format,
+            limits: formats::Limits { megabytes: self.max_size },
+            document: self.document,
+            empty_table: self.keep_empty.clone(),
+        };
         let mut leased = Leased::new(self.skip_leased);
-        let notes = formats::read(&self.path, self.format, limits, &mut |key, value, is_leased| {
+        let notes = formats::read(&self.path, &options, &mut |key, value, is_leased| {
             if !self.exclude.iter().any(|pattern| pattern.matches_key(&key)) && leased.admit(&key, is_leased) {
                 items.push(Item::new(key, value));
             }

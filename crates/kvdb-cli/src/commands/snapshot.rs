@@ -5,7 +5,7 @@ use clap::Args;
 use super::Run;
 use super::export::{Destination, write};
 use crate::failure::Failure;
-use crate::formats::Format;
+use crate::formats::Writer;
 use crate::key;
 use crate::slashes::Subject;
 use crate::store::Context;
@@ -40,7 +40,7 @@ impl Run for Snapshot {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         let destination =
-            self.file.map_or(Destination::Stdout(Format::Kvdb), |file| Destination::File(file, Format::Kvdb));
+            self.file.map_or(Destination::Stdout(Writer::DUMP), |file| Destination::File(file, Writer::DUMP));
         write(context, &self.prefix, destination, self.force, false).await
     }
 }

@@ -13,7 +13,7 @@ use super::name::path_of;
 use super::staging::{Staging, cannot_write};
 use super::{Leased, parents, remark};
 use crate::failure::Failure;
-use crate::formats::{Format, each_page};
+use crate::formats::{Writer, each_page};
 use crate::key;
 use crate::output::{self, Output};
 
@@ -27,15 +27,16 @@ const MAX_PATH: usize = if cfg!(target_os = "linux") { 4096 } else { 1024 };
 pub(crate) async fn write_file(
     snapshot: &Snapshot,
     path: &Path,
-    format: Format,
+    writer: Writer,
     force: bool,
     leased: &mut Leased,
+    out: Output,
 ) -> Result<(u64, u64), Failure> {
     let mut staging = Staging::new(force);
     staging.check(path)?;
     let file = staging.create(path)?;
     let failed = |error| cannot_write(path, error);
-    let keys = format.write(snapshot, leased, &file, &failed).await?;
+    let keys = writer.write(snapshot, leased, &file, &failed, out).await?;
     let bytes = file.metadata().map_err(failed)?.len();
     staging.publish()?;
     Ok((keys, bytes))
@@ -44,16 +45,16 @@ pub(crate) async fn write_file(
 /// Writes a snapshot to stdout.
 pub(crate) async fn write_stdout(
     snapshot: &Snapshot,
-    format: Format,
+    writer: Writer,
     leased: &mut Leased,
     out: Output,
 ) -> Result<(), Failure> {
     if !io::stdout().is_terminal() {
-        return format.write(snapshot, leased, io::stdout(), &output::cannot_write).await.map(drop);
+        return writer.write(snapshot, leased, io::stdout(), &output::cannot_write, out).await.map(drop);
     }
     // All of it is checked before a terminal gets any.
     let mut content = Vec::new();
-    format.write(snapshot, leased, &mut content, &output::cannot_write).await?;
+    writer.write(snapshot, leased, &mut content, &output::cannot_write, out).await?;
     out.value(&content)
 }
 

@@ -10,9 +10,16 @@ use super::Format;
 
 /// The message for a file of no known format.
 pub(super) fn unknown() -> String {
-    "it is not a dump of kvdb, Consul or etcdctl, or it is damaged or cut short. For a file of settings, add --format \
-     json, yaml, toml or env; `kvdb put KEY --file FILE` stores any file as one value"
+    "it is not a dump of kvdb, Consul or etcd, and its name shows no format. For Java's properties, add --format \
+     properties. If it is in one of these formats, add --format json, yaml, toml or env; `kvdb put KEY --file FILE` \
+     stores any other file as one value"
         .to_owned()
+}
+
+/// Whether the start of a text ends within the pairs of what may be a dump. The fields that tell can follow them.
+pub(super) fn may_hide_dump(head: &str) -> bool {
+    let fields = Fields::of(head);
+    fields.is("pairs", Kind::Broken) || fields.is("kvs", Kind::Broken)
 }
 
 /// Returns the format in which to read a text. The content counts before the name, because `export` writes a dump to a
@@ -24,6 +31,9 @@ pub(super) fn format(text: &str, asked: Option<Format>, by_name: Option<Format>)
     let text = text.trim_start();
     let (listed, first) = text.strip_prefix('[').map_or((false, text), |rest| (true, rest));
     let fields = Fields::of(first);
+    if let Some(refusal) = fields.refusal() {
+        return Err(refusal.to_owned());
+    }
     let dump = if listed { fields.dump_in_array() } else { fields.dump() };
     match (dump, asked, by_name) {
         (Some(dump), Some(asked), _) => Err(format!(
@@ -31,19 +41,19 @@ pub(super) fn format(text: &str, asked: Option<Format>, by_name: Option<Format>)
             dump.name(),
             asked.name()
         )),
-        (Some(Format::Etcdctl), ..) if fields.text("kvs").is_some_and(has_only_keys) => {
+        (Some(Format::Etcdctl), ..) if fields.text("kvs").or(listed.then_some(text)).is_some_and(has_only_keys) => {
             Err("no key in it has a value, as after `etcdctl get --keys-only`; --format etcdctl imports them as empty"
                 .to_owned())
         }
         (Some(format), ..) | (None, Some(format), _) => Ok(format),
         _ if listed && fields.is("key", Kind::Text) => Err(
-            "its pairs do not show how their values are written; add --format consul for base64, or --format ls for text"
+            "its pairs do not show how their values are written. If their keys are plain text, add --format consul for \
+             base64, or --format ls for text"
                 .to_owned(),
         ),
         // An empty dump of portworx/kvdb.
         _ if matches!(text.trim_end(), "null" | "[]") => Ok(Format::Kvdb),
         (.., None | Some(Format::Json)) if listed && first.trim() == "]" => Ok(Format::Kvdb),
-        (.., None | Some(Format::Json)) if listed => Err(unknown()),
         (.., by_name) => by_name.ok_or_else(unknown),
     }
 }
@@ -67,8 +77,11 @@ enum Kind {
 #[derive(Default)]
 struct Fields<'a>(BTreeMap<String, Option<&'a str>>);
 
-const NAMES: [&str; 11] =
-    ["format", "version", "revision", "pairs", "header", "kvs", "key", "Key", "flags", "action", "modified_index"];
+const NAMES: &str = "format version revision pairs header kvs key Key flags action modified_index mod_revision node nodes \
+                     dir modifiedIndex errorCode index content acls";
+
+/// Stands for the first field whose name is a path.
+const FIRST_PATH: &str = "/";
 
 impl<'a> Fields<'a> {
     /// Reads the object at the start of a text, as far as it is valid.
@@ -107,6 +120,29 @@ impl<'a> Fields<'a> {
         self.is("key", Kind::Text) && self.is("action", Kind::Text) && self.is("modified_index", Kind::Number)
     }
 
+    fn is_node_of_etcd_v2(&self) -> bool {
+        let is_directory = self.text("dir") == Some("true");
+        let has_nodes = self.is("nodes", Kind::Array) || self.is("nodes", Kind::Broken);
+        (is_directory && has_nodes) || (self.is("key", Kind::Text) && self.is("modifiedIndex", Kind::Number))
+    }
+
+    fn is_reply_of_etcd_v2(&self) -> bool {
+        let node = Fields::of(self.text("node").unwrap_or_default());
+        // The node of an empty store has no other field than `dir`.
+        let is_get = self.is("node", Kind::Broken) || node.text("dir") == Some("true");
+        node.is_node_of_etcd_v2() || (is_get && self.text("action") == Some(r#""get""#))
+    }
+
+    /// The message for the output of a tool that kvdb knows and does not read.
+    fn refusal(&self) -> Option<&'static str> {
+        let node = Fields::of(self.text(FIRST_PATH).unwrap_or_default());
+        if node.is("content", Kind::Text) && node.is("acls", Kind::Array) {
+            return Some("it is a dump of zk-shell; restore it with zk-shell, and read that server with `kvdb mirror`");
+        }
+        let is_error = self.is("errorCode", Kind::Number) && self.is("index", Kind::Number);
+        is_error.then_some("it is an error of etcd v2 and has no keys; check the path of the request")
+    }
+
     fn dump(&self) -> Option<Format> {
         // Without keys, etcdctl prints only its header.
         let header = self.text("header").is_some_and(|header| {
@@ -120,7 +156,11 @@ impl<'a> Fields<'a> {
             self.is("kvs", Kind::Array) && self.text("kvs").is_some_and(|kvs| kvs.contains(r#""mod_revision""#));
         let formats = [
             (self.is_own_dump(), Format::Kvdb),
-            (header || entries, Format::Etcdctl),
+            (
+                header || entries || (self.is("key", Kind::Text) && self.is("mod_revision", Kind::Number)),
+                Format::Etcdctl,
+            ),
+            (self.is_reply_of_etcd_v2() || self.is_node_of_etcd_v2(), Format::EtcdV2),
             (self.is_line_of_ls(), Format::Ls),
         ];
         formats.into_iter().find_map(|(found, format)| found.then_some(format))
@@ -128,8 +168,13 @@ impl<'a> Fields<'a> {
 
     fn dump_in_array(&self) -> Option<Format> {
         let consul = self.is("key", Kind::Text) && self.0.contains_key("flags");
-        let formats =
-            [(self.0.contains_key("Key"), Format::Kvdb), (consul, Format::Consul), (self.is_line_of_ls(), Format::Ls)];
+        let formats = [
+            (self.0.contains_key("Key"), Format::Kvdb),
+            (consul, Format::Consul),
+            (self.0.contains_key("mod_revision"), Format::Etcdctl),
+            (self.is_node_of_etcd_v2(), Format::EtcdV2),
+            (self.is_line_of_ls(), Format::Ls),
+        ];
         formats.into_iter().find_map(|(found, format)| found.then_some(format))
     }
 }
@@ -144,8 +189,11 @@ impl<'a> Visitor<'a> for &mut Fields<'a> {
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
         while let Some(name) = map.next_key::<String>()? {
             let value = map.next_value::<&RawValue>();
-            if NAMES.contains(&name.as_str()) {
-                self.0.insert(name, value.as_ref().ok().map(|raw| raw.get()));
+            let text = value.as_ref().ok().map(|raw| raw.get());
+            if name.starts_with('/') {
+                self.0.entry(FIRST_PATH.to_owned()).or_insert(text);
+            } else if NAMES.split(' ').any(|known| known == name) {
+                self.0.insert(name, text);
             }
             value?;
             // This saves a pass over all pairs.

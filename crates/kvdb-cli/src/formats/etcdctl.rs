@@ -11,7 +11,7 @@ use super::{Content, Unfit, value_from_base64};
 
 /// etcdctl leaves out every field that is empty or zero. Unknown fields are refused, because a value under another name
 /// would be read as empty.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Reply {
     #[serde(rename = "header")]
@@ -39,8 +39,13 @@ struct Entry {
 }
 
 pub(super) fn read(text: &str) -> Result<Content, String> {
-    let reply: Reply = serde_json::from_str(text)
-        .map_err(|error| format!("it is not a whole output of `etcdctl get -w json`: {error}"))?;
+    // An array is what `jq .kvs` leaves of it.
+    let reply = if text.trim_start().starts_with('[') {
+        serde_json::from_str(text).map(|kvs| Reply { kvs, ..Reply::default() })
+    } else {
+        serde_json::from_str(text)
+    };
+    let reply = reply.map_err(|error| format!("it is not a whole output of `etcdctl get -w json`: {error}"))?;
     if reply.kvs.is_empty() && reply.count.is_some_and(|count| count != 0) {
         return Err("it has a count but no keys; run `etcdctl get` without --count-only".to_owned());
     }

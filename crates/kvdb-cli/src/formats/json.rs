@@ -3,15 +3,18 @@
 use std::collections::HashSet;
 use std::fmt;
 
-use kvdb::KvPair;
 use serde::de::{self, Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::keys::Keys;
-use super::tree::{Node, Table, nest, quoted};
-use super::{Unfit, value_as_text};
+use super::tree::{Node, quoted};
+use super::{Format, Unfit, detect, value_as_text};
 
 pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
+    let text = &without_comments(text)?;
+    if detect::format(text, Some(Format::Json), None).is_err() {
+        return Err("it is a dump with a comment or a last comma; remove that".to_owned());
+    }
     // Raw values, because a parsed number loses its text: 1.10 would become 1.1.
     let top: &RawValue = serde_json::from_str(text).map_err(|error| match error {
         _ if error.is_eof() => format!("the JSON is cut short: {error}"),
@@ -21,6 +24,20 @@ pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
         return Err("its top level is not an object; `kvdb put KEY --file FILE` stores it as one value".to_owned());
     }
     read_value(top.get(), keys)
+}
+
+/// Puts blanks in place of comments and last commas, which .NET and many editors allow.
+fn without_comments(text: &str) -> Result<String, String> {
+    // A lone CR ends a comment, too.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let mut bytes = text.clone().into_bytes();
+    if json_strip_comments::strip_slice(&mut bytes).is_err() {
+        // A slash begins no comment. The parser names the line.
+        return Ok(text);
+    }
+    // The line numbers of errors must stay the same.
+    bytes.iter_mut().zip(text.bytes()).filter(|(_, old)| *old == b'\n').for_each(|(byte, old)| *byte = old);
+    String::from_utf8(bytes).map_err(|error| format!("it is not valid JSON: {error}"))
 }
 
 /// Reads a value whose syntax is valid.
@@ -33,7 +50,7 @@ fn read_value(text: &str, keys: &mut Keys) -> Result<(), String> {
             read.map_err(|_| children.problem.unwrap_or_else(|| children.keys.problem(HALF)))
         }
         Some(b'"') => keys.value(serde_json::from_str::<String>(text).map_err(|_| keys.problem(HALF))?),
-        _ => keys.value(text.to_owned()),
+        _ => keys.literal(text.to_owned().into()),
     }
 }
 
@@ -48,7 +65,12 @@ impl Children<'_> {
     fn child<E: de::Error>(&mut self, name: &str, value: &RawValue, is_new: bool) -> Result<(), E> {
         let read =
             |keys: &mut Keys| if is_new { read_value(value.get(), keys) } else { Err(keys.problem("is set twice")) };
-        self.keys.below(name, read).map_err(|problem| {
+        let read = self.keys.below(name, read);
+        self.kept(read)
+    }
+
+    fn kept<E: de::Error>(&mut self, result: Result<(), String>) -> Result<(), E> {
+        result.map_err(|problem| {
             self.problem = Some(problem);
             E::custom("")
         })
@@ -67,10 +89,8 @@ impl<'a> Visitor<'a> for &mut Children<'_> {
         while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
             self.child(&name, value, names.insert(name.clone()))?;
         }
-        if names.is_empty() {
-            self.keys.empty();
-        }
-        Ok(())
+        let end = if names.is_empty() { self.keys.empty_table() } else { Ok(()) };
+        self.kept(end)
     }
 
     fn visit_seq<A: SeqAccess<'a>>(self, mut list: A) -> Result<(), A::Error> {
@@ -79,29 +99,31 @@ impl<'a> Visitor<'a> for &mut Children<'_> {
             self.child(&index.to_string(), value, true)?;
             index += 1;
         }
-        if index == 0 {
-            self.keys.empty();
-        }
-        Ok(())
+        let end = if index == 0 { self.keys.empty_list() } else { Ok(()) };
+        self.kept(end)
     }
 }
 
-pub(super) fn write(pairs: &[KvPair]) -> Result<String, Unfit> {
+pub(super) fn write(top: &Node<'_>) -> Result<String, Unfit> {
     let mut text = String::new();
-    write_object(&nest(pairs)?, "", &mut text)?;
+    write_value(top, "", &mut text)?;
     Ok(text + "\n")
 }
 
-fn write_object(table: &Table<'_>, indent: &str, text: &mut String) -> Result<(), Unfit> {
+fn write_value(node: &Node<'_>, indent: &str, text: &mut String) -> Result<(), Unfit> {
+    let (open, close) = match node {
+        Node::Pair(pair) => return value_as_text(pair).map(|value| *text += &quoted(value)),
+        Node::Table(table) if table.is_empty() => ("{", "}".to_owned()),
+        Node::Table(_) => ("{", format!("\n{indent}}}")),
+        Node::List(_) => ("[", format!("\n{indent}]")),
+    };
     let inner = format!("{indent}  ");
-    text.push('{');
-    for (index, (name, node)) in table.iter().enumerate() {
-        text.extend([if index == 0 { "\n" } else { ",\n" }, &inner, &quoted(name), ": "]);
-        match node {
-            Node::Pair(pair) => *text += &quoted(value_as_text(pair)?),
-            Node::Table(table) => write_object(table, &inner, text)?,
-        }
+    *text += open;
+    for (index, (name, node)) in node.children().enumerate() {
+        text.extend([if index == 0 { "\n" } else { ",\n" }, &inner]);
+        text.extend(name.map(|name| quoted(name) + ": "));
+        write_value(node, &inner, text)?;
     }
-    text.extend([if table.is_empty() { "" } else { "\n" }, indent, "}"]);
+    *text += &close;
     Ok(())
 }

@@ -1,14 +1,23 @@
 //! Turns the values of a nested document into keys such as `db/host`.
 
+use std::collections::BTreeMap;
+
 use kvdb::key_text;
 use kvdb::prelude::*;
 
-use super::source::{KEY_BYTES, MAX_DEPTH, too_large};
-use super::{Content, Limits};
+use super::source::{KEY_BYTES, MAX_DEPTH};
+use super::{Content, Limits, Options};
 use crate::key;
 
+const EMPTY_TABLES: &str = "empty tables become no keys. If their presence means something, as Traefik's `tls: {}` does, \
+                            add --keep-empty, which writes these keys";
+const EMPTY_LISTS: &str = "empty lists become no keys";
+const NULLS: &str = "a store has no null, so `null` and `~` stay text. They are the values of";
+const NUMBERS: &str =
+    "numbers keep their `_`, `0x`, `0o` or `0b`, which not every program reads. They are the values of";
+
 /// Collects the keys while a reader walks through a document.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Keys {
     content: Content,
     /// The key of the place that the reader is at.
@@ -16,13 +25,15 @@ pub(super) struct Keys {
     depth: usize,
     bytes: usize,
     limits: Limits,
-    /// The first empty list or table, and their number.
-    empty: Option<(String, usize)>,
+    /// The value of `--keep-empty`.
+    empty_table: Option<String>,
+    /// The keys that each note names, by its text.
+    noted: BTreeMap<&'static str, Vec<String>>,
 }
 
 impl Keys {
-    pub(super) fn new(limits: Limits) -> Self {
-        Self { content: Content::default(), path: String::new(), depth: 0, bytes: 0, limits, empty: None }
+    pub(super) fn new(options: &Options) -> Self {
+        Self { limits: options.limits, empty_table: options.empty_table.clone(), ..Self::default() }
     }
 
     /// Calls `read` one level down.
@@ -49,19 +60,55 @@ impl Keys {
     /// Adds the key of this place.
     pub(super) fn value(&mut self, value: impl Into<Bytes>) -> Result<(), String> {
         let value = value.into();
-        self.bytes += self.path.len() + value.len() + KEY_BYTES;
-        if self.bytes > self.limits.content_bytes() {
-            return Err(too_large("its keys and values are", self.limits.content_bytes()));
-        }
+        self.count(value.len())?;
         self.content.pairs.push((self.path.clone(), value));
         Ok(())
     }
 
-    /// Records that the list or table at this place is empty.
-    pub(super) fn empty(&mut self) {
-        if self.depth > 0 {
-            self.empty.get_or_insert_with(|| (key::short(&self.path), 0)).1 += 1;
+    /// Adds a value that has no quotes in the file. It keeps its text, which few programs would read as the file means it.
+    pub(super) fn literal(&mut self, text: Bytes) -> Result<(), String> {
+        let digits = text.strip_prefix(b"-").or_else(|| text.strip_prefix(b"+")).unwrap_or(&text);
+        let is_decimal = || digits.iter().all(|byte| b"0123456789_.eE+-".contains(byte));
+        match digits {
+            b"null" | b"Null" | b"NULL" | b"~" => self.name_in(NULLS)?,
+            [b'0', b'x' | b'o' | b'b', rest @ ..] if rest.iter().all(|it| it.is_ascii_hexdigit() || *it == b'_') => {
+                self.name_in(NUMBERS)?;
+            }
+            [b'0'..=b'9', ..] if digits.contains(&b'_') && is_decimal() => self.name_in(NUMBERS)?,
+            _ => {}
         }
+        self.value(text)
+    }
+
+    /// Gives another value to the key that was added as this number, from 0.
+    pub(super) fn replace(&mut self, number: usize, value: String) {
+        if let Some(pair) = self.content.pairs.get_mut(number) {
+            pair.1 = value.into();
+        }
+    }
+
+    /// Records that the table at this place is empty.
+    pub(super) fn empty_table(&mut self) -> Result<(), String> {
+        match self.empty_table.clone() {
+            _ if self.depth == 0 => Ok(()),
+            Some(value) => self.value(value),
+            None => self.name_in(EMPTY_TABLES),
+        }
+    }
+
+    /// Records that the list at this place is empty.
+    pub(super) fn empty_list(&mut self) -> Result<(), String> {
+        self.name_in(EMPTY_LISTS)
+    }
+
+    fn name_in(&mut self, note: &'static str) -> Result<(), String> {
+        self.noted.entry(note).or_default().push(self.path.clone());
+        self.count(0)
+    }
+
+    fn count(&mut self, value_bytes: usize) -> Result<(), String> {
+        self.bytes += self.path.len() + value_bytes + KEY_BYTES;
+        self.limits.check_content(self.bytes)
     }
 
     pub(super) fn note(&mut self, note: String) {
@@ -74,9 +121,8 @@ impl Keys {
     }
 
     pub(super) fn finish(mut self) -> Content {
-        if let Some((first, count)) = self.empty.take() {
-            self.note(format!("empty lists and tables become no keys; the file has {count}, such as `{first}`"));
-        }
+        let notes = self.noted.iter().filter_map(|(note, keys)| Some(format!("{note}: {}", key::examples(keys)?)));
+        self.content.notes.extend(notes);
         self.content
     }
 }

@@ -7,32 +7,36 @@ mod array;
 mod consul;
 mod detect;
 mod env;
+mod etcd_v2;
 mod etcdctl;
+mod export;
 mod json;
 mod keys;
 mod ls;
+mod properties;
 mod source;
 #[cfg(test)]
 mod tests;
 mod toml;
 mod tree;
+mod unfit;
 mod yaml;
 
-use std::borrow::Cow;
 use std::collections::HashSet;
 use std::error::Error as _;
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
 use kvdb::prelude::*;
-use kvdb::recipes::{self, DumpWriter};
-use kvdb::{ListOptions, Revision, key_text};
+use kvdb::recipes;
 
+pub(crate) use self::export::{Writer, each_page};
 use self::keys::Keys;
 pub(crate) use self::source::Limits;
+use self::unfit::{Unfit, key_as_text, value_as_text};
 use crate::failure::Failure;
 use crate::files::Leased;
 use crate::key;
@@ -55,19 +59,26 @@ pub(crate) enum Format {
     Toml,
     /// Lines of NAME=value
     Env,
+    /// As Java's `Properties`
+    Properties,
+    /// The reply of etcd v2 to `/v2/keys/?recursive=true`. It is only read.
+    #[value(skip)]
+    EtcdV2,
 }
 
 impl Format {
     /// The document that a file name stands for.
     pub(crate) fn of_name(path: &Path) -> Option<Self> {
         let name = path.file_name()?.to_string_lossy().to_lowercase();
-        let name = name.strip_suffix(".gz").unwrap_or(&name);
-        match name.rsplit_once('.')?.1 {
-            "json" => Some(Self::Json),
+        let mut endings = name.split('.').skip(1).collect::<Vec<_>>();
+        // As in `app.env.example` and `config.yml.gz`.
+        while endings.pop_if(|last| matches!(*last, "gz" | "example" | "sample" | "dist" | "default")).is_some() {}
+        match *endings.last()? {
+            "json" | "jsonc" => Some(Self::Json),
             "yaml" | "yml" => Some(Self::Yaml),
             "toml" => Some(Self::Toml),
-            "env" => Some(Self::Env),
-            _ => name.starts_with(".env.").then_some(Self::Env),
+            "properties" => Some(Self::Properties),
+            last => (last == "env" || name.starts_with(".env.")).then_some(Self::Env),
         }
     }
 
@@ -77,112 +88,8 @@ impl Format {
     }
 
     const fn is_document(self) -> bool {
-        matches!(self, Self::Json | Self::Yaml | Self::Toml | Self::Env)
+        matches!(self, Self::Json | Self::Yaml | Self::Toml | Self::Env | Self::Properties)
     }
-
-    /// Writes all pairs of a snapshot, and returns their number. A dump is written page by page. `failed` describes an
-    /// error of the writer.
-    ///
-    /// # Errors
-    /// For the first pair that the format cannot hold; nothing is written then.
-    pub(crate) async fn write(
-        self,
-        snapshot: &Snapshot,
-        leased: &mut Leased,
-        to: impl Write,
-        failed: &impl Fn(io::Error) -> Failure,
-    ) -> Result<u64, Failure> {
-        let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
-        let unfit = |Unfit { key, why }| {
-            let message = format!(
-                "--format {} cannot hold the key `{key}`: {why}; nothing was written. Choose other keys with --prefix, \
-                 or leave out --format",
-                self.name()
-            );
-            Failure::Refused { kind: "BadNames", message }
-        };
-        let keys = if self == Self::Kvdb {
-            let mut dump = DumpWriter::new(&mut to, snapshot.revision()).map_err(failed)?;
-            let write = |pairs: Vec<KvPair>, _| pairs.into_iter().try_for_each(|pair| dump.write(pair)).map_err(failed);
-            let keys = each_page(snapshot, leased, write).await?;
-            dump.finish().map_err(failed)?;
-            keys
-        } else if self.is_document() {
-            let mut pairs = snapshot.list("").await?;
-            leased.retain(&mut pairs);
-            to.write_all(self.body(&pairs, 0).map_err(unfit)?.as_bytes()).map_err(failed)?;
-            pairs.len()
-        } else {
-            if self == Self::Consul {
-                // Stdout cannot be taken back, so all keys are checked first.
-                each_page(snapshot, &mut leased.clone(), |pairs, before| {
-                    self.body(&pairs, before).map(drop).map_err(unfit)
-                })
-                .await?;
-            }
-            let mut write = |text: String| to.write_all(text.as_bytes()).map_err(failed);
-            write(self.head(snapshot.revision()))?;
-            let keys =
-                each_page(snapshot, leased, |pairs, before| write(self.body(&pairs, before).map_err(unfit)?)).await?;
-            write(self.tail(keys))?;
-            keys
-        };
-        to.flush().map_err(failed)?;
-        Ok(keys as u64)
-    }
-
-    /// The text before the first pair.
-    fn head(self, revision: Revision) -> String {
-        match self {
-            Self::Consul => consul::HEAD.to_owned(),
-            Self::Etcdctl => etcdctl::head(revision),
-            _ => String::new(),
-        }
-    }
-
-    /// The text of pairs that follow `before` others. A document takes all pairs at once.
-    fn body(self, pairs: &[KvPair], before: usize) -> Result<String, Unfit> {
-        match self {
-            Self::Consul => consul::write(pairs, before),
-            Self::Etcdctl => etcdctl::write(pairs, before),
-            Self::Json => json::write(pairs),
-            Self::Yaml => yaml::write(pairs),
-            Self::Toml => toml::write(pairs),
-            Self::Env => env::write(pairs),
-            // The library writes kvdb's dump, so only `ls` gets here.
-            Self::Ls | Self::Kvdb => Ok(ls::write(pairs)),
-        }
-    }
-
-    /// The text after the last pair.
-    fn tail(self, keys: usize) -> String {
-        match self {
-            Self::Consul => consul::TAIL.to_owned(),
-            Self::Etcdctl => etcdctl::tail(keys),
-            _ => String::new(),
-        }
-    }
-}
-
-const BUFFER_BYTES: usize = 64 << 10;
-
-/// Calls `each` with the pairs of each page and the number of pairs before them. Returns the number of all.
-pub(crate) async fn each_page(
-    snapshot: &Snapshot,
-    leased: &mut Leased,
-    mut each: impl FnMut(Vec<KvPair>, usize) -> Result<(), Failure>,
-) -> Result<usize, Failure> {
-    let mut pages = snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?;
-    let mut keys = 0;
-    while let Some(mut page) = pages.next().await.transpose()? {
-        leased.retain(&mut page.pairs);
-        let count = page.pairs.len();
-        each(page.pairs, keys)?;
-        keys += count;
-        // Signals are handled here, between two pages.
-        tokio::task::yield_now().await;
-    }
-    Ok(keys)
 }
 
 /// Takes the key and the value of each pair of a file, and whether the key had a lease or a TTL.
@@ -198,29 +105,49 @@ struct Content {
     notes: Vec<String>,
 }
 
-/// Reads a whole file; `-` is stdin. Without `format`, detects it. Returns notes on what the file has and the pairs do not.
+/// How to read a file: the options of `import`.
+#[derive(Debug, Default)]
+pub(crate) struct Options {
+    /// Without it, the format is detected.
+    pub(crate) format: Option<Format>,
+    pub(crate) limits: Limits,
+    /// The number of the YAML document, from 1.
+    pub(crate) document: Option<usize>,
+    /// The value that an empty table gets.
+    pub(crate) empty_table: Option<String>,
+}
+
+/// Reads a whole file; `-` is stdin. Returns notes on what the file has and the pairs do not.
 ///
 /// # Errors
 /// If any part of the file cannot be read, or it is beyond the limits. `each` may have got pairs by then.
-pub(crate) fn read(
-    path: &Path,
-    format: Option<Format>,
-    limits: Limits,
-    each: Sink<'_>,
-) -> Result<Vec<String>, Failure> {
+pub(crate) fn read(path: &Path, options: &Options, each: Sink<'_>) -> Result<Vec<String>, Failure> {
+    let Options { format, limits, .. } = *options;
     let name = if path.as_os_str() == "-" { "stdin".to_owned() } else { crate::files::shown(path) };
     let mut read = || {
         let by_name = Format::of_name(path);
         let mut input = source::open(path, format, by_name, limits)?;
-        let detected = input.head_of_large_text()?.and_then(|head| detect::format(&head, format, by_name).ok());
-        if let Some(format @ (Format::Kvdb | Format::Consul | Format::Ls)) = detected {
-            return input.stream(&mut *each, |from, each| read_dump(format, from, each));
+        let head = input.head_of_large_text()?;
+        match head.as_ref().map(|head| (detect::format(head, format, by_name), head)) {
+            Some((Ok(format @ (Format::Kvdb | Format::Consul | Format::Ls)), _)) if input.is_utf8() => {
+                return input.stream(&mut *each, |from, each| read_dump(format, from, each));
+            }
+            Some((Ok(format), head)) if format.is_document() && !detect::may_hide_dump(head) => {
+                input.expect_document()?
+            }
+            _ => {}
         }
-        let text = input.text()?;
+        let (text, is_latin1) = input.text(format.or(by_name) == Some(Format::Properties))?;
         let text = text.trim_start_matches('\u{feff}');
         let format = detect::format(text, format, by_name)?;
         limits.check(format, text)?;
-        let mut content = parse(format, text, limits)?;
+        let mut content = parse(format, text, options)?;
+        if is_latin1 {
+            content.notes.push(format!("{name} is not UTF-8, so it was read as ISO 8859-1, as Java reads it"));
+        }
+        if by_name == Some(Format::Properties) && format == Format::Env {
+            content.notes.push("Java reads `\\`, `#` and quotes otherwise than --format env; leave it out".to_owned());
+        }
         if text.trim().is_empty() {
             content.notes.push(format!("{name} is empty; check the program that wrote it"));
         }
@@ -240,12 +167,15 @@ pub(crate) fn read(
     })
 }
 
-fn parse(format: Format, text: &str, limits: Limits) -> Result<Content, String> {
+fn parse(format: Format, text: &str, options: &Options) -> Result<Content, String> {
     // The YAML parser would take a NUL for the end of the file, and drop the rest.
     if let Some(at) = text.find('\0') {
         return Err(format!("line {} has a NUL byte, so the file is binary or damaged", line_at(text, at)));
     }
-    let mut keys = Keys::new(limits);
+    if options.document.is_some_and(|number| number > 1) && format != Format::Yaml {
+        return Err("only YAML has several documents; leave out --document".to_owned());
+    }
+    let mut keys = Keys::new(options);
     match format {
         Format::Kvdb | Format::Consul | Format::Ls => {
             let (mut pairs, mut leased) = (Vec::new(), HashSet::new());
@@ -256,9 +186,11 @@ fn parse(format: Format, text: &str, limits: Limits) -> Result<Content, String> 
             return Ok(Content { pairs, leased, notes });
         }
         Format::Etcdctl => return etcdctl::read(text),
+        Format::EtcdV2 => return etcd_v2::read(text),
+        Format::Properties => properties::read(text, &mut keys)?,
         Format::Json => json::read(text, &mut keys)?,
-        Format::Yaml => yaml::read(text, &mut keys, limits)?,
-        Format::Toml => toml::read(text, &mut keys)?,
+        Format::Yaml => yaml::read(text, &mut keys, options)?,
+        Format::Toml => toml::read(text, &mut keys, options.limits)?,
         Format::Env => env::read(text, &mut keys)?,
     }
     Ok(keys.finish())
@@ -293,33 +225,6 @@ impl From<String> for Problem {
     fn from(why: String) -> Self {
         Self::Invalid(why)
     }
-}
-
-/// A pair that a format cannot hold.
-#[derive(Debug)]
-struct Unfit {
-    key: String,
-    why: String,
-}
-
-impl Unfit {
-    fn new(key: &str, why: impl Into<String>) -> Self {
-        Self { key: key::short(key), why: why.into() }
-    }
-}
-
-/// The key as Unicode text, for formats that have no way to write other bytes.
-fn key_as_text(key: &str) -> Result<Cow<'_, str>, Unfit> {
-    match key_text::to_bytes(key) {
-        Ok(Cow::Borrowed(_)) => Some(key.into()),
-        Ok(Cow::Owned(bytes)) => String::from_utf8(bytes).ok().map(Cow::Owned),
-        Err(_) => None,
-    }
-    .ok_or_else(|| Unfit::new(key, "its name is not UTF-8"))
-}
-
-fn value_as_text(pair: &KvPair) -> Result<&str, Unfit> {
-    pair.text().ok_or_else(|| Unfit::new(&pair.key, "its value is binary"))
 }
 
 fn value_from_base64(key: &str, text: &str) -> Result<Bytes, String> {

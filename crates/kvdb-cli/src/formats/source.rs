@@ -21,6 +21,9 @@ pub(super) const KEY_BYTES: usize = 200;
 const DUMP_MEGABYTES: usize = 1_000;
 /// Less than for a dump, because a parsed document is many times as large as its text.
 const DOCUMENT_MEGABYTES: usize = 100;
+/// The most that the keys and values of a document may take, as a multiple of the limit of its file. The parsers need up to
+/// four times as much again.
+const EXPANSION: usize = 3;
 const MEGABYTE: usize = 1_000_000;
 
 /// How much of a file is looked at before the rest is read.
@@ -41,9 +44,15 @@ impl Limits {
         self.megabytes.unwrap_or(if document { DOCUMENT_MEGABYTES } else { DUMP_MEGABYTES }).saturating_mul(MEGABYTE)
     }
 
-    /// The most bytes of all keys and values, with [`KEY_BYTES`] for each key.
+    /// The most bytes of all keys and values of a document, with [`KEY_BYTES`] for each key.
     pub(super) fn content_bytes(self) -> usize {
-        self.megabytes.unwrap_or_default().max(DUMP_MEGABYTES).saturating_mul(MEGABYTE)
+        self.megabytes.unwrap_or_default().max(DOCUMENT_MEGABYTES).saturating_mul(EXPANSION * MEGABYTE)
+    }
+
+    /// Checks the bytes of the keys and values that a document has so far.
+    pub(super) fn check_content(self, bytes: usize) -> Result<(), String> {
+        let limit = self.content_bytes();
+        if bytes > limit { Err(too_large("its keys and values are", limit)) } else { Ok(()) }
     }
 
     /// Checks a text whose format is known.
@@ -61,8 +70,8 @@ impl Limits {
     }
 
     /// The most keys of a dump.
-    fn keys(self) -> usize {
-        self.content_bytes() / KEY_BYTES
+    pub(super) fn keys(self) -> usize {
+        self.megabytes.unwrap_or_default().max(DUMP_MEGABYTES).saturating_mul(MEGABYTE / KEY_BYTES)
     }
 
     fn too_many_keys(self) -> Problem {
@@ -82,6 +91,8 @@ pub(super) struct Input {
     head: Vec<u8>,
     rest: Box<dyn Read>,
     packed: bool,
+    /// The size of the file; 0 if it is not known.
+    size: u64,
     limits: Limits,
     /// The most bytes of the file.
     limit: usize,
@@ -112,32 +123,50 @@ pub(super) fn open(
         None if by_name.is_some() => true,
         None => return Err(detect::unknown().into()),
     };
-    let limit = limits.file_bytes(document);
-    if size > limit as u64 {
-        return Err(beyond(packed, limit));
-    }
-    Ok(Input { head, rest, packed, limits, limit })
+    let mut input = Input { head, rest, packed, size, limits, limit: 0 };
+    input.limit_to(limits.file_bytes(document))?;
+    Ok(input)
 }
 
 impl Input {
-    /// Returns the start of a large text in UTF-8; `None` for any other file.
+    fn limit_to(&mut self, bytes: usize) -> Result<(), Problem> {
+        self.limit = bytes;
+        if self.size > bytes as u64 { Err(beyond(self.packed, bytes)) } else { Ok(()) }
+    }
+
+    /// Applies the limit of a document, once the start of the file has shown that it is no dump.
+    pub(super) fn expect_document(&mut self) -> Result<(), Problem> {
+        self.limit_to(self.limits.file_bytes(true))
+    }
+
+    /// JSON in UTF-16 has a NUL in its first character.
+    pub(super) fn is_utf8(&self) -> bool {
+        !self.head.contains(&0)
+    }
+
+    /// Returns the start of a large text, for the detection of its format; `None` for a small file.
     pub(super) fn head_of_large_text(&mut self) -> Result<Option<String>, Problem> {
         if self.limit as u64 <= LARGE_BYTES {
             return Ok(None);
         }
         let read = self.rest.by_ref().take(LARGE_BYTES).read_to_end(&mut self.head);
-        // JSON in UTF-16 has a NUL in its first character.
-        if read.map_err(|error| failed(self.packed, error))? as u64 != LARGE_BYTES || self.head.contains(&0) {
+        if read.map_err(|error| failed(self.packed, error))? as u64 != LARGE_BYTES {
             return Ok(None);
         }
-        Ok(Some(String::from_utf8_lossy(without_mark(&self.head)).into_owned()))
+        // Without these bytes, the ASCII characters of UTF-16 are UTF-8.
+        let head = String::from_utf8_lossy(without_mark(&self.head)).replace('\0', "");
+        Ok(Some(head.trim_start_matches(char::REPLACEMENT_CHARACTER).to_owned()))
     }
 
-    /// Returns the whole text.
-    pub(super) fn text(self) -> Result<String, Problem> {
+    /// Returns the whole text, and whether it is in ISO 8859-1. That is only tried if `may_be_latin1` is set.
+    pub(super) fn text(self, may_be_latin1: bool) -> Result<(String, bool), Problem> {
         let Self { head, rest, packed, limit, .. } = self;
         let bytes = input::read_at_most(Cursor::new(head).chain(rest), limit).map_err(|error| failed(packed, error))?;
-        Ok(input::text(bytes.ok_or_else(|| beyond(packed, limit))?)?)
+        let bytes = bytes.ok_or_else(|| beyond(packed, limit))?;
+        if may_be_latin1 && !bytes.contains(&0) && str::from_utf8(&bytes).is_err() {
+            return Ok((bytes.into_iter().map(char::from).collect(), true));
+        }
+        Ok((input::text(bytes)?, false))
     }
 
     /// Lets `parse` read a large text and pass its pairs to `each`, as long as both are within the limits.
@@ -146,7 +175,7 @@ impl Input {
         each: Sink<'_>,
         parse: impl FnOnce(&mut dyn Read, Sink<'_>) -> Result<T, String>,
     ) -> Result<T, Problem> {
-        let Self { head, rest, packed, limits, limit } = self;
+        let Self { head, rest, packed, limits, limit, .. } = self;
         let keys = Cell::new(0);
         let from = without_mark(&head).chain(rest);
         let mut from = Limited { from, packed, limits, limit, bytes: 0, keys: &keys, problem: None };

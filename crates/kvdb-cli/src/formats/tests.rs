@@ -2,14 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use kvdb::key_text;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 
-const FORMATS: [Format; 7] =
-    [Format::Consul, Format::Etcdctl, Format::Ls, Format::Json, Format::Yaml, Format::Toml, Format::Env];
+const FORMATS: [Format; 8] = [
+    Format::Consul,
+    Format::Etcdctl,
+    Format::Ls,
+    Format::Json,
+    Format::Yaml,
+    Format::Toml,
+    Format::Env,
+    Format::Properties,
+];
 
 /// Texts that mean something in one of the formats.
 const PIECES: &str = "a|B|_|0|010|1.10|1e3|no|null|~|true|2001-01-01|<<|-|- |---|...|: |:|=| #|#|'|\"|\"\"\"|\\|\\n|\\x41|\
@@ -36,7 +45,8 @@ fn random_pairs(random: &mut StdRng, format: Format) -> BTreeMap<String, Bytes> 
         if matches!(format, Format::Env | Format::Consul) && random.random_bool(0.8) {
             key = format!("K{number}");
         }
-        if !key.is_empty() {
+        // Settings leave out the empty key of a folder.
+        if !key.is_empty() && !(format.is_document() && key.ends_with('/')) {
             pairs.insert(key, random_bytes(random).into());
         }
     }
@@ -44,8 +54,12 @@ fn random_pairs(random: &mut StdRng, format: Format) -> BTreeMap<String, Bytes> 
 }
 
 fn written(format: Format, pairs: &BTreeMap<String, Bytes>) -> Result<String, Unfit> {
-    let pairs: Vec<_> = pairs.iter().map(|(key, value)| KvPair::new(key, value.clone())).collect();
-    Ok(format.head(7.into()) + &format.body(&pairs, 0)? + &format.tail(pairs.len()))
+    let mut pairs: Vec<_> = pairs.iter().map(|(key, value)| KvPair::new(key, value.clone())).collect();
+    let writer = Writer { format, lists: pairs.len() % 2 == 0 };
+    if format.is_document() {
+        return Ok(writer.document(&mut pairs)?.0);
+    }
+    Ok(writer.head(7.into()) + &writer.body(&pairs, 0)? + &writer.tail(pairs.len()))
 }
 
 #[test]
@@ -61,7 +75,7 @@ fn what_is_written_reads_back_the_same_or_is_refused_by_its_key() {
                         let by_name = format.is_document().then_some(format);
                         assert_eq!(detect::format(&text, None, by_name), Ok(format), "{case}");
                     }
-                    let read = parse(format, &text, Limits::default()).unwrap_or_else(|why| panic!("{why}: {case}"));
+                    let read = parse(format, &text, &Options::default()).unwrap_or_else(|why| panic!("{why}: {case}"));
                     assert_eq!((read.pairs.len(), &read.notes), (pairs.len(), &Vec::new()), "{case}");
                     assert_eq!(BTreeMap::from_iter(read.pairs), pairs, "{case}");
                     same += 1;
@@ -84,6 +98,8 @@ fn a_mutated_file_is_read_or_refused_without_a_panic() {
         (Format::Json, r#"{"a":{"b":[1.10,"\u00fc",{}],"c":null}}"#.to_owned()),
         (Format::Yaml, "a: &a\n  b: [1, 'ü']\nc:\n  <<: *a\n  d: |\n    e\nf: !!binary MQ==\n".to_owned()),
         (Format::Toml, "a = 1.10\n[b.c]\nd = ['ü', { e = 2001-01-01 }]\n[[f]]\ng = \"\"\"\nh\"\"\"\n".to_owned()),
+        (Format::EtcdV2, r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/a","value":"1"}]}}"#.to_owned()),
+        (Format::Properties, "# ü\na\\ b : \\u00fc\\\n  c\nd=\\ud83d\\udd11\n".to_owned()),
         (Format::Env, "# ü\nexport A=1 # b\nB='it'\\''s'\nC=\"a\\\"\nb\\n$A\"\n".to_owned()),
     ];
     for (format, sample) in samples {
@@ -98,7 +114,7 @@ fn a_mutated_file_is_read_or_refused_without_a_panic() {
             }
             let text = String::from_utf8_lossy(&bytes);
             let detected = detect::format(&text, None, format.is_document().then_some(format));
-            match detected.and_then(|format| parse(format, &text, Limits::default())) {
+            match detected.and_then(|format| parse(format, &text, &Options::default())) {
                 Ok(_) => read += 1,
                 Err(why) => {
                     assert!(!why.is_empty() && !printable(&why).contains(char::is_control), "{format:?}, seed {seed}");
@@ -115,5 +131,5 @@ fn a_dump_of_a_million_keys_is_within_the_limits() {
     let pair = r#"{"key":"","value":"","created_revision":1000000,"modified_revision":1000000,"version":1},"#;
     let (key, value) = (100, 500);
     assert!(1_000_000 * (pair.len() + key + value * 4 / 3) < Limits::default().file_bytes(false));
-    assert!(1_000_000 < Limits::default().content_bytes() / source::KEY_BYTES);
+    assert!(1_000_000 < Limits::default().keys());
 }

@@ -7,17 +7,30 @@ use kvdb::KvPair;
 
 use super::source::MAX_DEPTH;
 use super::{Unfit, key_as_text};
+use crate::key;
 
-pub(super) type Table<'a> = BTreeMap<String, Node<'a>>;
+type Table<'a> = BTreeMap<String, Node<'a>>;
 
 #[derive(Debug)]
 pub(super) enum Node<'a> {
     Pair(&'a KvPair),
     Table(Table<'a>),
+    List(Vec<Node<'a>>),
 }
 
-/// Returns the top level of the document. No table below it is empty.
-pub(super) fn nest(pairs: &[KvPair]) -> Result<Table<'_>, Unfit> {
+impl Node<'_> {
+    /// The entries of a table with their names, or the items of a list.
+    pub(super) fn children(&self) -> Box<dyn Iterator<Item = (Option<&str>, &Self)> + '_> {
+        match self {
+            Self::Pair(_) => Box::new(std::iter::empty()),
+            Self::Table(table) => Box::new(table.iter().map(|(name, node)| (Some(name.as_str()), node))),
+            Self::List(items) => Box::new(items.iter().map(|item| (None, item))),
+        }
+    }
+}
+
+/// Returns the top level of the document, which is a table. No table or list below it is empty.
+pub(super) fn nest<'a>(pairs: &'a [KvPair], lists: bool, notes: &mut Vec<String>) -> Result<Node<'a>, Unfit> {
     let both = |pair: &KvPair| Unfit::new(&pair.key, "it has a value and also keys below it");
     let mut top = Table::new();
     for pair in pairs {
@@ -32,13 +45,35 @@ pub(super) fn nest(pairs: &[KvPair]) -> Result<Table<'_>, Unfit> {
             table = match table.entry(name.to_owned()).or_insert_with(|| Node::Table(Table::new())) {
                 Node::Table(table) => table,
                 Node::Pair(parent) => return Err(both(parent)),
+                Node::List(_) => return Err(both(pair)),
             };
         }
         if table.insert(last.to_owned(), Node::Pair(pair)).is_some() {
             return Err(both(pair));
         }
     }
-    Ok(top)
+    let mut numbered = Vec::new();
+    top.iter_mut().for_each(|(name, node)| find_lists(node, name, lists, &mut numbered));
+    let note = if lists {
+        "these tables are not written as lists, because their numbers have gaps"
+    } else {
+        "keys named 0, 1, 2 are written as tables; add --lists to write these as lists"
+    };
+    notes.extend(key::examples(&numbered).map(|tables| format!("{note}: {tables}")));
+    Ok(Node::Table(top))
+}
+
+/// With `lists`, turns each table with the names 0, 1, 2 and so on into a list. Collects the tables that look like lists and
+/// stay tables.
+fn find_lists(node: &mut Node<'_>, path: &str, lists: bool, numbered: &mut Vec<String>) {
+    let Node::Table(table) = node else { return };
+    table.iter_mut().for_each(|(name, node)| find_lists(node, &format!("{path}/{name}"), lists, numbered));
+    let is_whole = (0..table.len()).all(|number| table.contains_key(&number.to_string()));
+    if lists && is_whole {
+        *node = Node::List((0..table.len()).filter_map(|number| table.remove(&number.to_string())).collect());
+    } else if is_whole || (lists && table.keys().all(|name| name.parse::<usize>().is_ok())) {
+        numbered.push(path.to_owned());
+    }
 }
 
 /// A text in double quotes that JSON, YAML and TOML all read as the same text.

@@ -5,19 +5,21 @@ use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 use kvdb::prelude::*;
-use saphyr_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 
 use super::keys::Keys;
 use super::source::{KEY_BYTES, MAX_DEPTH, too_large};
-use super::tree::{self, Table, is_word, nest, quoted};
-use super::{Limits, Unfit};
+use super::tree::{self, is_word, quoted};
+use super::{Limits, Options};
 use crate::key;
 
 /// A part of the document. An alias shares it with its anchor.
 #[derive(Clone)]
 enum Node {
     Value(Bytes),
+    /// A value without quotes or a tag.
+    Literal(Bytes),
     List(Rc<[Node]>),
     Mapping(Rc<[(String, Node)]>),
 }
@@ -33,28 +35,33 @@ struct Reader<'a> {
     limits: Limits,
 }
 
-pub(super) fn read(text: &str, keys: &mut Keys, limits: Limits) -> Result<(), String> {
+/// Empty documents are not counted. Those that are not chosen are only checked for their syntax.
+pub(super) fn read(text: &str, keys: &mut Keys, options: &Options) -> Result<(), String> {
     let parser = Parser::new_from_str(text);
-    let mut reader = Reader { parser, anchors: HashMap::new(), bytes: 0, alias_bytes: 0, limits };
-    let mut top = None;
+    let mut reader = Reader { parser, anchors: HashMap::new(), bytes: 0, alias_bytes: 0, limits: options.limits };
+    let (chosen, mut documents) = (options.document.unwrap_or(1), 0);
     loop {
+        match reader.next()?.0 {
+            Event::StreamEnd { .. } if chosen > documents.max(1) => {
+                return Err(format!("it has no document {chosen}; its last one is --document {}", documents.max(1)));
+            }
+            Event::StreamEnd { .. } => return Ok(()),
+            Event::DocumentStart { .. } => {}
+            _ => continue,
+        }
         let (event, span) = reader.next()?;
-        match event {
-            Event::StreamEnd => return top.map_or(Ok(()), |top| flatten(&top, keys)),
-            Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd => {}
-            _ => match reader.node(event, span, 0)? {
-                // An empty document, as after a last `---`.
-                Node::Value(value) if value.is_empty() => {}
-                _ if top.is_some() => return Err(at(span, "a second document begins; import one at a time")),
-                node @ Node::Mapping(_) => top = Some(node),
-                _ => {
-                    return Err(
-                        "its top level is not a mapping of `name: value`; `kvdb put KEY --file FILE` stores it \
-                                as one value"
-                            .to_owned(),
-                    );
-                }
-            },
+        if is_omitted(&event) {
+            continue;
+        }
+        documents += 1;
+        if documents == chosen {
+            let top @ Node::Mapping(_) = reader.node(event, span, 0)? else {
+                let advice = "`kvdb put KEY --file FILE` stores it as one value";
+                return Err(format!("its top level is not a mapping of `name: value`; {advice}"));
+            };
+            flatten(&top, keys)?;
+        } else if options.document.is_none() {
+            return Err(at(span, "a second document begins; choose one with --document 1, --document 2 and so on"));
         }
     }
 }
@@ -72,8 +79,9 @@ impl<'a> Reader<'a> {
         }
         let before = self.bytes;
         let (anchor, node) = match event {
-            Event::Alias(anchor) => return self.alias(anchor, span),
-            Event::Scalar(text, _, anchor, tag) => {
+            Event::Alias { anchor_id, .. } => return self.alias(anchor_id, span),
+            Event::Scalar { anchor_id, .. } if is_omitted(&event) => (anchor_id, Node::Value(Bytes::new())),
+            Event::Scalar { value: text, style, anchor_id, tag, .. } => {
                 self.bytes += text.len();
                 let value = if is_binary(tag.as_deref(), span)? {
                     let text: String = text.split_whitespace().collect();
@@ -81,23 +89,21 @@ impl<'a> Reader<'a> {
                 } else {
                     text.into_owned().into()
                 };
-                (anchor, Node::Value(value))
+                (anchor_id, if style.is_plain() && tag.is_none() { Node::Literal(value) } else { Node::Value(value) })
             }
-            Event::SequenceStart(anchor, tag) => {
+            Event::SequenceStart { anchor_id, tag, .. } => {
                 is_binary(tag.as_deref(), span)?;
-                (anchor, self.list(depth)?)
+                (anchor_id, self.list(depth)?)
             }
-            Event::MappingStart(anchor, tag) => {
+            Event::MappingStart { anchor_id, tag, .. } => {
                 is_binary(tag.as_deref(), span)?;
-                (anchor, self.mapping(depth)?)
+                (anchor_id, self.mapping(depth)?)
             }
             _ => return Err(at(span, "a value is missing")),
         };
         self.bytes += KEY_BYTES;
         // A key has two nodes: its name and its value.
-        if self.bytes / 2 > self.limits.content_bytes() {
-            return Err(too_large("its keys and values are", self.limits.content_bytes()));
-        }
+        self.limits.check_content(self.bytes / 2)?;
         // The parser numbers anchors from 1.
         if anchor > 0 {
             self.anchors.insert(anchor, (node.clone(), self.bytes - before));
@@ -110,7 +116,7 @@ impl<'a> Reader<'a> {
         let (node, bytes) = self.anchors.get(&anchor).ok_or_else(|| at(span, "an alias is inside its own anchor"))?;
         self.bytes += bytes;
         self.alias_bytes += bytes;
-        let limit = self.limits.content_bytes() / 5;
+        let limit = self.limits.content_bytes() / 3 * 2;
         if self.alias_bytes > limit {
             return Err(at(span, &too_large("what the aliases add is", limit)));
         }
@@ -121,7 +127,7 @@ impl<'a> Reader<'a> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(Node::List(items.into())),
+                (Event::SequenceEnd { .. }, _) => return Ok(Node::List(items.into())),
                 (event, span) => items.push(self.node(event, span, depth + 1)?),
             }
         }
@@ -132,12 +138,12 @@ impl<'a> Reader<'a> {
         loop {
             let (event, span) = self.next()?;
             let is_merge = match &event {
-                Event::MappingEnd => break,
-                Event::Scalar(name, ScalarStyle::Plain, ..) => name == "<<",
+                Event::MappingEnd { .. } => break,
+                Event::Scalar { value, style, .. } => style.is_plain() && value == "<<",
                 _ => false,
             };
             let name = match self.node(event, span, depth + 1)? {
-                Node::Value(name) => String::from_utf8(name.into()).ok(),
+                Node::Value(name) | Node::Literal(name) => String::from_utf8(name.into()).ok(),
                 _ => None,
             };
             let name = name.ok_or_else(|| at(span, "a name is not text; put a template such as {{ x }} in quotes"))?;
@@ -158,13 +164,18 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Whether an event stands for a value that is not there, as after `name:` or a last `---`.
+fn is_omitted(event: &Event<'_>) -> bool {
+    matches!(event, Event::Scalar { style: ScalarStyle::Plain { implicit: true, .. }, tag: None, .. })
+}
+
 /// Whether a tag is `!!binary`.
 ///
 /// # Errors
 /// For the tag of another program, such as `!include`: its text is not its value.
 fn is_binary(tag: Option<&Tag>, span: Span) -> Result<bool, String> {
     let Some(tag) = tag else { return Ok(false) };
-    let name = format!("{}{}", tag.handle, tag.suffix);
+    let name = format!("{}{}", tag.handle(), tag.suffix());
     match name.strip_prefix("tag:yaml.org,2002:") {
         Some("binary") => Ok(true),
         Some("str" | "int" | "float" | "bool" | "null" | "timestamp" | "map" | "seq" | "set" | "omap") => Ok(false),
@@ -179,50 +190,46 @@ fn at(span: Span, what: &str) -> String {
 
 fn flatten(node: &Node, keys: &mut Keys) -> Result<(), String> {
     match node {
-        Node::Value(value) => return keys.value(value.clone()),
-        Node::List(items) if !items.is_empty() => {
-            for (index, item) in items.iter().enumerate() {
-                keys.below(&index.to_string(), |keys| flatten(item, keys))?;
-            }
+        Node::Value(value) => keys.value(value.clone()),
+        Node::Literal(text) => keys.literal(text.clone()),
+        Node::List(items) if items.is_empty() => keys.empty_list(),
+        Node::List(items) => {
+            let mut items = items.iter().enumerate();
+            items.try_for_each(|(index, item)| keys.below(&index.to_string(), |keys| flatten(item, keys)))
         }
-        Node::Mapping(entries) if !entries.is_empty() => {
-            for (name, node) in entries.iter() {
-                keys.below(name, |keys| flatten(node, keys))?;
-            }
+        Node::Mapping(entries) if entries.is_empty() => keys.empty_table(),
+        Node::Mapping(entries) => {
+            entries.iter().try_for_each(|(name, node)| keys.below(name, |keys| flatten(node, keys)))
         }
-        _ => keys.empty(),
     }
-    Ok(())
 }
 
-pub(super) fn write(pairs: &[KvPair]) -> Result<String, Unfit> {
+pub(super) fn write(top: &tree::Node<'_>) -> String {
     let mut text = String::new();
-    write_mapping(&nest(pairs)?, "", &mut text);
-    Ok(if text.is_empty() { "{}\n".to_owned() } else { text })
+    write_children(top, "", &mut text);
+    if text.is_empty() { "{}\n".to_owned() } else { text }
 }
 
-fn write_mapping(table: &Table<'_>, indent: &str, text: &mut String) {
+fn write_children(parent: &tree::Node<'_>, indent: &str, text: &mut String) {
     /// Words that YAML 1.1 does not read as text.
     const TYPED: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
     /// A longer name needs a `?` before it: YAML allows 1,024 characters without one.
     const SHORT_NAME: usize = 1_000;
-    for (name, node) in table {
-        let plain = is_word(name) && !TYPED.iter().any(|word| word.eq_ignore_ascii_case(name));
-        let name = if plain { name.clone() } else { quoted(name) };
-        if name.len() > SHORT_NAME {
-            text.extend([indent, "? ", &name, "\n", indent, ":"]);
-        } else {
-            text.extend([indent, &name, ":"]);
+    let is_plain = |name: &str| is_word(name) && !TYPED.iter().any(|word| word.eq_ignore_ascii_case(name));
+    for (name, node) in parent.children() {
+        match name.map(|name| if is_plain(name) { name.to_owned() } else { quoted(name) }) {
+            Some(name) if name.len() > SHORT_NAME => text.extend([indent, "? ", &name, "\n", indent, ":"]),
+            Some(name) => text.extend([indent, &name, ":"]),
+            None => text.extend([indent, "-"]),
         }
-        match node {
-            tree::Node::Pair(pair) => match pair.text() {
+        if let tree::Node::Pair(pair) = node {
+            match pair.text() {
                 Some(value) => text.extend([" ", &quoted(value), "\n"]),
                 None => text.extend([" !!binary \"", &STANDARD.encode(&pair.value), "\"\n"]),
-            },
-            tree::Node::Table(table) => {
-                text.push('\n');
-                write_mapping(table, &format!("{indent}  "), text);
             }
+        } else {
+            text.push('\n');
+            write_children(node, &format!("{indent}  "), text);
         }
     }
 }

@@ -10,7 +10,7 @@ use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup};
 
 use crate::command::{Kvdb, Ran};
 
-const STORE: &str = "redb:a.redb";
+pub(crate) const STORE: &str = "redb:a.redb";
 
 const CONSUL: &str = r#"[
     {"key": "app/", "flags": 0, "value": ""},
@@ -25,16 +25,16 @@ const DUMP: &str = r#"{"format":"kvdb-dump","version":1,"revision":3,"pairs":[
     {"key":"app/name","value":"WsO8cmljaA==","created_revision":2,"modified_revision":2,"version":1},
     {"key":"app/port","value":"ODA=","created_revision":3,"modified_revision":3,"version":1}]}"#;
 
-fn on(kvdb: &Kvdb, store: &str, arguments: &[&str]) -> Ran {
+pub(crate) fn on(kvdb: &Kvdb, store: &str, arguments: &[&str]) -> Ran {
     kvdb.run(&[&["--store", store], arguments].concat())
 }
 
-fn pairs(kvdb: &Kvdb, store: &str) -> BTreeMap<String, Vec<u8>> {
+pub(crate) fn pairs(kvdb: &Kvdb, store: &str) -> BTreeMap<String, Vec<u8>> {
     let pairs = kvdb::recipes::deserialize(&on(kvdb, store, &["snapshot"]).bytes).unwrap();
     pairs.into_iter().map(|pair| (pair.key, pair.value.into())).collect()
 }
 
-fn import(name: &str, content: impl AsRef<[u8]>, flags: &[&str]) -> (Kvdb, Ran) {
+pub(crate) fn import(name: &str, content: impl AsRef<[u8]>, flags: &[&str]) -> (Kvdb, Ran) {
     let kvdb = Kvdb::new();
     std::fs::write(kvdb.path(name), content).unwrap();
     let ran = on(&kvdb, STORE, &[&["import", name], flags].concat());
@@ -43,7 +43,7 @@ fn import(name: &str, content: impl AsRef<[u8]>, flags: &[&str]) -> (Kvdb, Ran) 
 
 /// Checks the keys of a new store after an import, as `key=value` with a `;` between them. Returns the notes.
 #[track_caller]
-fn imports(name: &str, content: impl AsRef<[u8]>, flags: &[&str], expected: &str) -> String {
+pub(crate) fn imports(name: &str, content: impl AsRef<[u8]>, flags: &[&str], expected: &str) -> String {
     let (kvdb, ran) = import(name, content, flags);
     assert_eq!(ran.code, 0, "{name}: {ran:?}");
     let pairs = pairs(&kvdb, STORE).into_iter();
@@ -54,14 +54,14 @@ fn imports(name: &str, content: impl AsRef<[u8]>, flags: &[&str], expected: &str
 
 /// Checks that an import fails with a message of one line, and does not even create the store.
 #[track_caller]
-fn refuses(name: &str, content: impl AsRef<[u8]>, flags: &[&str], cause: &str) {
+pub(crate) fn refuses(name: &str, content: impl AsRef<[u8]>, flags: &[&str], cause: &str) {
     let (kvdb, ran) = import(name, content, flags);
     assert!(ran.code == 1 && ran.err.contains(cause), "{cause}: {ran:?}");
     assert!(!ran.err.trim_end().contains(char::is_control) && !ran.err.contains("hunter2"), "{ran:?}");
     assert!(!kvdb.path("a.redb").exists(), "{cause}");
 }
 
-fn gzip(content: impl AsRef<[u8]>) -> Vec<u8> {
+pub(crate) fn gzip(content: impl AsRef<[u8]>) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(content.as_ref()).unwrap();
     encoder.finish().unwrap()
@@ -244,7 +244,8 @@ fn endless_input_is_refused() {
 #[test]
 fn each_format_is_exported_and_imported_again() {
     let (kvdb, _) = import("a.yaml", "no: '010'\nB: \"it's\\r\\n\\e \\\"ü\\\" \\\\\"\nC:\n", &[]);
-    for format in ["kvdb", "consul", "etcdctl", "ls", "json", "yaml", "toml", "env"] {
+    // An env file cannot hold `B`.
+    for format in ["kvdb", "consul", "etcdctl", "ls", "json", "yaml", "toml", "properties"] {
         let (file, copy) = (format!("out.{format}"), format!("redb:{format}.redb"));
         assert!(on(&kvdb, STORE, &["export", &file, "--format", format]).out.starts_with("wrote 3 keys"), "{format}");
         assert_eq!(

@@ -31,6 +31,7 @@ mod released;
 mod restores;
 mod safety;
 mod servers;
+mod settings;
 mod slashes;
 mod temp;
 mod txn;

@@ -1,0 +1,55 @@
+//! The reply of etcd v2 to `GET /v2/keys/?recursive=true`, or nodes that `jq` has cut out of it.
+
+use kvdb::key_text;
+use serde::Deserialize;
+
+use super::Content;
+use crate::key;
+
+/// A key, a directory, or the reply around them.
+#[derive(Deserialize)]
+struct Node {
+    node: Option<Box<Node>>,
+    nodes: Option<Vec<Node>>,
+    #[serde(default)]
+    key: String,
+    value: Option<String>,
+    #[serde(default)]
+    dir: bool,
+    expiration: Option<String>,
+}
+
+pub(super) fn read(text: &str) -> Result<Content, String> {
+    let nodes = if text.trim_start().starts_with('[') {
+        serde_json::from_str(text)
+    } else {
+        serde_json::from_str(text).map(|top: Node| vec![top])
+    };
+    let (mut content, mut empty) = (Content::default(), Vec::new());
+    for node in nodes.map_err(|error| format!("it is not a whole listing of etcd v2: {error}"))? {
+        add(node, false, &mut content, &mut empty)?;
+    }
+    content.notes.extend(key::examples(&empty).map(|directories| {
+        format!(
+            "these directories are empty, or were listed without `?recursive=true`, and become no keys: {directories}"
+        )
+    }));
+    Ok(content)
+}
+
+/// The keys in a directory with a TTL expire with it.
+fn add(node: Node, expires: bool, content: &mut Content, empty: &mut Vec<String>) -> Result<(), String> {
+    let (key, expires) = (key_text::from_bytes(node.key.as_bytes()).into_owned(), expires || node.expiration.is_some());
+    let below = Vec::from_iter(node.node.map(|node| *node).into_iter().chain(node.nodes.into_iter().flatten()));
+    if !below.is_empty() {
+        return below.into_iter().try_for_each(|node| add(node, expires, content, empty));
+    }
+    if node.dir {
+        empty.extend((!key.is_empty()).then_some(key));
+        return Ok(());
+    }
+    let value = node.value.ok_or_else(|| format!("`{}` has no value in this reply of etcd v2", key::short(&key)))?;
+    content.leased.extend(expires.then(|| key.clone()));
+    content.pairs.push((key, value.into()));
+    Ok(())
+}

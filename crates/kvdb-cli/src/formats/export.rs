@@ -1,0 +1,146 @@
+//! Writes a snapshot in one of the formats.
+
+use std::io::{self, BufWriter, Write};
+
+use kvdb::prelude::*;
+use kvdb::recipes::DumpWriter;
+use kvdb::{ListOptions, Revision};
+
+use super::{Format, Unfit, consul, env, etcdctl, json, ls, properties, toml, tree, yaml};
+use crate::failure::Failure;
+use crate::files::{Leased, remark};
+use crate::key;
+use crate::output::Output;
+
+/// How `export` writes a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Writer {
+    pub(crate) format: Format,
+    /// The value of `--lists`.
+    pub(crate) lists: bool,
+}
+
+impl Writer {
+    pub(crate) const DUMP: Self = Self { format: Format::Kvdb, lists: false };
+
+    /// Writes all pairs of a snapshot, and returns their number. A dump is written page by page. `failed` describes an
+    /// error of the writer.
+    ///
+    /// # Errors
+    /// For the first pair that the format cannot hold; nothing is written then.
+    pub(crate) async fn write(
+        self,
+        snapshot: &Snapshot,
+        leased: &mut Leased,
+        to: impl Write,
+        failed: &impl Fn(io::Error) -> Failure,
+        out: Output,
+    ) -> Result<u64, Failure> {
+        let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
+        let unfit = |Unfit { key, why }| {
+            let message = format!(
+                "--format {} cannot hold the key `{key}`: {why}; nothing was written. Choose other keys with --prefix, \
+                 or leave out --format",
+                self.format.name()
+            );
+            Failure::Refused { kind: "BadNames", message }
+        };
+        let keys = if self.format == Format::Kvdb {
+            let mut dump = DumpWriter::new(&mut to, snapshot.revision()).map_err(failed)?;
+            let write = |pairs: Vec<KvPair>, _| pairs.into_iter().try_for_each(|pair| dump.write(pair)).map_err(failed);
+            let keys = each_page(snapshot, leased, write).await?;
+            dump.finish().map_err(failed)?;
+            keys
+        } else if self.format.is_document() {
+            let mut pairs = snapshot.list("").await?;
+            leased.retain(&mut pairs);
+            let (text, notes) = self.document(&mut pairs).map_err(unfit)?;
+            to.write_all(text.as_bytes()).map_err(failed)?;
+            notes.iter().for_each(|note| remark(out, note));
+            pairs.len()
+        } else {
+            if self.format == Format::Consul {
+                // Stdout cannot be taken back, so all keys are checked first.
+                each_page(snapshot, &mut leased.clone(), |pairs, before| {
+                    self.body(&pairs, before).map(drop).map_err(unfit)
+                })
+                .await?;
+            }
+            let mut write = |text: String| to.write_all(text.as_bytes()).map_err(failed);
+            write(self.head(snapshot.revision()))?;
+            let keys =
+                each_page(snapshot, leased, |pairs, before| write(self.body(&pairs, before).map_err(unfit)?)).await?;
+            write(self.tail(keys))?;
+            keys
+        };
+        to.flush().map_err(failed)?;
+        Ok(keys as u64)
+    }
+
+    /// The text of a file of settings, and notes on it. Removes the pairs that it leaves out.
+    pub(super) fn document(self, pairs: &mut Vec<KvPair>) -> Result<(String, Vec<String>), Unfit> {
+        let is_folder = |pair: &mut KvPair| pair.key.ends_with('/') && pair.value.is_empty();
+        let folders: Vec<String> = pairs.extract_if(.., is_folder).map(|pair| pair.key).collect();
+        let mut notes = Vec::from_iter(
+            key::examples(&folders).map(|keys| format!("empty keys that only mark a folder are left out: {keys}")),
+        );
+        let mut nested = || tree::nest(pairs, self.lists, &mut notes);
+        let text = match self.format {
+            Format::Json => json::write(&nested()?)?,
+            Format::Yaml => yaml::write(&nested()?),
+            Format::Toml => toml::write(&nested()?)?,
+            Format::Properties => properties::write(pairs)?,
+            _ => env::write(pairs)?,
+        };
+        Ok((text, notes))
+    }
+
+    /// The text before the first pair of a dump.
+    pub(super) fn head(self, revision: Revision) -> String {
+        match self.format {
+            Format::Consul => consul::HEAD.to_owned(),
+            Format::Etcdctl => etcdctl::head(revision),
+            _ => String::new(),
+        }
+    }
+
+    /// The text of pairs that follow `before` others in a dump.
+    pub(super) fn body(self, pairs: &[KvPair], before: usize) -> Result<String, Unfit> {
+        match self.format {
+            Format::Consul => consul::write(pairs, before),
+            Format::Etcdctl => etcdctl::write(pairs, before),
+            // The library writes kvdb's dump, so only `ls` gets here.
+            _ => Ok(ls::write(pairs)),
+        }
+    }
+
+    /// The text after the last pair of a dump.
+    pub(super) fn tail(self, keys: usize) -> String {
+        match self.format {
+            Format::Consul => consul::TAIL.to_owned(),
+            Format::Etcdctl => etcdctl::tail(keys),
+            _ => String::new(),
+        }
+    }
+}
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// Calls `each` with the pairs of each page and the number of pairs before them. Returns the number of all.
+pub(crate) async fn each_page(
+    snapshot: &Snapshot,
+    leased: &mut Leased,
+    mut each: impl FnMut(Vec<KvPair>, usize) -> Result<(), Failure>,
+) -> Result<usize, Failure> {
+    let mut pages = snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?;
+    let mut keys = 0;
+    while let Some(mut page) = pages.next().await.transpose()? {
+        leased.retain(&mut page.pairs);
+        let count = page.pairs.len();
+        each(page.pairs, keys)?;
+        keys += count;
+        // Signals are handled here, between two pages.
+        tokio::task::yield_now().await;
+    }
+    Ok(keys)
+}
