@@ -1,0 +1,46 @@
+# Only calls scripts that also run on a developer's machine. Checked with actionlint; it has not run on a forge.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    name: ${{ matrix.script }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # A change runs `.ci/run`. The weekly run, and one that is started by hand, add the slow checks.
+        script: >-
+          ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[".ci/run"]' ||
+          '[".ci/run", "./test deployments", "./test upgrade", "./test mutants", ".ci/deny advisories", ".ci/oldest-rust"]') }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      # The scripts need Debian 12. Some tests create namespaces, and need an init that reaps their orphans.
+      image: rust:1-bookworm
+      options: --privileged --init --shm-size 7g
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # `./test upgrade` builds an earlier release.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - name: Prepare the container
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get -qq update
+          apt-get -qq install -y python3-pip python3-venv procps
+          rustup component add clippy rustfmt
+      - run: ${{ matrix.script }}
