@@ -9,7 +9,7 @@ use kvdb_servers::Proxy;
 use libtest_mimic::{Failed, Trial};
 
 use crate::command::Running;
-use crate::network::{self, NETWORKS};
+use crate::network;
 use crate::outages::uri;
 
 /// The TTL of the first holder is longer than a keep-alive can be delayed on a busy machine, and short enough to wait
@@ -33,7 +33,7 @@ enum Trouble {
 #[must_use]
 pub fn tests(stores: &[&str]) -> Vec<Trial> {
     let mut tests = Vec::new();
-    for store in NETWORKS.into_iter().filter(|store| stores.contains(store)) {
+    for store in network::names().filter(|store| stores.contains(store)) {
         for (what, trouble) in [
             ("the store is paused", Trouble::StorePaused),
             ("the holder's connection is stalled", Trouble::ConnectionStalled),

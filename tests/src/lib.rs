@@ -30,4 +30,4 @@ pub mod wrappers;
 pub use memory::Memory;
 pub use redb::{Redb, RedbPeer};
 pub use run::{is_long, runtime, seed};
-pub use stores::{Stores, WITHOUT_USERS_AND_MEMBERS, Way, stores};
+pub use stores::{Stores, WITHOUT_USERS_AND_MEMBERS, Way, ignore_without_server, stores};

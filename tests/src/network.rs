@@ -1,7 +1,8 @@
 //! Stores on real servers, in all tested configurations.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,9 +14,6 @@ use kvdb_servers::{
 use kvdb_testsuite::{Coverage, Fixture, Store, Test};
 use tokio::sync::OnceCell;
 
-/// The stores that processes share over a network, by the names of their backends.
-pub const NETWORKS: [&str; 4] = ["etcdv3", "consul", "zookeeper", "postgres"];
-
 /// Many tests use this server at once from one address, so it allows more connections than a stock one.
 fn shared_consul() -> ConsulSetup {
     ConsulSetup::default().config(serde_json::json!({"limits": {"http_max_conns_per_client": 2000}}))
@@ -26,29 +24,40 @@ fn shared_zookeeper() -> ZooKeeperSetup {
     ZooKeeperSetup::default().max_client_cnxns(0).config("commitLogCount=50")
 }
 
-/// Starts a server of one of the [`NETWORKS`].
-///
-/// # Errors
-/// If it does not serve in time.
-pub fn start(store: &str) -> io::Result<Cluster> {
-    Ok(match store {
-        "etcdv3" => Etcd::start(EtcdSetup::default())?.cluster,
-        "consul" => Consul::start(shared_consul())?.cluster,
-        "postgres" => Postgres::start(PostgresSetup::default())?.cluster,
-        _ => ZooKeeper::start(shared_zookeeper())?.cluster,
-    })
+/// Returns the usual configuration of each store on servers.
+fn usual_ways() -> impl Iterator<Item = &'static Way> {
+    WAYS.iter().filter(|way| way.label == way.factory.name)
 }
 
-/// Returns a server of one of the [`NETWORKS`] that all tests of this process share. Each test uses a domain of its
-/// own, and none may restart or compact the server.
+/// Returns the stores that processes share over a network, by the names of their backends.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    usual_ways().map(|way| way.label)
+}
+
+fn usual_way(store: &str) -> io::Result<&'static Way> {
+    let unknown = || format!("no store on servers is called {store:?}; there are {:?}", names().collect::<Vec<_>>());
+    usual_ways().find(|way| way.label == store).ok_or_else(|| io::Error::other(unknown()))
+}
+
+/// Starts a server of a store.
 ///
 /// # Errors
-/// If it does not serve in time.
+/// If the store is not one of the [`names`], or if the server does not serve in time.
+pub fn start(store: &str) -> io::Result<Cluster> {
+    (usual_way(store)?.start)(false)
+}
+
+/// Returns a server of a store that all tests of this process share. Each test uses a domain of its own, and none may
+/// restart or compact the server.
+///
+/// # Errors
+/// As [`start`].
 pub fn shared(store: &str) -> io::Result<Arc<Cluster>> {
-    static SERVERS: [Mutex<Option<Arc<Cluster>>>; NETWORKS.len()] = [const { Mutex::new(None) }; NETWORKS.len()];
-    let slot = NETWORKS.iter().zip(&SERVERS).find(|(name, _)| **name == store).map(|(_, slot)| slot);
-    let slot = slot.ok_or_else(|| io::Error::other(format!("{store} has no servers")))?;
-    let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+    // Each store has its own lock, so that the start of its server does not delay the tests of other stores.
+    type Slot = Mutex<Option<Arc<Cluster>>>;
+    static SERVERS: LazyLock<BTreeMap<&str, Slot>> =
+        LazyLock::new(|| names().map(|name| (name, Slot::default())).collect());
+    let mut slot = SERVERS[usual_way(store)?.label].lock().unwrap_or_else(PoisonError::into_inner);
     match &*slot {
         Some(cluster) => Ok(Arc::clone(cluster)),
         None => Ok(Arc::clone(slot.insert(Arc::new(start(store)?)))),
@@ -62,6 +71,10 @@ type Login = Vec<(&'static str, String)>;
 struct Way {
     /// The text at the end of its tests' names.
     label: &'static str,
+    /// The store's name in `./test` and `KVDB_TEST_STORES`.
+    store: &'static str,
+    /// The name of its server in `fetch.sh`.
+    server: &'static str,
     factory: &'static BackendFactory,
     /// Starts servers. The argument is `true` if a test restarts them.
     start: fn(bool) -> io::Result<Cluster>,
@@ -82,8 +95,10 @@ const USER: (&str, &str) = ("suite", "only its prefix");
 
 const ETCD: Way = Way {
     label: "etcdv3",
+    store: "etcd",
+    server: "etcd",
     factory: &kvdb_etcd::FACTORY,
-    start: |_| start("etcdv3"),
+    start: |_| Ok(Etcd::start(EtcdSetup::default())?.cluster),
     options: |_| Ok(Vec::new()),
     unsupported: &[],
     lock_layout: LockLayout::Kvdb,
@@ -94,6 +109,8 @@ const ETCD: Way = Way {
 
 const CONSUL: Way = Way {
     label: "consul",
+    store: "consul",
+    server: "consul",
     factory: &kvdb_consul::FACTORY,
     engine: Coverage::EachStatement,
     start: |restarts| {
@@ -118,8 +135,10 @@ const CONSUL: Way = Way {
 
 const ZOOKEEPER: Way = Way {
     label: "zookeeper",
+    store: "zookeeper",
+    server: "zookeeper",
     factory: &kvdb_zookeeper::FACTORY,
-    start: |_| start("zookeeper"),
+    start: |_| Ok(ZooKeeper::start(shared_zookeeper())?.cluster),
     unsupported: &[
         "get at",
         "list at",
@@ -138,9 +157,11 @@ const ZOOKEEPER: Way = Way {
 
 const POSTGRES: Way = Way {
     label: "postgres",
+    store: "postgres",
+    server: "postgres",
     factory: &kvdb_postgres::FACTORY,
     engine: Coverage::EachStatement,
-    start: |_| start("postgres"),
+    start: |_| Ok(Postgres::start(PostgresSetup::default())?.cluster),
     options: |_| {
         Ok(vec![
             ("username", Postgres::OWNER.0.to_owned()),
@@ -152,7 +173,7 @@ const POSTGRES: Way = Way {
     ..ETCD
 };
 
-/// The usual configuration of each store comes first.
+/// All stores on servers. The usual configuration of each store comes first, and has the name of its backend as its label.
 static WAYS: &[Way] = &[
     ETCD,
     Way {
@@ -262,6 +283,7 @@ static WAYS: &[Way] = &[
     // Its events have no zxid. That matters for watches and for large lists.
     Way {
         label: "zookeeper 3.8",
+        server: "zookeeper-3.8",
         start: |_| Ok(ZooKeeper::start(shared_zookeeper().version_3_8())?.cluster),
         engine: Coverage::Nothing,
         runs: |test| test.name.starts_with("5.") || test.name.starts_with("7."),
@@ -403,9 +425,20 @@ struct On {
 }
 
 impl Network {
+    /// Returns the names of the stores on servers, as `KVDB_TEST_STORES` has them.
+    pub(crate) fn stores() -> impl Iterator<Item = &'static str> {
+        usual_ways().map(|way| way.store)
+    }
+
+    /// Returns the store and the server that a test with this label needs. The label of a mirror has two stores.
+    pub(crate) fn servers_of(label: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
+        let is_on = |way: &&Way| label.split(" to ").any(|side| side.starts_with(way.label) || side == way.store);
+        WAYS.iter().filter(is_on).map(|way| (way.store, way.server))
+    }
+
     /// Returns the configurations of the store with this name, the usual one first.
     pub(crate) fn ways(name: &str) -> impl Iterator<Item = crate::Way> {
-        let ways = WAYS.iter().filter(move |way| way.factory.name == name || way.factory.aliases.contains(&name));
+        let ways = WAYS.iter().filter(move |way| way.store == name);
         ways.map(|way| {
             let store = Arc::new(Self { way, shared: OnceCell::new(), idle: Idle::default() });
             crate::Way { store, backend: way.backend, engine: way.engine }

@@ -10,7 +10,7 @@ use kvdb_testsuite::{Proof, ensure_eq};
 use libtest_mimic::{Failed, Trial};
 
 use crate::command::Running;
-use crate::network::{self, NETWORKS};
+use crate::network;
 use crate::run::test;
 
 /// The URI of a store at this port of the loopback device.
@@ -32,7 +32,7 @@ fn named(uri: &str) -> String {
 #[must_use]
 pub fn tests(stores: &[&str]) -> Vec<Trial> {
     let mut tests = Vec::new();
-    for store in NETWORKS.into_iter().filter(|store| stores.contains(store)) {
+    for store in network::names().filter(|store| stores.contains(store)) {
         tests.push(test(format!("outages: an outage has the same error kind on every store [{store}]"), move || {
             same_kinds(store)
         }));

@@ -37,7 +37,8 @@ impl Fixture {
             "redb" => ("bolt-kv", vec![file]),
             "consul" => ("consul-kv", network::shared(store)?.endpoints()),
             "zookeeper" => ("zookeeper-kv", network::shared(store)?.endpoints()),
-            _ => ("etcdv3-kv", network::shared(store)?.endpoints()),
+            "etcdv3" => ("etcdv3-kv", network::shared(store)?.endpoints()),
+            _ => panic!("the Go library has no name for {store}"),
         };
         Ok(Self { name, domain: format!("test-{:016x}", rand::random::<u64>()), machines, directory })
     }

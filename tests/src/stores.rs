@@ -2,8 +2,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use kvdb_testsuite::{Coverage, Store};
+use libtest_mimic::{Completion, Trial};
 
 use crate::network::Network;
+use crate::statements::name_and_store;
 use crate::under::wrapped;
 use crate::{Memory, Redb, RedbPeer, engine, simulated};
 
@@ -23,8 +25,8 @@ pub const WITHOUT_USERS_AND_MEMBERS: &[&str] = &[
 /// The variable that narrows the stores to a list such as `memory,redb`.
 const NARROW: &str = "KVDB_TEST_STORES";
 
-/// The names of the stores, as `KVDB_TEST_STORES` has them.
-const NAMES: &[&str] = &["memory", "redb", "etcd", "consul", "zookeeper", "postgres"];
+/// The variable that forbids to leave out a test because its server is missing.
+const REQUIRE: &str = "KVDB_TEST_REQUIRE";
 
 /// The stores under test.
 #[derive(Debug, Default)]
@@ -59,7 +61,7 @@ impl Stores {
 
     /// Returns the tests of the backend and of the engine, for every configuration and each wrapper.
     #[must_use]
-    pub fn tests(&self) -> Vec<libtest_mimic::Trial> {
+    pub fn tests(&self) -> Vec<Trial> {
         let ways = self.ways.iter().cloned().chain(wrapped(&self.plain));
         let tests = ways.flat_map(|Way { store, backend, engine }| {
             let of_engine = engine::tests().filter(|test| simulated::belongs_on(&*store, test));
@@ -106,11 +108,12 @@ pub(crate) fn of_table<T>(store: &str, tests: &'static [(&'static str, T)]) -> V
 pub fn stores() -> Stores {
     let wanted = std::env::var(NARROW).unwrap_or_default();
     let wanted: Vec<&str> = wanted.split([',', ' ']).filter(|name| !name.is_empty()).collect();
-    if let Some(unknown) = wanted.iter().find(|name| !NAMES.contains(name)) {
-        panic!("{NARROW} names {unknown:?}; the stores are {}", NAMES.join(", "));
+    let names: Vec<&str> = ["memory", "redb"].into_iter().chain(Network::stores()).collect();
+    if let Some(unknown) = wanted.iter().find(|name| !names.contains(name)) {
+        panic!("{NARROW} names {unknown:?}; the stores are {}", names.join(", "));
     }
     let mut stores = Stores::default();
-    for name in NAMES.iter().filter(|name| wanted.is_empty() || wanted.contains(name)) {
+    for name in names.iter().filter(|name| wanted.is_empty() || wanted.contains(name)) {
         match *name {
             "memory" => {
                 stores.add(Arc::new(Memory));
@@ -132,4 +135,25 @@ pub fn stores() -> Stores {
         }
     }
     stores
+}
+
+/// Shows each test whose server was not fetched as ignored, with the command that runs it. The label at the end of a
+/// test's name says which servers it needs.
+///
+/// If `KVDB_TEST_STORES` names the stores or `KVDB_TEST_REQUIRE` is set, such a test runs and fails.
+#[must_use]
+pub fn ignore_without_server(tests: Vec<Trial>) -> Vec<Trial> {
+    if [NARROW, REQUIRE].iter().any(|variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty())) {
+        return tests;
+    }
+    let checked = |test: Trial| {
+        let (_, label) = name_and_store(test.name());
+        let missing = Network::servers_of(label).find(|(_, server)| !kvdb_servers::is_fetched(server));
+        let Some((store, server)) = missing else { return test };
+        // `./test STORE` leaves out the tests that also need another store.
+        let command = if label.contains(" to ") { "./test".to_owned() } else { format!("./test {store}") };
+        let ignored = Completion::ignored_with(format!("needs {server}: {command}"));
+        Trial::ignorable_test(test.name(), || Ok(ignored)).with_ignored_flag(test.has_ignored_flag())
+    };
+    tests.into_iter().map(checked).collect()
 }

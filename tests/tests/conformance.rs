@@ -42,5 +42,5 @@ fn main() -> ExitCode {
     let names: Vec<String> = tests.iter().map(|test| test.name().to_owned()).chain(tables).collect();
     tests.push(statements::test(names));
     tests.push(guide::test());
-    kvdb_testsuite::main(Vec::new(), tests)
+    kvdb_testsuite::main(Vec::new(), kvdb_tests::ignore_without_server(tests))
 }

@@ -1,4 +1,4 @@
-//! What `./test` does on a machine that lacks servers. Its cargo and its `fetch.sh` only note their arguments.
+//! What `./test` does on a machine that lacks servers. Its cargo, test programs and `fetch.sh` only print their arguments.
 #![allow(clippy::unwrap_used)]
 
 use std::process::Command;
@@ -6,7 +6,14 @@ use std::process::Command;
 const MACHINE: &str = r#"
     exec 2>&1; mkdir -p bin crates/kvdb-servers; cp "$0/../test" .
     stub() { printf '#!/bin/sh\n%s\n' "$2" >"$1"; chmod +x "$1"; }
-    stub bin/cargo 'echo "cargo [$KVDB_TEST_STORES] $*"'; stub bin/flock :; stub bin/setpriv :
+    for program in tests/conformance backends/consul/consul crates/kvdb-cli/cli; do
+        mkdir -p "${program%/*}"
+        stub $program 'echo "${0##*/} [${KVDB_SERVERS_DIR##*/}] $*: test"; [ "${0##*/} $1" != "$FAILS" ]'
+        printf '{"manifest_path":"%s","target":{"name":"%s"},"profile":{"test":true},"executable":"%s"}\n' \
+            "$PWD/${program%/*}/Cargo.toml" "${program##*/}" "$PWD/$program"
+    done >programs.json
+    stub bin/cargo 'echo "cargo [$KVDB_TEST_STORES] $*"; grep -v "${UNBUILT:-^$}" programs.json'
+    stub bin/flock :; stub bin/setpriv :
     stub bin/uname 'echo "${SYSTEM:-Linux}"'
     stub crates/kvdb-servers/fetch.sh 'for x; do [ $x != "$LACKS" ] || { echo "Install $x" >&2; exit 1; }; echo "$x 1.0"; done'
     PATH=$PWD/bin:$PATH
@@ -28,6 +35,37 @@ fn run(command: &str, code: i32, last: &str) -> String {
 fn a_whole_run_closes_with_the_versions() {
     let said = run("./test", 0, "all green");
     assert!(said.split_once("closing lines").unwrap().1.contains("etcd 1.0\nconsul 1.0\n"), "{said}");
+}
+
+#[test]
+fn a_backend_runs_its_ignored_tests_on_servers_and_its_other_tests_without() {
+    let said = run("./test", 0, "all green");
+    for line in ["conformance [] :", "consul [only-ignored-tests-have-servers] :", "consul [] --ignored --skip=deploy"] {
+        assert_eq!(said.matches(line).count(), 1, "{line}: {said}");
+    }
+    assert!(said.split_once("by test program").unwrap().1.contains("backends/consul consul, on servers"), "{said}");
+}
+
+#[test]
+fn a_failed_or_missing_program_fails_the_run() {
+    let said = run("FAILS='consul --ignored' ./test", 1, "FAILED: tests");
+    assert!(said.contains("error: test failed: backends/consul consul, on servers, with exit code 1"), "{said}");
+    run("UNBUILT=conformance ./test", 1, "FAILED: tests");
+}
+
+/// `test = false` saves the build of an empty program, and would hide a unit test that is added later.
+#[test]
+fn no_unit_test_is_switched_off() {
+    let script = r#"
+        for manifest in ./Cargo.toml ../*/*/Cargo.toml; do
+            src=${manifest%/*}/src
+            case $(awk '/^\[/ { part = $0 } /^test = false/ { print part }' "$manifest") in
+            '[lib]'*) grep -rlE '#\[(tokio::)?test' "$src" ;;
+            '[[bin]]') grep -lE '#\[(tokio::)?test|^mod ' "$src/main.rs" ;;
+            esac
+        done"#;
+    let output = Command::new("sh").args(["-c", script]).current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()), "");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use client::Version::{Present, Released};
 use client::{Client, Version};
-use kvdb_tests::network::{self, NETWORKS};
+use kvdb_tests::network;
 use libtest_mimic::{Arguments, Trial};
 
 type Scenario = fn(Client, Client);
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
     }
     let stores = kvdb_tests::stores().plain;
     let mut tests = Vec::new();
-    for store in NETWORKS.into_iter().filter(|name| stores.iter().any(|store| store.name() == *name)) {
+    for store in network::names().filter(|name| stores.iter().any(|store| store.name() == *name)) {
         for (first, second) in [(Released, Present), (Present, Released)] {
             let name = |what| format!("{what} [{store}, {first:?} first]");
             tests.push(Trial::test(name("a client keeps what it holds while the other opens the store"), move || {

@@ -27,6 +27,7 @@ fn keys(count: usize) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs Consul: ./test consul"]
 async fn concurrent_calls_share_requests() {
     let consul = Consul::start(ConsulSetup::default()).unwrap();
     let proxy = Proxy::start(consul.member(0).unwrap().port()).unwrap();
@@ -49,6 +50,7 @@ async fn concurrent_calls_share_requests() {
 }
 
 #[tokio::test]
+#[ignore = "needs Consul: ./test consul"]
 async fn each_call_keeps_its_result() {
     let consul = Consul::start(ConsulSetup::default().acl()).unwrap();
     let token = consul.token_for_prefix("app/mine/").unwrap();

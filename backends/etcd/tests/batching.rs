@@ -27,6 +27,7 @@ fn keys(count: usize) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn concurrent_calls_share_requests() {
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     let kv = open(etcd.endpoints(), Options::new()).await;
@@ -50,6 +51,7 @@ async fn concurrent_calls_share_requests() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn each_call_keeps_its_result() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
     let grant = "role grant-permission ann --prefix=true readwrite app/mine/";

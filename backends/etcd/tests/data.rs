@@ -39,6 +39,7 @@ use std::sync::Mutex;
 use cluster::{open, start};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn what_every_store_keeps_holds() {
     let clusters = Mutex::new(Vec::new());
     checks::without_much_room(&async || {

@@ -53,19 +53,10 @@ fn in_a_file() {
     print_as_expected(uri, &["Another instance gets it: false", "Unlocked.", "Another instance has it."]);
 }
 
-/// Returns whether the variable `KVDB_TEST_STORES`, a list such as `memory,redb`, allows this store.
-#[cfg(feature = "etcd")]
-fn is_wanted(store: &str) -> bool {
-    let wanted = std::env::var("KVDB_TEST_STORES").unwrap_or_default();
-    wanted.is_empty() || wanted.split([',', ' ']).any(|name| name == store)
-}
-
 #[cfg(feature = "etcd")]
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn on_etcd() {
-    if !is_wanted("etcd") {
-        return;
-    }
     let servers = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
     let endpoint = servers.endpoints().remove(0);
     let host = endpoint.trim_start_matches("http://");
@@ -81,12 +72,10 @@ fn on_etcd() {
 /// As in the Go package, `https://` without a CA file uses the certificates of the system.
 #[cfg(feature = "etcd")]
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn on_etcd_with_tls() {
     use kvdb_servers::{Etcd, EtcdSetup, Tls};
 
-    if !is_wanted("etcd") {
-        return;
-    }
     let servers = Etcd::start(EtcdSetup::default().tls(Tls::Server)).unwrap();
     let (name, expected) = EXAMPLES[1];
     let mut program = Command::new(program(name));

@@ -11,6 +11,13 @@ pub(crate) fn directory() -> PathBuf {
     }
 }
 
+/// Returns whether `fetch.sh` has provided a server, such as `etcd` or `zookeeper-3.8`. A server on `PATH` also counts
+/// only after `fetch.sh` has found it.
+#[must_use]
+pub fn is_fetched(server: &str) -> bool {
+    directory().join(server).join("usr").is_dir()
+}
+
 /// The binary `name` of the package `package`.
 pub(crate) fn find(package: &str, name: &str) -> io::Result<PathBuf> {
     let path = directory().join(package).join("usr/bin").join(name);

@@ -28,6 +28,7 @@ mod uri;
 mod wait;
 mod zookeeper;
 
+pub use binary::is_fetched;
 pub use certs::{CertFiles, Certs};
 pub use cluster::Cluster;
 pub use consul::{Consul, ConsulSetup};

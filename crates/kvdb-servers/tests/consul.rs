@@ -34,6 +34,7 @@ fn plain(endpoint: &str, path: &str, token: &str) -> u16 {
 }
 
 #[test]
+#[ignore = "needs Consul: ./test"]
 fn one_server_in_memory_takes_short_sessions_and_a_snapshot_goes_back() {
     let consul = Consul::start(ConsulSetup::default()).unwrap();
     assert_eq!(consul.leader().unwrap(), 0);
@@ -47,6 +48,7 @@ fn one_server_in_memory_takes_short_sessions_and_a_snapshot_goes_back() {
 }
 
 #[test]
+#[ignore = "needs Consul: ./test"]
 fn with_default_sessions_a_short_one_is_refused_and_a_durable_server_keeps_its_data() {
     let consul = Consul::start(ConsulSetup::default().default_sessions().durable()).unwrap();
     assert_ne!(consul.http("PUT", "/v1/session/create", b"{\"TTL\":\"1s\"}").unwrap().0, 200);
@@ -59,6 +61,7 @@ fn with_default_sessions_a_short_one_is_refused_and_a_durable_server_keeps_its_d
 }
 
 #[test]
+#[ignore = "needs Consul: ./test"]
 fn three_servers_have_another_leader_when_theirs_is_killed() {
     let consul = Consul::start(ConsulSetup::default().nodes(3)).unwrap();
     let first = consul.leader().unwrap();
@@ -73,6 +76,7 @@ fn three_servers_have_another_leader_when_theirs_is_killed() {
 }
 
 #[test]
+#[ignore = "needs Consul: ./test"]
 fn a_token_allows_what_is_below_its_prefix() {
     let consul = Consul::start(ConsulSetup::default().acl()).unwrap();
     put(&consul, "app/k", "v");
@@ -86,6 +90,7 @@ fn a_token_allows_what_is_below_its_prefix() {
 }
 
 #[test]
+#[ignore = "needs Consul: ./test"]
 fn with_mutual_tls_it_serves_on_https_and_a_proxy_counts_requests_on_plain_http() {
     let secure = Consul::start(ConsulSetup::default().tls(Tls::Mutual)).unwrap();
     assert!(secure.endpoints().remove(0).starts_with("https://127.0.0.1:"));

@@ -19,6 +19,7 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn one_node_keeps_its_data_over_a_kill() {
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     ok(etcd.etcdctl(["put", "k", "v"]).unwrap());
@@ -36,6 +37,7 @@ fn one_node_keeps_its_data_over_a_kill() {
 }
 
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn three_nodes_have_another_leader_when_theirs_is_paused() {
     let etcd = Etcd::start(EtcdSetup::default().nodes(3)).unwrap();
     assert_eq!(etcd.endpoints().len(), 3);
@@ -52,6 +54,7 @@ fn three_nodes_have_another_leader_when_theirs_is_paused() {
 }
 
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn an_isolated_leader_is_replaced_and_comes_back() {
     let etcd = Etcd::start(EtcdSetup::default().nodes(3).peer_proxy()).unwrap();
     let first = etcd.leader().unwrap();
@@ -72,6 +75,7 @@ fn an_isolated_leader_is_replaced_and_comes_back() {
 }
 
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn a_learner_joins() {
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     let spare = etcd.spare().unwrap();
@@ -94,6 +98,7 @@ fn a_learner_joins() {
 }
 
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn with_users_only_root_may_write() {
     let etcd = Etcd::start(EtcdSetup::default().auth().token_ttl(Duration::from_secs(3))).unwrap();
     ok(etcd.etcdctl(["put", "k", "v"]).unwrap());
@@ -102,6 +107,7 @@ fn with_users_only_root_may_write() {
 }
 
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn with_mutual_tls_a_client_needs_a_certificate_of_the_authority() {
     let etcd = Etcd::start(EtcdSetup::default().tls(Tls::Mutual)).unwrap();
     ok(etcd.etcdctl(["put", "k", "v"]).unwrap());
@@ -117,6 +123,7 @@ fn with_mutual_tls_a_client_needs_a_certificate_of_the_authority() {
 }
 
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn with_tls_an_expired_server_is_not_believed() {
     let etcd = Etcd::start(EtcdSetup::default().tls(Tls::Server).expired_server()).unwrap();
     assert!(etcd.endpoints()[0].starts_with("https://"));
@@ -125,6 +132,7 @@ fn with_tls_an_expired_server_is_not_believed() {
 }
 
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn clients_get_the_address_of_the_proxy_and_etcdctl_does_not_use_it() {
     let etcd = Etcd::start(EtcdSetup::default().client_proxy()).unwrap();
     let member = etcd.member(0).unwrap();
@@ -139,6 +147,7 @@ fn clients_get_the_address_of_the_proxy_and_etcdctl_does_not_use_it() {
 }
 
 #[test]
+#[ignore = "needs etcd: ./test"]
 fn a_member_that_cannot_start_reports_why() {
     let error = Etcd::start(EtcdSetup::default().extra_args(["--no-such-flag"])).unwrap_err().to_string();
     assert!(error.contains("no-such-flag"), "{error}");

@@ -16,7 +16,7 @@ use crate::network;
 #[must_use]
 pub fn tests(stores: &[&str]) -> Vec<Trial> {
     let mut tests = Vec::new();
-    for store in network::NETWORKS.into_iter().filter(|store| stores.contains(store)) {
+    for store in network::names().filter(|store| stores.contains(store)) {
         tests.push(metered("queue costs: a job of a long backlog takes under 20 kB", store, long_backlog));
         tests.push(metered("queue costs: a limited list reads only its values", store, limited_list));
     }

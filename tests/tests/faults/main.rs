@@ -75,7 +75,7 @@ fn main() -> ExitCode {
     }
     // Most tests wait for leases and elections. More than two at a time would only compete for the processors.
     let arguments = Arguments { test_threads: Some(2), ..Arguments::from_args() };
-    libtest_mimic::run(&arguments, tests).exit_code()
+    libtest_mimic::run(&arguments, kvdb_tests::ignore_without_server(tests)).exit_code()
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

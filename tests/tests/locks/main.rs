@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use kvdb::prelude::*;
-use kvdb_tests::network::NETWORKS;
+use kvdb_tests::network;
 use kvdb_tests::{runtime, seed};
 use libtest_mimic::{Arguments, Failed, Trial};
 
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
     println!("locks seed: KVDB_SEED={seed}");
     let mut tests = Vec::new();
     let stores = kvdb_tests::stores().plain;
-    for name in NETWORKS.into_iter().filter(|name| stores.iter().any(|store| store.name() == *name)) {
+    for name in network::names().filter(|name| stores.iter().any(|store| store.name() == *name)) {
         let mut test = |what: &str, run: fn(&'static str, u64) -> Result<(), Failed>| {
             tests.push(Trial::test(format!("{what} [{name}]"), move || run(name, seed)));
         };
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
             format!("13.13 a leader that is paused past its TTL cannot write after the next one [{}]", store.name());
         tests.push(Trial::test(what, move || election::paused(&store)));
     }
-    libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
+    libtest_mimic::run(&Arguments::from_args(), kvdb_tests::ignore_without_server(tests)).exit_code()
 }
 
 /// The time within which contract 8.2 passes on the lock of a dead holder.

@@ -27,7 +27,7 @@ fn main() -> ExitCode {
             _ => {}
         }
     }
-    libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
+    libtest_mimic::run(&Arguments::from_args(), kvdb_tests::ignore_without_server(tests)).exit_code()
 }
 
 fn test(name: impl Into<String>, body: impl FnOnce() + Send + 'static) -> Trial {

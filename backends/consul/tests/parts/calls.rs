@@ -77,6 +77,7 @@ pub(super) async fn next_batch(feed: &mut Feed) -> (Revision, Vec<String>) {
 }
 
 #[tokio::test]
+#[ignore = "needs the server: ./test consul zookeeper"]
 async fn a_closed_handle_ends_its_feeds_and_refuses_calls() {
     let store = open().await;
     let mut feed = watch(&store, KeyRange::prefix(prefix().as_bytes()), None).await;

@@ -21,6 +21,7 @@ fn delete_tree(prefix: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn the_deletion_of_a_parent_reaches_own_and_shared_queries() {
     let (store, parent) = (open_at(&server().endpoints(), &patient()).await, prefix());
     let mut feeds = Vec::new();
@@ -39,6 +40,7 @@ async fn the_deletion_of_a_parent_reaches_own_and_shared_queries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn the_past_is_refused_after_the_deletion_of_a_parent() {
     let (store, parent) = (open().await, prefix());
     let directory = format!("{parent}d/");
@@ -50,6 +52,7 @@ async fn the_past_is_refused_after_the_deletion_of_a_parent() {
 
 /// A watch starts with a read beside its feed. The feed must delete each key of that read.
 #[tokio::test]
+#[ignore = "needs Consul: ./test consul"]
 async fn a_short_lived_key_that_only_a_read_has_seen_is_deleted_by_the_feed() {
     let (store, prefix) = (open_at(&server().endpoints(), &patient()).await, prefix());
     let key = Key::from(format!("{prefix}k"));
@@ -83,6 +86,7 @@ async fn another_value_at_the_same_index_is_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn a_restore_during_an_outage_is_delivered_when_that_ends() {
     let own = Consul::start(ConsulSetup::default().durable().client_proxy()).unwrap();
     let (member, key) = (own.member(0).unwrap(), Key::from("k"));

@@ -38,6 +38,7 @@ async fn assert_waits(lock: LockGuard, next: impl IntoFuture<Output = kvdb_core:
 
 /// Processes of 75ab508 read and write this key. If this fails, restore the key.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn the_hold_key_of_75ab508_keeps_its_name_and_value_and_has_no_lease() {
     let (domain, store) = (prefix(), open().await);
     let kv = connect(server(), &domain, "").await;
@@ -63,6 +64,7 @@ async fn the_hold_key_of_75ab508_keeps_its_name_and_value_and_has_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn no_successor_starts_before_valid_until() {
     let lock = async |options| {
         let (kv, other) = two_handles(options).await;
@@ -83,6 +85,7 @@ async fn no_successor_starts_before_valid_until() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn a_lost_lock_passes_on_when_its_holder_gives_it_up() {
     for way in ["release", "drop", "close"] {
         let (kv, other) = two_handles("").await;
@@ -103,6 +106,7 @@ async fn a_lost_lock_passes_on_when_its_holder_gives_it_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn a_release_and_a_close_leave_no_delay() {
     for options in ["", "&lock_layout=portworx"] {
         let (kv, other) = two_handles(options).await;
@@ -117,6 +121,7 @@ async fn a_release_and_a_close_leave_no_delay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn a_try_succeeds_after_the_delay_or_without_one() {
     for (options, delay) in [("", SHORT), ("&lock_delay=false", Duration::ZERO)] {
         let (kv, other) = two_handles(options).await;
@@ -128,6 +133,7 @@ async fn a_try_succeeds_after_the_delay_or_without_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn nobody_leads_until_a_leader_whose_node_was_removed_has_resigned() {
     let (domain, node) = (prefix(), json!({"Node": "leader", "Address": "127.0.0.1"}).to_string());
     send(server(), "/v1/catalog/register", &node);
@@ -148,6 +154,7 @@ async fn nobody_leads_until_a_leader_whose_node_was_removed_has_resigned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn the_nearest_ttl_is_granted_by_servers_that_hide_a_higher_minimum() {
     let server = Consul::start(ConsulSetup::default().acl().config(json!({"session_ttl_min": "30s"}))).unwrap();
     let kv = connect(&server, "app", &format!("&acl_token={}", server.token_for_prefix("app/").unwrap())).await;

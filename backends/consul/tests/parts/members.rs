@@ -18,6 +18,7 @@ async fn operator(own: &Consul, agent: usize) -> ConsulBackend {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
 async fn a_token_that_reads_no_nodes_sees_the_health_of_the_servers() {
     let own = Consul::start(ConsulSetup::default().acl()).unwrap();
     assert_eq!(healthy(&operator(&own, 0).await).await, (1, 1));

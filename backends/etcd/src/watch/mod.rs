@@ -442,7 +442,7 @@ fn refused(response: &PbWatchResponse) -> Error {
         return compacted(revision(response.compact_revision));
     }
     if response.cancel_reason.is_empty() {
-        return Error::new(ErrorKind::Unavailable, "etcd ended the watch");
+        return ended();
     }
     // Older servers send the text of a whole gRPC error.
     let words =
@@ -458,6 +458,7 @@ mod tests {
     use crate::{EtcdBackend, EtcdConfig};
 
     #[tokio::test]
+    #[ignore = "needs etcd: ./test etcd"]
     async fn previous_entries_that_etcd_leaves_out_are_read_unless_they_are_compacted() {
         let etcd = Etcd::start(EtcdSetup::default()).unwrap();
         let config = EtcdConfig { dial_timeout: Duration::from_secs(60), ..EtcdConfig::default() };

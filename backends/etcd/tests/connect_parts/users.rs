@@ -27,6 +27,7 @@ fn authentications(etcd: &Etcd) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn connecting_checks_the_user_and_the_password() {
     let etcd = start(EtcdSetup::default().auth());
     open(&etcd.endpoints(), root()).await.unwrap().put("a", "1").await.unwrap();
@@ -42,6 +43,7 @@ async fn connecting_checks_the_user_and_the_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_user_works_while_authentication_is_switched_on_and_off() {
     let etcd = start(EtcdSetup::default());
     let (writer, watcher) =
@@ -55,6 +57,7 @@ async fn a_user_works_while_authentication_is_switched_on_and_off() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn the_password_file_is_read_again_after_a_refusal() {
     let (etcd, file) = (start(EtcdSetup::default().auth()), tempfile::NamedTempFile::new().unwrap());
     ctl(&etcd, "user add me:first");
@@ -75,6 +78,7 @@ async fn the_password_file_is_read_again_after_a_refusal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn streams_renew_a_token_from_before_users_were_changed() {
     let (etcd, _keys) = with_jwt();
     let (kv, store) =
@@ -90,6 +94,7 @@ async fn streams_renew_a_token_from_before_users_were_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn with_a_user_a_dead_cluster_is_unavailable_when_the_time_is_over() {
     let port = kvdb_servers::ports::free(1).unwrap()[0];
     let endpoints = [format!("127.0.0.1:{port}")];
@@ -103,6 +108,7 @@ async fn with_a_user_a_dead_cluster_is_unavailable_when_the_time_is_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_token_that_ran_out_is_renewed_once_for_all_and_watches_live_on() {
     let etcd = start(EtcdSetup::default().auth().token_ttl(Duration::from_secs(1)));
     let kv = open(&etcd.endpoints(), root()).await.unwrap();
@@ -129,6 +135,7 @@ async fn a_token_that_ran_out_is_renewed_once_for_all_and_watches_live_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_token_from_before_users_were_changed_is_renewed() {
     let (etcd, _keys) = with_jwt();
     let kv = open(&etcd.endpoints(), root()).await.unwrap();
@@ -141,6 +148,7 @@ async fn a_token_from_before_users_were_changed_is_renewed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn no_password_is_shown() {
     let etcd = start(EtcdSetup::default().auth());
     let kv = open(&etcd.endpoints(), root()).await.unwrap();

@@ -9,6 +9,7 @@ use crate::checks::{batch, commit, feed, gone, kind, put, put_leased, revision, 
 use crate::cluster::{open, start};
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_grant_is_rounded_up_to_whole_seconds() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -24,6 +25,7 @@ async fn a_grant_is_rounded_up_to_whole_seconds() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn the_servers_minimum_is_taken_from_its_first_clamp() {
     let timing = EtcdSetup::default().timing(Duration::from_millis(50), Duration::from_millis(1500));
     let cluster = Etcd::start(timing).expect("a node");
@@ -37,6 +39,7 @@ async fn the_servers_minimum_is_taken_from_its_first_clamp() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_lease_lives_by_keep_alive_and_takes_its_keys_along() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -65,6 +68,7 @@ async fn a_lease_lives_by_keep_alive_and_takes_its_keys_along() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_lease_that_nobody_keeps_alive_ends() {
     let cluster = start();
     let store = open(&cluster).await;

@@ -27,6 +27,7 @@ fn bytes(page: &Page) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn all_pages_show_the_first_ones_revision() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -52,6 +53,7 @@ async fn all_pages_show_the_first_ones_revision() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn pages_that_nobody_reads_yet_delay_no_other_call() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -76,6 +78,7 @@ async fn pages_that_nobody_reads_yet_delay_no_other_call() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_listing_whose_history_goes_ends_as_compacted() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -98,6 +101,7 @@ async fn a_listing_whose_history_goes_ends_as_compacted() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn limits_counts_and_order_are_kept_over_pages() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -139,6 +143,7 @@ async fn limits_counts_and_order_are_kept_over_pages() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn large_values_behind_small_ones_make_no_page_fail() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -162,6 +167,7 @@ async fn large_values_behind_small_ones_make_no_page_fail() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn the_next_page_is_asked_for_while_this_one_is_looked_at() {
     let cluster = start();
     let store = open(&cluster).await;

@@ -52,6 +52,7 @@ fn table<T: Ord>(found: &T, wanted: &T) -> [bool; 4] {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn compares_mean_what_the_contract_says() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -93,6 +94,7 @@ async fn compares_mean_what_the_contract_says() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_compare_of_a_range_is_about_each_of_its_keys() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -124,6 +126,7 @@ async fn a_compare_of_a_range_is_about_each_of_its_keys() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_branch_runs_in_order_and_returns_results_in_order() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -188,6 +191,7 @@ async fn a_branch_runs_in_order_and_returns_results_in_order() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_put_can_keep_the_value_or_the_lease() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -214,6 +218,7 @@ async fn a_put_can_keep_the_value_or_the_lease() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn transactions_hold_transactions() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -242,6 +247,7 @@ async fn transactions_hold_transactions() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
 async fn transactions_that_no_server_takes_are_refused_before_it_is_asked() {
     let cluster = start();
     let store = open(&cluster).await;

@@ -25,6 +25,7 @@ async fn feeds(store: &dyn Backend, count: usize) -> Vec<Feed> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn quiet_feeds_take_turns_and_all_get_progress() {
     let etcd = start(EtcdSetup::default());
     let store = backend(&etcd.endpoints(), Options::new().set("watch_progress_interval", "2s")).await.unwrap();

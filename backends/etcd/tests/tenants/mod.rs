@@ -26,6 +26,7 @@ fn with_ann(permission: &str) -> (Etcd, Options) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn a_reader_of_part_of_the_domain_is_ready_and_writes_nothing() {
     let (etcd, ann) = with_ann("read");
     let before = etcdctl(&etcd, "get --prefix app -w json");
@@ -47,6 +48,7 @@ async fn a_reader_of_part_of_the_domain_is_ready_and_writes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: ./test etcd"]
 async fn prepare_needs_only_the_rights_of_the_commit() {
     let (etcd, ann) = with_ann("readwrite");
     let kv = open(&etcd.endpoints(), ann).await.unwrap();

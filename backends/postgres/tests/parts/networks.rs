@@ -26,6 +26,7 @@ async fn handle(relays: &[&Relay], options: &Options) -> Handle {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
 async fn a_pooler_that_drops_later_replies_gets_one_call_at_a_time() {
     for isolation in ["read\\ committed", "serializable"] {
         let pooler = relay(true).await;
@@ -48,6 +49,7 @@ async fn a_pooler_that_drops_later_replies_gets_one_call_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
 async fn the_reply_to_another_call_is_never_data() {
     let pooler = relay(true).await;
     let kv = handle(&[&pooler], &options().timeout(SOON)).await;
@@ -102,16 +104,19 @@ async fn recovers(is_pooler: bool, host_is_dead: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
 async fn calls_watches_and_locks_leave_connections_whose_packets_vanish() {
     tokio::join!(recovers(false, false), recovers(true, false));
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
 async fn calls_watches_and_locks_leave_a_host_whose_packets_vanish() {
     tokio::join!(recovers(false, true), recovers(true, true));
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
 async fn a_handle_that_only_watches_reports_an_outage() {
     let (network, (reports, mut reported)) = (relay(false).await, tokio::sync::mpsc::unbounded_channel());
     let options = options().timeout(SOON).on_outage(move |outage| {

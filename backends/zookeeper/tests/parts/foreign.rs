@@ -4,6 +4,7 @@ use super::*;
 use zookeeper::{Acls, CreateMode};
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn znodes_of_others_are_no_keys_and_may_be_directories() {
     let (store, stranger) = (open().await, stranger().await);
     let prefix = prefix();
@@ -30,6 +31,7 @@ async fn znodes_of_others_are_no_keys_and_may_be_directories() {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn what_is_in_the_way_is_a_typed_error() {
     let (store, stranger) = (open().await, stranger().await);
     let prefix = prefix();
@@ -48,6 +50,7 @@ async fn what_is_in_the_way_is_a_typed_error() {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn empty_directories_go_away_and_generations_stay() {
     let (store, stranger) = (open().await, stranger().await);
     let prefix = prefix();

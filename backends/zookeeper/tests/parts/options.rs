@@ -37,6 +37,7 @@ async fn refusal(server: &ZooKeeper, options: Options, kind: ErrorKind) -> Strin
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn a_user_of_sasl_writes_watches_and_holds_leases_on_private_znodes() {
     let (store, prefix) = (connect(tuned(), ann("hunter2")).await.unwrap(), prefix());
     let key = Key::from(format!("{prefix}k"));
@@ -51,6 +52,7 @@ async fn a_user_of_sasl_writes_watches_and_holds_leases_on_private_znodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn a_refused_login_names_its_cause() {
     for (server, options, cause) in [
         (tuned(), Options::new(), "`auth_scheme=sasl`"),
@@ -64,6 +66,7 @@ async fn a_refused_login_names_its_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn sasl_reads_the_file_again_when_its_password_is_refused() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "old").unwrap();
@@ -74,6 +77,7 @@ async fn sasl_reads_the_file_again_when_its_password_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn invalid_options_are_refused_by_name() {
     let version_1 = Options::new()
         .set("transport_scheme", "https")
@@ -94,6 +98,7 @@ async fn invalid_options_are_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn values_grow_with_max_request_bytes() {
     let usual = connect(tuned(), ann("hunter2")).await.unwrap();
     let raised = connect(tuned(), ann("hunter2").set("max_request_bytes", "0x400000")).await.unwrap();
@@ -110,6 +115,7 @@ async fn values_grow_with_max_request_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn a_password_file_with_a_byte_order_mark_shares_its_znodes_with_a_release() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "\u{feff}example\r\n").unwrap();

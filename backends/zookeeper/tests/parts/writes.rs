@@ -1,6 +1,7 @@
 use super::*;
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn guards_hold_or_nothing_is_written() {
     let store = open().await;
     let prefix = prefix();
@@ -35,6 +36,7 @@ async fn guards_hold_or_nothing_is_written() {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn a_batch_is_one_revision() {
     let store = open().await;
     let prefix = prefix();
@@ -50,6 +52,7 @@ async fn a_batch_is_one_revision() {
 }
 
 #[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn a_value_at_the_limit_is_taken_and_one_above_is_refused_before_it_is_sent() {
     let store = open().await;
     let limits = store.limits();
@@ -69,6 +72,7 @@ async fn a_value_at_the_limit_is_taken_and_one_above_is_refused_before_it_is_sen
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
 async fn a_write_whose_reply_is_lost_is_ambiguous_and_a_read_is_safe() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;

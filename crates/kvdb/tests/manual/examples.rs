@@ -41,15 +41,13 @@ fn on_the_default_file() {
 
 #[cfg(feature = "etcd")]
 #[test]
+#[ignore = "needs etcd: ./test etcd"]
 fn on_etcd() {
-    let wanted = std::env::var("KVDB_TEST_STORES").unwrap_or_default();
-    if wanted.is_empty() || wanted.split([',', ' ']).any(|name| name == "etcd") {
-        let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
-        run_all_twice(&[&server.endpoints().remove(0)], &[&server.uri()]);
-        let endpoint = server.endpoints().remove(0);
-        let version = kvdb::portworx::version("etcd-kv", &endpoint, kvdb::Options::new());
-        assert_eq!(tokio::runtime::Runtime::new().unwrap().block_on(version).unwrap().api, "etcdv3");
-    }
+    let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
+    let endpoint = server.endpoints().remove(0);
+    run_all_twice(&[&endpoint], &[&server.uri()]);
+    let version = kvdb::portworx::version("etcd-kv", &endpoint, kvdb::Options::new());
+    assert_eq!(tokio::runtime::Runtime::new().unwrap().block_on(version).unwrap().api, "etcdv3");
 }
 
 #[test]

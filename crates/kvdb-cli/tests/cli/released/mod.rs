@@ -45,7 +45,7 @@ fn scripts_of_75ab508_work() {
 }
 
 #[test]
-#[ignore = "needs servers, and a command with all stores as `--workspace` builds it"]
+#[ignore = "needs servers: .ci/run"]
 fn scripts_of_75ab508_work_on_servers() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
     let consul = Consul::start(ConsulSetup::default().acl()).unwrap();
@@ -66,7 +66,7 @@ fn scripts_of_75ab508_work_on_servers() {
 }
 
 #[test]
-#[ignore = "needs the etcd server, and a command with etcd as `--workspace` builds it"]
+#[ignore = "needs the etcd server: .ci/run"]
 fn scripts_that_administer_etcd_work() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
     let endpoint = etcd.endpoints().swap_remove(0);
