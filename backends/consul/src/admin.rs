@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::client::{Client, Request};
 use crate::error::silent;
-use crate::origin::HEALTH;
+use crate::protocol::origin::HEALTH;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

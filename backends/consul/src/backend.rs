@@ -13,17 +13,18 @@ use kvdb_core::{
 };
 use tokio::sync::Semaphore;
 
-use crate::api::Item;
-use crate::budget::OWN_QUERIES;
 use crate::client::Client;
+use crate::client::api::Item;
+use crate::client::budget::OWN_QUERIES;
 use crate::config::{ConsulConfig, Settings};
-use crate::key_cache::KeyCache;
-use crate::last_index::LastIndex;
-use crate::lease::{OwnSessions, SessionNode};
-use crate::marker::Depth;
-use crate::shared_query::SharedQueries;
-use crate::sizes::Sizes;
-use crate::{admin, lock_delay, ttl_bounds, watch};
+use crate::protocol::marker::Depth;
+use crate::protocol::sizes::Sizes;
+use crate::state::key_cache::KeyCache;
+use crate::state::last_index::LastIndex;
+use crate::state::sessions::{OwnSessions, SessionNode};
+use crate::state::waiters::SharedQueries;
+use crate::state::{Shared, ttl_bounds};
+use crate::{admin, lock_delay, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::SHARED_LEASES)
@@ -79,29 +80,6 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
 /// keys, which saves requests.
 #[derive(Debug)]
 pub struct ConsulBackend(Arc<Shared>);
-
-/// The state that calls and watches share. None of its locks is held across an await, and no two are held together.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) client: Client,
-    pub(crate) gate: Gate,
-    pub(crate) keys: KeyCache,
-    pub(crate) last_index: LastIndex,
-    pub(crate) depth: Depth,
-    pub(crate) sessions: OwnSessions,
-    /// Permits for blocking queries that serve one watch.
-    pub(crate) own_queries: Arc<Semaphore>,
-    pub(crate) queries: SharedQueries,
-    /// How many lists lacked keys that the token may not read.
-    pub(crate) filtered_lists: AtomicU64,
-    pub(crate) wait: Duration,
-    /// The most bytes that a watch reads per second; 0 means no limit.
-    pub(crate) watch_rate: u32,
-    pub(crate) bounds: ttl_bounds::Bounds,
-    pub(crate) node: SessionNode,
-    /// The longest lock delay that this handle asks for.
-    lock_delay: Duration,
-}
 
 impl ConsulBackend {
     /// Prepares the connections to these agents (`127.0.0.1:8500` if none are given), and asks for the bounds of a TTL,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use kvdb_core::{Error, ErrorKind, Retry};
 use kvdb_net::{Call, Effect, Failure, root_cause, tls_problem};
 
-use crate::sizes::DEFAULT_BYTES;
-use crate::{duration, origin};
+use crate::protocol::sizes::DEFAULT_BYTES;
+use crate::protocol::{duration, origin};
 
 /// A refusal of the agent, as the source of an error.
 #[derive(Debug)]

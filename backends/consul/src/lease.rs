@@ -1,17 +1,15 @@
 //! Leases. Each one is a session of its own. The servers delete its keys when it ends.
 
-use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, LeaseId, Result};
 
-use crate::api::{NewSession, Session};
-use crate::backend::Shared;
 use crate::client::Request;
-use crate::config::{LONGEST, Settings};
-use crate::duration;
+use crate::client::api::{NewSession, Session};
+use crate::config::LONGEST;
 use crate::error::{has_text, lease_gone};
+use crate::protocol::duration;
+use crate::state::Shared;
 
 /// The name of each session that this library creates.
 const NAME: &str = "kvdb";
@@ -24,46 +22,6 @@ pub(crate) fn session(lease: &LeaseId) -> Result<&str> {
     match lease {
         LeaseId::Text(text) if text.len() == 36 && text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-') => Ok(text),
         _ => Err(lease_gone()),
-    }
-}
-
-/// The sessions that a handle has created last. A put on one of their keys need not read the session.
-#[derive(Debug, Default)]
-pub(crate) struct OwnSessions(Mutex<HashSet<String>>);
-
-impl OwnSessions {
-    const MOST: usize = 8192;
-
-    fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn note(&self, id: &str) {
-        let mut ids = self.lock();
-        if ids.len() >= Self::MOST {
-            ids.clear();
-        }
-        ids.insert(id.to_owned());
-    }
-}
-
-/// The node that new sessions belong to. They end when it is deregistered.
-#[derive(Debug)]
-pub(crate) struct SessionNode {
-    /// `None` is the node of the agent that gets the request.
-    name: Mutex<Option<String>>,
-    /// The user has chosen a datacenter, but no node.
-    may_change: bool,
-}
-
-impl SessionNode {
-    pub(crate) fn new(settings: &Settings) -> Self {
-        let name = settings.session_node.clone().filter(|name| !name.is_empty());
-        Self { may_change: name.is_none() && settings.datacenter.is_some(), name: Mutex::new(name) }
-    }
-
-    fn name(&self) -> MutexGuard<'_, Option<String>> {
-        self.name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use kvdb_core::{ErrorKind, Key, Result};
 
-use crate::api::{KvOp, TxnReply};
+use crate::client::api::{KvOp, TxnReply};
 use crate::client::{Client, Request};
-use crate::commit::{encode, unknown_refusal};
 use crate::error::operation_refused;
-use crate::key_path::name;
-use crate::transaction::{Role, Step};
+use crate::keys::commit::{encode, unknown_refusal};
+use crate::keys::transaction::{Role, Step};
+use crate::protocol::key_path::name;
 
 /// The servers shorten a longer delay to this.
 pub(crate) const LONGEST: Duration = Duration::from_secs(60);

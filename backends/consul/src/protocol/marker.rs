@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kvdb_core::Key;
 
-use crate::key_path::name;
+use crate::protocol::key_path::name;
 
 const NAME: &str = "_kvdb/deleted";
 

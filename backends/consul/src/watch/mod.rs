@@ -1,6 +1,9 @@
 //! Watches. A range has a blocking query of its own while a connection is free, and otherwise waits for a shared one.
 //! Each read is a snapshot. Its differences from the previous one are delivered as one batch (contract 7.6).
 
+mod shared_query;
+mod tombstones;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +14,11 @@ use kvdb_net::{Call, Source, backoff, feed, future_revision};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::backend::Shared;
 use crate::error::silent;
-use crate::key_path::{common_prefix, plain_part};
-use crate::read::{Hold, RangeSnapshot};
-use crate::sightings::Inbox;
+use crate::keys::read::Hold;
+use crate::protocol::key_path::{common_prefix, plain_part};
+use crate::state::Shared;
+use crate::state::sightings::{Inbox, RangeSnapshot};
 
 /// Registers a watch. Reads the present state, and compares every later reply with the previous one.
 ///

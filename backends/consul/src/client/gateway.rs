@@ -7,7 +7,7 @@ use kvdb_net::{Credential, invalid};
 use reqwest::header::{HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 
 use crate::config::Settings;
-use crate::key_path::encoded;
+use crate::protocol::key_path::encoded;
 
 /// Returns the option `path_prefix` as the start of a URL's path: empty, or `/a/b`.
 pub(crate) fn prefix(option: &str) -> Result<String> {

@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::client::{Client, Request};
 use crate::config::{BOUNDS, ConsulConfig};
-use crate::duration;
-use crate::sizes::Sizes;
+use crate::protocol::duration;
+use crate::protocol::sizes::Sizes;
 
 /// What a handle knows of the bounds.
 ///

@@ -1,5 +1,12 @@
 //! The HTTP client. All requests go to one agent as long as it replies.
 
+pub(crate) mod api;
+pub(crate) mod budget;
+mod connections;
+mod gateway;
+mod route;
+mod token;
+
 use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -20,20 +27,20 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinError, coop::unconstrained};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::api::TxnReply;
-use crate::budget::{CALLS, IDLE, Queue, Task};
+use crate::client::api::TxnReply;
+use crate::client::budget::{CALLS, IDLE, Queue, Task};
+use crate::client::connections::{Connections, Lane, NEW_REPLY};
+use crate::client::gateway::User;
+use crate::client::route::{LEADER, Route};
 use crate::config::Settings;
-use crate::connections::{Connections, Lane, NEW_REPLY};
+use crate::config::scope::Scope;
 use crate::error::{
     NO_PATH, challenged, datacenter_lost, dead_connection, has_text, interrupted, is_challenged, is_rerouted,
     operation_refused, queued, refused, rerouted, silent, unanswered, unreadable,
 };
-use crate::gateway::{self, User};
-use crate::key_path::{Paths, encoded};
-use crate::route::{LEADER, Route};
-use crate::scope::Scope;
-use crate::sizes::Sizes;
-use crate::{origin, token};
+use crate::protocol::key_path::{Paths, encoded};
+use crate::protocol::origin;
+use crate::protocol::sizes::Sizes;
 
 /// How long an agent may take to begin its reply to a read before another agent is asked. On a healthy network a new
 /// leader is elected in less time. (Measured from a leader's death: at most 3.7 s, most of it until the death is
@@ -318,8 +325,9 @@ impl Client {
     ) -> Option<Result<Reply>> {
         if self.scope.applies_to(&request.path) && !agent.knows_scope.load(Relaxed) {
             for probe in self.scope.probes() {
-                let reply = Box::pin(self.ask(agent, next.clone(), &probe.request, agents, headers)).await?;
-                if let Err(error) = probe.check(reply) {
+                let get = Request::get(probe.path.clone());
+                let reply = Box::pin(self.ask(agent, next.clone(), &get, agents, headers)).await?;
+                if let Err(error) = probe.check(reply.map(|reply| reply.json().ok())) {
                     return Some(Err(error));
                 }
             }

@@ -9,7 +9,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use kvdb_core::{Entry, KeyRange, Revision};
 use tokio::sync::Notify;
 
-use crate::read::RangeSnapshot;
+/// A range at one index.
+pub(crate) struct RangeSnapshot {
+    /// The index for the next blocking query: that of the last change below the prefix.
+    pub(crate) index: u64,
+    pub(crate) revision: Revision,
+    /// In key order.
+    pub(crate) entries: Vec<Entry>,
+    /// The reply was a list without keys, so `index` may be older than their deletion.
+    pub(crate) empty_list: bool,
+}
 
 /// The inboxes of a handle's feeds. This lock is taken before that of an inbox.
 #[derive(Debug, Default)]

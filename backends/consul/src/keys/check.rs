@@ -8,13 +8,13 @@
 use futures_util::future::try_join_all;
 use kvdb_core::{Fetched, Guard, Key, Read, Result};
 
-use crate::api::{KvOp, TxnReply};
-use crate::backend::Shared;
 use crate::client::Request;
-use crate::commit::encode;
+use crate::client::api::{KvOp, TxnReply};
 use crate::error::operation_refused;
-use crate::key_path::name;
-use crate::transaction::{Role, State, Step, state_in_refusal};
+use crate::keys::commit::encode;
+use crate::keys::transaction::{Role, State, Step, state_in_refusal};
+use crate::protocol::key_path::name;
+use crate::state::Shared;
 
 impl Shared {
     /// Returns whether all guards hold at one index.

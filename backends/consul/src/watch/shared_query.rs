@@ -6,22 +6,21 @@
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
 
-use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kvdb_core::{ErrorKind, Result};
 use kvdb_net::backoff;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::backend::Shared;
-use crate::budget::{SHARED_QUERIES, Task};
-use crate::read::Hold;
-use crate::sightings::Sightings;
+use crate::client::budget::{SHARED_QUERIES, Task};
+use crate::keys::read::Hold;
+use crate::state::Shared;
+use crate::state::waiters::{Place, Query, State, Waiter};
 
 /// The most prefixes. One connection is left for a query whose prefix was just replaced.
 const PREFIXES: usize = SHARED_QUERIES - 1;
@@ -35,120 +34,12 @@ const REFRESH: Duration = Duration::from_secs(300);
 /// The lists of one search that are open at a time.
 const PARALLEL: usize = 4;
 
-/// The shared queries of a handle, and the watches that wait for them.
-#[derive(Debug)]
-pub(crate) struct SharedQueries {
-    state: Mutex<State>,
-    permits: Arc<Semaphore>,
-    /// The token may not list a common prefix (`acl.enable_key_list_policy`), so the watches poll.
-    denied: AtomicBool,
-    pub(crate) sightings: Sightings,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    /// By prefix and a number.
-    waiters: BTreeMap<(String, u64), Arc<Waiter>>,
-    numbers: u64,
-    /// By prefix. None begins with another one.
-    queries: BTreeMap<String, Query>,
-}
-
-#[derive(Debug)]
-struct Query {
-    joined: Arc<Notify>,
-    task: Task,
-}
-
-#[derive(Debug)]
-struct Waiter {
-    prefix: String,
-    empty: bool,
-    /// The watch has all changes up to this index.
-    seen: AtomicU64,
-    woken: Notify,
-}
-
-impl Waiter {
-    fn wake(&self) {
-        self.seen.store(u64::MAX, Relaxed);
-        self.woken.notify_one();
-    }
-}
-
-/// Removes a waiter when it is dropped.
-struct Place<'a>(&'a SharedQueries, (String, u64));
-
-impl Drop for Place<'_> {
-    fn drop(&mut self) {
-        self.0.state().waiters.remove(&self.1);
-    }
-}
-
 /// What the list of a prefix shows.
 #[derive(Clone, Copy)]
 struct Listed {
     index: u64,
     empty: bool,
     bytes: usize,
-}
-
-impl SharedQueries {
-    pub(crate) fn new() -> Self {
-        Self {
-            state: Mutex::default(),
-            permits: Arc::new(Semaphore::new(SHARED_QUERIES)),
-            denied: false.into(),
-            sightings: Sightings::default(),
-        }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn wake_all(&self, prefix: &str) {
-        self.state().below(prefix).for_each(|waiter| waiter.wake());
-    }
-
-    /// Whether a watch that still waits has keys below a prefix.
-    fn has_keys(&self, prefix: &str) -> bool {
-        self.state().below(prefix).any(|waiter| !waiter.empty && waiter.seen.load(Relaxed) != u64::MAX)
-    }
-
-    /// Aborts the query of a prefix if no watch waits for it.
-    fn end_if_unused(&self, prefix: &str) {
-        let mut state = self.state();
-        if state.below(prefix).next().is_none() {
-            state.queries.remove(prefix);
-        }
-    }
-}
-
-impl State {
-    fn below(&self, prefix: &str) -> impl Iterator<Item = &Arc<Waiter>> {
-        let from = self.waiters.range((prefix.to_owned(), 0)..).map(|(_, waiter)| waiter);
-        from.take_while(move |waiter| waiter.prefix.starts_with(prefix))
-    }
-
-    /// Makes sure that a query covers `prefix`. If there are too many, the two most similar ones become one.
-    fn cover(&mut self, shared: &Arc<Shared>, prefix: &str) {
-        // A task ends with the runtime that started it.
-        self.queries.retain(|_, query| !query.task.0.is_finished());
-        if let Some((_, query)) = self.queries.iter().find(|(covered, _)| prefix.starts_with(*covered)) {
-            return query.joined.notify_one();
-        }
-        self.queries.retain(|covered, _| !covered.starts_with(prefix));
-        let joined = Arc::new(Notify::new());
-        let task = tokio::spawn(Arc::clone(shared).serve(prefix.to_owned(), Arc::clone(&joined)));
-        self.queries.insert(prefix.to_owned(), Query { joined, task: Task(task.abort_handle()) });
-        if self.queries.len() > PREFIXES {
-            let pairs = self.queries.keys().zip(self.queries.keys().skip(1));
-            let longest = pairs.map(|(one, other)| common(one, other)).max_by_key(|common| common.len());
-            let longest = longest.unwrap_or_default().to_owned();
-            self.cover(shared, &longest);
-        }
-    }
 }
 
 impl Shared {
@@ -163,12 +54,31 @@ impl Shared {
             let limit = if self.queries.denied.load(Relaxed) {
                 pace(state.waiters.len()).max(Duration::from_secs(1))
             } else {
-                state.cover(self, prefix);
+                self.cover(&mut state, prefix);
                 REFRESH.mul_f64(rand::random_range(1.0..2.0))
             };
             (Place(&self.queries, id), limit)
         };
         let _ = timeout(limit, waiter.woken.notified()).await;
+    }
+
+    /// Makes sure that a query covers `prefix`. If there are too many, the two most similar ones become one.
+    fn cover(self: &Arc<Self>, state: &mut State, prefix: &str) {
+        // A task ends with the runtime that started it.
+        state.queries.retain(|_, query| !query.task.0.is_finished());
+        if let Some((_, query)) = state.queries.iter().find(|(covered, _)| prefix.starts_with(*covered)) {
+            return query.joined.notify_one();
+        }
+        state.queries.retain(|covered, _| !covered.starts_with(prefix));
+        let joined = Arc::new(Notify::new());
+        let task = tokio::spawn(Arc::clone(self).serve(prefix.to_owned(), Arc::clone(&joined)));
+        state.queries.insert(prefix.to_owned(), Query { joined, task: Task(task.abort_handle()) });
+        if state.queries.len() > PREFIXES {
+            let pairs = state.queries.keys().zip(state.queries.keys().skip(1));
+            let longest = pairs.map(|(one, other)| common(one, other)).max_by_key(|common| common.len());
+            let longest = longest.unwrap_or_default().to_owned();
+            self.cover(state, &longest);
+        }
     }
 
     /// Serves the waiters below a prefix until the handle is closed.

@@ -7,13 +7,14 @@ use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Pa
 use kvdb_net::pages;
 use serde::de::DeserializeOwned;
 
-use crate::api::{Item, KvOp, TxnReply, txn_body};
-use crate::backend::Shared;
+use crate::client::api::{Item, KvOp, TxnReply, txn_body};
 use crate::client::{Reply, Request};
 use crate::error::{is_about_key, operation_refused};
-use crate::key_path::{common_prefix, encoded, key, name};
-use crate::marker::is_marker;
-use crate::transaction::{State, state_in_refusal};
+use crate::keys::transaction::{State, state_in_refusal};
+use crate::protocol::key_path::{common_prefix, encoded, key, name};
+use crate::protocol::marker::is_marker;
+use crate::state::Shared;
+use crate::state::sightings::RangeSnapshot;
 
 /// How often a read of several keys is repeated in another form. Each time one of the keys was created or deleted.
 const ROUNDS: usize = 8;
@@ -29,17 +30,6 @@ fn mode(read: &Read) -> &'static str {
         Consistency::Stale => STALE,
         _ => "consistent",
     }
-}
-
-/// A range at one index.
-pub(crate) struct RangeSnapshot {
-    /// The index for the next blocking query: that of the last change below the prefix.
-    pub(crate) index: u64,
-    pub(crate) revision: Revision,
-    /// In key order.
-    pub(crate) entries: Vec<Entry>,
-    /// The reply was a list without keys, so `index` may be older than their deletion.
-    pub(crate) empty_list: bool,
 }
 
 /// Makes a query wait for a change above `index`, for at most `wait`.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kvdb_core::{ErrorKind, Result, Retry};
 
-use crate::backend::Shared;
+use crate::state::Shared;
 
 /// How often a quiet directory is checked.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ impl Shared {
                 continue;
             }
             let names = self.read_prefix(&witness, "keys&separator=/", None).await;
-            match names.and_then(|reply| crate::read::found::<String>(&reply)).map(|mut names| names.pop()) {
+            match names.and_then(|reply| crate::keys::read::found::<String>(&reply)).map(|mut names| names.pop()) {
                 Ok(Some(name)) => witness = name,
                 Ok(None) => return,
                 Err(error) if error.retry() == Retry::Safe => {}

@@ -3,13 +3,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kvdb_core::Result;
-use kvdb_core::backend::Gate;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-
-use crate::backend::Shared;
 
 /// Open calls to one agent.
 pub(crate) const CALLS: usize = 12;
@@ -70,25 +66,5 @@ pub(crate) struct Task(pub(crate) AbortHandle);
 impl Drop for Task {
     fn drop(&mut self) {
         self.0.abort();
-    }
-}
-
-impl Shared {
-    /// Runs a blocking query until it ends or the handle is closed, also if the caller gives up. The agent counts the
-    /// connection until the query ends even if the client closes it (measured on 1.8.7), so the permit is kept as long.
-    pub(crate) async fn to_its_end<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
-        self: &Arc<Self>,
-        permit: OwnedSemaphorePermit,
-        query: impl FnOnce(Arc<Self>) -> F,
-    ) -> Result<T> {
-        let (mut closed, query) = (self.gate.subscribe(), query(Arc::clone(self)));
-        let task = tokio::spawn(async move {
-            let _permit = permit;
-            tokio::select! {
-                _ = closed.wait_for(|closed| *closed) => Err(Gate::closed_error()),
-                reply = query => reply,
-            }
-        });
-        task.await.map_err(|_| Gate::closed_error())?
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::client::Agent;
-use crate::connections::Lane;
+use crate::client::connections::Lane;
 
 /// The address of the leader. It takes no right, and no round trip between the servers.
 pub(crate) const LEADER: &str = "/v1/status/leader";

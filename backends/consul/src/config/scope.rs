@@ -9,7 +9,6 @@ use kvdb_core::{ErrorKind, Result};
 use kvdb_net::invalid;
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Reply, Request};
 use crate::error::{has_status, has_text};
 
 /// It is read from the options, and written into each operation.
@@ -26,7 +25,7 @@ pub(crate) struct Scope {
 pub(crate) struct Probe<'a> {
     option: &'static str,
     name: &'a str,
-    pub(crate) request: Request,
+    pub(crate) path: String,
 }
 
 impl Scope {
@@ -60,11 +59,11 @@ impl Scope {
 
     pub(crate) fn probes(&self) -> Vec<Probe<'_>> {
         let probe = |(option, name)| {
-            let request = match option == "namespace" && !self.partition.is_empty() {
-                true => Request::get(format!("/v1/namespace/{name}?partition={}", self.partition)),
-                false => Request::get(format!("/v1/{option}/{name}")),
+            let path = match option == "namespace" && !self.partition.is_empty() {
+                true => format!("/v1/namespace/{name}?partition={}", self.partition),
+                false => format!("/v1/{option}/{name}"),
             };
-            Probe { option, name, request }
+            Probe { option, name, path }
         };
         self.options().map(probe).collect()
     }
@@ -72,9 +71,9 @@ impl Scope {
 
 impl Probe<'_> {
     /// Returns an error unless the reply proves that the agent has the feature.
-    pub(crate) fn check(&self, reply: Result<Reply>) -> Result<()> {
+    pub(crate) fn check(&self, reply: Result<Option<serde_json::Value>>) -> Result<()> {
         match reply {
-            Ok(reply) if reply.json::<serde_json::Value>().is_ok_and(|found| found.get("Name").is_some()) => Ok(()),
+            Ok(Some(found)) if found.get("Name").is_some() => Ok(()),
             // Only an agent that has the endpoint checks the rights for it.
             Err(error) if *error.kind() == ErrorKind::PermissionDenied && has_text(&error, "Permission denied") => {
                 Ok(())

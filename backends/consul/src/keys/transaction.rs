@@ -9,9 +9,9 @@ use std::sync::Arc;
 use kvdb_core::{Batch, Guard, LeaseId, Op, Result};
 use kvdb_net::key_of;
 
-use crate::api::{Base64, KvOp};
-use crate::key_path::name;
+use crate::client::api::{Base64, KvOp};
 use crate::lease;
+use crate::protocol::key_path::name;
 
 /// The expected state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,3 +1,8 @@
+//! The options of a handle.
+
+pub(crate) mod environment;
+pub(crate) mod scope;
+
 use std::fmt;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -9,8 +14,8 @@ use kvdb_net::{Endpoint, TlsOptions, invalid, parse_endpoints, uses_tls};
 use serde::de::{self, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::scope::Scope;
-use crate::sizes::{KEY_BYTES, Sizes};
+use crate::config::scope::Scope;
+use crate::protocol::sizes::{KEY_BYTES, Sizes};
 
 /// The longest TTL of a session. No setting changes it.
 pub(crate) const LONGEST: Duration = Duration::from_secs(24 * 3600);

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use kvdb_core::{Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
 use kvdb_net::key_of;
 
-use crate::api::{Item, TxnReply, txn_body};
-use crate::backend::Shared;
+use crate::client::api::{Item, TxnReply, txn_body};
 use crate::client::{Client, Request};
 use crate::error::operation_refused;
-use crate::key_path::name;
-use crate::marker::marker;
-use crate::transaction::{self, Expected, Role, State, Step};
+use crate::keys::transaction::{self, Expected, Role, State, Step};
+use crate::protocol::key_path::name;
+use crate::protocol::marker::marker;
+use crate::state::Shared;
 
 /// How often a batch is sent in another form. That is needed when another client changed one of its keys in between.
 const ROUNDS: usize = 32;

@@ -11,8 +11,8 @@ use kvdb_core::{Entry, Error, ErrorKind, LeaseId, Revision};
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::key_path;
-use crate::scope::Scope;
+use crate::config::scope::Scope;
+use crate::protocol::key_path;
 
 /// A stored key.
 #[derive(Clone, Debug, Deserialize)]

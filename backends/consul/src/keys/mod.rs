@@ -1,0 +1,6 @@
+//! Reads and writes of keys.
+
+mod check;
+pub(crate) mod commit;
+pub(crate) mod read;
+pub(crate) mod transaction;

@@ -1,0 +1,62 @@
+//! The state of a handle. The modules `keys`, `lease` and `watch` add the calls to it.
+
+pub(crate) mod key_cache;
+pub(crate) mod last_index;
+pub(crate) mod sessions;
+pub(crate) mod sightings;
+pub(crate) mod ttl_bounds;
+pub(crate) mod waiters;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use kvdb_core::Result;
+use kvdb_core::backend::Gate;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::client::Client;
+use crate::protocol::marker::Depth;
+
+/// The state that calls and watches share. None of its locks is held across an await, and no two are held together.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) client: Client,
+    pub(crate) gate: Gate,
+    pub(crate) keys: key_cache::KeyCache,
+    pub(crate) last_index: last_index::LastIndex,
+    pub(crate) depth: Depth,
+    pub(crate) sessions: sessions::OwnSessions,
+    /// Permits for blocking queries that serve one watch.
+    pub(crate) own_queries: Arc<Semaphore>,
+    pub(crate) queries: waiters::SharedQueries,
+    /// How many lists lacked keys that the token may not read.
+    pub(crate) filtered_lists: AtomicU64,
+    pub(crate) wait: Duration,
+    /// The most bytes that a watch reads per second; 0 means no limit.
+    pub(crate) watch_rate: u32,
+    pub(crate) bounds: ttl_bounds::Bounds,
+    pub(crate) node: sessions::SessionNode,
+    /// The longest lock delay that this handle asks for.
+    pub(crate) lock_delay: Duration,
+}
+
+impl Shared {
+    /// Runs a blocking query until it ends or the handle is closed, also if the caller gives up. The agent counts the
+    /// connection until the query ends even if the client closes it (measured on 1.8.7), so the permit is kept as long.
+    pub(crate) async fn to_its_end<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+        self: &Arc<Self>,
+        permit: OwnedSemaphorePermit,
+        query: impl FnOnce(Arc<Self>) -> F,
+    ) -> Result<T> {
+        let (mut closed, query) = (self.gate.subscribe(), query(Arc::clone(self)));
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            tokio::select! {
+                _ = closed.wait_for(|closed| *closed) => Err(Gate::closed_error()),
+                reply = query => reply,
+            }
+        });
+        task.await.map_err(|_| Gate::closed_error())?
+    }
+}

@@ -1,0 +1,46 @@
+//! The sessions that a handle has created, and their node.
+
+use std::collections::HashSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::config::Settings;
+
+/// The sessions that a handle has created last. A put on one of their keys need not read the session.
+#[derive(Debug, Default)]
+pub(crate) struct OwnSessions(Mutex<HashSet<String>>);
+
+impl OwnSessions {
+    const MOST: usize = 8192;
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn note(&self, id: &str) {
+        let mut ids = self.lock();
+        if ids.len() >= Self::MOST {
+            ids.clear();
+        }
+        ids.insert(id.to_owned());
+    }
+}
+
+/// The node that new sessions belong to. They end when it is deregistered.
+#[derive(Debug)]
+pub(crate) struct SessionNode {
+    /// `None` is the node of the agent that gets the request.
+    name: Mutex<Option<String>>,
+    /// The user has chosen a datacenter, but no node.
+    pub(crate) may_change: bool,
+}
+
+impl SessionNode {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let name = settings.session_node.clone().filter(|name| !name.is_empty());
+        Self { may_change: name.is_none() && settings.datacenter.is_some(), name: Mutex::new(name) }
+    }
+
+    pub(crate) fn name(&self) -> MutexGuard<'_, Option<String>> {
+        self.name.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,99 @@
+//! The watches that wait for a shared blocking query.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Notify, Semaphore};
+
+use crate::client::budget::{SHARED_QUERIES, Task};
+use crate::state::sightings::Sightings;
+
+/// The shared queries of a handle, and the watches that wait for them.
+#[derive(Debug)]
+pub(crate) struct SharedQueries {
+    state: Mutex<State>,
+    pub(crate) permits: Arc<Semaphore>,
+    /// The token may not list a common prefix (`acl.enable_key_list_policy`), so the watches poll.
+    pub(crate) denied: AtomicBool,
+    pub(crate) sightings: Sightings,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    /// By prefix and a number.
+    pub(crate) waiters: BTreeMap<(String, u64), Arc<Waiter>>,
+    pub(crate) numbers: u64,
+    /// By prefix. None begins with another one.
+    pub(crate) queries: BTreeMap<String, Query>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Query {
+    pub(crate) joined: Arc<Notify>,
+    pub(crate) task: Task,
+}
+
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    pub(crate) prefix: String,
+    pub(crate) empty: bool,
+    /// The watch has all changes up to this index.
+    pub(crate) seen: AtomicU64,
+    pub(crate) woken: Notify,
+}
+
+impl Waiter {
+    pub(crate) fn wake(&self) {
+        self.seen.store(u64::MAX, Relaxed);
+        self.woken.notify_one();
+    }
+}
+
+/// Removes a waiter when it is dropped.
+pub(crate) struct Place<'a>(pub(crate) &'a SharedQueries, pub(crate) (String, u64));
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        self.0.state().waiters.remove(&self.1);
+    }
+}
+
+impl SharedQueries {
+    pub(crate) fn new() -> Self {
+        Self {
+            state: Mutex::default(),
+            permits: Arc::new(Semaphore::new(SHARED_QUERIES)),
+            denied: false.into(),
+            sightings: Sightings::default(),
+        }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn wake_all(&self, prefix: &str) {
+        self.state().below(prefix).for_each(|waiter| waiter.wake());
+    }
+
+    /// Whether a watch that still waits has keys below a prefix.
+    pub(crate) fn has_keys(&self, prefix: &str) -> bool {
+        self.state().below(prefix).any(|waiter| !waiter.empty && waiter.seen.load(Relaxed) != u64::MAX)
+    }
+
+    /// Aborts the query of a prefix if no watch waits for it.
+    pub(crate) fn end_if_unused(&self, prefix: &str) {
+        let mut state = self.state();
+        if state.below(prefix).next().is_none() {
+            state.queries.remove(prefix);
+        }
+    }
+}
+
+impl State {
+    pub(crate) fn below(&self, prefix: &str) -> impl Iterator<Item = &Arc<Waiter>> {
+        let from = self.waiters.range((prefix.to_owned(), 0)..).map(|(_, waiter)| waiter);
+        from.take_while(move |waiter| waiter.prefix.starts_with(prefix))
+    }
+}
