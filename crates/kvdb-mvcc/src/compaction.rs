@@ -1,11 +1,12 @@
 //! Compaction: decides how much history a store keeps, and drops the rest.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::backend::Revision;
 
+use crate::mutex::locked;
 use crate::mvcc::{Chain, Mvcc, Payload};
 
 /// How much history a store keeps by itself.
@@ -85,7 +86,7 @@ impl Pins {
     /// Pins `revision` until `until`. Call it under the same lock of the index under which the revision was read.
     #[must_use]
     pub fn hold(self: &Arc<Self>, revision: Revision, until: Duration) -> Pin {
-        let mut table = self.table();
+        let mut table = locked(&self.0);
         let id = table.next;
         table.next += 1;
         table.live.insert(id, (revision, until));
@@ -94,22 +95,18 @@ impl Pins {
 
     /// Whether exactly this revision is pinned.
     pub(crate) fn has(&self, revision: Revision) -> bool {
-        self.table().live.values().any(|(pinned, _)| *pinned == revision)
+        locked(&self.0).live.values().any(|(pinned, _)| *pinned == revision)
     }
 
     /// The oldest revision that is pinned at `now`.
     fn oldest(&self, now: Duration) -> Option<Revision> {
-        self.table().live.values().filter(|(_, until)| *until > now).map(|(revision, _)| *revision).min()
-    }
-
-    fn table(&self) -> MutexGuard<'_, PinTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0).live.values().filter(|(_, until)| *until > now).map(|(revision, _)| *revision).min()
     }
 }
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        self.pins.table().live.remove(&self.id);
+        locked(&self.pins.0).live.remove(&self.id);
     }
 }
 

@@ -71,13 +71,7 @@ fn start<S: Store>(store: &Arc<S>, gate: &Gate, spec: &WatchSpec, progress: Opti
         ready: VecDeque::new(),
     };
     // Boxed, because the future of the stream has room for several copies of its state.
-    let changes = stream::unfold(Some(Box::new(cursor)), |cursor| async {
-        let mut cursor = cursor?;
-        match cursor.next().await {
-            Ok(changes) => Some((Ok(changes), Some(cursor))),
-            Err(error) => Some((Err(error), None)),
-        }
-    });
+    let changes = stream::try_unfold(Box::new(cursor), |mut cursor| async { Ok(Some((cursor.next().await?, cursor))) });
     Ok(Feed { revision, changes: Box::pin(changes) })
 }
 

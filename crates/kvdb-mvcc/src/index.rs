@@ -69,7 +69,7 @@ impl<V: Payload> Index<V> {
     #[must_use]
     pub fn found(&self, key: &Key, version: &Version<V>) -> Option<Found<V>> {
         let value = version.state.clone()?;
-        let ttl = version.meta.lease.and_then(|lease| self.leases.ttl(lease));
+        let ttl = version.meta.lease.and_then(|lease| self.leases.get(lease)).map(|(ttl, _)| ttl);
         Some(Found { key: key.clone(), meta: version.meta, value, ttl })
     }
 

@@ -60,10 +60,6 @@ impl Leases {
         self.table.get(&id).map(|lease| (lease.ttl, lease.deadline))
     }
 
-    pub(crate) fn ttl(&self, id: LeaseNumber) -> Option<Duration> {
-        self.table.get(&id).map(|lease| lease.ttl)
-    }
-
     /// The attached keys, sorted.
     pub fn keys(&self, id: LeaseNumber) -> impl Iterator<Item = &Key> {
         self.table.get(&id).into_iter().flat_map(|lease| lease.keys.iter())

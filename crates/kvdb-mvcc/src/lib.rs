@@ -17,6 +17,7 @@ mod leases;
 mod list;
 #[cfg(test)]
 mod model_tests;
+mod mutex;
 mod mvcc;
 mod stage;
 mod store;

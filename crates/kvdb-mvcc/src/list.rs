@@ -41,12 +41,10 @@ pub fn list<S: Store>(
         at: None,
         count: None,
     };
-    Box::pin(stream::unfold(Some(listing), |listing| async {
-        let mut listing = listing?;
-        match listing.next().await {
-            Ok(page) => Some((Ok(page), (!listing.done).then_some(listing))),
-            Err(error) => Some((Err(error), None)),
-        }
+    Box::pin(stream::try_unfold(Some(listing), |listing| async {
+        let Some(mut listing) = listing else { return Ok(None) };
+        let page = listing.next().await?;
+        Ok(Some((page, (!listing.done).then_some(listing))))
     }))
 }
 

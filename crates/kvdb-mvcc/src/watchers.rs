@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
 
 use kvdb_core::backend::{Key, KeyRange, Revision};
 
+use crate::mutex::locked;
 use crate::stage::Row;
 
 /// The watches of a store, found by the keys that they watch, so that a write wakes only those that it concerns.
@@ -63,8 +64,8 @@ impl Watchers {
         if self.count.load(Ordering::Acquire) == 0 {
             return;
         }
-        let subscribers = lock(&self.subscribers);
-        let mut marked = lock(&self.marked);
+        let subscribers = locked(&self.subscribers);
+        let mut marked = locked(&self.marked);
         for row in rows {
             let concerned = subscribers.of(&row.key).filter(|mark| mark.set(row.meta.modified.get()));
             marked.extend(concerned.cloned());
@@ -74,14 +75,14 @@ impl Watchers {
     /// Wakes the watches that were marked. Call it after the index is unlocked.
     pub fn wake(&self) {
         if self.count.load(Ordering::Acquire) > 0 {
-            let marked = std::mem::take(&mut *lock(&self.marked));
+            let marked = std::mem::take(&mut *locked(&self.marked));
             marked.iter().for_each(|mark| mark.waker.wake());
         }
     }
 
     /// Wakes every watch, because the store was closed or has failed.
     pub fn wake_all(&self) {
-        let all: Vec<Arc<Mark>> = lock(&self.subscribers).all().cloned().collect();
+        let all: Vec<Arc<Mark>> = locked(&self.subscribers).all().cloned().collect();
         for mark in all {
             mark.set(WAKE);
             mark.waker.wake();
@@ -90,7 +91,7 @@ impl Watchers {
 
     pub(crate) fn subscribe(self: &Arc<Self>, range: KeyRange) -> Subscriber {
         let mark = Arc::new(Mark { range, first: AtomicU64::new(NONE), waker: AtomicWaker::new() });
-        lock(&self.subscribers).add(&mark);
+        locked(&self.subscribers).add(&mark);
         self.count.fetch_add(1, Ordering::AcqRel);
         Subscriber { watchers: Arc::clone(self), mark }
     }
@@ -181,12 +182,8 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         self.watchers.count.fetch_sub(1, Ordering::AcqRel);
-        lock(&self.watchers.subscribers).remove(&self.mark);
+        locked(&self.watchers.subscribers).remove(&self.mark);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -222,7 +219,7 @@ mod tests {
         watchers.mark(&[row("a/b/c", 7), row("z", 8)]);
         assert_eq!(taken(), [0, 7, 7, 7, 7, 8]);
         drop(subscribers);
-        let left = lock(&watchers.subscribers);
+        let left = locked(&watchers.subscribers);
         assert!(left.keys.is_empty() && left.prefixes.is_empty() && left.lengths.is_empty() && left.others.is_empty());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::error::Error as StdError;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::backend::Gate;
@@ -10,6 +10,8 @@ use kvdb_core::{Error, Result};
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+
+use crate::locked;
 
 /// Creates something that many calls need, such as a connection, with one attempt at a time.
 ///
@@ -25,10 +27,6 @@ pub struct Attempts {
 struct Failed {
     began: Instant,
     error: SharedError,
-}
-
-fn locked(failed: &Mutex<Option<Failed>>) -> MutexGuard<'_, Option<Failed>> {
-    failed.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Attempts {

@@ -120,7 +120,8 @@ impl Connector {
         }
     }
 
-    async fn tcp(&self, endpoint: &Endpoint) -> Result<TcpStream, ConnectError> {
+    #[doc(hidden)] // For PostgreSQL, which sets options of the socket.
+    pub async fn tcp(&self, endpoint: &Endpoint) -> Result<TcpStream, ConnectError> {
         let addresses: Vec<_> = lookup_host((endpoint.host.as_str(), endpoint.port)).await?.collect();
         let share = self.timeout / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
         let mut failed = ConnectError::Io(io::Error::new(io::ErrorKind::NotFound, "the host has no address"));

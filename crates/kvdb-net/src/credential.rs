@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use kvdb_core::{Result, Secret};
+
+use crate::locked;
 
 /// A secret, with the file that has its next value. Clones share the value.
 #[derive(Clone, Debug)]
@@ -36,7 +38,7 @@ impl Credential {
     /// Returns the secret to send.
     #[must_use]
     pub fn current(&self) -> Secret {
-        self.secret.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.secret).clone()
     }
 
     /// Returns the passwords that the file stands for: one, or two if it has a byte order mark or a last line of blanks.
@@ -63,7 +65,7 @@ impl Credential {
     /// A missing or empty file changes nothing: it may be in the middle of its replacement. The two
     /// [spellings](Credential::spellings) of a password take turns, so repeat a login once, not until this returns `false`.
     pub fn reload(&self, refused: &Secret) -> bool {
-        let mut secret = self.secret.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut secret = locked(&self.secret);
         if *secret == *refused
             && let Some(Ok(read)) = self.file.as_ref().map(Secret::from_file)
             && !read.reveal().is_empty()

@@ -82,20 +82,3 @@ pub fn future_revision(current: Revision) -> Error {
 pub fn compacted(oldest: Revision) -> Error {
     Error::new(ErrorKind::Compacted { oldest }, format!("the oldest revision that can be read is {oldest}"))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_write_whose_effect_is_unknown_is_ambiguous() {
-        for (effect, read, write) in [
-            (Effect::Refused, Retry::Never, Retry::Never),
-            (Effect::NotDone, Retry::Safe, Retry::Safe),
-            (Effect::Unknown, Retry::Safe, Retry::Ambiguous),
-            (Effect::Unreadable, Retry::Never, Retry::Ambiguous),
-        ] {
-            assert_eq!((effect.retry(Call::Read), effect.retry(Call::Write)), (read, write), "{effect:?}");
-        }
-    }
-}

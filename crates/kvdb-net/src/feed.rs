@@ -18,13 +18,7 @@ pub trait Source: Send + 'static {
 
 /// Returns the changes of `source` as a stream, which ends after the first error.
 pub fn feed(source: impl Source) -> BoxStream<'static, Result<Changes>> {
-    Box::pin(stream::unfold(Some(source), |source| async {
-        let mut source = source?;
-        match source.next().await {
-            Ok(changes) => Some((Ok(changes), Some(source))),
-            Err(error) => Some((Err(error), None)),
-        }
-    }))
+    Box::pin(stream::try_unfold(source, |mut source| async { Ok(Some((source.next().await?, source))) }))
 }
 
 /// Returns the backoff between a feed's attempts to reconnect.

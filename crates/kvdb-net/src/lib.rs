@@ -15,6 +15,7 @@ mod error;
 mod feed;
 mod group;
 mod health;
+mod mutex;
 mod options;
 mod pages;
 mod pem;
@@ -34,6 +35,8 @@ pub use error::{Call, Effect, Failure, compacted, future_revision, root_cause};
 pub use feed::{Batches, Source, backoff, feed};
 pub use group::{Grouped, Grouping};
 pub use health::{Health, State};
+#[doc(hidden)] // For the backends of this workspace.
+pub use mutex::locked;
 pub use options::{invalid, timeout, user};
 pub use pages::{list, pages};
 pub use pem::read_pem;

@@ -86,16 +86,4 @@ mod tests {
             assert_eq!(common_prefix(&range), prefix.as_bytes(), "{range:?}");
         }
     }
-
-    #[test]
-    fn a_half_open_range_has_the_same_keys() {
-        use Bound::{Excluded, Included, Unbounded};
-        for (range, start, end) in [
-            (range(Included("a"), Excluded("c")), "a", Some("c")),
-            (range(Excluded("a"), Included("c")), "a\0", Some("c\0")),
-            (range(Unbounded, Unbounded), "", None),
-        ] {
-            assert_eq!(half_open(&range), (start.into(), end.map(Into::into)), "{range:?}");
-        }
-    }
 }

@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use kvdb_core::Result;
+
+use crate::locked;
 
 /// The content of some files. When one of them has changed, they are read again.
 pub(crate) struct Renewed<T> {
@@ -28,7 +30,7 @@ impl<T> Renewed<T> {
     /// Returns the content of the files. If they are being replaced or cannot be read, returns their last content.
     pub(crate) fn current(&self) -> Arc<T> {
         let modified = modified(&self.files);
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = locked(&self.current);
         if current.0 != modified {
             match (self.read)() {
                 Ok(renewed) => *current = (modified, renewed),

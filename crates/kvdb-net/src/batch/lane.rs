@@ -1,7 +1,7 @@
 //! The way of a get or a write from its caller into a group, and of its result back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::order::{Order, Turn};
 use super::request::Request;
-use crate::{Call, Grouped, Grouping, SharedError};
+use crate::{Call, Grouped, Grouping, SharedError, locked};
 
 /// The most calls of a group. Where a store takes fewer, more groups are open at a time.
 const CALLS: usize = 128;
@@ -84,7 +84,7 @@ impl<R: Request> Lane<R> {
         // The timeout of a read is safe to retry anyway.
         let deadline = Gate::queue_deadline().filter(|_| R::CALL == Call::Write);
         // The retry of a write that has left the queue would have no time for its reply.
-        if deadline.is_some() && *self.overdue() >= deadline {
+        if deadline.is_some() && *locked(&self.overdue) >= deadline {
             return Err(not_sent());
         }
         let deadline = deadline.filter(|deadline| Instant::now() < *deadline);
@@ -105,7 +105,7 @@ impl<R: Request> Lane<R> {
                 Ok(reply) => return reply.unwrap_or_else(|_| Err(interrupted(R::CALL))),
                 Err(_) if taken.swap(true, Ordering::AcqRel) => {}
                 Err(_) => {
-                    *self.overdue() = Some(Instant::now());
+                    *locked(&self.overdue) = Some(Instant::now());
                     return Err(not_sent());
                 }
             }
@@ -119,10 +119,6 @@ impl<R: Request> Lane<R> {
             Some(bytes) => drop(self.groups.add((job, turn), bytes)),
             None => drop(tokio::spawn(send(Arc::clone(&self.store), vec![(job, turn)]))),
         }
-    }
-
-    fn overdue(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.overdue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

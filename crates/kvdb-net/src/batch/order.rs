@@ -1,14 +1,14 @@
 //! The order of calls on one key. Groups are sent side by side, so a call could otherwise overtake an earlier one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::{BoxFuture, Either, Shared, WeakShared};
 use kvdb_core::Key;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::task::unconstrained;
 
-use crate::Call;
+use crate::{Call, locked};
 
 /// A call that its caller runs itself, which saves the way through a task.
 pub(super) type Inline = Shared<BoxFuture<'static, ()>>;
@@ -41,7 +41,7 @@ impl Order {
     /// Waits for the earlier calls on `key`. The first poll fixes the order.
     pub(super) fn turn(self: &Arc<Self>, key: &Key, call: Call) -> BoxFuture<'static, Turn> {
         let (lock, inline) = {
-            let mut keys = self.lock();
+            let mut keys = locked(&self.0);
             let open = keys.entry(key.clone()).or_default();
             open.count += 1;
             (Arc::clone(&open.lock), open.inline.take())
@@ -63,21 +63,17 @@ impl Order {
 
     /// Makes sure that a task runs `inline` as soon as there is a second call on its key.
     pub(super) fn keep_running(&self, key: &Key, inline: &Inline) {
-        if let Some(open) = self.lock().get_mut(key).filter(|open| open.count == 1) {
+        if let Some(open) = locked(&self.0).get_mut(key).filter(|open| open.count == 1) {
             open.inline = inline.downgrade();
             return;
         }
         tokio::spawn(inline.clone());
     }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, OpenCalls>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Position {
     fn drop(&mut self) {
-        let mut keys = self.order.lock();
+        let mut keys = locked(&self.order.0);
         let Some(open) = keys.get_mut(&self.key) else { return };
         open.count -= 1;
         if open.count == 0 {
