@@ -70,7 +70,7 @@ fn set_endpoints(client: &Client, endpoints: &[String]) -> Result<()> {
 async fn defragment(client: &Client, endpoint: &str) -> Result<()> {
     address::check_endpoint(endpoint)?;
     let one = client.alone(endpoint).await?;
-    one.maintenance_client().defragment().await.map(drop).map_err(|source| error(Call::Read, source))
+    one.maintenance_client().defragment().await.map(drop).map_err(read)
 }
 
 /// Returns the version of the server at `endpoint`, or of the local one if it is empty.
@@ -84,7 +84,7 @@ pub(crate) async fn version(endpoint: String, options: Options) -> Result<String
     let config = EtcdConfig::read(&options)?;
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
     let client = Client::connect(&endpoints, &config).await?;
-    let status = async { client.maintenance().status().await.map_err(|source| error(Call::Read, source)) };
+    let status = async { client.maintenance().status().await.map_err(read) };
     let status = timeout(config.timeout, status).await.map_err(|_| unanswered(config.timeout))??;
     Ok(status.version().to_owned())
 }
@@ -98,6 +98,14 @@ fn error(call: Call, source: etcd_client::Error) -> Error {
         }
         _ => error,
     }
+}
+
+fn read(source: etcd_client::Error) -> Error {
+    error(Call::Read, source)
+}
+
+fn write(source: etcd_client::Error) -> Error {
+    error(Call::Write, source)
 }
 
 /// Returns the reply to a write, or `None` if etcd refused it with the message `expected`.

@@ -3,9 +3,7 @@
 use bytes::Bytes;
 use etcd_client::proto::{PbDeleteResponse, PbPutResponse, PbTxnOpResponse};
 use etcd_client::{Compare, DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
-use kvdb_core::{
-    Batch, Entry, Error, Guard, Key, LeaseChange, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision,
-};
+use kvdb_core::{Batch, Entry, Error, Guard, Key, LeaseChange, Op, OpResult, Outcome, Result, Retry, Revision};
 use kvdb_net::Call;
 
 use crate::client::Client;
@@ -114,7 +112,7 @@ pub(crate) fn result(
 fn put<'a>(op: &'a Op, guards: &[Guard]) -> Option<Put<'a>> {
     let Op::Put { key, value, lease, previous } = op else { return None };
     let fresh = guards.iter().any(|guard| matches!(guard, Guard::Absent(absent) if absent == key));
-    Some(Put { key, value: Some(value), lease: Lease::Set(lease.as_ref()), fresh, previous: *previous })
+    Some(Put { key, value: Some(value), lease: LeaseChange::Set(lease.clone()), fresh, previous: *previous })
 }
 
 /// A read that returns no entry, but makes the member wait until it knows everything that was committed.
@@ -129,30 +127,13 @@ pub(crate) fn unsure(error: Error) -> Error {
 
 /// A put. Its created revision and version are computed from the previous entry, which etcd returns with the put. With
 /// `fresh` there cannot be one.
-#[derive(Clone, Copy)]
 pub(crate) struct Put<'a> {
     pub(crate) key: &'a Key,
     /// `None` keeps the value.
     pub(crate) value: Option<&'a Bytes>,
-    pub(crate) lease: Lease<'a>,
+    pub(crate) lease: LeaseChange,
     pub(crate) fresh: bool,
     pub(crate) previous: bool,
-}
-
-/// What a put does with the key's lease.
-#[derive(Clone, Copy)]
-pub(crate) enum Lease<'a> {
-    Set(Option<&'a LeaseId>),
-    Keep,
-}
-
-impl<'a> From<&'a LeaseChange> for Lease<'a> {
-    fn from(change: &'a LeaseChange) -> Self {
-        match change {
-            LeaseChange::Set(lease) => Self::Set(lease.as_ref()),
-            LeaseChange::Keep => Self::Keep,
-        }
-    }
 }
 
 impl Put<'_> {
@@ -163,9 +144,9 @@ impl Put<'_> {
         if !self.fresh {
             options = options.with_prev_key();
         }
-        match self.lease {
-            Lease::Set(lease) => options = options.with_lease(lease_of_put(lease)?),
-            Lease::Keep => options = options.with_ignore_lease(),
+        match &self.lease {
+            LeaseChange::Set(lease) => options = options.with_lease(lease_of_put(lease.as_ref())?),
+            LeaseChange::Keep => options = options.with_ignore_lease(),
         }
         let value = self.value.map(|value| value.to_vec());
         if value.is_none() {
@@ -189,9 +170,9 @@ impl Put<'_> {
             created: before.map_or(revision, |entry| entry.created),
             modified: revision,
             version: before.map_or(Some(0), |entry| entry.version).map(|version| version + 1),
-            lease: match self.lease {
-                Lease::Set(lease) => lease.cloned(),
-                Lease::Keep => before.and_then(|entry| entry.lease.clone()),
+            lease: match &self.lease {
+                LeaseChange::Set(lease) => lease.clone(),
+                LeaseChange::Keep => before.and_then(|entry| entry.lease.clone()),
             },
             ttl: None,
         };

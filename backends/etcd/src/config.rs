@@ -162,7 +162,7 @@ impl EtcdConfig {
             leases_per_batch: self.max_txn_ops,
             ttl_known: true,
             ttl_min: Duration::from_secs(1),
-            ttl_max: Some(Duration::from_secs(TTL_MAX)),
+            ttl_max: Some(TTL_MAX),
             ttl_granularity: Duration::from_secs(1),
             ttl_slack: TTL_SLACK,
         }
@@ -192,7 +192,7 @@ impl EtcdConfig {
 }
 
 /// The most bytes of a request, as encoded in etcd's log: its `--max-request-bytes`, 1.5 MiB unless set.
-const REQUEST_BYTES: usize = 1536 << 10;
+pub(crate) const REQUEST_BYTES: usize = 1536 << 10;
 /// The bytes of an op besides its key and value: at most about 50.
 const OP_BYTES: usize = 64;
 /// The bytes of a request besides its ops, such as the user's name.
@@ -201,9 +201,9 @@ const HEAD_BYTES: usize = 8 << 10;
 /// in one request.
 const KEY_BYTES: usize = 64 << 10;
 /// etcd's `--max-txn-ops`, 128 unless set. It applies to compares, `then` and `otherwise` separately.
-const BATCH_OPS: usize = 128;
-/// etcd's own bound, in seconds (`lease.MaxLeaseTTL`).
-const TTL_MAX: u64 = 9_000_000_000;
+pub(crate) const BATCH_OPS: usize = 128;
+/// etcd's own bound (`lease.MaxLeaseTTL`).
+pub(crate) const TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
 /// The leader looks for expired leases every 500 ms. No lease ends during an election, which takes one to two election
 /// timeouts (1 s by default). A new leader restarts the time of every lease.
 const TTL_SLACK: Duration = Duration::from_secs(3);

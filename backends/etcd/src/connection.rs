@@ -106,14 +106,9 @@ async fn start_http2(
 
 /// Returns the I/O error behind an error of the HTTP/2 client, with its kind.
 fn io_error(error: hyper::Error) -> io::Error {
-    let mut source = error.source();
-    while let Some(cause) = source {
-        if let Some(io) = cause.downcast_ref::<io::Error>() {
-            return io::Error::new(io.kind(), error);
-        }
-        source = cause.source();
-    }
-    io::Error::other(error)
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    let kind = causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map_or(io::ErrorKind::Other, io::Error::kind);
+    io::Error::new(kind, error)
 }
 
 /// Returns whether the member certainly did not process a call: it refused the stream, or it is shutting down and named the
@@ -150,14 +145,8 @@ impl Unreached {
 
 impl fmt::Display for Unreached {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (endpoint, error)) in self.attempts.iter().enumerate() {
-            let between = if index == 0 { "" } else { "; " };
-            write!(f, "{between}{endpoint}: {error}")?;
-        }
-        match self.attempts.is_empty() {
-            true => f.write_str("there is no endpoint"),
-            false => Ok(()),
-        }
+        let attempts = Vec::from_iter(self.attempts.iter().map(|(endpoint, error)| format!("{endpoint}: {error}")));
+        if attempts.is_empty() { f.write_str("there is no endpoint") } else { f.write_str(&attempts.join("; ")) }
     }
 }
 

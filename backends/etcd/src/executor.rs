@@ -7,7 +7,7 @@
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::StreamExt;
@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::task::AtomicWaker;
 use hyper::rt::Executor;
+use kvdb_net::locked;
 
 /// How often the parts are polled in a row before other tasks get the thread.
 const ROUNDS: usize = 16;
@@ -29,17 +30,17 @@ pub(crate) struct ConnectionExecutor(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>);
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionExecutor {
     fn execute(&self, part: F) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(part));
+        locked(&self.0).push(Box::pin(part));
     }
 }
 
 impl ConnectionExecutor {
     fn take(&self) -> Vec<BoxFuture<'static, ()>> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *locked(&self.0))
     }
 
     fn is_idle(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        locked(&self.0).is_empty()
     }
 
     /// Runs a connection and its parts until all of them have ended.

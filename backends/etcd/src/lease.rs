@@ -19,21 +19,15 @@ use crate::error::{error, status_error};
 use crate::router::KEEP_ALIVE;
 
 /// What this handle knows about TTLs.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// The shortest TTL that the server is known to grant, in seconds.
+    /// The shortest TTL that the server is known to grant, in seconds; 0 until the server has raised a TTL.
     shortest: AtomicU64,
-}
-
-impl Default for Leases {
-    fn default() -> Self {
-        Self { shortest: AtomicU64::new(1) }
-    }
 }
 
 impl Leases {
     pub(crate) fn shortest(&self) -> u64 {
-        self.shortest.load(Ordering::Relaxed)
+        self.shortest.load(Ordering::Relaxed).max(1)
     }
 
     /// Grants a lease with a TTL of whole seconds, at least one. If the server returns a longer TTL, that is its

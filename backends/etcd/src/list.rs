@@ -94,15 +94,10 @@ pub(crate) fn list(shared: &Arc<Shared>, range: &KeyRange, scan: &Scan) -> BoxSt
     };
     let keys = (scan.page_bytes / 1_000).clamp(*FIRST.start(), *FIRST.end());
     let first = Span::of(range).map(|span| lister.ask(span, ReadMode::of(&scan.read), keys));
-    Box::pin(stream::unfold(Some((lister, first)), |state| async {
-        let (mut lister, first) = state?;
-        match lister.next(first).await {
-            Ok(page) => {
-                let more = lister.next.is_some();
-                Some((Ok(page), more.then_some((lister, None))))
-            }
-            Err(error) => Some((Err(error), None)),
-        }
+    Box::pin(stream::try_unfold(Some((lister, first)), |state| async {
+        let Some((mut lister, first)) = state else { return Ok(None) };
+        let page = lister.next(first).await?;
+        Ok(Some((page, lister.next.is_some().then_some((lister, None)))))
     }))
 }
 

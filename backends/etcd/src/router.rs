@@ -4,23 +4,21 @@
 //! does not reply for too long, it is ejected for a while, and calls go to another one. A call that was certainly not
 //! sent goes to the next member at once, so that no call fails because of a dead member while another one is alive.
 
-use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use bytes::Bytes;
 use etcd_client::Channel;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Request, Response, Uri};
-use hyper::body::{Frame, Incoming, SizeHint};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http2::SendRequest;
-use kvdb_net::{ConnectError, Endpoint, Health, Pool, Server, State};
+use kvdb_net::{ConnectError, Endpoint, Health, Pool, Server, State, locked};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -64,30 +62,6 @@ struct Connection {
 impl Connection {
     fn is_full(&self) -> bool {
         Arc::strong_count(&self.watches) > WATCHES
-    }
-}
-
-/// The body of a reply.
-struct Reply {
-    body: Incoming,
-    /// Counts this call among the watches of its connection, if it is one.
-    _watch: Option<Arc<()>>,
-}
-
-impl hyper::body::Body for Reply {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 
@@ -145,7 +119,7 @@ impl Member {
         full: Option<&Arc<Connection>>,
     ) -> Result<Arc<Connection>, Arc<ConnectError>> {
         let attempt = {
-            let mut slot = self.attempt.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut slot = locked(&self.attempt);
             let open = self.connection();
             if let Some(connection) = open.filter(|open| full.is_none_or(|full| !Arc::ptr_eq(open, full))) {
                 return Ok(connection);
@@ -319,7 +293,12 @@ impl Router {
             let mut error = match member.send(&connection, request).await {
                 Ok(response) => {
                     self.read_status(&member, &response)?;
-                    return Ok(response.map(|body| Body::new(Reply { body, _watch: watch })));
+                    // The body owns this function, so the watch counts for its connection until the body is dropped.
+                    let holding_watch = move |error: hyper::Error| {
+                        let _watch = &watch;
+                        error
+                    };
+                    return Ok(response.map(|body| Body::new(body.map_err(holding_watch))));
                 }
                 Err(error) => error,
             };

@@ -1,15 +1,15 @@
 //! If/then/else transactions. etcd evaluates them itself in one round trip, nested ones included.
 
-use etcd_client::proto::{PbTxnOpResponse, PbTxnResponse};
+use etcd_client::proto::{PbRangeResponse, PbTxnOpResponse, PbTxnResponse};
 use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
 use kvdb_core::{
     Comparison, Error, ErrorKind, Guard, KeyRange, LeaseId, NativeCompare, NativeOp, NativeReply, NativeResult,
-    NativeSubject, NativeTxn, Op, Page, Result, Revision, Scan,
+    NativeSubject, NativeTxn, Op, Result, Revision,
 };
 use kvdb_net::Call;
 
 use crate::client::Client;
-use crate::commit::{self, Lease, Put, unsure, up_to_date};
+use crate::commit::{self, Put, unsure, up_to_date};
 use crate::convert::{entry, lease_number, mismatched, number, shown};
 use crate::error::error;
 use crate::list::{page_of, scan_options};
@@ -217,7 +217,7 @@ fn lower_op(op: &NativeOp, known: &[Guard]) -> Result<Option<TxnOp>> {
 
 fn put(op: &NativeOp) -> Option<Put<'_>> {
     let NativeOp::PutKeeping { key, value, lease, previous } = op else { return None };
-    Some(Put { key, value: value.as_ref(), lease: Lease::from(lease), fresh: false, previous: *previous })
+    Some(Put { key, value: value.as_ref(), lease: lease.clone(), fresh: false, previous: *previous })
 }
 
 /// Returns the results in the order of the branch that ran. All have the revision of the whole transaction.
@@ -237,7 +237,7 @@ fn result(
     match op {
         NativeOp::Write(op) => return commit::result(op, &[], responses, revision).map(NativeResult::Written),
         NativeOp::List { range, scan } if Span::of(range).is_none() => {
-            return Some(NativeResult::List(empty_page(scan, revision)));
+            return Some(NativeResult::List(page_of(PbRangeResponse::default(), scan, revision)));
         }
         _ => {}
     }
@@ -254,10 +254,6 @@ fn result(
         }
         _ => return None,
     })
-}
-
-fn empty_page(scan: &Scan, revision: Revision) -> Page {
-    Page { count: (scan.total || scan.count_only).then_some(0), revision, ..Page::default() }
 }
 
 /// # Errors

@@ -6,10 +6,9 @@ use etcd_client::{Member, MemberAddOptions};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::{Error, ErrorKind, Result, Retry};
-use kvdb_net::Call;
 
 use super::address::{Address, is_at, peer_url, scheme_of};
-use super::{error, is_refusal, unless};
+use super::{is_refusal, read, unless, write};
 use crate::client::Client;
 use crate::error::messages::{MEMBER_NOT_FOUND, NOT_A_LEARNER};
 
@@ -125,7 +124,6 @@ async fn now(client: &Client, endpoints: Vec<String>) -> Result<Vec<Member>> {
 /// waits until the member is up to date.
 async fn members_of(client: &Client, endpoint: String) -> Result<Vec<Member>> {
     let one = client.alone(&endpoint).await?;
-    let read = |source| error(Call::Read, source);
     one.kv_client().get("\0", None).await.map_err(read)?;
     Ok(one.cluster_client().member_list().await.map_err(read)?.members().to_vec())
 }
@@ -166,10 +164,6 @@ fn peer_urls<'m>(members: impl Iterator<Item = (u64, &'m str, Vec<String>)>) -> 
         all.insert(if free { name.to_owned() } else { format!("{id:x}") }, urls);
     }
     all
-}
-
-fn write(source: etcd_client::Error) -> Error {
-    error(Call::Write, source)
 }
 
 #[cfg(test)]

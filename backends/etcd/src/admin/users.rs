@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use etcd_client::{Permission, PermissionType as Kind, RoleRevokePermissionOptions};
 use kvdb_core::{Error, ErrorKind, PermissionType, Result, Secret, UserGrant};
-use kvdb_net::Call;
 
-use super::{error, unless};
+use super::{read, unless, write};
 use crate::client::Client;
 use crate::error::messages::{NOT_GRANTED, ROLE_EXISTS, ROLE_NOT_FOUND, USER_EXISTS, USER_NOT_FOUND};
 
@@ -125,12 +124,4 @@ fn named(name: &str) -> Result<()> {
 
 fn there(text: &'static str) -> Error {
     Error::new(ErrorKind::AlreadyExists, text)
-}
-
-fn read(source: etcd_client::Error) -> Error {
-    error(Call::Read, source)
-}
-
-fn write(source: etcd_client::Error) -> Error {
-    error(Call::Write, source)
 }

@@ -5,14 +5,7 @@ use kvdb_core::{ErrorKind, Revision};
 use Effect::{NotDone, Refused, Unknown};
 use kvdb_net::{Effect, Failure};
 
-/// `--max-request-bytes` unless set.
-const REQUEST_BYTES: usize = 1_572_864;
-
-/// `--max-txn-ops` unless set.
-const TXN_OPS: usize = 128;
-
-/// etcd's longest TTL, in seconds.
-const TTL_MAX: std::time::Duration = std::time::Duration::from_secs(9_000_000_000);
+use crate::config::{BATCH_OPS, REQUEST_BYTES, TTL_MAX};
 
 pub(crate) const USER_EXISTS: &str = "user name already exists";
 pub(crate) const USER_NOT_FOUND: &str = "user name not found";
@@ -143,7 +136,7 @@ fn data(message: &str) -> Option<Failure> {
             "more bytes than the server's --max-request-bytes, 1.5 MiB unless set: set `max_request_bytes` to it",
         ),
         "too many operations in txn request" => (
-            ErrorKind::TooLarge { limit: TXN_OPS },
+            ErrorKind::TooLarge { limit: BATCH_OPS },
             "more operations than the server's --max-txn-ops, 128 unless set: set `max_txn_ops` to it",
         ),
         "duplicate key given in txn request" => {

@@ -2,13 +2,14 @@
 //! later revisions a second time, and does not tell its clients.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_client::GetOptions;
 use etcd_client::proto::{PbRangeResponse, PbResponseHeader};
 use kvdb_core::{Change, Error, ErrorKind, Key, KeyRange, Result, Revision};
+use kvdb_net::locked;
 use tokio::time::Instant;
 
 use crate::client::Client;
@@ -94,12 +95,8 @@ pub(crate) struct Broken(Mutex<Lineages>);
 type Lineages = HashMap<Place, Vec<(Instant, Lineage)>>;
 
 impl Broken {
-    fn lock(&self) -> MutexGuard<'_, Lineages> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn add(&self, place: Place, lineage: Lineage) {
-        let mut all = self.lock();
+        let mut all = locked(&self.0);
         if all.len() == all.capacity() {
             all.retain(|_, feeds| feeds.last().is_some_and(|(since, _)| since.elapsed() < KEPT));
         }
@@ -107,10 +104,10 @@ impl Broken {
     }
 
     pub(super) fn find(&self, place: &Place) -> Option<Lineage> {
-        self.lock().get(place)?.last().map(|(_, lineage)| lineage.clone())
+        locked(&self.0).get(place)?.last().map(|(_, lineage)| lineage.clone())
     }
 
     pub(super) fn remove(&self, place: &Place) {
-        self.lock().get_mut(place).and_then(Vec::pop);
+        locked(&self.0).get_mut(place).and_then(Vec::pop);
     }
 }

@@ -1,9 +1,10 @@
 //! Limits the requests for progress of a handle's quiet watches, which take turns.
 
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use kvdb_net::locked;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
@@ -52,7 +53,7 @@ impl Turns {
 
     /// Adds the turns that are due, and returns when the next ones are.
     fn refill(&self, interval: Duration) -> Instant {
-        let (mut due, now) = (self.due.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut due, now) = (locked(&self.due), Instant::now());
         if now >= *due {
             *due = now + interval;
             self.free.add_permits(TURNS.saturating_sub(self.free.available_permits()));
