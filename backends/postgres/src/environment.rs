@@ -1,7 +1,7 @@
 //! The variables and files of libpq, see <https://www.postgresql.org/docs/current/libpq-envars.html>.
 //!
-//! `PGHOST`, `PGPORT`, `PGDATABASE`, `PGUSER` and `PGOPTIONS` are not read: they would give a URI another meaning. For the same
-//! reason, only the settings of TLS are taken from the service in `PGSERVICE`.
+//! kvdb does not read `PGHOST`, `PGPORT`, `PGDATABASE`, `PGUSER` and `PGOPTIONS`, because they could make the same URI open
+//! another store. For the same reason, kvdb takes only the TLS settings from the service in `PGSERVICE`.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use kvdb_net::{TlsOptions, invalid};
 use crate::dialects::{self, ENCRYPTED};
 use crate::schema::NOTICE;
 
-/// Variables that are the default of an option: the variable, the option, and its values.
+/// Variables that set the default of an option. Each row has the variable, the option and the allowed values.
 const DEFAULTS: &[(&str, &str, &[&str])] = &[
     ("PGCHANNELBINDING", "channel_binding", &["disable", "prefer", "require"]),
     ("PGGSSENCMODE", "gssencmode", &["disable", "prefer", "require"]),
@@ -20,10 +20,10 @@ const DEFAULTS: &[(&str, &str, &[&str])] = &[
     ("PGSSLSNI", "sslsni", &["0", "1"]),
 ];
 
-/// Variables that ask for a check which kvdb lacks.
+/// Variables that ask for a check which kvdb does not implement. kvdb warns if one of them is set.
 const UNCHECKED: [&str; 2] = ["PGREQUIREAUTH", "PGREQUIREPEER"];
 
-/// Adds the password and the settings of TLS that the options leave open.
+/// Adds the password and the TLS settings from the environment, where the options do not set them.
 pub(crate) fn read(_endpoints: &[String], mut options: Options, environment: &Environment) -> Result<Options> {
     if options.get("sslmode") == Some("") {
         options = options.without("sslmode");
@@ -46,7 +46,7 @@ fn password(options: Options, given: &Options, environment: &Environment) -> Opt
     if is_set(given, "password") || is_set(given, "password_file") || given.password_file().is_some() {
         return options;
     }
-    // The facade applies kvdb's own variable only to `username`, and not to `user`.
+    // `kvdb::connect` uses `KVDB_PASSWORD` only with the option `username`. This line also covers its alias `user`.
     let own = environment.get("KVDB_PASSWORD").filter(|_| is_set(given, "username"));
     if is_set(given, "passfile") {
         return own.into_iter().fold(options, |options, own| options.password(&Secret::new(own)));
@@ -60,7 +60,7 @@ fn password(options: Options, given: &Options, environment: &Environment) -> Opt
     }
 }
 
-/// Adds the mode and the files of TLS, so that no server is accepted with fewer checks than psql makes.
+/// Adds `sslmode` and the TLS files, so that kvdb checks a server at least as strictly as psql does.
 fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result<Options> {
     let has_authority =
         is_set(given, "ca_file") || is_set(given, "trusted_ca_file") || options.get("sslrootcert") == Some("system");
@@ -72,7 +72,7 @@ fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result
     } else if is_set(given, "sslmode")
         && !is_set(&dialects::translate(&options.clone().without("sslnegotiation"))?, "sslmode")
     {
-        // `sslnegotiation=direct` rules out plain text, and leaves the choice among the other modes open.
+        // `sslnegotiation=direct` only forbids plain text. The environment may still choose among the encrypted modes.
         sslmode(settings)?.filter(|mode| ENCRYPTED.contains(mode))
     } else {
         None
@@ -96,11 +96,11 @@ fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result
             return Err(invalid("PGSSLROOTCERT=system needs `sslmode` or PGSSLMODE verify-full: change one of them"));
         }
         Some(root) if root == Path::new("system") => {}
-        // A program that was built without TLS uses plain text here.
+        // TLS is optional, and this program was built without TLS. It connects in plain text and needs no authority.
         Some(_) if is_optional && kvdb_net::provider().is_err() => {}
-        // In the other modes, libpq checks the certificate only if the file exists.
+        // Unless the mode is `verify-ca` or `verify-full`, libpq checks the certificate only if the root file exists.
         Some(root) if checks_authority || root.exists() => {
-            // Without a mode, the file would imply `verify-full`.
+            // `sslmode` is set explicitly, because `ca_file` alone would mean `verify-full`.
             options = options.without("sslrootcert").set("ca_file", root.display()).set("sslmode", mode);
             checks_authority = true;
         }
@@ -112,7 +112,7 @@ fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result
     identity(options, given, settings, mode)
 }
 
-/// Fails if psql would look for the server's certificate in a list of revoked ones.
+/// Fails if the environment has a certificate revocation list. psql would check that list, and kvdb cannot.
 fn refuse_revocation_lists(settings: &Settings<'_>) -> Result<()> {
     let lists = [settings.get("PGSSLCRLDIR").map(PathBuf::from), settings.file("PGSSLCRL", "root.crl")];
     match lists.into_iter().flatten().find(|list| list.exists()) {
@@ -144,14 +144,14 @@ fn identity(mut options: Options, given: &Options, settings: &Settings<'_>, mode
             insecure_skip_verify: true,
             ..TlsOptions::default()
         };
-        // A file that nobody has named must not break a URI that works without it. Its key may need a passphrase.
+        // The default certificate may be unusable, as when its key needs a passphrase. kvdb then connects without it.
         if settings.get("PGSSLCERT").is_none()
             && let Err(error) = files.client_config()
         {
             tracing::warn!(target: NOTICE, "`{}` is ignored: {}", certificate.display(), error.message());
             return Ok(options);
         }
-        // Without a mode, the certificate would imply `verify-full`.
+        // `sslmode` is set explicitly, because `cert_file` alone would mean `verify-full`.
         options = options.without("sslcert").set("cert_file", certificate.display()).set("sslmode", mode);
     }
     Ok(match key.filter(|_| !is_set(given, "cert_key_file")) {
@@ -168,10 +168,10 @@ fn sslmode(settings: &Settings<'_>) -> Result<Option<&'static str>> {
     Ok(one_of(settings, "PGSSLMODE", &modes)?.or(system).or(required.then_some("require")))
 }
 
-/// The settings of TLS outside the URI. Those of the service in `PGSERVICE` win over the variables.
+/// The TLS settings outside the URI. A setting of the service in `PGSERVICE` overrides the variable of the same name.
 struct Settings<'a> {
     environment: &'a Environment,
-    /// The options of the service, under the names of their variables.
+    /// The options of the service, each named like its variable: `sslmode` is `PGSSLMODE`.
     service: Vec<(String, String)>,
 }
 
@@ -180,7 +180,7 @@ impl<'a> Settings<'a> {
         let service = environment.get("PGSERVICE").and_then(|name| {
             let own = environment.get("PGSERVICEFILE").map(PathBuf::from);
             let own = own.or_else(|| in_home(environment, ".pg_service.conf"));
-            // The default directory is compiled into libpq. This one is Debian's.
+            // Each build of libpq has its own default directory. kvdb uses the directory of Debian's build.
             let shared = Path::new(environment.get("PGSYSCONFDIR").unwrap_or("/etc/postgresql-common"));
             let found = own.into_iter().chain([shared.join("pg_service.conf")]).find_map(|file| service(&file, name));
             if found.is_none() {
@@ -196,7 +196,7 @@ impl<'a> Settings<'a> {
         own.map(|(_, value)| value.as_str()).or_else(|| self.environment.get(variable))
     }
 
-    /// Returns the file that a variable names, or else its default in `~/.postgresql` if that exists.
+    /// Returns the file that a variable names. Without the variable, returns `~/.postgresql/{default}` if that file exists.
     fn file(&self, variable: &str, default: &str) -> Option<PathBuf> {
         self.get(variable).map(PathBuf::from).or_else(|| {
             let windows = self.environment.get("APPDATA").filter(|_| cfg!(windows));
@@ -207,7 +207,7 @@ impl<'a> Settings<'a> {
     }
 }
 
-/// Returns the options of a service, if the file has it. See <https://www.postgresql.org/docs/current/libpq-pgservice.html>.
+/// Returns the options of the service `name` in a file. See <https://www.postgresql.org/docs/current/libpq-pgservice.html>.
 fn service(file: &Path, name: &str) -> Option<Vec<(String, String)>> {
     let (bytes, header) = (std::fs::read(file).ok()?, format!("[{name}]"));
     let text = String::from_utf8_lossy(&bytes);
@@ -221,7 +221,7 @@ fn service(file: &Path, name: &str) -> Option<Vec<(String, String)>> {
     )
 }
 
-/// Returns the value of a variable. A wrong one is an error: it may be a misspelled demand for protection.
+/// Returns the value of a variable. An unknown value is an error, because ignoring a typo could switch a check off.
 fn one_of(settings: &Settings<'_>, variable: &str, values: &[&'static str]) -> Result<Option<&'static str>> {
     let Some(given) = settings.get(variable) else { return Ok(None) };
     match values.iter().find(|value| value.eq_ignore_ascii_case(given.trim())) {
@@ -236,12 +236,12 @@ fn is_set(options: &Options, name: &str) -> bool {
     options.get(name).is_some_and(|value| !value.is_empty())
 }
 
-/// Returns a file of the home directory if it exists.
+/// Returns the file `name` in the home directory, if that file exists.
 fn in_home(environment: &Environment, name: &str) -> Option<PathBuf> {
     Some(home(environment)?.join(name)).filter(|file| file.exists())
 }
 
-/// Returns the home directory. In a process without `HOME`, it is that of the user's account, as in libpq.
+/// Returns the home directory. Without `HOME`, returns the home directory of the user's account, as libpq does.
 fn home(environment: &Environment) -> Option<PathBuf> {
     let account = || std::env::var_os("HOME").is_none_or(|home| home.is_empty()).then(std::env::home_dir).flatten();
     environment.get("HOME").map(PathBuf::from).or_else(account)
