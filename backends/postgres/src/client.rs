@@ -3,14 +3,14 @@
 use std::error::Error as _;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Operation, Result, Retry};
-use kvdb_net::{Attempts, Call as Kind, Health, Pool, Server, State, within};
+use kvdb_net::{Attempts, Call as Kind, Health, Pool, Server, State, locked, within};
 
 use crate::address::Address;
 use crate::call::{Call, ReplyRow};
@@ -72,10 +72,6 @@ impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.endpoints()).finish()
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Client {

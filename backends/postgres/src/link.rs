@@ -6,12 +6,12 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, Stream, StreamExt};
 use kvdb_core::{Error, ErrorKind, Result, Retry};
-use kvdb_net::{Call as Kind, Connection};
+use kvdb_net::{Call as Kind, Connection, locked};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
@@ -23,7 +23,7 @@ use crate::call::{Call, ReplyRow};
 use crate::client::SILENT;
 use crate::error::{NoResult, error, unexpected};
 use crate::signal::Signal;
-use crate::tls::{AsIs, Plain, Tls};
+use crate::tls::{AsIs, Tls, Transport};
 
 const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)";
 
@@ -77,7 +77,7 @@ impl Link {
         schema: &str,
         signal: &Arc<Signal>,
     ) -> Result<Self, tokio_postgres::Error> {
-        let stream = Plain(stream);
+        let stream = Transport { io: stream, binding: None };
         let (client, driver) = match tls {
             None => {
                 login.ssl_mode(config::SslMode::Disable);
@@ -212,7 +212,7 @@ impl Link {
     }
 
     async fn send(&self, call: Call, tag: i64) -> Result<RowStream, tokio_postgres::Error> {
-        let kept = match self.parsed().get(call.function) {
+        let kept = match locked(&self.parsed).get(call.function) {
             Some(Parsed::Kept(statement)) => Some(statement.clone()),
             _ => None,
         };
@@ -237,7 +237,7 @@ impl Link {
         if !self.is_direct {
             return;
         }
-        match self.parsed().entry(call.function) {
+        match locked(&self.parsed).entry(call.function) {
             Entry::Vacant(entry) => {
                 entry.insert(Parsed::NotYet);
                 return;
@@ -249,13 +249,9 @@ impl Link {
         let mut waiting = Waiting::new(self);
         // If this fails, the call itself returns the error.
         if let Ok(statement) = self.client.prepare_typed(&call.sql(&self.schema), &types).await {
-            self.parsed().insert(call.function, Parsed::Kept(statement));
+            locked(&self.parsed).insert(call.function, Parsed::Kept(statement));
         }
         waiting.replied();
-    }
-
-    fn parsed(&self) -> MutexGuard<'_, HashMap<&'static str, Parsed>> {
-        self.parsed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notifies all clients that watch. The notification does not wait for the disk, and is in a transaction of its own: it
@@ -360,7 +356,7 @@ async fn process(client: &tokio_postgres::Client) -> Option<i32> {
     let (near, mut far) = tokio::io::duplex(64);
     // If the connection has TLS, it first asks for that.
     far.write_all(b"S").await.ok()?;
-    client.cancel_token().cancel_query_raw(Plain(Box::new(near)), AsIs).await.ok()?;
+    client.cancel_token().cancel_query_raw(Transport { io: Box::new(near), binding: None }, AsIs).await.ok()?;
     let mut request = Vec::new();
     far.read_to_end(&mut request).await.ok()?;
     request.last_chunk::<8>()?.first_chunk().copied().map(i32::from_be_bytes)
@@ -406,7 +402,7 @@ impl Drop for Waiting<'_> {
 }
 
 /// Runs a connection until the client is dropped or the server ends it.
-fn drive<T>(mut connection: tokio_postgres::Connection<Plain, T>, signal: &Arc<Signal>) -> AbortHandle
+fn drive<T>(mut connection: tokio_postgres::Connection<Transport, T>, signal: &Arc<Signal>) -> AbortHandle
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {

@@ -31,13 +31,10 @@ struct Listing {
 pub(crate) fn list(client: &Arc<Client>, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
     let (client, scan) = (Arc::clone(client), scan.clone());
     let listing = Listing { client, rest: bounds(range), left: limit(&scan), scan, begun: None };
-    stream::unfold(Some(listing), |listing| async {
-        let mut listing = listing?;
-        Some(match listing.next().await {
-            Ok((page, true)) => (Ok(page), Some(listing)),
-            Ok((page, false)) => (Ok(page), None),
-            Err(error) => (Err(error), None),
-        })
+    stream::try_unfold(Some(listing), |listing| async {
+        let Some(mut listing) = listing else { return Ok(None) };
+        let (page, more) = listing.next().await?;
+        Ok(Some((page, more.then_some(listing))))
     })
     .boxed()
 }

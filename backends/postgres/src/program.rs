@@ -278,7 +278,9 @@ fn put_one(batch: &Batch) -> Option<(Call, usize, Notification)> {
         .number(lease.as_ref().map(lease_number))
         .number(wanted)
         .with(if *previous { PREVIOUS } else { 0 }, Type::INT4);
-    Some((call, key.len() + value.len(), Notification::of_batch(batch)))
+    let mut notification = Notification::default();
+    notification.key(key.as_bytes());
+    Some((call, key.len() + value.len(), notification))
 }
 
 /// What a condition compares.

@@ -9,9 +9,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use kvdb_core::{Batch, KeyRange, Op};
+use kvdb_core::{KeyRange, Op};
+use kvdb_net::locked;
 use tokio::sync::Notify;
 
 /// The most hashes in a notification. PostgreSQL limits its text to less than 8,000 bytes.
@@ -66,12 +67,6 @@ impl Notification {
         Self { all: true, ..Self::default() }
     }
 
-    pub(crate) fn of_batch(batch: &Batch) -> Self {
-        let mut notification = Self::default();
-        batch.ops.iter().for_each(|op| notification.op(op));
-        notification
-    }
-
     pub(crate) fn op(&mut self, op: &Op) {
         match op {
             Op::Put { key, .. } | Op::Delete { key, .. } => self.key(key.as_bytes()),
@@ -98,14 +93,10 @@ impl Notification {
 }
 
 impl Signal {
-    fn watches(&self) -> MutexGuard<'_, HashMap<u64, (Interest, Arc<Notify>)>> {
-        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Wakes a watch of this range from now on, until it is dropped.
     pub(crate) fn register(self: &Arc<Self>, range: &KeyRange) -> Waker {
         let (id, notify) = (self.next.fetch_add(1, Relaxed), Arc::new(Notify::new()));
-        self.watches().insert(id, (Interest::of(range), Arc::clone(&notify)));
+        locked(&self.watches).insert(id, (Interest::of(range), Arc::clone(&notify)));
         self.registered.notify_one();
         Waker { id, notify, signal: Arc::clone(self) }
     }
@@ -114,7 +105,7 @@ impl Signal {
     pub(crate) fn notified(&self, payload: &str) {
         let hashes: Option<BTreeSet<u32>> =
             payload.split_ascii_whitespace().map(|hash| u32::from_str_radix(hash, 16).ok()).collect();
-        for (interest, notify) in self.watches().values() {
+        for (interest, notify) in locked(&self.watches).values() {
             match (interest, &hashes) {
                 (Interest::Hash(hash), Some(hashes)) if !hashes.contains(hash) => {}
                 _ => notify.notify_one(),
@@ -133,7 +124,7 @@ impl Signal {
     }
 
     pub(crate) fn has_watches(&self) -> bool {
-        !self.watches().is_empty()
+        !locked(&self.watches).is_empty()
     }
 }
 
@@ -154,7 +145,7 @@ impl Waker {
 
 impl Drop for Waker {
     fn drop(&mut self) {
-        self.signal.watches().remove(&self.id);
+        locked(&self.signal.watches).remove(&self.id);
     }
 }
 

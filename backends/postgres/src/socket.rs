@@ -4,9 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Result};
-use kvdb_net::{ConnectError, Connection, invalid, within};
+use kvdb_net::{ConnectError, Connection, Connector, Endpoint, invalid};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 
 use crate::address::Address;
 
@@ -69,17 +69,8 @@ async fn unix(_path: &str) -> io::Result<Connection> {
 }
 
 async fn tcp(address: &Address, keepalives: &Keepalives, timeout: Duration) -> Result<TcpStream> {
-    let found: Vec<_> = lookup_host((address.target(), address.port)).await.map_err(ConnectError::Io)?.collect();
-    let share = timeout / u32::try_from(found.len().max(1)).unwrap_or(u32::MAX);
-    let mut stream = Err(ConnectError::Io(io::Error::new(io::ErrorKind::NotFound, "the host has no address")));
-    for ip in found {
-        stream = within(share, async { TcpStream::connect(ip).await.map_err(ConnectError::Io) }).await;
-        if stream.is_ok() {
-            break;
-        }
-    }
-    let stream = stream?;
-    stream.set_nodelay(true).map_err(ConnectError::Io)?;
+    let endpoint = Endpoint { host: address.target(), port: address.port, tls: false };
+    let stream = Connector { tls: None, server_name: None, timeout }.tcp(&endpoint).await?;
     keepalives.apply(&SockRef::from(&stream)).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => {
             invalid("`keepalives_idle`, `keepalives_interval` or `keepalives_count` is too large for this system")

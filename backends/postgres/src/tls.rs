@@ -27,98 +27,85 @@ pub(crate) struct Tls {
     pub(crate) began: Arc<AtomicBool>,
 }
 
-impl TlsConnect<Plain> for Tls {
-    type Stream = Secured;
+impl TlsConnect<Transport> for Tls {
+    type Stream = Transport;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Secured>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Transport>> + Send>>;
 
-    fn connect(self, stream: Plain) -> Self::Future {
+    fn connect(self, stream: Transport) -> Self::Future {
         self.began.store(true, Relaxed);
         Box::pin(async move {
             let stream = TlsConnector::from(self.config).connect(self.name, stream).await?;
             if self.needs_1_3 && stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_2) {
                 return Err(io::Error::other(TOO_OLD));
             }
-            Ok(Secured(stream))
+            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let binding = certificate.and_then(|certificate| binding(certificate));
+            Ok(Transport { io: Box::new(stream), binding })
         })
     }
 }
 
-/// A connection without TLS. The compiler does not accept the boxed type itself here.
-pub(crate) struct Plain(pub(crate) Connection);
-
-/// A connection with TLS.
-pub(crate) struct Secured(tokio_rustls::client::TlsStream<Plain>);
-
-macro_rules! forward_io {
-    ($stream:ty) => {
-        impl AsyncRead for $stream {
-            fn poll_read(
-                mut self: Pin<&mut Self>,
-                cx: &mut Context<'_>,
-                buf: &mut ReadBuf<'_>,
-            ) -> Poll<io::Result<()>> {
-                Pin::new(&mut self.0).poll_read(cx, buf)
-            }
-        }
-
-        impl AsyncWrite for $stream {
-            fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-                Pin::new(&mut self.0).poll_write(cx, buf)
-            }
-
-            fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                Pin::new(&mut self.0).poll_flush(cx)
-            }
-
-            fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                Pin::new(&mut self.0).poll_shutdown(cx)
-            }
-        }
-    };
+/// A connection with or without TLS. The compiler does not accept the boxed type itself here.
+pub(crate) struct Transport {
+    pub(crate) io: Connection,
+    /// With TLS, the [`binding`] of the server's certificate.
+    pub(crate) binding: Option<Vec<u8>>,
 }
-forward_io!(Plain);
-forward_io!(Secured);
 
-impl TlsStream for Secured {
-    /// The hash of the server's certificate (RFC 5929). The server computes it with the hash of the certificate's signature;
-    /// one below SHA-256 counts as SHA-256.
-    fn channel_binding(&self) -> ChannelBinding {
-        let certificates = self.0.get_ref().1.peer_certificates();
-        let hash = certificates.and_then(<[_]>::first).and_then(|certificate| {
-            Some(match signature(certificate)? {
-                // ECDSA and RSA with SHA-384, then with SHA-512.
-                [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 3] | [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 12] => {
-                    Sha384::digest(certificate).to_vec()
-                }
-                [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 4] | [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 13] => {
-                    Sha512::digest(certificate).to_vec()
-                }
-                // Ed25519 and Ed448 have no such hash; RSA-PSS names it elsewhere.
-                [0x2b, 0x65, ..] | [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 10] => return None,
-                _ => Sha256::digest(certificate).to_vec(),
-            })
-        });
-        hash.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+impl AsyncRead for Transport {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_read(cx, buf)
     }
+}
+
+impl AsyncWrite for Transport {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+impl TlsStream for Transport {
+    fn channel_binding(&self) -> ChannelBinding {
+        self.binding.clone().map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+    }
+}
+
+/// The hash of the server's certificate (RFC 5929). The server computes it with the hash of the certificate's signature;
+/// one below SHA-256 counts as SHA-256.
+fn binding(certificate: &[u8]) -> Option<Vec<u8>> {
+    Some(match signature(certificate)? {
+        // ECDSA and RSA with SHA-384, then with SHA-512.
+        [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 3] | [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 12] => {
+            Sha384::digest(certificate).to_vec()
+        }
+        [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 4] | [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 13] => {
+            Sha512::digest(certificate).to_vec()
+        }
+        // Ed25519 and Ed448 have no such hash; RSA-PSS names it elsewhere.
+        [0x2b, 0x65, ..] | [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 10] => return None,
+        _ => Sha256::digest(certificate).to_vec(),
+    })
 }
 
 /// Takes a stream as it is.
 pub(crate) struct AsIs;
 
-impl TlsConnect<Plain> for AsIs {
-    type Stream = Plain;
+impl TlsConnect<Transport> for AsIs {
+    type Stream = Transport;
     type Error = io::Error;
-    type Future = Ready<io::Result<Plain>>;
+    type Future = Ready<io::Result<Transport>>;
 
-    fn connect(self, stream: Plain) -> Self::Future {
+    fn connect(self, stream: Transport) -> Self::Future {
         ready(Ok(stream))
-    }
-}
-
-impl TlsStream for Plain {
-    fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
     }
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn start(client: &Arc<Client>) {
     let client = Arc::clone(client);
     tokio::spawn(async move {
         let (mut closed, mut backoff) = (client.gate.subscribe(), backoff());
-        let mut upkeep = Upkeep::new();
+        let mut upkeep = Upkeep { client: rand::random_range(0..1 << 16), ..Upkeep::default() };
         while !*closed.borrow() {
             let ended = tokio::select! {
                 _ = closed.wait_for(|closed| *closed) => return,
@@ -64,7 +64,7 @@ pub(crate) fn start(client: &Arc<Client>) {
     });
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Upkeep {
     /// The number of this client.
     client: i64,
@@ -80,19 +80,6 @@ struct Upkeep {
 }
 
 impl Upkeep {
-    fn new() -> Self {
-        Self {
-            client: rand::random_range(0..1 << 16),
-            on_duty: false,
-            asked: None,
-            history: None,
-            shrunk: None,
-            polled: Revision::ZERO,
-            newest: Aging::default(),
-            oldest: Aging::default(),
-        }
-    }
-
     /// Works until its connection ends or is silent for too long.
     async fn run(&mut self, client: &Arc<Client>) -> Result<()> {
         client.tidy(None);
