@@ -2,10 +2,10 @@
 //! larger than `jute.maxbuffer`, the ensemble stops and cannot restart: <https://github.com/apache/zookeeper/pull/1716>.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use kvdb_core::{Error, ErrorKind, Result};
-use kvdb_net::Call;
+use kvdb_net::{Call, locked};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use crate::budget::Client;
@@ -48,10 +48,6 @@ impl Paths {
 }
 
 impl Ephemerals {
-    fn paths(&self) -> MutexGuard<'_, Paths> {
-        self.paths.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reserves room for paths. The caller holds the guard until their write has ended.
     ///
     /// # Errors
@@ -63,14 +59,14 @@ impl Ephemerals {
         paths: &[String],
     ) -> Result<RwLockReadGuard<'_, ()>> {
         let writing = self.writing.read().await;
-        if self.paths().add(paths) {
+        if locked(&self.paths).add(paths) {
             return Ok(writing);
         }
         drop(writing);
         let alone = self.writing.write().await;
-        if !self.paths().add(paths) {
+        if !locked(&self.paths).add(paths) {
             self.recount(sessions, client).await?;
-            if !self.paths().add(paths) {
+            if !locked(&self.paths).add(paths) {
                 let message = format!(
                     "the names of the leased keys in one ZooKeeper session may have {LIMIT} bytes, because the servers \
                      fail if they outgrow `jute.maxbuffer`; attach further keys to a new lease, or use shorter names"
@@ -83,7 +79,7 @@ impl Ephemerals {
 
     /// Returns whether more than half of the room is used. The rest is kept for the leases that the session has.
     pub(crate) async fn is_crowded(&self, sessions: &Sessions, client: &Client) -> Result<bool> {
-        let is_crowded = || self.paths().bytes > LIMIT / 2;
+        let is_crowded = || locked(&self.paths).bytes > LIMIT / 2;
         if is_crowded() {
             let _alone = self.writing.write().await;
             self.recount(sessions, client).await?;
@@ -94,7 +90,8 @@ impl Ephemerals {
     async fn recount(&self, sessions: &Sessions, client: &Client) -> Result<()> {
         reply(Call::Read, sessions.catch_up(client)).await?;
         let paths = reply(Call::Read, client.list_ephemerals("/")).await?;
-        *self.paths() = Paths { bytes: paths.iter().map(|path| size(path)).sum(), all: paths.into_iter().collect() };
+        *locked(&self.paths) =
+            Paths { bytes: paths.iter().map(|path| size(path)).sum(), all: paths.into_iter().collect() };
         Ok(())
     }
 }

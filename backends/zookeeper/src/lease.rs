@@ -4,11 +4,11 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use kvdb_core::{Batch, Error, ErrorKind, Guard, LeaseId, Op, Outcome, Result, Retry, Revision};
-use kvdb_net::{Call, backoff};
+use kvdb_net::{Call, backoff, locked};
 use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedSemaphorePermit, RwLock, RwLockReadGuard, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use zookeeper::Error as Cause;
@@ -149,7 +149,7 @@ impl Hold {
     /// `TooLarge` if the session has no room for them.
     pub(crate) async fn reserve(&self, sessions: &Sessions, value_nodes: &[String]) -> Result<RwLockReadGuard<'_, ()>> {
         let reserved = self.lease.session.ephemerals.reserve(sessions, self.client(), value_nodes).await?;
-        let mut keys = lock(&self.lease.keys);
+        let mut keys = locked(&self.lease.keys);
         for value_node in value_nodes {
             *keys.entry(value_node.clone()).or_default() += 1;
         }
@@ -165,7 +165,7 @@ impl Hold {
 impl Lease {
     /// Counts one write of a value node less.
     fn release(&self, value_node: &str) {
-        let mut keys = lock(&self.keys);
+        let mut keys = locked(&self.keys);
         match keys.get_mut(value_node) {
             Some(writes) if *writes > 1 => *writes -= 1,
             _ => drop(keys.remove(value_node)),
@@ -173,17 +173,13 @@ impl Lease {
     }
 
     fn is_over(&self) -> bool {
-        self.ended.load(Ordering::Acquire) || *lock(&self.deadline) <= Instant::now()
+        self.ended.load(Ordering::Acquire) || *locked(&self.deadline) <= Instant::now()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Leases {
     fn find(&self, lease: &LeaseId) -> Result<Arc<Lease>> {
-        let found = lease.number().and_then(|number| lock(&self.state).leases.get(&number).cloned());
+        let found = lease.number().and_then(|number| locked(&self.state).leases.get(&number).cloned());
         found.filter(|lease| !lease.is_over()).ok_or_else(lease_gone)
     }
 
@@ -195,19 +191,19 @@ impl Leases {
 
     /// Returns the lease of a value node that this session owns, if the lease belongs to this handle.
     pub(crate) fn name(&self, value_node: &str, session: i64) -> Option<i64> {
-        let state = lock(&self.state);
+        let state = locked(&self.state);
         let number = state.lease_of(value_node)?;
         state.leases.get(&number).is_some_and(|lease| lease.session.id == session).then_some(number)
     }
 
     /// Returns how many writes under leases have returned. A write that is sent now is applied after all of them.
     pub(crate) fn writes(&self) -> u64 {
-        lock(&self.state).writes
+        locked(&self.state).writes
     }
 
     /// Notes a successful write under a lease. `before` is [`Leases::writes`] from before it was sent.
     pub(crate) fn attach(&self, value_node: &str, hold: &Hold, revision: Revision, before: u64) {
-        let mut state = lock(&self.state);
+        let mut state = locked(&self.state);
         state.writes += 1;
         let write = Attached { lease: hold.lease.number, revision, returned: state.writes };
         let replaced = match state.attached.get(value_node) {
@@ -220,7 +216,7 @@ impl Leases {
     /// Notes a deletion, or a write without a lease. A write under a lease that ran at the same time may be the later one,
     /// so its note stays: the end of the lease reads who owns the znode.
     pub(crate) fn detach(&self, value_nodes: impl Iterator<Item = String>, before: u64) {
-        let mut state = lock(&self.state);
+        let mut state = locked(&self.state);
         for value_node in value_nodes {
             if state.attached.get(&value_node).is_some_and(|write| write.returned <= before) {
                 state.attached.remove(&value_node).inspect(|write| state.release(&value_node, write));
@@ -231,21 +227,21 @@ impl Leases {
     /// Returns the other leases of a lease's session that may have one of these value nodes.
     fn rivals(&self, lease: &Lease, value_nodes: &[String]) -> Vec<Arc<Lease>> {
         let is_rival = |other: &&Arc<Lease>| {
-            let keys = lock(&other.keys);
+            let keys = locked(&other.keys);
             other.session.id == lease.session.id && value_nodes.iter().any(|value_node| keys.contains_key(value_node))
         };
-        lock(&self.state).leases.values().filter(is_rival).cloned().collect()
+        locked(&self.state).leases.values().filter(is_rival).cloned().collect()
     }
 
     /// Returns whether a value node of an ended lease was not attached to another lease since.
     fn is_left_to(&self, lease: &Lease, value_node: &str) -> bool {
-        lock(&self.state).lease_of(value_node).is_none_or(|number| number == lease.number)
+        locked(&self.state).lease_of(value_node).is_none_or(|number| number == lease.number)
     }
 
     /// Forgets value nodes of an ended lease. Another lease may have them by now.
     fn forget(&self, lease: &Lease, value_nodes: &[String]) {
-        let mut state = lock(&self.state);
-        let mut keys = lock(&lease.keys);
+        let mut state = locked(&self.state);
+        let mut keys = locked(&lease.keys);
         for value_node in value_nodes {
             keys.remove(value_node);
             if state.lease_of(value_node) == Some(lease.number) {
@@ -256,7 +252,7 @@ impl Leases {
 
     /// Removes a lease, so that no call finds it any more. Returns `None` if it was removed before.
     fn take(&self, number: i64) -> Option<Arc<Lease>> {
-        let lease = lock(&self.state).leases.remove(&number)?;
+        let lease = locked(&self.state).leases.remove(&number)?;
         lease.ended.store(true, Ordering::Release);
         Some(lease)
     }
@@ -268,12 +264,12 @@ impl Leases {
 
     /// Ends every lease by ending its session.
     pub(crate) fn close(&self) {
-        let leases: Vec<i64> = lock(&self.state).leases.keys().copied().collect();
+        let leases: Vec<i64> = locked(&self.state).leases.keys().copied().collect();
         leases.into_iter().for_each(|number| drop(self.take(number)));
     }
 
     fn slot(&self, ttl: Duration) -> Slot {
-        let mut slots = lock(&self.slots);
+        let mut slots = locked(&self.slots);
         // Removes the slots of TTLs that are not used any more: they have no session, and no call is opening one.
         slots.retain(|_, slot| {
             Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|session| session.strong_count() > 0)
@@ -328,7 +324,7 @@ impl Shared {
             writing: Arc::default(),
             keys: Mutex::default(),
         };
-        lock(&self.leases.state).leases.insert(number, Arc::new(lease));
+        locked(&self.leases.state).leases.insert(number, Arc::new(lease));
         self.leases.changed.notify_one();
         Ok((LeaseId::Number(number), ttl))
     }
@@ -336,14 +332,14 @@ impl Shared {
     pub(crate) async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
         let lease = self.leases.find(lease)?;
         let sent = Instant::now();
-        let until = *lock(&lease.deadline);
+        let until = *locked(&lease.deadline);
         let alive = prove_alive(&self.sessions, &lease.session.client, until).await;
         if alive.as_ref().is_err_and(|error| *error.kind() == ErrorKind::LeaseNotFound) {
             // The servers have deleted its keys with its session.
             drop(self.leases.take(lease.number));
         }
         alive?;
-        let mut deadline = lock(&lease.deadline);
+        let mut deadline = locked(&lease.deadline);
         // The lease may have ended while this call waited.
         if lease.ended.load(Ordering::Acquire) || *deadline <= Instant::now() {
             return Err(lease_gone());
@@ -382,10 +378,10 @@ impl Shared {
         let (mut backoff, mut at_once) = (backoff(), KEYS_AT_ONCE);
         while !lease.session.client.state().is_terminated() {
             let keys: Vec<String> = {
-                let state = lock(&self.leases.state);
+                let state = locked(&self.leases.state);
                 let ours =
                     |value_node: &&String| state.lease_of(value_node).is_none_or(|number| number == lease.number);
-                lock(&lease.keys).keys().filter(ours).take(at_once).cloned().collect()
+                locked(&lease.keys).keys().filter(ours).take(at_once).cloned().collect()
             };
             if keys.is_empty() {
                 return;
@@ -440,8 +436,8 @@ pub(crate) async fn reap(shared: Weak<Shared>) {
         let deleting = Arc::new(Arc::clone(&alive.leases.deleting).read_owned().await);
         let now = Instant::now();
         let (mut due, mut next) = (Vec::new(), None);
-        for lease in lock(&alive.leases.state).leases.values() {
-            let deadline = *lock(&lease.deadline);
+        for lease in locked(&alive.leases.state).leases.values() {
+            let deadline = *locked(&lease.deadline);
             if deadline <= now {
                 due.push(lease.number);
             } else if next.is_none_or(|next| deadline < next) {
@@ -497,7 +493,7 @@ fn whole_milliseconds(ttl: Duration) -> Result<Duration> {
 
 impl fmt::Debug for Leases {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Leases").field("leases", &lock(&self.state).leases.len()).finish_non_exhaustive()
+        f.debug_struct("Leases").field("leases", &locked(&self.state).leases.len()).finish_non_exhaustive()
     }
 }
 

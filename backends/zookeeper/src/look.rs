@@ -44,12 +44,6 @@ impl Look {
             Self::Data(path) | Self::Children(path) | Self::Generation(path) => path,
         }
     }
-
-    pub(crate) fn into_path(self) -> String {
-        match self {
-            Self::Data(path) | Self::Children(path) | Self::Generation(path) => path,
-        }
-    }
 }
 
 /// What one read of a multi-read found.

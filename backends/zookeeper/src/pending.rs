@@ -101,20 +101,7 @@ mod tests {
     use super::*;
 
     fn node(mzxid: i64) -> Node {
-        let stat = Stat {
-            czxid: 1,
-            mzxid,
-            pzxid: 1,
-            ctime: 0,
-            mtime: 0,
-            version: 0,
-            cversion: 0,
-            aversion: 0,
-            ephemeral_owner: 0,
-            data_length: 0,
-            num_children: 0,
-        };
-        Some((Key::from("k"), Bytes::new(), stat))
+        Some((Key::from("k"), Bytes::new(), crate::plan::tests::stat(mzxid, 0, 0)))
     }
 
     /// Returns the zxid that replaces zxid 10, and the nodes that must be read then.

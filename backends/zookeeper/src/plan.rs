@@ -372,10 +372,10 @@ fn in_tree_order(one: &Step, other: &Step) -> Ordering {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn stat(mzxid: i64, version: i32, owner: i64) -> Stat {
+    pub(crate) fn stat(mzxid: i64, version: i32, owner: i64) -> Stat {
         Stat {
             czxid: 1,
             mzxid,

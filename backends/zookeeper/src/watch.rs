@@ -6,12 +6,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{FutureExt, stream};
+use futures_util::{FutureExt, StreamExt as _, stream};
 use kvdb_core::backend::{Backoff, Gate};
 use kvdb_core::{Change, Changes, Entry, Error, ErrorKind, Feed, Key, KeyRange, Result, Retry, Revision, WatchSpec};
 use kvdb_net::{Call, backoff, future_revision};
 use tokio::sync::{mpsc, watch};
-use tokio::task::AbortHandle;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use zookeeper::{AddWatchMode, EventType, PersistentWatcher, WatchedEvent};
 
@@ -27,15 +27,6 @@ use crate::{admin, path};
 
 /// How many batches are kept for a slow reader. While there is no room, only the names of changed keys are kept.
 const ROOM: usize = 4;
-
-/// Ends the follower's task when the feed is dropped.
-struct Owner(AbortHandle);
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
 
 /// Registers a watch and reads the present state. The servers report all changes after that.
 ///
@@ -62,14 +53,13 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
     }
     let (sender, receiver) = mpsc::channel(ROOM);
     let caught_up = spec.after.map(|_| Ok(Changes::Progress(position)));
-    let owner = Owner(tokio::spawn(follower.run(sender)).abort_handle());
-    let changes = stream::unfold((caught_up, receiver, owner), |(mut first, mut receiver, owner)| async move {
-        let next = match first.take() {
-            Some(first) => Some(first),
-            None => receiver.recv().await,
-        };
-        next.map(|next: Result<Changes>| (next, (None, receiver, owner)))
+    // Ends the follower's task when the feed is dropped.
+    let mut owner = JoinSet::new();
+    owner.spawn(follower.run(sender));
+    let later = stream::unfold((receiver, owner), |(mut receiver, owner)| async move {
+        Some((receiver.recv().await?, (receiver, owner)))
     });
+    let changes = stream::iter(caught_up).chain(later);
     Ok(Feed { revision: position, changes: Box::pin(changes) })
 }
 
@@ -448,11 +438,11 @@ impl Follower {
             reply(Call::Read, client.check_stat(&self.root)).await?;
             return Ok((HashMap::new(), true));
         }
-        let looks: Vec<Look> = value_nodes.into_iter().map(Look::Data).collect();
+        let value_nodes = Vec::from_iter(value_nodes);
+        let looks: Vec<Look> = value_nodes.iter().cloned().map(Look::Data).collect();
         let results = look(&client, &looks).await?;
         let layout = self.shared.layout();
-        let nodes = looks.into_iter().zip(results.found).map(|(look, found)| {
-            let value_node = look.into_path();
+        let nodes = value_nodes.into_iter().zip(results.found).map(|(value_node, found)| {
             let node = found.data().and_then(|(value, stat)| Some((layout.key(&value_node)?, value, stat)));
             (value_node, node)
         });
