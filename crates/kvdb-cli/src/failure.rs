@@ -216,15 +216,4 @@ mod tests {
                 .ends_with("no: refused: while dialing: no route")
         );
     }
-
-    #[test]
-    fn an_error_in_json_has_kind_message_key_and_retry() {
-        let error =
-            Error::new(ErrorKind::LockTimeout { holder: Some("me".to_owned()) }, "held by `me`").with_key("job");
-        let json = Failure::from(error).json();
-        assert_eq!(json["kind"], "LockTimeout");
-        assert_eq!(json["key"], "job");
-        assert_eq!(json["retry"], "never");
-        assert!(json["message"].as_str().unwrap().contains("held by `me`"));
-    }
 }

@@ -29,8 +29,11 @@ pub(crate) fn directory(name: &str) -> String {
 
 /// Names the first keys for a message, and counts the rest; `None` if there are none.
 pub(crate) fn examples(keys: &[String]) -> Option<String> {
-    const NAMED: usize = 20;
-    let named = Vec::from_iter(keys.iter().take(NAMED).map(|key| format!("`{}`", short(key)))).join(", ");
-    let more = if keys.len() > NAMED { format!(" and {} more", keys.len() - NAMED) } else { String::new() };
-    (!keys.is_empty()).then(|| named + &more)
+    (!keys.is_empty()).then(|| first_of(keys, 20, |key| format!("`{}`", short(key))))
+}
+
+/// Names the first `most` items for a message, and counts the rest: `a, b and 3 more`.
+pub(crate) fn first_of<T>(items: &[T], most: usize, name: impl Fn(&T) -> String) -> String {
+    let named = Vec::from_iter(items.iter().take(most).map(name)).join(", ");
+    if items.len() > most { format!("{named} and {} more", items.len() - most) } else { named }
 }

@@ -14,13 +14,8 @@ pub(crate) fn has_terminal() -> bool {
 /// Asks at the terminal whether to do `action`, such as "delete 3 keys". Returns `Ok` if the answer is yes.
 ///
 /// # Errors
-/// `NotConfirmed` for any other answer, and where there is no terminal: a script passes `--yes`.
-pub(crate) fn confirm(action: &str) -> Result<(), Failure> {
-    confirm_or(action, "add --yes to do it, or --dry-run to see the keys")
-}
-
-/// Asks as [`confirm`] does, with this advice for a script.
-pub(crate) fn confirm_or(action: &str, advice: &str) -> Result<(), Failure> {
+/// `NotConfirmed` for any other answer, and where there is no terminal: a script gets `advice`.
+pub(crate) fn confirm(action: &str, advice: &str) -> Result<(), Failure> {
     let refused = |message| Err(Failure::Refused { kind: "NotConfirmed", message });
     if !stdin().is_terminal() || !stderr().is_terminal() {
         return refused(format!("this would {action}; {advice}"));

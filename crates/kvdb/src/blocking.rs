@@ -123,10 +123,7 @@ impl Threads {
 pub fn new(name: &str, domain: &str, endpoints: &[&str], options: Options) -> Result<Store> {
     let (name, domain) = (name.to_owned(), domain.to_owned());
     let endpoints: Vec<String> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
-    start(async move {
-        let endpoints: Vec<&str> = endpoints.iter().map(String::as_str).collect();
-        crate::new(&name, &domain, &endpoints, options).await
-    })
+    start(async move { crate::connect::open(&name, &domain, endpoints, options).await })
 }
 
 /// Opens a store by its URI. See [`crate::connect`].

@@ -142,14 +142,8 @@ impl Bench {
         )
     }
 
-    const fn name(&self) -> &'static str {
-        match self.kind {
-            Kind::Put => "put",
-            Kind::Get => "get",
-            Kind::Mixed => "mixed",
-            Kind::Watch => "watch",
-            Kind::Lock => "lock",
-        }
+    fn name(&self) -> String {
+        self.kind.to_possible_value().map(|kind| kind.get_name().to_owned()).unwrap_or_default()
     }
 }
 

@@ -112,16 +112,15 @@ impl Del {
 
     /// Asks whether to delete the keys, unless there are none.
     async fn ask(&self, kv: &Handle, key: &str, store: &str) -> Result<(), Failure> {
-        let mut options = ListOptions::default();
-        options.count_only = true;
-        let count = kv.list_opts(Target::Tree(key), options).await?.collect().await?.count;
+        let count = kv.list(key).count().await?;
         if count == 0 {
             return Ok(());
         }
         let below = if self.all { String::new() } else { format!(" below `{}`", key::shown(&key::directory(key))) };
         let domain = kv.info().domain;
         let domain = if domain.is_empty() { String::new() } else { format!(" in the domain `{domain}`") };
-        confirm(&format!("delete {}{below}{domain} on {store}", count_keys(count)))
+        let action = format!("delete {}{below}{domain} on {store}", count_keys(count));
+        confirm(&action, "add --yes to do it, or --dry-run to see the keys")
     }
 
     async fn dry_run(&self, kv: &Handle, key: &str, out: Output) -> Result<(), Failure> {

@@ -112,9 +112,7 @@ impl Elect {
                     note(&format!("{error}; campaigning again"));
                 }
                 ended => {
-                    if let Err(error) = resigned {
-                        note(&format!("{error}; the leadership ends with its TTL"));
-                    }
+                    job::report_release("leadership", resigned);
                     return ended;
                 }
             }

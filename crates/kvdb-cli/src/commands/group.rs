@@ -10,7 +10,7 @@ use crate::child::Variables;
 use crate::failure::Failure;
 use crate::job::{self, Grace, Job, JobOptions};
 use crate::key;
-use crate::output::{self, Output, note};
+use crate::output::{self, Output};
 use crate::owned_key::{OwnedKeyOptions, held};
 use crate::signals::Signals;
 use crate::slashes::Subject;
@@ -133,9 +133,7 @@ impl Join {
         let ended = Job::new(&self.command, &variables, self.job, Grace::SELF_HEALING).run(key, signals).await;
         let left = member.leave().await;
         let status = ended?;
-        if let Err(error) = left {
-            note(&format!("{error}; the member ends with its TTL"));
-        }
+        job::report_release("member", left);
         job::exit_like(status)
     }
 }

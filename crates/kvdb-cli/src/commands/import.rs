@@ -143,10 +143,7 @@ impl Import {
         let selection = Selection { follow_links: self.follow_links, all: self.all, exclude: &self.exclude };
         let Scan { items, bad, internal } = scan(&self.path, &selection)?;
         if !internal.is_empty() {
-            let mut paths = internal.iter().take(EXAMPLES).map(|path| shown(path)).collect::<Vec<_>>().join(", ");
-            if internal.len() > EXAMPLES {
-                paths += &format!(" and {} more", internal.len() - EXAMPLES);
-            }
+            let paths = key::first_of(&internal, EXAMPLES, |path| shown(path));
             remark(out, &format!("left out {paths}; --all imports the files of Git and Kubernetes, too"));
         }
         let mut spool = Spool::default();

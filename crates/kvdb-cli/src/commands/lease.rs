@@ -40,22 +40,13 @@ enum Action {
         ttl: Duration,
     },
     /// Restart the time to live of a lease, once
-    Keepalive {
-        #[arg(value_parser = arguments::lease_id)]
-        id: LeaseId,
-    },
+    Keepalive { id: LeaseId },
     /// End a lease and delete its keys
-    Revoke {
-        #[arg(value_parser = arguments::lease_id)]
-        id: LeaseId,
-    },
+    Revoke { id: LeaseId },
     /// List the leases that have keys, with their numbers of keys
     List,
     /// Print the remaining time of a lease, and its keys
-    Info {
-        #[arg(value_parser = arguments::lease_id)]
-        id: LeaseId,
-    },
+    Info { id: LeaseId },
 }
 
 impl Run for Lease {

@@ -142,9 +142,7 @@ impl Lock {
             let error = Error::new(ErrorKind::LockLost, "it was gone when the command ended");
             return Err(error.with_key(self.name.as_str()).into());
         }
-        if let Err(error) = released {
-            note(&format!("{error}; the lock ends with its TTL"));
-        }
+        job::report_release("lock", released);
         job::exit_like(status)
     }
 

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::files::remark;
 use crate::output::{Output, brief, milliseconds, value_json};
 use crate::store::Context;
-use crate::terminal::confirm_or;
+use crate::terminal::confirm;
 use crate::{arguments, key};
 
 /// How long the search for the locks of other domains may take. It reads the names of all keys.
@@ -90,10 +90,8 @@ async fn other_domains(inspector: &LockInspector) -> Option<String> {
     let found = match tokio::time::timeout(SEARCH, inspector.other_domains()).await {
         Ok(Ok(domains)) if domains.is_empty() => return None,
         Ok(Ok(domains)) => {
-            let named: Vec<_> = domains.iter().take(NAMED).map(|name| format!("`{}`", key::shown(name))).collect();
-            let more =
-                if domains.len() > NAMED { format!(" and {} more", domains.len() - NAMED) } else { String::new() };
-            format!("other domains have locks: {}{more}", named.join(", "))
+            let named = key::first_of(&domains, NAMED, |name| format!("`{}`", key::shown(name)));
+            format!("other domains have locks: {named}")
         }
         Ok(Err(error)) => format!("the search for locks in other domains failed: {}", error.message()),
         Err(_) => format!("the search for locks in other domains was stopped after {SEARCH:?}"),
@@ -136,7 +134,7 @@ impl Break {
             age_text(holder)
         );
         if !self.yes {
-            confirm_or(
+            confirm(
                 &format!("take the lock {shown}, and kill the holder's command if kvdb runs one"),
                 "add --yes to do it",
             )?;

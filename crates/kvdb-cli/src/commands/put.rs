@@ -43,7 +43,7 @@ pub(crate) struct Put {
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration, conflicts_with = "lease")]
     ttl: Option<Duration>,
     /// Attach the key to this lease (see `kvdb lease`)
-    #[arg(long, value_name = "ID", value_parser = arguments::lease_id)]
+    #[arg(long, value_name = "ID")]
     lease: Option<LeaseId>,
     /// Only if the key does not exist
     #[arg(long, conflicts_with_all = ["update", "if_revision", "if_value"])]

@@ -18,7 +18,7 @@ use crate::job::{self, Grace, JobOptions};
 use crate::output::{self, Output, note};
 use crate::signals::{self, Signals};
 use crate::store::{Context, MissingFile};
-use crate::terminal::confirm_or;
+use crate::terminal::confirm;
 use crate::{arguments, key};
 
 /// Add jobs to a queue, work on them, and count them
@@ -158,7 +158,7 @@ impl Run for Queue {
                         ids = queue.dead().await?.into_iter().map(|job| job.key).collect();
                     }
                     if all && !yes && !ids.is_empty() {
-                        confirm_or(
+                        confirm(
                             &format!("delete all dead jobs of `{}` ({})", key::shown(&name), ids.len()),
                             "add --yes to do it",
                         )?;

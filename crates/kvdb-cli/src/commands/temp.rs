@@ -8,7 +8,6 @@ use super::Run;
 use crate::failure::Failure;
 use crate::job::{self, Grace, Job, JobOptions};
 use crate::key;
-use crate::output::note;
 use crate::owned_key::{OwnedKeyOptions, held};
 use crate::signals::Signals;
 use crate::slashes::Subject;
@@ -78,9 +77,7 @@ impl Run for Temp {
                     Job::new(&self.command, &variables, self.job, Grace::SELF_HEALING).run(key, &mut signals).await;
                 let closed = lease.close().await;
                 let status = ended?;
-                if let Err(error) = closed {
-                    note(&format!("{error}; the key ends with its TTL"));
-                }
+                job::report_release("key", closed);
                 job::exit_like(status)
             })
             .await

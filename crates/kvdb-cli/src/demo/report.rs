@@ -18,26 +18,7 @@ pub(super) enum Proof {
 }
 
 /// A broken promise, with what was seen.
-#[derive(Debug)]
-pub(super) struct Broken(String);
-
-impl From<String> for Broken {
-    fn from(how: String) -> Self {
-        Self(how)
-    }
-}
-
-impl From<&str> for Broken {
-    fn from(how: &str) -> Self {
-        Self(how.to_owned())
-    }
-}
-
-impl From<Error> for Broken {
-    fn from(error: Error) -> Self {
-        Self(Failure::from(error).message().unwrap_or_default())
-    }
-}
+pub(super) type Broken = Box<dyn std::error::Error + Send + Sync>;
 
 /// Breaks the promise unless the condition holds.
 macro_rules! ensure {
@@ -88,7 +69,10 @@ impl Line {
         let (verdict, proof) = match checked {
             Ok(Proof::Held(proof)) => (Verdict::Held, proof),
             Ok(Proof::Absent(capability)) => (Verdict::Absent, format!("this store lacks {capability}; not counted")),
-            Err(Broken(how)) => (Verdict::Broken, how),
+            Err(broken) => match broken.downcast::<Error>() {
+                Ok(error) => (Verdict::Broken, Failure::from(*error).message().unwrap_or_default()),
+                Err(how) => (Verdict::Broken, how.to_string()),
+            },
         };
         Self { promise, verdict, proof }
     }

@@ -6,7 +6,7 @@ use kvdb::Capabilities;
 use kvdb::prelude::*;
 use tokio::time::timeout;
 
-use super::report::{Checked, Proof, ensure};
+use super::report::{Broken, Checked, Proof, ensure};
 
 /// The TTL, if the store allows one as short.
 const SHORT_TTL: Duration = Duration::from_millis(500);
@@ -51,10 +51,8 @@ pub(super) async fn check(kv: &Handle, base: &str) -> Checked {
             }
         }
     });
-    let event: Result<_, super::report::Broken> = match event.await {
-        Ok(event) => event,
-        Err(_) => return Err(format!("a key with a TTL of {ttl:?} still existed after {latest:?}").into()),
-    };
+    let event: Result<_, Broken> =
+        event.await.map_err(|_| format!("a key with a TTL of {ttl:?} still existed after {latest:?}"))?;
     let (event, lived) = (event?, started.elapsed());
     ensure!(lived >= ttl, "a key with a TTL of {ttl:?} expired after {lived:?}");
     ensure!(kv.get(key).await?.is_none(), "a key still exists after the event about its end");

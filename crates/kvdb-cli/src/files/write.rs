@@ -5,7 +5,6 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
-use kvdb::ListOptions;
 use kvdb::prelude::*;
 
 use super::exclude::looks_internal;
@@ -78,9 +77,7 @@ pub(crate) async fn write_tree(
         };
         each_page(snapshot, &mut leased.clone(), collect).await?;
     } else {
-        let mut options = ListOptions::default();
-        options.keys_only = true;
-        names = snapshot.list_opts(Target::Tree(""), options).await?.collect().await?.names;
+        names = snapshot.list("").names().await?;
     }
     let directories: BTreeSet<&str> = names.iter().flat_map(|name| parents(name)).collect();
     let path = |key: &str| path_of(key, directories.contains(key));

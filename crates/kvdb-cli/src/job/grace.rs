@@ -66,13 +66,6 @@ pub(super) struct Deadlines {
     pub(super) kill: Instant,
 }
 
-impl Deadlines {
-    /// Whether the command got TERM by now.
-    pub(super) fn have_passed(deadlines: Option<Self>) -> bool {
-        deadlines.is_some_and(|deadlines| Instant::now() >= deadlines.term)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

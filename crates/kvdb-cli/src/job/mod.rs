@@ -18,6 +18,7 @@ pub(crate) use held::{Held, SelfHealing};
 
 use crate::child::Variables;
 use crate::failure::Failure;
+use crate::output::note;
 use crate::signals::{self, Signals};
 
 /// The options of every command that runs another one.
@@ -78,6 +79,13 @@ impl<'a> Job<'a> {
 /// Whether the status is that of a command which INT, TERM, HUP or QUIT has ended.
 pub(crate) fn is_stopped(status: ExitStatus) -> bool {
     status.signal().or(status.code().map(|code| code - 128)).is_some_and(signals::asks_to_end)
+}
+
+/// Reports it if the release of `what`, such as "lock", has failed. That does not change the exit code.
+pub(crate) fn report_release<T>(what: &str, released: kvdb::Result<T>) {
+    if let Err(error) = released {
+        note(&format!("{error}; the {what} ends with its TTL"));
+    }
 }
 
 /// Makes the exit code of a command our own, as a shell does.

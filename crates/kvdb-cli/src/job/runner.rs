@@ -133,7 +133,7 @@ impl<'a> Runner<'a> {
     }
 
     fn has_got_term(&self) -> bool {
-        Deadlines::have_passed(self.deadlines)
+        self.deadlines.is_some_and(|deadlines| Instant::now() >= deadlines.term)
     }
 
     fn on_exit(&mut self, status: ExitStatus) {

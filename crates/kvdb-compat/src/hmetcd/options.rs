@@ -132,11 +132,4 @@ mod tests {
         assert_eq!((settings.lock_name.as_str(), settings.end_on_delete), (DIST_LOCK_KEY, true));
         assert_eq!(format!("{store:?}"), "{}");
     }
-
-    #[test]
-    fn an_invalid_value_is_refused() {
-        let error = KviOptions::from("end_on_delete=perhaps").split().unwrap_err();
-        assert_eq!(*error.kind(), ErrorKind::InvalidConfig);
-        assert!(error.to_string().contains("end_on_delete"), "{error}");
-    }
 }

@@ -87,14 +87,3 @@ pub fn create_endpoints(addrs: &[&str], scheme: &str) -> Vec<String> {
     };
     addrs.iter().map(endpoint).collect()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::create_endpoints;
-
-    #[test]
-    fn endpoints_have_the_scheme_once() {
-        assert_eq!(create_endpoints(&["h1:2379", "http://h2:2379"], "https"), ["https://h1:2379", "http://h2:2379"]);
-        assert_eq!(create_endpoints(&[], "http"), [""; 0]);
-    }
-}

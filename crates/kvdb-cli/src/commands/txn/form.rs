@@ -188,11 +188,8 @@ fn put_op(words: &[Word]) -> Result<TxnOp, String> {
 }
 
 fn lease_id(text: &str) -> LeaseId {
-    let parsed: Result<LeaseId, std::convert::Infallible> = text.parse();
-    match parsed {
-        Ok(id) => id,
-        Err(never) => match never {},
-    }
+    let Ok(id) = text.parse::<LeaseId>();
+    id
 }
 
 /// The key that a word names. Without quotes it is written like any key on the command line.

@@ -109,7 +109,7 @@ impl<'a> Line<'a> {
                     return Ok(bytes);
                 }
                 Some('\\') => escape(&mut rest, &mut bytes)?,
-                Some(c) => drop(text(c, &mut bytes)),
+                Some(c) => text(c, &mut bytes),
             }
         }
     }
@@ -117,37 +117,34 @@ impl<'a> Line<'a> {
 
 /// Decodes the escape that follows a backslash.
 fn escape(rest: &mut std::str::Chars<'_>, bytes: &mut Vec<u8>) -> Result<(), String> {
-    let done = match rest.next() {
-        Some('n') => one(b'\n', bytes),
-        Some('t') => one(b'\t', bytes),
-        Some('r') => one(b'\r', bytes),
-        Some('a') => one(0x07, bytes),
-        Some('b') => one(0x08, bytes),
-        Some('f') => one(0x0c, bytes),
-        Some('v') => one(0x0b, bytes),
-        Some(sign @ ('"' | '\\')) => text(sign, bytes),
-        Some('x') => number(rest, 2, 16).and_then(|byte| one(u8::try_from(byte).ok()?, bytes)),
-        Some('u') => number(rest, 4, 16).and_then(char::from_u32).and_then(|c| text(c, bytes)),
-        Some('U') => number(rest, 8, 16).and_then(char::from_u32).and_then(|c| text(c, bytes)),
+    let unknown = "expected one of the escapes \\n \\t \\r \\a \\b \\f \\v \\\" \\\\ \\xHH \\OOO \\uHHHH \\UHHHHHHHH";
+    let byte = match rest.next() {
+        Some('n') => b'\n',
+        Some('t') => b'\t',
+        Some('r') => b'\r',
+        Some('a') => 0x07,
+        Some('b') => 0x08,
+        Some('f') => 0x0c,
+        Some('v') => 0x0b,
+        Some('"') => b'"',
+        Some('\\') => b'\\',
+        Some('x') => number(rest, 2, 16).and_then(|byte| u8::try_from(byte).ok()).ok_or(unknown)?,
         Some(first @ '0'..='7') => {
-            let low = number(rest, 2, 8);
-            first.to_digit(8).zip(low).and_then(|(high, low)| one(u8::try_from(high * 64 + low).ok()?, bytes))
+            let (high, low) = first.to_digit(8).zip(number(rest, 2, 8)).ok_or(unknown)?;
+            u8::try_from(high * 64 + low).map_err(|_| unknown)?
         }
-        _ => None,
+        Some(letter @ ('u' | 'U')) => {
+            text(number(rest, if letter == 'u' { 4 } else { 8 }, 16).and_then(char::from_u32).ok_or(unknown)?, bytes);
+            return Ok(());
+        }
+        _ => return Err(unknown.to_owned()),
     };
-    done.ok_or_else(|| {
-        "expected one of the escapes \\n \\t \\r \\a \\b \\f \\v \\\" \\\\ \\xHH \\OOO \\uHHHH \\UHHHHHHHH".to_owned()
-    })
-}
-
-fn one(byte: u8, bytes: &mut Vec<u8>) -> Option<()> {
     bytes.push(byte);
-    Some(())
+    Ok(())
 }
 
-fn text(c: char, bytes: &mut Vec<u8>) -> Option<()> {
+fn text(c: char, bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-    Some(())
 }
 
 /// Takes a number of exactly `count` digits.
