@@ -1,6 +1,7 @@
 //! Watches. [`resume`] has the loop that opens a feed, follows it and resumes it after a break; watches and observers of
-//! locks read it. [`shared`] gives all watches of a range one feed, and [`watch`] is what users read.
+//! locks read it. [`shared`] gives all watches of a range one feed. [`reader`] turns a feed into the events of a [`watch`].
 
+mod reader;
 mod resume;
 mod shared;
 mod watch;

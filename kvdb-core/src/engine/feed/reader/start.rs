@@ -1,0 +1,173 @@
+//! Where a watch starts: now, after a revision, with the present state, or at a snapshot.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures_util::{StreamExt, stream};
+
+use super::{Closing, Listing, Reader};
+use crate::backend::Known;
+use crate::engine::core::key_inside;
+use crate::engine::deadline::Deadline;
+use crate::engine::feed::{ResumingFeed, Watch, WatchOptions, WatchStart, Watches};
+use crate::{
+    Capabilities, ErrorKind, Event, OnGap, Operation, Read, Result, Revision, Scan, Snapshot, Target, WatchSpec,
+};
+
+impl Watches {
+    pub(crate) async fn watch(self: &Arc<Self>, target: Target<'_>, options: WatchOptions) -> Result<Watch> {
+        let core = &self.core;
+        core.ensure_open()?;
+        let range = core.target_range(target)?;
+        let has_history = core.has(Capabilities::WATCH_RESUME);
+        let on_gap = options.on_gap.unwrap_or(if has_history { OnGap::Fail } else { OnGap::Resync });
+        let mut deadline = core.deadline(options.timeout);
+        let before = core.last_seen();
+        // A store in this process has cheap feeds, and few watches read the same key. Measured with 100,000 watches of
+        // different keys: 4.7 KB each with a shared feed, 1.6 KB without.
+        let has_own = range.as_single().is_some()
+            && core.backend.at_once().is_some()
+            && matches!(options.start, WatchStart::Now | WatchStart::Current);
+        let (position, subscription, own, is_new) = if has_own {
+            let spec = WatchSpec::new(range.clone(), None, options.previous);
+            let feed = ResumingFeed::open(core, spec, &mut deadline).await?;
+            (feed.position(), None, Some(feed), true)
+        } else {
+            let (subscription, is_new) = self.subscribe(&range, options.previous, &mut deadline).await?;
+            (subscription.position, Some(subscription), None, is_new)
+        };
+        let ordered = core.has(Capabilities::ORDERED_UPDATES);
+        let mut reader = Reader {
+            watches: Arc::clone(self),
+            name: target.name().into(),
+            range,
+            previous: options.previous,
+            progress: options.progress || !ordered,
+            on_gap,
+            ordered,
+            has_history,
+            delivered: position,
+            begins: Revision::ZERO,
+            subscription,
+            own,
+            listing: None,
+            known: (on_gap == OnGap::Resync || !ordered).then(|| Known::new(options.previous)),
+            queue: VecDeque::new(),
+        };
+        match options.start {
+            WatchStart::Now => {
+                // A new feed begins behind everything that was written before the call, unless a lagging member opened it.
+                let is_current = is_new && reader.delivered >= before;
+                reader.start_now(is_current, &mut deadline).await?;
+            }
+            WatchStart::After(revision) => reader.start_after(revision, &mut deadline).await?,
+            WatchStart::Current => reader.list(Closing::Synced, &deadline).await?,
+            WatchStart::Snapshot(snapshot) => reader.start_from(&snapshot, &mut deadline).await?,
+        }
+        let revision = reader.delivered.max(reader.begins);
+        // Boxed, because the compiler reserves memory for several copies of the reader in the stream.
+        let events = stream::unfold(Some(Box::new(reader)), |reader| async {
+            let mut reader = reader?;
+            match reader.next().await {
+                Ok(event) => Some((Ok(event), Some(reader))),
+                Err(error) => Some((Err(reader.watches.core.explain(Operation::Watch, &reader.name, error)), None)),
+            }
+        });
+        // Fused, because users may poll it again after its end.
+        Ok(Watch::new(Box::pin(events.fuse()), revision))
+    }
+}
+
+impl Reader {
+    /// Starts with the next write. `is_current`: `delivered` is the store's present revision.
+    async fn start_now(&mut self, is_current: bool, deadline: &mut Deadline) -> Result<()> {
+        if self.known.is_some() {
+            return self.note_present(deadline).await;
+        }
+        if !is_current {
+            let key = key_inside(&self.range);
+            self.delivered = self.delivered.max(self.watches.core.fetch(&key, deadline).await?.revision);
+        }
+        Ok(())
+    }
+
+    async fn start_after(&mut self, revision: Revision, deadline: &mut Deadline) -> Result<()> {
+        // A store without history opens the feed only if nothing has changed since `revision`. Then nothing has changed
+        // since this state was read, either.
+        if self.known.is_some() && !self.has_history {
+            self.note_present(deadline).await?;
+        }
+        let position = std::mem::replace(&mut self.delivered, revision);
+        // An own feed leads from the history to the subscription's position; the store also refuses invalid revisions.
+        let spec = WatchSpec::new(self.range.clone(), Some(revision), self.previous);
+        let opened = match ResumingFeed::open(&self.watches.core, spec, deadline).await {
+            Ok(feed) if self.known.is_some() && self.has_history => {
+                self.note_state_at(revision, deadline).await.map(|()| feed)
+            }
+            opened => opened,
+        };
+        match opened {
+            Ok(feed) => {
+                self.own = Some(feed);
+                Ok(())
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) && self.on_gap == OnGap::Resync => {
+                self.delivered = position;
+                self.known = Some(Known::new(self.previous));
+                self.list(Closing::Resynced, deadline).await
+            }
+            // As with etcd, the watch waits until the store has reached the revision.
+            Err(error) if matches!(error.kind(), ErrorKind::FutureRevision { .. }) => {
+                (self.begins, self.delivered) = (revision, position);
+                self.start_now(false, deadline).await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Starts at a snapshot: by the history if the store has one, otherwise by the differences to the snapshot.
+    async fn start_from(&mut self, snapshot: &Snapshot, deadline: &mut Deadline) -> Result<()> {
+        if self.has_history {
+            return self.start_after(snapshot.revision(), deadline).await;
+        }
+        let known = self.known.get_or_insert_with(|| Known::new(self.previous));
+        snapshot.entries(&self.range).await?.iter().for_each(|entry| known.put(entry));
+        let (present, revision) = self.watches.core.present(&self.range, deadline.renewed()).await?;
+        self.deliver_differences(&present, revision);
+        if revision > snapshot.revision() {
+            self.queue.push_back(Event::Progress(revision));
+        }
+        Ok(())
+    }
+
+    /// Delivers the present state first. Its first page is read now: what is written after the call has returned is a change
+    /// and not a part of the state.
+    async fn list(&mut self, closing: Closing, deadline: &Deadline) -> Result<()> {
+        let mut pages = self.watches.core.raw_pages(&self.range, &Scan::default(), deadline.renewed());
+        let first = pages.next().await.transpose()?;
+        self.listing = Some(Listing { pages, closing, last: None });
+        if let Some(page) = first {
+            self.deliver_page(page);
+        }
+        Ok(())
+    }
+
+    /// Reads the present state without delivering it.
+    async fn note_present(&mut self, deadline: &Deadline) -> Result<()> {
+        let (present, revision) = self.watches.core.present(&self.range, deadline.renewed()).await?;
+        self.note(&present);
+        self.delivered = self.delivered.max(revision);
+        Ok(())
+    }
+
+    async fn note_state_at(&mut self, revision: Revision, deadline: &Deadline) -> Result<()> {
+        let core = Arc::clone(&self.watches.core);
+        let at = core.has(Capabilities::REVISION_READS).then_some(revision);
+        let scan = Scan { read: Read { at, ..Read::default() }, ..Scan::default() };
+        let mut pages = core.raw_pages(&self.range, &scan, deadline.renewed());
+        while let Some(page) = pages.next().await.transpose()? {
+            self.note(&page.entries);
+        }
+        Ok(())
+    }
+}
