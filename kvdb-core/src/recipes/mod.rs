@@ -1,7 +1,29 @@
 //! Ready-made building blocks: locks, elections, membership, mirrors and more. All of them work on every store.
 //!
 //! An app holds a [`Handle`](crate::Handle), which `kvdb::connect` returns, and passes it to a recipe.
-//! To write one of your own, use the verbs of a [`Handle`](crate::Handle), and its [`Engine`].
+//! To write your own recipe, use the verbs of a [`Handle`](crate::Handle), and its [`Engine`].
+//!
+//! | job | recipes |
+//! |---|---|
+//! | limit who runs | [`Election`] for one leader, [`RwLock`], [`Semaphore`], [`LockManager`]; [`LockInspector`] lists and breaks locks |
+//! | know who is alive | [`Membership`], and the table below |
+//! | hand out work | [`Queue`] |
+//! | follow a state | [`ValueWatch`] for a key, [`watch_prefix`] for a directory, [`wait_for()`] for a condition |
+//! | follow each change | [`call_back`], [`UpdatesCollector`]; [`history()`] returns the past changes of a key |
+//! | change keys together | [`Tx`] |
+//! | copy and compare | [`Mirror`], [`Transfer`], [`Diff`]; [`DumpWriter`] and [`deserialize`] write and read a dump |
+//!
+//! # Keep a key alive
+//!
+//! Each of these keeps a key while the process lives, and lets the key expire after a crash. If in doubt, choose
+//! [`PersistentLease`].
+//!
+//! | choose | for | if the lease is lost |
+//! |---|---|---|
+//! | [`PersistentLease`] | one key with a value, such as the address of a service | it writes the key again |
+//! | [`Membership`] | such a key for each process of a group that others list or watch | it writes the key again |
+//! | [`TempKey`] | a marker without options: the value is `1`, and the TTL about 10 s | it writes the key again |
+//! | [`KeptLease`] | several keys that must end together | the keys stay deleted, and [`KeptLease::lost`] returns |
 
 mod callback;
 mod collector;
