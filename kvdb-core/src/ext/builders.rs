@@ -22,6 +22,22 @@ macro_rules! shown {
         }
     )*};
 }
+
+/// Makes a builder awaitable. The closure returns the boxed future of its call.
+macro_rules! awaited {
+    ($builder:ident, $output:ty, |$this:ident| $call:expr) => {
+        impl<'a, K: Kvdb + ?Sized> IntoFuture for $builder<'a, K> {
+            type Output = Result<$output>;
+            type IntoFuture = super::Boxed<'a, $output>;
+
+            fn into_future(self) -> Self::IntoFuture {
+                let $this = self;
+                $call
+            }
+        }
+    };
+}
+
 macro_rules! timeout {
     () => {
         /// Sets how long this call may take.

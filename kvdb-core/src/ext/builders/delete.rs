@@ -1,7 +1,6 @@
-use std::future::IntoFuture;
 use std::time::Duration;
 
-use super::{Boxed, refused};
+use super::refused;
 use crate::{
     DeleteOptions, Error, Fence, IntoValue, KvFlags, KvPair, Kvdb, LockGuard, Precondition, Result, Revision, Target,
 };
@@ -42,22 +41,17 @@ impl<'a, K: Kvdb + ?Sized> Delete<'a, K> {
     timeout!();
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for Delete<'a, K> {
-    type Output = Result<KvPair>;
-    type IntoFuture = Boxed<'a, KvPair>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        if let Some(error) = self.refusal {
-            return refused(error);
-        }
-        Box::pin(async move {
-            let deleted = self.kv.delete_opts(Target::Key(self.key), self.options).await?;
-            deleted
-                .pair
-                .ok_or_else(|| Error::new(crate::ErrorKind::Internal, "a deletion returned no pair").with_key(self.key))
-        })
+awaited!(Delete, KvPair, |delete| {
+    if let Some(error) = delete.refusal {
+        return refused(error);
     }
-}
+    Box::pin(async move {
+        let deleted = delete.kv.delete_opts(Target::Key(delete.key), delete.options).await?;
+        deleted
+            .pair
+            .ok_or_else(|| Error::new(crate::ErrorKind::Internal, "a deletion returned no pair").with_key(delete.key))
+    })
+});
 
 /// Deletes a directory. Returned by [`KvdbExt::delete_tree`](crate::KvdbExt::delete_tree).
 ///
@@ -101,11 +95,6 @@ impl<'a, K: Kvdb + ?Sized> DeleteTree<'a, K> {
     timeout!();
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for DeleteTree<'a, K> {
-    type Output = Result<u64>;
-    type IntoFuture = Boxed<'a, u64>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { Ok(self.kv.delete_opts(self.target, self.options).await?.removed) })
-    }
-}
+awaited!(DeleteTree, u64, |delete| Box::pin(async move {
+    Ok(delete.kv.delete_opts(delete.target, delete.options).await?.removed)
+}));

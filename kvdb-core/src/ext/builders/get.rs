@@ -1,7 +1,5 @@
-use std::future::IntoFuture;
 use std::time::Duration;
 
-use super::Boxed;
 use crate::{Consistency, GetOptions, KvPair, Kvdb, Result, Revision};
 
 /// Reads a key. Returned by [`KvdbExt::get`](crate::KvdbExt::get).
@@ -30,11 +28,4 @@ impl<'a, K: Kvdb + ?Sized> Get<'a, K> {
     timeout!();
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for Get<'a, K> {
-    type Output = Result<Option<KvPair>>;
-    type IntoFuture = Boxed<'a, Option<KvPair>>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        self.kv.get_opts(self.key, self.options)
-    }
-}
+awaited!(Get, Option<KvPair>, |get| get.kv.get_opts(get.key, get.options));

@@ -1,7 +1,5 @@
-use std::future::IntoFuture;
 use std::time::Duration;
 
-use super::Boxed;
 use crate::ext::KeptLease;
 use crate::{CallOptions, Handle, Kvdb, Lease, Result};
 
@@ -46,11 +44,4 @@ impl Grant<'_, Handle> {
     }
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for Grant<'a, K> {
-    type Output = Result<Lease>;
-    type IntoFuture = Boxed<'a, Lease>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        self.kv.lease_grant(self.ttl, self.options)
-    }
-}
+awaited!(Grant, Lease, |grant| grant.kv.lease_grant(grant.ttl, grant.options));

@@ -1,8 +1,6 @@
-use std::future::IntoFuture;
 use std::ops::Bound;
 use std::time::Duration;
 
-use super::Boxed;
 use crate::{Consistency, KeyRange, KvPair, Kvdb, ListOptions, Listing, Pages, Result, Revision, Target, key_text};
 
 /// Lists pairs. Returned by [`KvdbExt::list`](crate::KvdbExt::list).
@@ -110,14 +108,7 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
     }
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for List<'a, K> {
-    type Output = Result<Vec<KvPair>>;
-    type IntoFuture = Boxed<'a, Vec<KvPair>>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { Ok(self.listing().await?.pairs) })
-    }
-}
+awaited!(List, Vec<KvPair>, |list| Box::pin(async move { Ok(list.listing().await?.pairs) }));
 
 /// Lists the names of one level. Returned by [`KvdbExt::keys`](crate::KvdbExt::keys).
 ///
@@ -196,14 +187,7 @@ fn after_prefix(prefix: &str) -> Result<Option<String>> {
     })
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for Keys<'a, K> {
-    type Output = Result<Vec<String>>;
-    type IntoFuture = Boxed<'a, Vec<String>>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.names())
-    }
-}
+awaited!(Keys, Vec<String>, |keys| Box::pin(keys.names()));
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,8 @@
-use std::future::IntoFuture;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 
-use super::Boxed;
 use crate::{Error, Fence, IntoValue, Kvdb, LockGuard, LockLayout, LockMode, LockOptions, Result};
 
 /// Takes a lock. Returned by [`KvdbExt::lock`](crate::KvdbExt::lock). Awaiting it returns a [`LockGuard`].
@@ -131,11 +129,4 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
     }
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for Lock<'a, K> {
-    type Output = Result<LockGuard>;
-    type IntoFuture = Boxed<'a, LockGuard>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        self.kv.lock_opts(self.name, self.options)
-    }
-}
+awaited!(Lock, LockGuard, |lock| lock.kv.lock_opts(lock.name, lock.options));

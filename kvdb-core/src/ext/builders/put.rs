@@ -1,9 +1,8 @@
-use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Boxed, refused};
+use super::refused;
 use crate::{Fence, IntoValue, KvFlags, KvPair, Kvdb, LeaseId, LockGuard, Precondition, PutOptions, Result, Revision};
 
 /// Writes a key. Returned by [`KvdbExt::put`](crate::KvdbExt::put).
@@ -94,14 +93,7 @@ impl<'a, K: Kvdb + ?Sized> Put<'a, K> {
     timeout!();
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for Put<'a, K> {
-    type Output = Result<KvPair>;
-    type IntoFuture = Boxed<'a, KvPair>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        match self.value {
-            Ok(value) => self.kv.put_opts(self.key, value, self.options),
-            Err(error) => refused(error),
-        }
-    }
-}
+awaited!(Put, KvPair, |put| match put.value {
+    Ok(value) => put.kv.put_opts(put.key, value, put.options),
+    Err(error) => refused(error),
+});

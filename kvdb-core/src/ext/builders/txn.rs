@@ -1,8 +1,6 @@
 use std::fmt;
-use std::future::IntoFuture;
 use std::time::Duration;
 
-use super::Boxed;
 use crate::{CallOptions, Compare, Fence, Kvdb, LockGuard, Result, Txn, TxnOp, TxnReply};
 
 /// A transaction that is being built. Returned by [`KvdbExt::txn`](crate::KvdbExt::txn).
@@ -66,14 +64,7 @@ impl<'a, K: Kvdb + ?Sized> TxnBuilder<'a, K> {
     timeout!();
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for TxnBuilder<'a, K> {
-    type Output = Result<TxnReply>;
-    type IntoFuture = Boxed<'a, TxnReply>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        self.kv.txn_opts(self.txn, self.options)
-    }
-}
+awaited!(TxnBuilder, TxnReply, |txn| txn.kv.txn_opts(txn.txn, txn.options));
 
 impl<K: ?Sized> fmt::Debug for TxnBuilder<'_, K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

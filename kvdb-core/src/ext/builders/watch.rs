@@ -1,7 +1,5 @@
-use std::future::IntoFuture;
 use std::time::Duration;
 
-use super::Boxed;
 use crate::{Kvdb, OnGap, Result, Revision, Snapshot, Target, Watch, WatchOptions, WatchStart};
 
 /// Watches keys. Returned by [`KvdbExt::watch_tree`](crate::KvdbExt::watch_tree) and similar methods.
@@ -112,11 +110,4 @@ impl<'a, K: Kvdb + ?Sized> WatchBuilder<'a, K> {
     timeout!();
 }
 
-impl<'a, K: Kvdb + ?Sized> IntoFuture for WatchBuilder<'a, K> {
-    type Output = Result<Watch>;
-    type IntoFuture = Boxed<'a, Watch>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        self.kv.watch_opts(self.target, self.options)
-    }
-}
+awaited!(WatchBuilder, Watch, |watch| watch.kv.watch_opts(watch.target, watch.options));
