@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::outage::Outages;
 pub use crate::types::Secret;
+use crate::types::{Compat, DetailedError};
 use crate::{Capabilities, Error, ErrorKind, LockLayout, Outage, OutageCallback, Result};
 
 mod from_config;
@@ -361,14 +362,6 @@ pub(crate) struct Common {
     pub(crate) compat: Compat,
 }
 
-/// The option `compat`: the library whose behaviour a handle follows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Compat {
-    None,
-    Portworx,
-}
-
 impl Default for Common {
     /// 10 s for each call ([contract 10.1](crate::contract#10.1)). Locks as in portworx/kvdb: 16 s TTL, 300 s wait, no hold
     /// limit.
@@ -438,7 +431,7 @@ fn unknown_option(name: &str, known: &[&str]) -> Error {
             None => format!("the store has no users; remove the option `{name}`"),
         };
         return Error::new(ErrorKind::Unsupported(Capabilities::USERS), message)
-            .with_detail(crate::portworx::DetailedError::AuthNotSupported);
+            .with_detail(DetailedError::AuthNotSupported);
     }
     let meant = known
         .iter()

@@ -5,11 +5,12 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use crate::types::Mutex;
 use crate::{Error, ErrorKind, Result};
 
 /// How long a store must be out of reach before it is reported. The election of a new leader takes less.
@@ -92,7 +93,7 @@ impl Outages {
     pub(crate) fn set_probe(&self, probe: impl Fn() + Send + Sync + 'static) {
         // Fails the second time: a handle is opened once.
         let _ = self.probe.set(Box::new(probe));
-        let began = self.state.lock().unwrap_or_else(PoisonError::into_inner).reported;
+        let began = self.state.lock().reported;
         if began {
             self.probe_until_reachable();
         }
@@ -109,7 +110,7 @@ impl Outages {
         let result = self.check_while_pending(connect).await;
         if let Err(error) = &result {
             self.note(Instant::now(), Err(error));
-            if self.state.lock().unwrap_or_else(PoisonError::into_inner).reported {
+            if self.state.lock().reported {
                 self.goes_on.store(true, Ordering::Release);
             }
         }
@@ -155,7 +156,7 @@ impl Outages {
 
     fn replied(&self) {
         let over = {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
             state.replied = Instant::now();
             let since = state.since.take();
             let over = since.filter(|_| std::mem::take(&mut state.reported)).map(|since| since.elapsed());
@@ -173,7 +174,7 @@ impl Outages {
     /// Counts a call without a reply. It started at `began`.
     fn unanswered(&self, began: Instant, error: &Error) {
         let lasted = {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
             let replied = state.replied;
             let lasted = state.since.get_or_insert(began.max(replied)).elapsed();
             if state.reported || lasted < REPORT_AFTER {
@@ -186,7 +187,7 @@ impl Outages {
         self.probe_until_reachable();
         self.report(&Outage::Began { lasted, left: self.timeout.saturating_sub(lasted), error });
         let ended = {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
             state.reporting = false;
             state.ended.take()
         };

@@ -80,7 +80,6 @@ mod value;
 
 use dialect::Dialect;
 use key::stored;
-pub(crate) use key::stored_at;
 
 pub use crate::recipes::CallbackWatch;
 pub use crate::registry::register;
@@ -247,13 +246,7 @@ pub trait Portworx: Kvdb {
     /// # Ok(()) }
     /// ```
     fn enumerate(&self, prefix: &str) -> impl Future<Output = Result<KVPairs>> + Send {
-        async move {
-            let dialect = Dialect::of(self);
-            let pages = self.list_opts(dialect.target(&dialect.prefix(self, prefix)), ListOptions::default()).await?;
-            let mut pairs = pages.collect().await?.pairs;
-            pairs.retain(|pair| !dialect.hides(&pair.key));
-            Ok(pairs)
-        }
+        select_pairs(self, prefix, Some)
     }
 
     /// Returns the result of `copy` for every value below a prefix that `select` accepts, in the order of the keys.
@@ -292,7 +285,7 @@ pub trait Portworx: Kvdb {
         mut select: impl FnMut(&KvPair, &Bytes) -> bool + Send,
         mut copy: impl FnMut(&KvPair, &Bytes) -> KvPair + Send,
     ) -> impl Future<Output = Result<KVPairs>> + Send {
-        select_pairs(self, prefix, move |pair| select(pair, &pair.value).then(|| copy(pair, &pair.value)))
+        select_pairs(self, prefix, move |pair| select(&pair, &pair.value).then(|| copy(&pair, &pair.value)))
     }
 
     /// Deletes a key and returns the deleted pair.
@@ -569,13 +562,13 @@ async fn write<K: Kvdb + ?Sized>(kv: &K, key: &str, value: Value, ttl: u64, opti
 async fn select_pairs<K: Kvdb + ?Sized, T>(
     kv: &K,
     prefix: &str,
-    mut pick: impl FnMut(&KvPair) -> Option<T>,
+    mut pick: impl FnMut(KvPair) -> Option<T>,
 ) -> Result<Vec<T>> {
     let dialect = Dialect::of(kv);
     let mut pages = kv.list_opts(dialect.target(&dialect.prefix(kv, prefix)), ListOptions::default()).await?;
     let mut picked = Vec::new();
     while let Some(page) = pages.next().await {
-        picked.extend(page?.pairs.iter().filter(|pair| !dialect.hides(&pair.key)).filter_map(&mut pick));
+        picked.extend(page?.pairs.into_iter().filter(|pair| !dialect.hides(&pair.key)).filter_map(&mut pick));
     }
     Ok(picked)
 }

@@ -1,7 +1,6 @@
 //! The state that all parts of the engine share: the backend, the domain, and whether the handle is open.
 
 use std::convert::Infallible;
-use std::fmt;
 use std::future::{Future, poll_fn};
 use std::ops::Bound;
 use std::pin::pin;
@@ -16,8 +15,7 @@ use tokio::sync::oneshot;
 use super::deadline::Deadline;
 use super::domain::Domain;
 use super::latch::Latch;
-use crate::options::Compat;
-use crate::types::Turns;
+use crate::types::{Compat, Turns};
 use crate::{
     Backend, Bytes, Capabilities, Error, ErrorKind, Feed, Info, Key, KeyRange, Operation, Read, Result, Retry,
     Revision, Target, WatchSpec,
@@ -264,15 +262,6 @@ impl Core {
             ));
         }
         opened
-    }
-}
-
-impl fmt::Debug for Core {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Core")
-            .field("backend", &self.backend)
-            .field("domain", &self.domain.name())
-            .finish_non_exhaustive()
     }
 }
 

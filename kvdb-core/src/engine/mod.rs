@@ -14,13 +14,13 @@
 //!
 //! A [`snapshot`] is a `Core` over a store that does not change. Recipes use the engine through [`for_recipes`].
 
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use tokio::runtime;
-
 use crate::options::Common;
-use crate::{Backend, Error, ErrorKind, FatalCallback, LockLayout, Operation, Options, Result};
+use crate::types::{Compat, GoStore, present_runtime};
+use crate::{Backend, Error, LockLayout, Operation, Options, Result};
 
 mod admin;
 mod core;
@@ -74,7 +74,6 @@ use lock::{LockSettings, Locks};
 /// assert_eq!(kv.list("").names().await?, ["jobs/1"]); // notes are not listed
 /// # Ok(()) }
 /// ```
-#[derive(Debug)]
 pub struct Engine {
     core: Arc<Core>,
     watches: Arc<Watches>,
@@ -98,8 +97,8 @@ impl Engine {
         let invalid = |error: Error| error.with_operation(Operation::Connect).with_backend(name);
         let mut common: Common = options.common().map_err(invalid)?;
         let mut domain = domain_name.into();
-        if common.compat == crate::options::Compat::Portworx {
-            domain = crate::portworx::stored_at(name, domain_name);
+        if common.compat == Compat::Portworx {
+            domain = GoStore::of(name).stored(domain_name);
             if options.get("lock_layout").is_none() && LockLayout::Portworx.check(backend.capabilities()).is_ok() {
                 common.lock_layout = LockLayout::Portworx;
             }
@@ -107,7 +106,7 @@ impl Engine {
         common.lock_layout.check(backend.capabilities()).map_err(invalid)?;
         let domain = if common.trim_slashes { Domain::trimmed(&domain) } else { Domain::new(&domain) };
         let domain = domain.map_err(invalid)?;
-        let runtime = Self::present_runtime().map_err(invalid)?;
+        let runtime = present_runtime().map_err(invalid)?;
         let mut core = Core::new(name, backend, domain, common.timeout, runtime);
         core.compat = common.compat;
         core.password_file = options.password_file().map(Into::into);
@@ -124,37 +123,18 @@ impl Engine {
         })
     }
 
-    /// The runtime of a store that is opened now.
-    ///
-    /// # Errors
-    /// `InvalidConfig` outside a runtime.
-    pub(crate) fn present_runtime() -> Result<runtime::Handle> {
-        runtime::Handle::try_current().map_err(|source| {
-            Error::new(ErrorKind::InvalidConfig, "open the store inside a tokio runtime").with_source(source)
-        })
-    }
-
-    pub(crate) fn set_fatal_callback(&self, callback: FatalCallback) {
-        self.locks.settings().on_fatal = Some(callback);
-    }
-
-    pub(crate) fn lock_hold(&self) -> Option<Duration> {
-        self.locks.settings().hold
-    }
-
-    pub(crate) fn set_lock_hold(&self, hold: Option<Duration>) {
-        self.locks.settings().hold = hold;
+    pub(crate) fn lock_settings(&self) -> MutexGuard<'_, LockSettings> {
+        self.locks.settings.lock()
     }
 
     pub(crate) fn lock_ttl(&self) -> Duration {
         self.locks.ttl
     }
+}
 
-    pub(crate) fn lock_wait(&self) -> Duration {
-        self.locks.settings().wait
-    }
-
-    pub(crate) fn set_lock_wait(&self, wait: Duration) {
-        self.locks.settings().wait = wait;
+impl fmt::Debug for Engine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Core { backend, domain, .. } = &*self.core;
+        f.debug_struct("Engine").field("backend", backend).field("domain", &domain.name()).finish_non_exhaustive()
     }
 }

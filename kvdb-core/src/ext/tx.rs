@@ -4,14 +4,14 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use crate::engine::for_recipes::check_key;
-use crate::types::to_json;
+use crate::types::{Mutex, to_json};
 use crate::{
     CallOptions, Capabilities, Compare, Comparison, Error, ErrorKind, Fence, GetOptions, IntoValue, KvAction, KvPair,
     Kvdb, LeaseId, ListOptions, Result, Revision, Target, Txn, TxnOp, txn,
@@ -82,7 +82,7 @@ impl<K: ?Sized> Clone for Tx<'_, K> {
 impl<K: ?Sized> fmt::Debug for Tx<'_, K> {
     /// Shows names only: a value may be a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = self.lock();
+        let state = self.state.lock();
         f.debug_struct("Tx")
             .field("reads", &state.reads.keys())
             .field("writes", &state.writes.keys())
@@ -95,27 +95,19 @@ pub(super) fn conflict() -> Error {
     Error::new(ErrorKind::Modified, "another writer changed what the transaction read; run it again")
 }
 
-fn locked(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<K: ?Sized> Tx<'_, K> {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        locked(&self.state)
-    }
-
     pub(super) fn has_ended(&self) -> bool {
-        self.lock().ended
+        self.state.lock().ended
     }
 
     /// Returns whether another writer has prevented its commit.
     pub(super) fn has_conflicted(&self) -> bool {
-        self.lock().conflicted
+        self.state.lock().conflicted
     }
 
     /// Returns the keys and directories that it has read, or with `written` only those that it also writes.
     pub(super) fn read_names(&self, written: bool) -> BTreeSet<String> {
-        let state = self.lock();
+        let state = self.state.lock();
         let keys = state.reads.keys().filter(|key| !written || state.writes.contains_key(*key));
         let has_write = |directory: &str| state.writes.keys().any(|key| key.starts_with(directory));
         keys.chain(state.lists.keys().filter(|directory| !written || has_write(directory))).cloned().collect()
@@ -123,7 +115,7 @@ impl<K: ?Sized> Tx<'_, K> {
 
     /// Returns the state, or an error after the end of the transaction.
     fn open(&self) -> Result<MutexGuard<'_, State>> {
-        let state = self.lock();
+        let state = self.state.lock();
         if state.ended {
             return Err(Error::invalid("the transaction has ended; start a new one"));
         }
@@ -300,7 +292,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
             let message = format!("the transaction has {size} reads and writes, but the store takes only {limit}");
             return Err(Error::new(ErrorKind::TooLarge { limit }, message));
         }
-        let read = self.lock().reads.keys().next().cloned();
+        let read = self.state.lock().reads.keys().next().cloned();
         // The store checks sizes and keys but writes nothing, because the condition never holds. The condition takes the
         // place of one write.
         for part in txn.then.chunks(limit.saturating_sub(1).max(1)) {
@@ -326,7 +318,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
             self.build(&state)
         };
         let committed = self.check(txn).await;
-        self.lock().conflicted = committed.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Modified);
+        self.state.lock().conflicted = committed.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Modified);
         committed
     }
 
@@ -400,7 +392,7 @@ impl TxPut {
     }
 
     fn change(self, change: impl FnOnce(TxnOp) -> TxnOp) {
-        if let Some(op) = locked(&self.state).writes.get_mut(&self.key) {
+        if let Some(op) = self.state.lock().writes.get_mut(&self.key) {
             *op = change(op.clone());
         }
     }

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use super::dialect::Dialect;
-use super::key::stored_at;
 use crate::recipes::{self, Replay};
 use crate::{KvPair, Kvdb, Result, Revision};
 
@@ -49,7 +48,6 @@ impl<O: fmt::Debug> fmt::Debug for ReplayCb<'_, O> {
 #[derive(Debug)]
 pub struct UpdatesCollector {
     collector: recipes::UpdatesCollector,
-    backend: &'static str,
     dialect: Dialect,
     prefix: String,
 }
@@ -67,7 +65,7 @@ pub async fn new_updates_collector<K: Kvdb + ?Sized>(
     let after = Some(start_index.into()).filter(|index| *index > Revision::ZERO);
     let dialect = Dialect::of(kv);
     let collector = recipes::UpdatesCollector::of(kv, dialect.target(&dialect.prefix(kv, prefix)), after).await?;
-    Ok(UpdatesCollector { collector, backend: kv.info().backend, prefix: dialect.watched(prefix), dialect })
+    Ok(UpdatesCollector { collector, prefix: dialect.watched(prefix), dialect })
 }
 
 impl UpdatesCollector {
@@ -89,7 +87,7 @@ impl UpdatesCollector {
             .iter_mut()
             .map(|entry| {
                 let (opaque, watch_cb) = (&entry.opaque, &mut entry.watch_cb);
-                let tree = stored_at(self.backend, &entry.prefix).into_owned();
+                let tree = self.dialect.store().stored(&entry.prefix).into_owned();
                 Replay {
                     prefix: String::new(),
                     after: entry.wait_index,

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::key::{covers, stored};
-use crate::options::Compat;
+use crate::types::{Compat, GoStore};
 use crate::{Info, Kvdb, Target};
 
 /// The rules of one handle.
@@ -15,13 +15,17 @@ impl Dialect {
         Self(kv.info())
     }
 
+    pub(super) fn store(&self) -> GoStore {
+        GoStore::of(self.0.backend)
+    }
+
     pub(super) fn is_go(&self) -> bool {
         self.0.compat == Compat::Portworx
     }
 
     /// On ZooKeeper, a prefix of the Go library names a znode.
     pub(super) fn has_text_prefixes(&self) -> bool {
-        self.is_go() && self.0.backend != "zookeeper"
+        self.is_go() && self.store() != GoStore::ZooKeeper
     }
 
     /// Returns a prefix as it is stored. A text keeps its last slash also with `trim_slashes`, or it would cover more.
@@ -45,9 +49,11 @@ impl Dialect {
     /// <https://github.com/portworx/kvdb/blob/049fe07ffef64f8442df40f2a94e759f39af65d4/etcd/v3/kv_etcd.go>.
     pub(super) fn hides(&self, key: &str) -> bool {
         self.is_go()
-            && match self.0.backend {
-                "zookeeper" => false,
-                "mem" | "redb" => key.contains("/_") || (key.starts_with('_') && !self.0.domain.is_empty()),
+            && match self.store() {
+                GoStore::ZooKeeper => false,
+                GoStore::Memory | GoStore::Bolt => {
+                    key.contains("/_") || (key.starts_with('_') && !self.0.domain.is_empty())
+                }
                 _ => key.rsplit('/').next().is_some_and(|last| last.starts_with('_')),
             }
     }
@@ -55,7 +61,7 @@ impl Dialect {
     /// Returns the first argument of a watch's callback. On etcd and Consul, that of the Go library includes the domain.
     pub(super) fn watched(&self, name: &str) -> String {
         let domain = &self.0.domain;
-        if !self.is_go() || domain.is_empty() || !["etcdv3", "consul"].contains(&self.0.backend) {
+        if !self.is_go() || domain.is_empty() || !matches!(self.store(), GoStore::Etcd | GoStore::Consul) {
             return name.to_owned();
         }
         format!("{}/{name}", domain.strip_suffix('/').unwrap_or(domain))

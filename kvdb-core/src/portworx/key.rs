@@ -3,12 +3,9 @@
 use std::borrow::Cow;
 
 use crate::Kvdb;
-use crate::types::Slashes;
+use crate::types::{GoStore, Slashes};
 
 /// Returns the key that the Go library stores for this name.
-///
-/// On Consul, it replaces repeated slashes by one and removes slashes at the start. On ZooKeeper, it removes slashes at both
-/// ends. On other stores, it changes nothing.
 pub(super) fn stored<'k, K: Kvdb + ?Sized>(kv: &K, key: &'k str) -> Cow<'k, str> {
     let may_change = key.starts_with('/') || key.ends_with('/') || key.contains("//");
     if !may_change {
@@ -16,25 +13,8 @@ pub(super) fn stored<'k, K: Kvdb + ?Sized>(kv: &K, key: &'k str) -> Cow<'k, str>
     }
     let info = kv.info();
     match info.slashes {
-        Slashes::Keep => stored_at(info.backend, key),
+        Slashes::Keep => GoStore::of(info.backend).stored(key),
         Slashes::Trim => info.stored_name(key),
-    }
-}
-
-/// The same as [`stored`] for a backend name.
-pub(crate) fn stored_at<'k>(backend: &str, key: &'k str) -> Cow<'k, str> {
-    match backend {
-        "zookeeper" => Cow::Borrowed(key.trim_matches('/')),
-        "consul" => {
-            let mut stored = String::with_capacity(key.len());
-            for char in key.trim_start_matches('/').chars() {
-                if char != '/' || !stored.ends_with('/') {
-                    stored.push(char);
-                }
-            }
-            Cow::Owned(stored)
-        }
-        _ => Cow::Borrowed(key),
     }
 }
 
@@ -56,9 +36,9 @@ mod tests {
             ("a//b/", "a/b/", "a//b"),
             ("/", "", ""),
         ] {
-            assert_eq!(stored_at("consul", name), consul);
-            assert_eq!(stored_at("zookeeper", name), zookeeper);
-            assert_eq!(stored_at("etcdv3", name), name);
+            assert_eq!(GoStore::of("consul").stored(name), consul);
+            assert_eq!(GoStore::of("zookeeper").stored(name), zookeeper);
+            assert_eq!(GoStore::of("etcdv3").stored(name), name);
         }
     }
 

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use crate::{Capabilities, Error, ErrorKind, FatalCallback, KvAction, KvFlags, KvPair, PermissionType};
+pub use crate::types::DetailedError;
+use crate::types::GoStore;
+use crate::{Capabilities, ErrorKind, FatalCallback, KvAction, KvFlags, KvPair, PermissionType};
 
 /// A key with its value.
 pub type KVPair = KvPair;
@@ -185,65 +187,6 @@ names! {
     ErrWatchRevisionCompacted: DetailedError = DetailedError::WatchRevisionCompacted;
 }
 
-/// A Go error name for an [`ErrorKind`] with details. It equals the kind with any details.
-///
-/// ```
-/// use kvdb::portworx::*;
-///
-/// let error = Error::new(ErrorKind::Compacted { oldest: 7.into() }, "");
-/// assert!(error == ErrWatchRevisionCompacted && error != ErrNotSupported && error != ErrNotFound);
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum DetailedError {
-    /// [`ErrNotSupported`].
-    NotSupported,
-    /// [`ErrTTLNotSupported`].
-    TtlNotSupported,
-    /// [`ErrWatchRevisionCompacted`].
-    WatchRevisionCompacted,
-    /// [`ErrEmptyValue`].
-    EmptyValue,
-    /// There is no such permission.
-    UnknownPermission,
-    /// [`ErrIllegalSelect`].
-    IllegalSelect,
-    /// [`ErrAuthNotSupported`].
-    AuthNotSupported,
-    /// [`ErrSnapWithInterfaceNotSupported`].
-    SnapWithInterfaceNotSupported,
-    /// There is a user name without a password.
-    NoPassword,
-    /// One half of a certificate pair is missing.
-    NoCertificate,
-}
-
-impl PartialEq<DetailedError> for ErrorKind {
-    fn eq(&self, name: &DetailedError) -> bool {
-        let named = match self {
-            Self::TtlNotSupported { .. } => DetailedError::TtlNotSupported,
-            Self::Unsupported(lacking) if lacking.contains(Capabilities::TTL) => DetailedError::TtlNotSupported,
-            Self::Unsupported(_) | Self::UnknownBackend => DetailedError::NotSupported,
-            Self::Compacted { .. } => DetailedError::WatchRevisionCompacted,
-            Self::Detailed(named) => *named,
-            _ => return false,
-        };
-        named == *name
-    }
-}
-
-impl PartialEq<DetailedError> for &ErrorKind {
-    fn eq(&self, name: &DetailedError) -> bool {
-        **self == *name
-    }
-}
-
-impl PartialEq<DetailedError> for Error {
-    fn eq(&self, name: &DetailedError) -> bool {
-        self.kind() == name || self.detail() == Some(*name)
-    }
-}
-
 /// The constant `Name` of each store's package in the Go library: `use kvdb::portworx::stores::v3;`.
 pub mod stores {
     macro_rules! packages {
@@ -267,13 +210,13 @@ pub mod stores {
 
 /// Returns the name of a store in the Go library. Other stores keep their name.
 pub(super) fn store_name(backend: &'static str) -> &'static str {
-    match backend {
-        "etcdv3" => stores::v3::Name,
-        "consul" => stores::consul::Name,
-        "zookeeper" => stores::zookeeper::Name,
-        "redb" => stores::bolt::Name,
-        "mem" => stores::mem::Name,
-        other => other,
+    match GoStore::of(backend) {
+        GoStore::Etcd => stores::v3::Name,
+        GoStore::Consul => stores::consul::Name,
+        GoStore::ZooKeeper => stores::zookeeper::Name,
+        GoStore::Bolt => stores::bolt::Name,
+        GoStore::Memory => stores::mem::Name,
+        GoStore::Other => backend,
     }
 }
 

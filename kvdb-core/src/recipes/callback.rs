@@ -2,12 +2,13 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use crate::aside::aside;
+use crate::types::Mutex;
 use crate::{Error, ErrorKind, Event, KvPair, Operation, Result, Watch};
 
 /// Calls `callback` for every change of `watch`, one at a time. It stops when the callback returns an error, when the
@@ -66,12 +67,12 @@ impl CallbackWatch {
     /// single-thread runtime, a callback that waits for a call of the store needs that thread, too: cancel on another one.
     /// Inside of a callback, of this or another watch, it does not wait: the running call is the last one.
     pub fn cancel(&self) {
-        self.gate.lock().cancelled = true;
+        self.gate.state.lock().cancelled = true;
         self.task.abort();
         if INSIDE.get() {
             return;
         }
-        let mut state = self.gate.lock();
+        let mut state = self.gate.state.lock();
         while state.calling {
             state = self.gate.idle.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
@@ -80,7 +81,7 @@ impl CallbackWatch {
     /// Returns whether the callback will not be called again.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        self.gate.lock().cancelled || self.task.is_finished()
+        self.gate.state.lock().cancelled || self.task.is_finished()
     }
 }
 
@@ -111,13 +112,9 @@ struct State {
 }
 
 impl Gate {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins a call. Returns `None` if the watch was cancelled.
     fn enter(&self) -> Option<Call<'_>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.cancelled {
             return None;
         }
@@ -135,7 +132,7 @@ struct Call<'a> {
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         INSIDE.set(self.outer);
-        self.gate.lock().calling = false;
+        self.gate.state.lock().calling = false;
         self.gate.idle.notify_all();
     }
 }

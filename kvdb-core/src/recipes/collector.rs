@@ -1,13 +1,12 @@
 //! Collects updates in memory, to replay them later (contract 9.6).
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::runtime;
-use tokio::task::AbortHandle;
 
 use crate::engine::for_recipes::directory;
-use crate::types::Slashes;
+use crate::types::{AbortOnDrop, Mutex, Slashes};
 use crate::{Error, ErrorKind, Event, KvPair, Kvdb, Result, Revision, Target, Watch, WatchOptions, WatchStart};
 
 /// The most updates, and the most bytes of keys and values, that a collector keeps.
@@ -34,8 +33,8 @@ const MOST_BYTES: usize = 64 << 20;
 /// # Ok(()) }
 /// ```
 pub struct UpdatesCollector {
+    task: AbortOnDrop,
     state: Arc<Mutex<State>>,
-    task: AbortHandle,
     slashes: Slashes,
 }
 
@@ -69,7 +68,7 @@ impl fmt::Debug for Replay<'_> {
 
 impl fmt::Debug for UpdatesCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         f.debug_struct("UpdatesCollector")
             .field("reached", &state.reached)
             .field("updates", &state.updates.len())
@@ -97,12 +96,12 @@ impl UpdatesCollector {
         let reached = after.unwrap_or_else(|| watch.revision());
         let state = Arc::new(Mutex::new(State { reached, updates: Vec::new(), bytes: 0, error: None }));
         let task = runtime.spawn(collect(watch, Arc::clone(&state))).abort_handle();
-        Ok(Self { state, task, slashes: kv.info().slashes })
+        Ok(Self { state, task: AbortOnDrop(task), slashes: kv.info().slashes })
     }
 
     /// Stops collecting. The collected updates can still be replayed.
     pub fn stop(&self) {
-        self.task.abort();
+        self.task.0.abort();
     }
 
     /// Calls every callback with the collected updates of its prefix, in order. Returns the revision of the last collected
@@ -113,7 +112,7 @@ impl UpdatesCollector {
     /// `TooLarge` if there were too many updates.
     pub fn replay(&self, replays: &mut [Replay<'_>]) -> Result<Revision> {
         let (updates, reached) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             if let Some(error) = &state.error {
                 return Err(error.duplicate());
             }
@@ -131,19 +130,9 @@ impl UpdatesCollector {
     }
 }
 
-impl Drop for UpdatesCollector {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 async fn collect(mut watch: Watch, state: Arc<Mutex<State>>) {
     while let Some(event) = watch.next().await {
-        let mut state = lock(&state);
+        let mut state = state.lock();
         match event {
             Ok(Event::Put(pair) | Event::Delete(pair) | Event::Expire(pair)) => {
                 state.bytes += pair.key.len() + pair.value.len();

@@ -12,12 +12,13 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use crate::types::Mutex;
 use crate::{Error, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockGuard, LockOptions, Operation, Result, Retry};
 
 /// Makes locks below a common root. Others see its value, see [`LockHolder::value`](crate::LockHolder::value).
@@ -88,7 +89,7 @@ struct Claim(OnceLock<Weak<LockGuard>>);
 impl Claims {
     /// Claims a name. Returns `None` if another lock object holds it or waits for it.
     fn claim(&self, name: &str) -> Option<Arc<Claim>> {
-        let mut claims = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claims = self.0.lock();
         claims.retain(|_, claim| claim.upgrade().is_some_and(|claim| claim.is_valid()));
         if claims.contains_key(name) {
             return None;
@@ -146,10 +147,6 @@ impl Drop for Held {
 }
 
 impl ManagedLock {
-    fn held(&self) -> MutexGuard<'_, Option<Held>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes the lock. Waits without a limit; drop the future to cancel. The result reports the loss of the lock.
     ///
     /// # Errors
@@ -183,7 +180,7 @@ impl ManagedLock {
         });
         let loss = LockLoss { is_lost: receiver, lock: Arc::downgrade(&lock) };
         // An earlier lock of this object is lost by now.
-        drop(self.held().replace(Held { lock, is_lost, task: task.abort_handle(), _claim: claim }));
+        drop(self.held.lock().replace(Held { lock, is_lost, task: task.abort_handle(), _claim: claim }));
         loss
     }
 
@@ -195,7 +192,7 @@ impl ManagedLock {
     /// # Cancel safety
     /// After the first poll the lock is released, even if the future is dropped.
     pub async fn unlock(&self) -> Result<()> {
-        let Some(held) = self.held().take() else { return Ok(()) };
+        let Some(held) = self.held.lock().take() else { return Ok(()) };
         held.is_lost.send_replace(true);
         held.lock.release().await
     }
@@ -204,13 +201,13 @@ impl ManagedLock {
     /// suspended.
     #[must_use]
     pub fn is_locked(&self) -> bool {
-        self.held().as_ref().is_some_and(|held| held.lock.is_held())
+        self.held.lock().as_ref().is_some_and(|held| held.lock.is_held())
     }
 
     /// Returns the fence of the lock while it is held. A write with it fails with `LockLost` after the lock was lost.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
-        self.held().as_ref().filter(|held| held.lock.is_held()).map(|held| held.lock.fence())
+        self.held.lock().as_ref().filter(|held| held.lock.is_held()).map(|held| held.lock.fence())
     }
 }
 

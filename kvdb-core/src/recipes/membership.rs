@@ -5,7 +5,6 @@
 //! the slack of the store. After an interruption it comes back by itself.
 
 use std::convert::Infallible;
-use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -216,6 +215,7 @@ impl Member {
 
 /// The members of a group over time.
 #[must_use = "the watch ends when it is dropped"]
+#[derive(Debug)]
 pub struct MembershipWatch(PrefixWatch<String, Option<MemberRecord>>);
 
 impl MembershipWatch {
@@ -233,12 +233,6 @@ impl Stream for MembershipWatch {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.poll_next_unpin(context).map(|state| state.map(|state| state.map(members)))
-    }
-}
-
-impl fmt::Debug for MembershipWatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("MembershipWatch").field(&self.0).finish()
     }
 }
 

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
 
+use crate::types::AbortOnDrop;
 use crate::{Handle, IntoValue, KvPair, Kvdb, Operation, Result};
 
 mod observed;
@@ -119,8 +119,9 @@ impl PersistentLeaseOptions {
 /// It has its own clone of the handle: closing the handle ends it, dropping other clones does not.
 #[must_use = "the key is deleted when its persistent lease is dropped"]
 pub struct PersistentLease {
+    /// After an abort, the key is deleted and the leases are ended in the background.
+    _task: AbortOnDrop,
     common: Arc<Common>,
-    task: AbortHandle,
 }
 
 /// The part of a persistent lease that its task shares.
@@ -159,7 +160,7 @@ impl PersistentLease {
             closing: watch::Sender::new(false),
         });
         let task = kv.engine().runtime().spawn(Owner::new(Arc::clone(&common)).run()).abort_handle();
-        Ok(Self { common, task })
+        Ok(Self { common, _task: AbortOnDrop(task) })
     }
 
     /// Returns the key.
@@ -257,13 +258,6 @@ impl PersistentLease {
 impl Common {
     fn explain(&self, error: crate::Error) -> crate::Error {
         error.with_operation(Operation::Put).with_key(self.key.as_str()).with_backend(self.kv.info().backend)
-    }
-}
-
-impl Drop for PersistentLease {
-    fn drop(&mut self) {
-        // The task then deletes the key and ends its leases in the background.
-        self.task.abort();
     }
 }
 

@@ -11,16 +11,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_core::Stream;
 use futures_core::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
 
 use super::follow::Keys;
+use crate::types::{AbortOnDrop, Mutex};
 use crate::{Error, Handle, KvPair, Result, Revision};
 
 mod records;
@@ -48,8 +48,8 @@ pub struct PrefixState<K, V> {
 /// A running watch of a directory. Returned by [`watch_prefix`].
 #[must_use = "the watch ends when it is dropped"]
 pub struct PrefixWatch<K, V> {
+    task: AbortOnDrop,
     states: BoxStream<'static, Result<PrefixState<K, V>>>,
-    task: AbortHandle,
 }
 
 /// The data that the task and the reader share. The lock is held only to apply changes or to copy the records.
@@ -127,7 +127,7 @@ where
     let updates = common.updates.subscribe();
     let follow = task::run(kv.clone(), keys, decode, Arc::clone(&common));
     let task = kv.engine().runtime().spawn(follow).abort_handle();
-    Ok(PrefixWatch { states: states(common, updates).fuse().boxed(), task })
+    Ok(PrefixWatch { states: states(common, updates).fuse().boxed(), task: AbortOnDrop(task) })
 }
 
 impl<K: Send + Sync + 'static, V: Send + Sync + 'static> PrefixWatch<K, V> {
@@ -151,7 +151,7 @@ impl<K: Send + Sync + 'static, V: Send + Sync + 'static> PrefixWatch<K, V> {
     /// # Ok(()) }
     /// ```
     pub fn close(&mut self) {
-        self.task.abort();
+        self.task.0.abort();
         self.states = stream::empty().boxed();
     }
 }
@@ -164,21 +164,9 @@ impl<K, V> Stream for PrefixWatch<K, V> {
     }
 }
 
-impl<K, V> Drop for PrefixWatch<K, V> {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 impl<K, V> fmt::Debug for PrefixWatch<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PrefixWatch").field("finished", &self.task.is_finished()).finish_non_exhaustive()
-    }
-}
-
-impl<K, V> Common<K, V> {
-    fn stage(&self) -> MutexGuard<'_, Stage<K, V>> {
-        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
+        f.debug_struct("PrefixWatch").field("finished", &self.task.0.is_finished()).finish_non_exhaustive()
     }
 }
 
@@ -196,7 +184,7 @@ where
         // This cannot fail: the sender is in `common`.
         updates.changed().await.ok()?;
         let read = {
-            let mut stage = common.stage();
+            let mut stage = common.stage.lock();
             // Updates are counted under this lock. Those since the wake-up are in this state, which must not come twice.
             updates.mark_unchanged();
             match stage.ended.take() {

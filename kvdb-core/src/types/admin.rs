@@ -40,7 +40,7 @@ impl PermissionType {
             1 => Ok(Self::Write),
             2 => Ok(Self::ReadWrite),
             _ => Err(Error::invalid(format!("{number} is not a permission; use 0 (read), 1 (write) or 2 (both)"))
-                .with_detail(crate::portworx::DetailedError::UnknownPermission)),
+                .with_detail(super::DetailedError::UnknownPermission)),
         }
     }
 }

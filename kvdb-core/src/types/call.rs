@@ -8,8 +8,7 @@ use bytes::Bytes;
 use super::{
     Cancellation, Consistency, Fence, KvPair, LeaseId, LockLayout, LockMode, Operation, Precondition, Revision,
 };
-use super::{Slashes, Turns};
-use crate::options::Compat;
+use super::{Compat, Slashes, Turns};
 
 /// Which store a handle talks to.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,8 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::key_text::{escape, short};
-use super::{Capabilities, Operation, Revision};
-use crate::portworx::DetailedError;
+use super::{Capabilities, DetailedError, Operation, Revision};
 
 /// The result of every call that can fail.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

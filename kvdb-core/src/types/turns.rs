@@ -3,9 +3,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use tokio::sync::OwnedMutexGuard;
+
+use super::Mutex;
 
 /// The number of queues of all handles.
 static QUEUES: AtomicUsize = AtomicUsize::new(0);
@@ -28,10 +30,6 @@ pub(crate) struct Turn {
 }
 
 impl Turns {
-    fn all(&self) -> MutexGuard<'_, HashMap<String, Weak<KeyQueue>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether any handle has a queue. Asking a handle for its queues would add a tenth to a transaction on memory.
     pub(crate) fn exist() -> bool {
         QUEUES.load(Ordering::Relaxed) > 0
@@ -39,13 +37,13 @@ impl Turns {
 
     /// Returns whether one of these keys has a queue.
     pub(crate) fn is_contended(&self, keys: &BTreeSet<String>) -> bool {
-        let all = self.all();
+        let all = self.0.lock();
         keys.iter().any(|key| all.get(key).is_some_and(|queue| queue.strong_count() > 0))
     }
 
     /// Returns the queue of a key.
     pub(crate) fn queue(&self, key: &str) -> Arc<KeyQueue> {
-        let mut all = self.all();
+        let mut all = self.0.lock();
         all.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
             if all.len() == all.capacity() {
                 all.retain(|_, queue| queue.strong_count() > 0);

@@ -1,5 +1,5 @@
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -10,6 +10,7 @@ use crate::backend::observed;
 use crate::engine::Engine;
 use crate::outage::Outages;
 use crate::registry::BackendFactory;
+use crate::types::{Mutex, present_runtime};
 use crate::{Backend, Error, FatalCallback, GetOptions, Kvdb, Options, Result};
 
 /// An open store. `kvdb::connect` and `kvdb::new` return it.
@@ -90,7 +91,7 @@ impl Handle {
         options: &Options,
     ) -> Result<Self> {
         // Without a runtime, a client of a network store would panic.
-        Engine::present_runtime()?;
+        present_runtime()?;
         let outages = options.detect_outages();
         let connecting = (factory.connect)(endpoints, options.clone().observed(outages.clone()));
         let backend = match &outages {
@@ -114,7 +115,7 @@ impl Handle {
     /// If the future is dropped, nothing is left.
     pub async fn version_of(factory: &BackendFactory, endpoint: &str, options: Options) -> Result<String> {
         // Without a runtime, a client of a network store would panic.
-        Engine::present_runtime()?;
+        present_runtime()?;
         let version = (factory.version)(endpoint.to_owned(), options.clone()).await;
         version.map_err(|error| error.with_password_hint(options.password_file()))
     }
@@ -141,7 +142,7 @@ impl Handle {
         };
         let base = Arc::new(Engine::open(name, backend, domain, options)?);
         if let Some(outages) = outages {
-            let (store, runtime) = (Arc::downgrade(&base), Engine::present_runtime()?);
+            let (store, runtime) = (Arc::downgrade(&base), present_runtime()?);
             outages.set_probe(move || drop(runtime.spawn(until_reachable(Weak::clone(&store)))));
         }
         let stack = ArcSwap::from_pointee(Stack::fold(&base, Vec::new()));
@@ -188,7 +189,7 @@ impl Handle {
     /// # Errors
     /// `InvalidArgument` if the handle has a wrapper with this name already.
     pub fn wrap(&self, wrapper: Arc<dyn Wrapper>) -> Result<()> {
-        let _changing = self.inner.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.inner.changing.lock();
         let mut wrappers = self.top().wrappers.clone();
         if wrappers.iter().any(|present| present.name() == wrapper.name()) {
             return Err(Error::invalid(format!("the wrapper `{}` is active already; remove it first", wrapper.name())));
@@ -204,7 +205,7 @@ impl Handle {
     /// # Errors
     /// `UnknownWrapper` if there is no wrapper with this name.
     pub fn remove_wrapper(&self, name: &str) -> Result<()> {
-        let _changing = self.inner.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.inner.changing.lock();
         let mut wrappers = self.top().wrappers.clone();
         let place = match wrappers.iter().position(|present| present.name() == name) {
             Some(place) => Some(place),
@@ -249,13 +250,13 @@ impl Handle {
     /// # lock.release().await }
     /// ```
     pub fn set_fatal_callback(&self, callback: FatalCallback) {
-        self.inner.base.set_fatal_callback(callback);
+        self.inner.base.lock_settings().on_fatal = Some(callback);
     }
 
     /// Returns how long a lock may be held before the fatal callback is called. `None` means no limit.
     #[must_use]
     pub fn lock_hold_duration(&self) -> Option<Duration> {
-        self.inner.base.lock_hold()
+        self.inner.base.lock_settings().hold
     }
 
     /// Sets how long a lock may be held before the fatal callback is called. `None` or zero means no limit. Locks that
@@ -275,7 +276,7 @@ impl Handle {
     /// # Ok(()) }
     /// ```
     pub fn set_lock_hold_duration(&self, hold: impl Into<Option<Duration>>) {
-        self.inner.base.set_lock_hold(hold.into().filter(|hold| !hold.is_zero()));
+        self.inner.base.lock_settings().hold = hold.into().filter(|hold| !hold.is_zero());
     }
 
     /// Returns how long a lock outlives a crash of its holder by default.
@@ -287,12 +288,12 @@ impl Handle {
     /// Returns how long to wait for a lock by default.
     #[must_use]
     pub fn lock_try_duration(&self) -> Duration {
-        self.inner.base.lock_wait()
+        self.inner.base.lock_settings().wait
     }
 
     /// Sets how long to wait for a lock by default.
     pub fn set_lock_try_duration(&self, wait: Duration) {
-        self.inner.base.set_lock_wait(wait);
+        self.inner.base.lock_settings().wait = wait;
     }
 
     /// Returns the engine below all wrappers, for authors of recipes.

@@ -1,15 +1,14 @@
 //! One feed for all watches of a range in a handle.
 
 use std::collections::HashMap;
-use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use tokio::sync::broadcast;
-use tokio::task::AbortHandle;
 
 use super::resume::{ResumingFeed, Step, revision_of};
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
+use crate::types::{AbortOnDrop, Mutex};
 use crate::{Capabilities, Change, Changes, Entry, Error, ErrorKind, KeyRange, Result, Revision, WatchSpec};
 
 /// How many steps the slowest watch may be behind before it has to catch up by itself (contract 7.11). All watches share
@@ -54,8 +53,8 @@ type Slot = Arc<tokio::sync::Mutex<Weak<SharedFeed>>>;
 
 /// A feed and the task that reads it; both end with the last subscription.
 struct SharedFeed {
+    _task: AbortOnDrop,
     channel: Arc<Channel>,
-    task: AbortHandle,
 }
 
 /// The position and the messages behind it. The position is locked while a message is sent.
@@ -91,24 +90,14 @@ impl Subscription {
     /// The last revision at which the range is known to be the same as at `revision`. If nothing has changed in it for
     /// long, the store's history may reach back only to that one.
     pub(super) fn unchanged_since(&self, revision: Revision) -> Revision {
-        let (begin, end) = self.feed.channel.position().quiet;
+        let (begin, end) = self.feed.channel.position.lock().quiet;
         if (begin..end).contains(&revision) { end } else { revision }
     }
 }
 
-impl Drop for SharedFeed {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 impl Channel {
-    fn position(&self) -> MutexGuard<'_, Position> {
-        self.position.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn send(&self, message: Message) {
-        let mut position = self.position();
+        let mut position = self.position.lock();
         match &message {
             Message::Step(Step { changes: Changes::Progress(revision), .. }) => {
                 // A store without writes reports the same progress again and again.
@@ -143,7 +132,7 @@ impl Channel {
                 Ok(Step { changes: Changes::Batch { revision, changes }, .. })
                     if has_history && changes.iter().map(size_of).sum::<usize>() > LARGE =>
                 {
-                    Message::Large { after: self.position().revision, revision }
+                    Message::Large { after: self.position.lock().revision, revision }
                 }
                 Ok(step) => Message::Step(step),
                 // This can also be a gap in the history. Each watch finds out by itself whether it is affected.
@@ -165,7 +154,7 @@ fn size_of(change: &Change) -> usize {
 impl SharedFeed {
     /// Subscribes to the feed; `None` if it has ended.
     fn subscribe(self: &Arc<Self>) -> Option<Subscription> {
-        let position = self.channel.position();
+        let position = self.channel.position.lock();
         let messages = self.channel.messages.subscribe();
         (!position.ended).then(|| Subscription { messages, position: position.revision, feed: Arc::clone(self) })
     }
@@ -177,7 +166,7 @@ impl Watches {
     }
 
     fn slot(&self, key: (KeyRange, bool)) -> Slot {
-        let mut slots = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.feeds.lock();
         // Removing ended feeds when the map would grow keeps it no larger than twice the living ones.
         if slots.len() == slots.capacity() {
             slots.retain(|_, slot| {
@@ -217,14 +206,8 @@ impl Watches {
         let messages = channel.messages.subscribe();
         let has_history = self.core.has(Capabilities::WATCH_RESUME);
         let task = self.core.runtime.spawn(Arc::clone(&channel).run(feed, has_history)).abort_handle();
-        let feed = Arc::new(SharedFeed { channel, task });
+        let feed = Arc::new(SharedFeed { channel, _task: AbortOnDrop(task) });
         *place = Arc::downgrade(&feed);
         Ok((Subscription { messages, position, feed }, true))
-    }
-}
-
-impl fmt::Debug for Watches {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Watches(..)")
     }
 }

@@ -15,9 +15,7 @@ use super::read::{action_of, pair};
 use super::write::fence_guard;
 use crate::engine::core::Core;
 use crate::engine::deadline::is_safe_to_repeat;
-use crate::{
-    Batch, Capabilities, GetOptions, KvAction, KvPair, Op, OpResult, Operation, Outcome, PutOptions, Read, Result,
-};
+use crate::{Batch, Capabilities, GetOptions, KvAction, KvPair, Op, OpResult, Operation, Outcome, PutOptions, Result};
 
 /// The call through the general path, once it was needed.
 type Slow<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
@@ -44,17 +42,10 @@ impl<'a> GetCall<'a> {
     fn at_once(&mut self) -> Option<Result<Option<KvPair>>> {
         let core = self.core;
         let store = core.backend.at_once()?;
-        let prepared = core.ensure_open().and_then(|()| {
-            if self.options.at.is_some() {
-                core.require(Capabilities::REVISION_READS)?;
-            }
-            core.domain.key(self.name).and_then(|key| core.check_key_size(&key).map(|()| key))
-        });
-        let key = match prepared {
-            Ok(key) => key,
+        let (key, read) = match core.prepare_get(self.name, &self.options) {
+            Ok(prepared) => prepared,
             Err(error) => return Some(Err(error)),
         };
-        let read = Read { at: self.options.at, consistency: self.options.consistency };
         match store.get(&key, &read)? {
             Ok(fetched) => {
                 let name = core.domain.slashes.name(self.name);

@@ -15,5 +15,6 @@ mod write;
 
 pub(crate) use at_once::{GetCall, PutCall};
 pub use list::{ListPage, Listing, Pages};
+pub(crate) use read::pair;
 pub(crate) use survey::Survey;
 pub(crate) use write::mismatched_reply;

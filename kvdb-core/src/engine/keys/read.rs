@@ -5,14 +5,18 @@ use crate::engine::deadline::Deadline;
 use crate::{Capabilities, Change, Entry, Event, Fetched, GetOptions, Key, KvAction, KvPair, Read, Result, Revision};
 
 impl Core {
-    pub(crate) async fn get(&self, name: &str, options: GetOptions) -> Result<Option<KvPair>> {
+    pub(super) fn prepare_get(&self, name: &str, options: &GetOptions) -> Result<(Key, Read)> {
         self.ensure_open()?;
         let key = self.domain.key(name)?;
         self.check_key_size(&key)?;
         if options.at.is_some() {
             self.require(Capabilities::REVISION_READS)?;
         }
-        let read = Read { at: options.at, consistency: options.consistency };
+        Ok((key, Read { at: options.at, consistency: options.consistency }))
+    }
+
+    pub(crate) async fn get(&self, name: &str, options: GetOptions) -> Result<Option<KvPair>> {
+        let (key, read) = self.prepare_get(name, &options)?;
         let mut deadline = self.deadline(options.timeout);
         let fetched = deadline.read(|| self.backend.get(&key, &read)).await?;
         self.saw(fetched.revision);

@@ -3,10 +3,10 @@
 //! No lease deletes a claim. So a handle that ends a lease on purpose deletes the claims of that lease, too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::try_join_all;
 
+use crate::types::Mutex;
 use crate::{Backend, Batch, ErrorKind, Guard, Key, LeaseId, Op, Read, Result};
 
 #[derive(Clone, Debug)]
@@ -22,42 +22,38 @@ struct Claim {
 pub(crate) struct Claims(Mutex<BTreeMap<Key, Claim>>);
 
 impl Claims {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<Key, Claim>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn of(&self, lease: &LeaseId) -> Vec<(Key, Claim)> {
-        let all = self.all();
+        let all = self.0.lock();
         let found = all.iter().filter(|(_, claim)| claim.lease == *lease);
         found.map(|(waiter, claim)| (waiter.clone(), claim.clone())).collect()
     }
 
     /// Notes a claim before it is written.
     pub(crate) fn note(&self, waiter: Key, key: Key, lease: LeaseId) {
-        self.all().insert(waiter, Claim { key, lease, portworx_key: None });
+        self.0.lock().insert(waiter, Claim { key, lease, portworx_key: None });
     }
 
     pub(crate) fn note_portworx_key(&self, waiter: &Key, key: Key) {
-        if let Some(claim) = self.all().get_mut(waiter) {
+        if let Some(claim) = self.0.lock().get_mut(waiter) {
             claim.portworx_key = Some(key);
         }
     }
 
     pub(crate) fn contains(&self, waiter: &Key) -> bool {
-        self.all().contains_key(waiter)
+        self.0.lock().contains_key(waiter)
     }
 
     pub(crate) fn forget(&self, waiter: &Key) {
-        self.all().remove(waiter);
+        self.0.lock().remove(waiter);
     }
 
     pub(super) fn leases(&self) -> BTreeSet<LeaseId> {
-        self.all().values().map(|claim| claim.lease.clone()).collect()
+        self.0.lock().values().map(|claim| claim.lease.clone()).collect()
     }
 
     /// Deletes a waiter and its claim without a condition, so its id must not be used again.
     pub(crate) async fn delete(&self, backend: &dyn Backend, waiter: &Key) -> Result<()> {
-        let Some(claim) = self.all().get(waiter).cloned() else { return Ok(()) };
+        let Some(claim) = self.0.lock().get(waiter).cloned() else { return Ok(()) };
         let ops = [waiter.clone(), claim.key].map(|key| Op::Delete { key, previous: false }).into();
         backend.commit(&Batch { guards: Vec::new(), ops }).await?;
         self.forget(waiter);

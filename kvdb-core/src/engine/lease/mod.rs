@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::core::{Core, closed_error};
 use super::deadline::{Deadline, later};
+use crate::types::Mutex;
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Key, Lease, LeaseId, LeaseInfo, Limits, Result, key_text};
 
 mod claims;
@@ -31,7 +32,6 @@ pub(crate) use strays::delete_stray;
 pub(crate) const AFTER_LOSS: Duration = Duration::from_secs(1);
 
 /// The leases of a handle.
-#[derive(Debug)]
 pub(crate) struct Leases {
     pub(crate) core: Arc<Core>,
     pub(crate) cleanup: Cleanup,
@@ -57,7 +57,7 @@ struct Lifetime {
 impl Granted {
     /// Notes that a lease lives for at most this long from now on.
     fn note(&self, lease: LeaseId, ttl: Duration, sent: Instant) {
-        let mut granted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut granted = self.0.lock();
         // Removing expired leases when the map would grow keeps it no larger than twice the living ones.
         if granted.len() == granted.capacity() {
             let now = Instant::now();
@@ -68,15 +68,15 @@ impl Granted {
     }
 
     fn sent(&self, lease: &LeaseId) -> Option<Instant> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(lease).map(|lifetime| lifetime.sent)
+        self.0.lock().get(lease).map(|lifetime| lifetime.sent)
     }
 
     fn remove(&self, lease: &LeaseId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(lease);
+        self.0.lock().remove(lease);
     }
 
     fn drain(&self) -> Vec<LeaseId> {
-        let mut granted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut granted = self.0.lock();
         let mut leases: Vec<LeaseId> = granted.drain().map(|(lease, _)| lease).collect();
         leases.sort();
         leases

@@ -5,13 +5,13 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Leases;
 use crate::engine::deadline::later;
+use crate::types::Mutex;
 use crate::{Backend, Capabilities, KvPair, LeaseId, Result, Revision};
 
 /// How many leases of a key stay untouched: the present one and eight before it.
@@ -54,7 +54,7 @@ impl TtlLeases {
     /// Notes a lease of a key. Returns the key's oldest lease if it has too many now.
     fn push(&self, key: &str, lease: TtlLease) -> Option<TtlLease> {
         let key = self.hasher.hash_one(key);
-        let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut generations = self.generations.lock();
         let [young, old] = &mut *generations;
         if young.len() >= KEYS {
             *old = std::mem::take(young);

@@ -4,10 +4,9 @@
 //! [`crate::engine::lock`].
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -19,6 +18,7 @@ use super::strays::LeaseKeys;
 use crate::engine::core::closed_error;
 use crate::engine::deadline::{Deadline, later, later_than};
 use crate::engine::latch::Latch;
+use crate::types::Mutex;
 use crate::{Backend, Error, ErrorKind, Key, LeaseId, Result};
 
 /// A lease that is kept alive.
@@ -42,13 +42,12 @@ pub(crate) struct LeaseSession {
 /// The sessions of a handle by TTL and number: 0 is shared, 1 is shared and has a lock delay, any other is dedicated.
 /// The map is never locked across an await.
 /// A slot is locked while its lease is being granted, so that two locks share one grant.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Sessions(Mutex<BTreeMap<(Duration, u64), Slot>>);
 
 type Slot = Arc<tokio::sync::Mutex<Option<Arc<LeaseSession>>>>;
 
 /// The use of a session by one lock. A session that nobody uses for a whole TTL ends.
-#[derive(Debug)]
 pub(crate) struct SessionUse {
     session: Arc<LeaseSession>,
     released: AtomicBool,
@@ -94,20 +93,10 @@ impl Deref for SessionUse {
     }
 }
 
-impl fmt::Debug for LeaseSession {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LeaseSession").field("lease", &self.lease).field("ttl", &self.ttl).finish_non_exhaustive()
-    }
-}
-
 impl LeaseSession {
-    fn expires(&self) -> MutexGuard<'_, Instant> {
-        self.expires.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The earliest moment at which the lease can expire.
     pub(crate) fn valid_until(&self) -> Instant {
-        *self.expires()
+        *self.expires.lock()
     }
 
     pub(crate) fn is_alive(&self) -> bool {
@@ -154,7 +143,7 @@ impl LeaseSession {
             // The handle may be dropped during the keep-alive.
             drop(leases);
             match renew(&*backend, &self.lease, self.ttl, self.valid_until()).await {
-                Some(expires) => *self.expires() = expires,
+                Some(expires) => *self.expires.lock() = expires,
                 None => {
                     self.lose();
                     break;
@@ -207,7 +196,7 @@ pub(super) async fn renew(backend: &dyn Backend, lease: &LeaseId, ttl: Duration,
 
 impl Sessions {
     fn slot(&self, ttl: Duration, number: u64) -> Slot {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         // Removes empty slots that only this map has: their TTLs are not used any more.
         slots.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|session| session.is_some()));
         Arc::clone(slots.entry((ttl, number)).or_default())
@@ -215,7 +204,7 @@ impl Sessions {
 
     /// Marks the session of a lease as lost, because the user has revoked the lease.
     pub(super) async fn lose(&self, lease: &LeaseId) {
-        let slots: Vec<Slot> = self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        let slots: Vec<Slot> = self.0.lock().values().cloned().collect();
         for slot in slots {
             if let Some(session) = slot.lock().await.as_ref().filter(|session| session.lease == *lease) {
                 session.lose();
@@ -225,7 +214,7 @@ impl Sessions {
 
     /// Removes all sessions and returns their leases, for the end of the handle.
     pub(super) fn drain(&self) -> Vec<LeaseId> {
-        let slots = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let slots = std::mem::take(&mut *self.0.lock());
         slots.into_values().filter_map(|slot| Some(slot.try_lock().ok()?.take()?.lease.clone())).collect()
     }
 }

@@ -6,7 +6,7 @@
 //! lease with the keys in use, once per TTL.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use crate::engine::Engine;
 use crate::engine::core::Core;
 use crate::engine::lock::claim_of;
+use crate::types::Mutex;
 use crate::{Batch, Capabilities, Entry, ErrorKind, Guard, Key, KeyRange, Lease, LeaseId, Op, Result, key_text};
 
 /// Without LEASE_INFO, at most so many directories are listed one by one. Beyond that, the whole scope is listed.
@@ -44,18 +45,14 @@ impl LeaseKeys {
         Arc::new(Self { lease, scope, has_claims, state: Mutex::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes that a key is in use. Call this before the key is written.
     pub(super) fn attach(&self, key: Key) {
-        *self.state().in_use.entry(key).or_default() += 1;
+        *self.state.lock().in_use.entry(key).or_default() += 1;
     }
 
     /// Notes that a user of a key has ended.
     pub(super) fn detach(&self, key: &Key) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match state.in_use.get_mut(key) {
             Some(users) if *users > 1 => *users -= 1,
             _ => drop(state.in_use.remove(key)),
@@ -67,7 +64,7 @@ impl LeaseKeys {
     }
 
     fn is_stray(&self, key: &Key) -> bool {
-        key.as_bytes().starts_with(self.scope.as_bytes()) && !self.state().in_use.contains_key(key)
+        key.as_bytes().starts_with(self.scope.as_bytes()) && !self.state.lock().in_use.contains_key(key)
     }
 
     /// Deletes the strays once per TTL. Resolves when the handle or the store has ended.
@@ -98,7 +95,8 @@ impl LeaseKeys {
 
     /// Reads entries that include all strays. Sends nothing if no key was ever given up.
     async fn candidates(&self, core: &Arc<Core>) -> Result<Vec<Entry>> {
-        let mut directories: Vec<KeyRange> = self.state().directories.iter().map(|it| KeyRange::prefix(it)).collect();
+        let mut directories: Vec<KeyRange> =
+            self.state.lock().directories.iter().map(|it| KeyRange::prefix(it)).collect();
         let mut entries = Vec::new();
         if !directories.is_empty() && core.has(Capabilities::LEASE_INFO) {
             for key in core.deadline(None).read(|| core.backend.lease_info(&self.lease)).await?.keys {

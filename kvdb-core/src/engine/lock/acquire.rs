@@ -18,7 +18,7 @@ use super::tail::{Tail, View};
 use super::wait::Cleared;
 use crate::engine::core::{closed_error, unique_id};
 use crate::engine::deadline::{Deadline, later, rounded};
-use crate::engine::keys::mismatched_reply;
+use crate::engine::keys::{mismatched_reply, pair};
 use crate::engine::lease::{SessionUse, delete_stray};
 use crate::types::Cancellation;
 use crate::types::LockPurpose;
@@ -88,7 +88,7 @@ impl Locks {
         let ttl = options.ttl.unwrap_or(self.ttl);
         self.leases.check_ttl(ttl)?;
         let (wait, hold) = {
-            let settings = self.settings();
+            let settings = self.settings.lock();
             (options.wait.unwrap_or(settings.wait), options.hold.or(settings.hold).filter(|hold| !hold.is_zero()))
         };
         let id = options.id.unwrap_or_else(unique_id);
@@ -386,13 +386,7 @@ impl Request {
             Acquired::WithPortworxKey(entry) => (entry, Some((waiter.entry.key, waiter.entry.modified))),
             Acquired::Read | Acquired::Deduced => (waiter.entry, None),
         };
-        let mut pair = crate::KvPair::new(self.name.clone(), entry.value.clone());
-        pair.action = KvAction::Create;
-        pair.created_index = entry.created;
-        pair.modified_index = entry.modified;
-        pair.kvdb_index = entry.modified;
-        pair.lease = entry.lease.clone();
-        pair.version = entry.version;
+        let mut pair = pair(entry.clone(), self.name, KvAction::Create, entry.modified);
         pair.ttl = Some(self.ttl);
         let key = (entry.key, entry.modified);
         LockGuard::new(Held::new(self.locks, key, queue_key, waiter.session, pair, self.hold, is_deduced), self.id)

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -15,7 +16,7 @@ use crate::backend::sleep_outside;
 use crate::engine::deadline::{Deadline, later_than};
 use crate::engine::idle::can_be_idle;
 use crate::engine::lease::{AFTER_LOSS, SessionUse};
-use crate::types::Attachment;
+use crate::types::{Attachment, Mutex};
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Fence, Key, KvPair, Kvdb, Operation, Result, Revision};
 
 /// How long a lock is held before its key is watched. Many locks are held for a few round trips only, and a watch would
@@ -98,10 +99,6 @@ impl Held {
         Self { locks, key, queue_key, session, pair, hold, since, is_deduced, is_watched, has_claim, state, attached }
     }
 
-    fn attached(&self) -> MutexGuard<'_, Vec<Attachment>> {
-        self.attached.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn written(&self) -> (&Key, Revision) {
         (&self.key.0, self.key.1)
     }
@@ -155,7 +152,7 @@ impl Held {
         // The guard may exist for long after the release; its lease need not.
         self.session.release();
         // Taken out first: dropping them runs code of wrappers.
-        let attached = std::mem::take(&mut *self.attached());
+        let attached = std::mem::take(&mut *self.attached.lock());
         drop(attached);
         was_held
     }
@@ -181,12 +178,7 @@ impl Held {
         };
         tokio::pin!(key_gone);
         let is_broken = loop {
-            let timer = async {
-                match too_long {
-                    Some((_, at)) => tokio::time::sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
+            let timer = OptionFuture::from(too_long.map(|(_, at)| tokio::time::sleep_until(at)));
             tokio::select! {
                 biased;
                 _ = self.until_ended() => return,
@@ -196,7 +188,7 @@ impl Held {
                 }
                 () = self.session.until_lost() => break false,
                 is_broken = &mut key_gone => break is_broken,
-                () = timer => {
+                Some(()) = timer => {
                     if let Some((hold, _)) = too_long.take() {
                         let message = format!("held for longer than {hold:?}; it stays held");
                         let error = Error::new(ErrorKind::LockHoldTimeout, message);
@@ -272,20 +264,16 @@ struct RecentLocks {
 }
 
 impl Recent {
-    fn locks(&self) -> MutexGuard<'_, RecentLocks> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns when the oldest lock is due. If there is none, the task that called this must end.
     fn next_due(&self) -> Option<Instant> {
-        let mut locks = self.locks();
+        let mut locks = self.0.lock();
         let next = locks.due.front().map(|(due, _)| *due);
         locks.has_task = next.is_some();
         next
     }
 
     fn take_due(&self, now: Instant) -> Vec<Weak<Held>> {
-        let mut locks = self.locks();
+        let mut locks = self.0.lock();
         let due = locks.due.iter().take_while(|(due, _)| *due <= now).count();
         locks.due.drain(..due).map(|(_, held)| held).collect()
     }
@@ -306,7 +294,7 @@ impl LockGuard {
         let locks = &held.locks;
         let can_wait = locks.core.has(Capabilities::WATCH_RESUME) && !held.is_deduced;
         if can_wait && held.hold.is_none_or(|hold| hold > UNWATCHED) {
-            let mut recent = locks.recent.locks();
+            let mut recent = locks.recent.0.lock();
             recent.due.push_back((Instant::now() + UNWATCHED, Arc::downgrade(&held)));
             if !std::mem::replace(&mut recent.has_task, true) {
                 locks.core.runtime.spawn(watch_due_locks(Arc::downgrade(locks)));
@@ -319,7 +307,7 @@ impl LockGuard {
 
     /// Keeps what a wrapper attaches as long as the lock is held.
     pub(crate) fn keep(&self, attachment: Option<Attachment>) {
-        let mut attached = self.held.attached();
+        let mut attached = self.held.attached.lock();
         // Checked under the mutex: the end of the lock empties the list only after it has changed the state.
         if *self.held.state.borrow() == State::Held {
             attached.extend(attachment);
@@ -499,12 +487,6 @@ impl Deref for LockGuard {
 
     fn deref(&self) -> &KvPair {
         &self.held.pair
-    }
-}
-
-impl fmt::Debug for Held {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Held").field("name", &self.pair.key).finish_non_exhaustive()
     }
 }
 

@@ -4,10 +4,9 @@
 //! A store with history keeps deleted keys in its index, and passes them when it lists a queue. On etcd, taking a lock that
 //! had been taken 1,500 times took 160 us longer with a new id each time than with the same id.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use crate::Key;
 use crate::engine::core::unique_id;
+use crate::types::Mutex;
 
 /// How many ids are kept. More waiters at a time belong to hundreds of locks, each with a short queue.
 const KEPT: usize = 256;
@@ -17,19 +16,15 @@ const KEPT: usize = 256;
 pub(super) struct WaiterIds(Mutex<Vec<String>>);
 
 impl WaiterIds {
-    fn free(&self) -> MutexGuard<'_, Vec<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns an id that no other waiter uses: the one that was given back last, or a new one.
     pub(super) fn take(&self) -> String {
-        self.free().pop().unwrap_or_else(unique_id)
+        self.0.lock().pop().unwrap_or_else(unique_id)
     }
 
     /// Makes the id of a waiter available. The store must have confirmed that it entered and that it left.
     pub(super) fn give_back(&self, waiter: &Key) {
         let id = waiter.as_bytes().rsplit(|byte| *byte == b'/').next().and_then(|id| std::str::from_utf8(id).ok());
-        let mut free = self.free();
+        let mut free = self.0.lock();
         if let Some(id) = id.filter(|_| free.len() < KEPT) {
             free.push(id.to_owned());
         }
@@ -56,6 +51,6 @@ mod tests {
         for n in 0..KEPT + 10 {
             ids.give_back(&Key::from(format!("lock/{n}")));
         }
-        assert_eq!(ids.free().len(), KEPT);
+        assert_eq!(ids.0.lock().len(), KEPT);
     }
 }

@@ -16,14 +16,14 @@
 //! more. So a release is one call, and nothing else cleans up after an unknown outcome. Two such locks of one name also
 //! exclude each other within a handle; on etcd a shared lease would give both the same key.
 
-use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::core::Core;
 use super::deadline::Deadline;
 use super::lease::{LeaseSession, Leases};
 use crate::aside::aside;
+use crate::types::Mutex;
 use crate::{Batch, CallOptions, Error, FatalCallback, Guard, Key, LockHolder, LockLayout, Op, Result, Revision};
 
 mod acquire;
@@ -48,7 +48,7 @@ pub(crate) struct Locks {
     leases: Arc<Leases>,
     pub(crate) layout: LockLayout,
     pub(crate) ttl: Duration,
-    settings: Mutex<LockSettings>,
+    pub(crate) settings: Mutex<LockSettings>,
     waiter_ids: ids::WaiterIds,
     recent: guard::Recent,
 }
@@ -64,10 +64,6 @@ impl Locks {
     pub(crate) fn new(leases: Arc<Leases>, layout: LockLayout, ttl: Duration, settings: LockSettings) -> Self {
         let (core, (waiter_ids, recent)) = (Arc::clone(&leases.core), Default::default());
         Self { core, leases, layout, ttl, settings: Mutex::new(settings), waiter_ids, recent }
-    }
-
-    pub(crate) fn settings(&self) -> MutexGuard<'_, LockSettings> {
-        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) async fn lock_holder(&self, name: &str, options: CallOptions) -> Result<Option<LockHolder>> {
@@ -143,7 +139,7 @@ impl Locks {
 
     /// Reports an error that no call can return: to the fatal callback, or to the log without one.
     async fn fatal(&self, error: Error) {
-        let callback = self.settings().on_fatal.clone();
+        let callback = self.settings.lock().on_fatal.clone();
         match callback {
             // The callback may end the process, as the Go library's does by default. If it panics, the caller still has
             // work to do.
@@ -157,12 +153,6 @@ impl Locks {
             }
             None => tracing::warn!(%error, "a lock was lost, or held too long"),
         }
-    }
-}
-
-impl fmt::Debug for Locks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Locks").field("core", &self.core).field("layout", &self.layout).finish_non_exhaustive()
     }
 }
 

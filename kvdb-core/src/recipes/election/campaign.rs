@@ -2,17 +2,16 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
 use futures_core::Stream;
 use tokio::sync::{mpsc, watch};
-use tokio::task::AbortHandle;
 
 use crate::backend::Backoff;
 use crate::recipes::follow::is_temporary;
-use crate::types::Cancellation;
+use crate::types::{AbortOnDrop, Cancellation, Mutex};
 use crate::{Error, ErrorKind, Fence, Handle, Kvdb, LockGuard, LockOptions, Operation, Result, Revision};
 
 /// The most events between two waits: `Candidate`, `Leader`, `Lost`, and an error. The candidate waits for the lock again
@@ -64,6 +63,8 @@ pub enum ElectionEvent {
 /// ```
 #[must_use = "the candidate resigns when this is dropped"]
 pub struct Campaign {
+    /// An abort drops the lock call or the guard. Both leave the queue in the background.
+    _task: AbortOnDrop,
     kv: Handle,
     common: Arc<Common>,
     events: mpsc::Receiver<Result<ElectionEvent>>,
@@ -75,7 +76,6 @@ pub struct Campaign {
     resigned: watch::Sender<bool>,
     /// Its sender is dropped when the task ends.
     ended: watch::Receiver<()>,
-    task: AbortHandle,
 }
 
 /// The data that the task and the campaign share.
@@ -86,20 +86,6 @@ struct Common {
     lost: Mutex<Option<Arc<LockGuard>>>,
     /// The error of the last resignation.
     left: Mutex<Option<Error>>,
-}
-
-impl Common {
-    fn leads(&self) -> MutexGuard<'_, Option<Arc<LockGuard>>> {
-        self.leads.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lost(&self) -> MutexGuard<'_, Option<Arc<LockGuard>>> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn left(&self) -> MutexGuard<'_, Option<Error>> {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Campaign {
@@ -123,7 +109,7 @@ impl Campaign {
             has_lost: false,
             resigned,
             ended,
-            task: task.abort_handle(),
+            _task: AbortOnDrop(task.abort_handle()),
         }
     }
 
@@ -143,7 +129,7 @@ impl Campaign {
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ElectionEvent>>> {
         if std::mem::take(&mut self.has_lost) {
-            *self.common.lost() = None;
+            *self.common.lost.lock() = None;
         }
         let event = self.events.poll_recv(context);
         if let Poll::Ready(event) = &event {
@@ -164,7 +150,7 @@ impl Campaign {
     pub async fn elected(&mut self) -> Result<Fence> {
         loop {
             // Also if the lease seems to have expired: if it has, `Lost` is the next event. A late renewal sends none.
-            if let Some(lock) = self.common.leads().as_ref().filter(|_| self.is_elected) {
+            if let Some(lock) = self.common.leads.lock().as_ref().filter(|_| self.is_elected) {
                 return Ok(lock.fence());
             }
             if self.next().await.transpose()?.is_none() {
@@ -177,27 +163,27 @@ impl Campaign {
     /// Returns whether it leads, as far as this process knows. The clock stands still while a machine is suspended.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.common.leads().as_ref().is_some_and(|lock| lock.is_held())
+        self.common.leads.lock().as_ref().is_some_and(|lock| lock.is_held())
     }
 
     /// While it leads, returns the earliest time at which another one can lead. See [`LockGuard::valid_until`].
     #[must_use]
     pub fn valid_until(&self) -> Option<Instant> {
-        self.common.leads().as_ref().and_then(|lock| lock.valid_until())
+        self.common.leads.lock().as_ref().and_then(|lock| lock.valid_until())
     }
 
     /// After a loss, returns until when no other one can lead. See [`LockGuard::reserved_until`]. That ends earlier when
     /// the campaign resigns, is dropped, or is asked for the event after `Lost`.
     #[must_use]
     pub fn reserved_until(&self) -> Option<Instant> {
-        let leads = self.common.leads().clone();
-        leads.or_else(|| self.common.lost().clone())?.reserved_until()
+        let leads = self.common.leads.lock().clone();
+        leads.or_else(|| self.common.lost.lock().clone())?.reserved_until()
     }
 
     /// While it leads, returns its fence. A write with it fails with `LockLost` if it no longer leads.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
-        self.common.leads().as_ref().filter(|lock| lock.is_held()).map(|lock| lock.fence())
+        self.common.leads.lock().as_ref().filter(|lock| lock.is_held()).map(|lock| lock.fence())
     }
 
     /// Ends the campaign. After this has returned, another one may lead. It is Ok to resign twice.
@@ -216,18 +202,11 @@ impl Campaign {
             () = async { while ended.changed().await.is_ok() {} } => {}
             idle = self.kv.engine().until_idle(None) => return Err(idle.with_operation(Operation::Unlock)),
         }
-        let lost = self.common.lost().take();
+        let lost = self.common.lost.lock().take();
         if let Some(lost) = lost {
             lost.release().await?;
         }
-        self.common.left().take().map_or(Ok(()), Err)
-    }
-}
-
-impl Drop for Campaign {
-    fn drop(&mut self) {
-        // This drops the lock call or the guard. Both leave the queue in the background.
-        self.task.abort();
+        self.common.left.lock().take().map_or(Ok(()), Err)
     }
 }
 
@@ -241,7 +220,7 @@ impl Stream for Campaign {
 
 impl fmt::Debug for Campaign {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Campaign").field("leads", &*self.common.leads()).finish_non_exhaustive()
+        f.debug_struct("Campaign").field("leads", &*self.common.leads.lock()).finish_non_exhaustive()
     }
 }
 
@@ -282,22 +261,22 @@ impl Candidate {
                 Err(error) => {
                     // A wait that ended because of the resignation is not an error.
                     let ended = matches!(error.kind(), ErrorKind::LockTimeout { .. });
-                    *self.common.left() = Some(error).filter(|_| !ended);
+                    *self.common.left.lock() = Some(error).filter(|_| !ended);
                     return;
                 }
             };
-            *self.common.leads() = Some(Arc::clone(&lock));
+            *self.common.leads.lock() = Some(Arc::clone(&lock));
             send(Ok(ElectionEvent::Leader { token: lock.fencing_token() }));
             tokio::select! {
                 biased;
                 () = resigned.cancelled() => {
-                    *self.common.leads() = None;
-                    *self.common.left() = lock.release().await.err();
+                    *self.common.leads.lock() = None;
+                    *self.common.left.lock() = lock.release().await.err();
                     return;
                 }
                 _ = lock.lost() => {
-                    *self.common.lost() = lock.reserved_until().map(|_| Arc::clone(&lock));
-                    *self.common.leads() = None;
+                    *self.common.lost.lock() = lock.reserved_until().map(|_| Arc::clone(&lock));
+                    *self.common.leads.lock() = None;
                     send(Ok(ElectionEvent::Lost));
                 }
             }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use futures_util::future::OptionFuture;
 use tokio::time::Instant;
 
 use super::observed::Observed;
@@ -133,12 +134,6 @@ impl Owner {
                 Then::Wait => None,
             };
             let look = look.into_iter().chain(observed.look_at()).min();
-            let look = async {
-                match look {
-                    Some(at) => tokio::time::sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 biased;
                 step = follow.next() => match step {
@@ -148,7 +143,7 @@ impl Owner {
                 },
                 // Its sender lives as long as this task.
                 _ = wanted.changed() => {}
-                () = look => {}
+                Some(()) = OptionFuture::from(look.map(tokio::time::sleep_until)) => {}
             }
         }
     }

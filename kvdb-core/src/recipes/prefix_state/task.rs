@@ -47,7 +47,7 @@ where
             Err(error) => break error,
         }
     };
-    common.stage().ended = Some(error);
+    common.stage.lock().ended = Some(error);
     common.updates.send_modify(|count| *count += 1);
 }
 
@@ -76,7 +76,7 @@ impl<K: Ord + Clone, V: Clone> Pending<K, V> {
                 if let Some(mut fresh) = self.fresh.take() {
                     fresh.reach(revision);
                     fresh.build();
-                    let mut stage = common.stage();
+                    let mut stage = common.stage.lock();
                     stage.resynced |= *common.updates.borrow() > 0;
                     stage.records = fresh;
                     common.updates.send_modify(|count| *count += 1);
@@ -105,7 +105,7 @@ impl<K: Ord + Clone, V: Clone> Pending<K, V> {
         if self.fresh.is_some() {
             return;
         }
-        let mut stage = common.stage();
+        let mut stage = common.stage.lock();
         stage.records.reach(self.reached);
         if self.changes.is_empty() {
             return;

@@ -74,7 +74,7 @@ impl Job {
         self.queue.forget(&self.id);
         self.lease.kept.revoke_on_drop(true);
         (self.lease.set_job)(None);
-        self.queue.leases().push(self.lease);
+        self.queue.shared.leases.lock().push(self.lease);
     }
 
     /// Removes the job from the queue.

@@ -19,8 +19,8 @@ mod restored;
 mod stats;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::OptionFuture;
@@ -35,6 +35,7 @@ pub use self::job::Job;
 pub use self::stats::QueueStats;
 use super::KeptLease;
 use crate::backend::Backoff;
+use crate::types::Mutex;
 use crate::{
     Capabilities, Error, ErrorKind, Handle, IntoValue, KvPair, Kvdb, KvdbExt, LockLayout, LockOptions, Result,
     TxnResult, builders::TxnBuilder, txn,
@@ -166,7 +167,7 @@ impl Shared {
     }
 
     fn take_finished(&self) -> Vec<String> {
-        std::mem::take(&mut self.finished.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.finished.lock())
     }
 }
 
@@ -366,7 +367,7 @@ impl Queue {
     /// Claims the first free job. Without the watch lock, leaves the first jobs to those who wait already. Returns `None` if no
     /// other one is there.
     async fn take(&self, is_first: bool) -> Result<Option<Job>> {
-        let overtaken = || self.shared.overtaken.lock().unwrap_or_else(PoisonError::into_inner);
+        let overtaken = || self.shared.overtaken.lock();
         let is_contended = overtaken().is_some_and(|at| at.elapsed() < SPREAD_LASTS);
         let spread = if is_contended { self.shared.spread.load(Ordering::Relaxed).max(1) } else { 1 };
         let mut ask = Ask { ticket: self.shared.draw_ticket(), is_first, spread, misses: 0 };
@@ -411,7 +412,7 @@ impl Queue {
         let key = |kind| self.key(kind, id);
         // No other job has this lease: whatever happens to this call, the claim goes with it.
         let spare = {
-            let mut leases = self.leases();
+            let mut leases = self.shared.leases.lock();
             leases.retain(|lease| !lease.kept.is_lost());
             leases.pop()
         };
@@ -457,7 +458,7 @@ impl Queue {
             }
         };
         (lease.set_job)(None);
-        self.leases().push(lease);
+        self.shared.leases.lock().push(lease);
         Ok(outcome)
     }
 
@@ -478,16 +479,12 @@ impl Queue {
     /// Notes that a job has left the queue.
     fn forget(&self, id: &str) {
         if self.keeps_ids() {
-            self.shared.finished.lock().unwrap_or_else(PoisonError::into_inner).push(id.to_owned());
+            self.shared.finished.lock().push(id.to_owned());
         }
     }
 
     fn watch_lock_name(&self) -> String {
         format!("{}/turn", self.name)
-    }
-
-    fn leases(&self) -> MutexGuard<'_, Vec<ClaimLease>> {
-        self.shared.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn key(&self, kind: &str, id: &str) -> String {

@@ -1,7 +1,6 @@
 //! Claims without a lease. An import or a mirror copies the claim of a running job, but not its lease. No expiry would ever free
 //! that job, so workers delete such claims.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,10 +12,9 @@ impl Queue {
     /// Deletes the claims without a lease, unless a clone has searched for them within `interval`. Returns when the next search
     /// is due if there was none now.
     pub(super) async fn expire_restored_claims(&self, interval: Duration) -> Result<Option<Instant>> {
-        let searched = || self.shared.searched.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         {
-            let mut searched = searched();
+            let mut searched = self.shared.searched.lock();
             if let Some(last) = searched.filter(|last| now.duration_since(*last) < interval) {
                 return Ok(last.checked_add(interval));
             }

@@ -1,0 +1,108 @@
+//! What errors, options and the engine need of portworx/kvdb: the option `compat`, its stores and its error names.
+
+use std::borrow::Cow;
+
+use super::{Capabilities, Error, ErrorKind};
+
+/// The option `compat`: the library whose behaviour a handle follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Compat {
+    None,
+    Portworx,
+}
+
+/// The store of portworx/kvdb that a backend stands for.
+///
+/// Backends do not register this: `Handle::open` has only a name, and the name alone must select the same keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GoStore {
+    Etcd,
+    Consul,
+    ZooKeeper,
+    Bolt,
+    Memory,
+    Other,
+}
+
+impl GoStore {
+    pub(crate) fn of(backend: &str) -> Self {
+        match backend {
+            "etcdv3" => Self::Etcd,
+            "consul" => Self::Consul,
+            "zookeeper" => Self::ZooKeeper,
+            "redb" => Self::Bolt,
+            "mem" => Self::Memory,
+            _ => Self::Other,
+        }
+    }
+
+    /// Returns the key that the Go library stores for this name. On Consul, it replaces repeated slashes by one and removes
+    /// slashes at the start. On ZooKeeper, it removes slashes at both ends.
+    pub(crate) fn stored(self, key: &str) -> Cow<'_, str> {
+        match self {
+            Self::ZooKeeper => key.trim_matches('/').into(),
+            Self::Consul => key.split_inclusive('/').filter(|segment| *segment != "/").collect(),
+            _ => key.into(),
+        }
+    }
+}
+
+/// A Go error name for an [`ErrorKind`] with details. It equals the kind with any details.
+///
+/// ```
+/// use kvdb::portworx::*;
+///
+/// let error = Error::new(ErrorKind::Compacted { oldest: 7.into() }, "");
+/// assert!(error == ErrWatchRevisionCompacted && error != ErrNotSupported && error != ErrNotFound);
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum DetailedError {
+    /// [`ErrNotSupported`](crate::portworx::ErrNotSupported).
+    NotSupported,
+    /// [`ErrTTLNotSupported`](crate::portworx::ErrTTLNotSupported).
+    TtlNotSupported,
+    /// [`ErrWatchRevisionCompacted`](crate::portworx::ErrWatchRevisionCompacted).
+    WatchRevisionCompacted,
+    /// [`ErrEmptyValue`](crate::portworx::ErrEmptyValue).
+    EmptyValue,
+    /// There is no such permission.
+    UnknownPermission,
+    /// [`ErrIllegalSelect`](crate::portworx::ErrIllegalSelect).
+    IllegalSelect,
+    /// [`ErrAuthNotSupported`](crate::portworx::ErrAuthNotSupported).
+    AuthNotSupported,
+    /// [`ErrSnapWithInterfaceNotSupported`](crate::portworx::ErrSnapWithInterfaceNotSupported).
+    SnapWithInterfaceNotSupported,
+    /// There is a user name without a password.
+    NoPassword,
+    /// One half of a certificate pair is missing.
+    NoCertificate,
+}
+
+impl PartialEq<DetailedError> for ErrorKind {
+    fn eq(&self, name: &DetailedError) -> bool {
+        let named = match self {
+            Self::TtlNotSupported { .. } => DetailedError::TtlNotSupported,
+            Self::Unsupported(lacking) if lacking.contains(Capabilities::TTL) => DetailedError::TtlNotSupported,
+            Self::Unsupported(_) | Self::UnknownBackend => DetailedError::NotSupported,
+            Self::Compacted { .. } => DetailedError::WatchRevisionCompacted,
+            Self::Detailed(named) => *named,
+            _ => return false,
+        };
+        named == *name
+    }
+}
+
+impl PartialEq<DetailedError> for &ErrorKind {
+    fn eq(&self, name: &DetailedError) -> bool {
+        **self == *name
+    }
+}
+
+impl PartialEq<DetailedError> for Error {
+    fn eq(&self, name: &DetailedError) -> bool {
+        self.kind() == name || self.detail() == Some(*name)
+    }
+}

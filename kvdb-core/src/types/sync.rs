@@ -1,0 +1,38 @@
+//! Shared state and background tasks.
+
+use std::sync::{MutexGuard, PoisonError};
+
+use tokio::runtime;
+use tokio::task::AbortHandle;
+
+use super::{Error, ErrorKind, Result};
+
+/// A mutex that ignores poisoning: a panic in one task must not fail all later calls of a handle.
+#[derive(Debug, Default)]
+pub(crate) struct Mutex<T>(std::sync::Mutex<T>);
+
+impl<T> Mutex<T> {
+    pub(crate) const fn new(value: T) -> Self {
+        Self(std::sync::Mutex::new(value))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Aborts a task when it is dropped. Make it the first field of its owner, so that it is dropped before the task's channels.
+pub(crate) struct AbortOnDrop(pub(crate) AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Returns the runtime of a store that is opened now, or `InvalidConfig` outside a runtime.
+pub(crate) fn present_runtime() -> Result<runtime::Handle> {
+    runtime::Handle::try_current().map_err(|source| {
+        Error::new(ErrorKind::InvalidConfig, "open the store inside a tokio runtime").with_source(source)
+    })
+}
