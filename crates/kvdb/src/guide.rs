@@ -5,7 +5,7 @@
 // A link that rustdoc could resolve by its text still needs its label on a forge.
 #![allow(rustdoc::redundant_explicit_links)]
 
-// The pages are also read outside of rustdoc, where links to items do not work. So these links are here.
+// The links to items are in this file, because they would not work where the pages are read outside of rustdoc.
 
 // The names that the pages link to.
 #[allow(unused_imports)]
@@ -30,6 +30,15 @@ pub mod service {}
 /// In the reference: [`connect`], [`connect_with`], [`new`], [`Options`], [`Kvdb::capabilities`], [`KvdbExt::backup`],
 /// [`key_text`].
 pub mod stores {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("watches.md"))]
+///
+/// In the reference: [`KvdbExt::watch_tree`], [`Event`], [`OnGap`], [`KvdbExt::lease`], [`KeptLease`], [`Snapshot`].
+pub mod watches {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("blocking.md"))]
+#[cfg_attr(feature = "blocking", doc = "\nIn the reference: [`crate::blocking`].")]
+pub mod blocking {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("recipes.md"))]
 ///
