@@ -4,6 +4,7 @@
 mod backoff;
 mod check;
 mod conventions;
+pub mod decorator;
 mod gate;
 mod known;
 mod observed;
@@ -67,6 +68,8 @@ impl fmt::Debug for Pin {
 /// * Errors carry an [`ErrorKind`] and a [`Retry`] class. A write that was sent without a reply is `Ambiguous`. The
 ///   engine adds operation, key and backend.
 /// * Nothing panics.
+///
+/// To wrap another backend, implement [`decorator::Decorator`] instead: it also forwards the optional methods.
 #[async_trait]
 pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// The features of the store. The engine refuses calls that need another one.
@@ -157,7 +160,7 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     }
 
     /// The longest lock delay, on a store whose leases can end before their TTL (Consul). Zero means that this client
-    /// asks for no delay, but respects those of others. A wrapper forwards this and the next two methods together.
+    /// asks for no delay, but respects those of others.
     fn lock_delay(&self) -> Option<Duration> {
         None
     }

@@ -1,16 +1,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures_core::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
+use crate::backend::decorator::Decorator;
 use crate::outage::Outages;
 use crate::{
-    AdminReply, AdminRequest, AtOnce, Backend, Batch, Capabilities, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo,
-    Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision, Scan, WatchSpec,
+    Backend, Batch, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, NativeReply, NativeTxn, Outcome, Page, Read,
+    Result, Revision, Scan, WatchSpec,
 };
 
 /// A backend whose calls are checked by [`Outages`].
@@ -26,15 +25,11 @@ pub(crate) fn observed(inner: Arc<dyn Backend>, outages: Arc<Outages>) -> Arc<dy
     if inner.at_once().is_some() { inner } else { Arc::new(Observed { inner, outages }) }
 }
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl Backend for Observed {
-    fn capabilities(&self) -> Capabilities {
-        self.inner.capabilities()
-    }
-
-    fn limits(&self) -> Limits {
-        self.inner.limits()
+/// Does not check `get_together`, which may return without asking a server, and `admin`, which may take long or concern a
+/// member that is down.
+impl Decorator for Observed {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -86,32 +81,6 @@ impl Backend for Observed {
         self.outages.call(self.inner.native_txn(txn)).await
     }
 
-    async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        // A store that cannot do this returns without asking a server.
-        self.inner.get_together(keys).await
-    }
-
-    fn pin(&self) -> Option<Pin> {
-        self.inner.pin()
-    }
-
-    fn at_once(&self) -> Option<&dyn AtOnce> {
-        self.inner.at_once()
-    }
-
-    async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
-        // It may take long, and may concern a member that is down.
-        self.inner.admin(request).await
-    }
-
-    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
-        self.inner.portworx_lock(domain, name, id)
-    }
-
-    fn lock_delay(&self) -> Option<Duration> {
-        self.inner.lock_delay()
-    }
-
     async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
         self.outages.call(self.inner.grant_with_delay(ttl)).await
     }
@@ -122,13 +91,5 @@ impl Backend for Observed {
 
     async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
         self.outages.call(self.inner.delete_abandoned_lock(key)).await
-    }
-
-    fn details(&self) -> Vec<(&'static str, String)> {
-        self.inner.details()
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.inner.close().await
     }
 }

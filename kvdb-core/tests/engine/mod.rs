@@ -1,6 +1,7 @@
 mod close;
 mod conditions;
 mod deadlines;
+mod decorator;
 mod fatal;
 mod handle;
 mod locks;

@@ -3,13 +3,9 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use futures_core::stream::BoxStream;
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::portworx::*;
-use kvdb_core::{
-    AdminReply, AdminRequest, Backend, Batch, CallOptions, Capabilities, ErrorKind, Feed, Fetched, Key, KeyRange,
-    LeaseId, Limits, Outcome, Page, Read, Retry, Scan, Secret, WatchSpec,
-};
+use kvdb_core::{AdminReply, AdminRequest, Backend, CallOptions, Capabilities, ErrorKind, Retry, Secret};
 
 use crate::common::{backend, open, store};
 
@@ -34,34 +30,13 @@ impl fmt::Debug for Administered {
     }
 }
 
-#[async_trait]
-impl Backend for Administered {
+impl Decorator for Administered {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
+    }
+
     fn capabilities(&self) -> Capabilities {
         self.inner.capabilities() | Capabilities::USERS | Capabilities::MEMBERS
-    }
-    fn limits(&self) -> Limits {
-        self.inner.limits()
-    }
-    async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        self.inner.get(key, read).await
-    }
-    fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-        self.inner.list(range, scan)
-    }
-    async fn commit(&self, batch: &Batch) -> Result<Outcome> {
-        self.inner.commit(batch).await
-    }
-    async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
-        self.inner.watch(spec).await
-    }
-    async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.inner.grant(ttl).await
-    }
-    async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
-        self.inner.keep_alive(lease).await
-    }
-    async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        self.inner.revoke(lease).await
     }
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
         self.asked.lock().unwrap().push(request.clone());

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_core::stream::BoxStream;
 use futures_util::StreamExt;
+use kvdb::backend::decorator::Decorator;
 use kvdb::backend::{
-    AdminReply, AdminRequest, AtOnce, Backend, Batch, Bytes, Capabilities, Changes, Error, Feed, Fetched, Guard, Key,
-    KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision, Scan,
-    WatchSpec,
+    AtOnce, Backend, Batch, Capabilities, Changes, Error, Feed, Guard, KeyRange, LeaseId, NativeReply, NativeTxn,
+    Outcome, Page, Result, Scan, WatchSpec,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,23 +41,17 @@ fn is_lock_queue(range: &KeyRange) -> bool {
     start.to_string().contains("_kvdb/lock/")
 }
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl<B: Backend> Backend for Broken<B> {
+impl<B: Backend> Decorator for Broken<B> {
+    fn inner(&self) -> &dyn Backend {
+        &self.inner
+    }
+
     fn capabilities(&self) -> Capabilities {
         let mut capabilities = self.inner.capabilities();
         capabilities.set(Capabilities::DURABLE, self.durable);
         // Then every write is a `commit`, which has the fault.
         capabilities.remove(Capabilities::NATIVE_TXN);
         capabilities
-    }
-
-    fn limits(&self) -> Limits {
-        self.inner.limits()
-    }
-
-    async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        self.inner.get(key, read).await
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
@@ -117,64 +110,12 @@ impl<B: Backend> Backend for Broken<B> {
         self.inner.keep_alive(lease).await
     }
 
-    async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        self.inner.revoke(lease).await
-    }
-
-    async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
-        self.inner.lease_info(lease).await
-    }
-
-    async fn compact(&self, before: Revision) -> Result<()> {
-        self.inner.compact(before).await
-    }
-
     async fn native_txn(&self, _txn: &NativeTxn) -> Result<NativeReply> {
         Err(Error::unsupported(Capabilities::NATIVE_TXN))
-    }
-
-    async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        self.inner.get_together(keys).await
-    }
-
-    fn pin(&self) -> Option<Pin> {
-        self.inner.pin()
-    }
-
-    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
-        self.inner.portworx_lock(domain, name, id)
-    }
-
-    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
-        self.inner.delete_abandoned_lock(key).await
-    }
-
-    fn lock_delay(&self) -> Option<Duration> {
-        self.inner.lock_delay()
-    }
-
-    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.inner.grant_with_delay(ttl).await
-    }
-
-    async fn is_delayed(&self, key: &Key) -> Result<bool> {
-        self.inner.is_delayed(key).await
     }
 
     fn at_once(&self) -> Option<&dyn AtOnce> {
         // Then every call uses the methods above, which have the fault.
         None
-    }
-
-    async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
-        self.inner.admin(request).await
-    }
-
-    fn details(&self) -> Vec<(&'static str, String)> {
-        self.inner.details()
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.inner.close().await
     }
 }

@@ -9,13 +9,9 @@ mod request;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
-use kvdb_core::backend::{BoxStream, Bytes, async_trait};
-use kvdb_core::{
-    AdminReply, AdminRequest, AtOnce, Backend, Batch, Capabilities, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo,
-    Limits, NativeReply, NativeTxn, Op, Outcome, Page, Pin, Read, Result, Revision, Scan, WatchSpec,
-};
+use kvdb_core::backend::decorator::Decorator;
+use kvdb_core::{AtOnce, Backend, Batch, Fetched, Key, Op, Outcome, Read, Result};
 
 use self::lane::Lane;
 use self::order::Order;
@@ -59,15 +55,9 @@ impl<F> fmt::Debug for Batched<F> {
     }
 }
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl<F: Fn(&Key, &Fetched) + Send + Sync + 'static> Backend for Batched<F> {
-    fn capabilities(&self) -> Capabilities {
-        self.store.capabilities()
-    }
-
-    fn limits(&self) -> Limits {
-        self.store.limits()
+impl<F: Fn(&Key, &Fetched) + Send + Sync + 'static> Decorator for Batched<F> {
+    fn inner(&self) -> &dyn Backend {
+        &*self.store
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -77,10 +67,6 @@ impl<F: Fn(&Key, &Fetched) + Send + Sync + 'static> Backend for Batched<F> {
         self.gets.call(key, key.clone()).await.inspect(|fetched| (self.on_get)(key, fetched))
     }
 
-    fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-        self.store.list(range, scan)
-    }
-
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         match batch.ops.as_slice() {
             [Op::Put { key, .. } | Op::Delete { key, .. }] => self.writes.call(key, batch.clone()).await,
@@ -88,76 +74,8 @@ impl<F: Fn(&Key, &Fetched) + Send + Sync + 'static> Backend for Batched<F> {
         }
     }
 
-    async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
-        self.store.watch(spec).await
-    }
-
-    async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.store.grant(ttl).await
-    }
-
-    async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
-        self.store.keep_alive(lease).await
-    }
-
-    async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        self.store.revoke(lease).await
-    }
-
-    async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
-        self.store.lease_info(lease).await
-    }
-
-    async fn compact(&self, before: Revision) -> Result<()> {
-        self.store.compact(before).await
-    }
-
-    async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
-        self.store.native_txn(txn).await
-    }
-
-    async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        self.store.get_together(keys).await
-    }
-
-    fn pin(&self) -> Option<Pin> {
-        self.store.pin()
-    }
-
-    async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
-        self.store.admin(request).await
-    }
-
-    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
-        self.store.portworx_lock(domain, name, id)
-    }
-
-    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
-        self.store.delete_abandoned_lock(key).await
-    }
-
-    fn lock_delay(&self) -> Option<Duration> {
-        self.store.lock_delay()
-    }
-
-    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.store.grant_with_delay(ttl).await
-    }
-
-    async fn is_delayed(&self, key: &Key) -> Result<bool> {
-        self.store.is_delayed(key).await
-    }
-
     /// Such calls would overtake those that wait.
     fn at_once(&self) -> Option<&dyn AtOnce> {
         None
-    }
-
-    fn details(&self) -> Vec<(&'static str, String)> {
-        self.store.details()
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.store.close().await
     }
 }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::backend::{
-    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Bytes, Capabilities, Error, ErrorKind, Feed, Fetched,
-    Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision,
-    Scan, WatchSpec, async_trait,
+    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Error, ErrorKind, Feed, Fetched, Key, KeyRange,
+    LeaseId, LeaseInfo, NativeReply, NativeTxn, Outcome, Page, Read, Result, Revision, Scan, WatchSpec,
 };
 pub use skipping::skip_states;
 use tokio::sync::oneshot;
@@ -108,15 +108,9 @@ macro_rules! send {
     }};
 }
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl Backend for Injected {
-    fn capabilities(&self) -> Capabilities {
-        self.store.capabilities()
-    }
-
-    fn limits(&self) -> Limits {
-        self.store.limits()
+impl Decorator for Injected {
+    fn inner(&self) -> &dyn Backend {
+        &*self.store
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -171,10 +165,6 @@ impl Backend for Injected {
         self.send(Call::Get(first.clone()), |store| async move { store.get_together(&keys).await }).await
     }
 
-    fn pin(&self) -> Option<Pin> {
-        self.store.pin()
-    }
-
     /// Faults take time, so there are no calls without waiting.
     fn at_once(&self) -> Option<&dyn AtOnce> {
         None
@@ -184,28 +174,12 @@ impl Backend for Injected {
         send!(self, Call::Admin, admin(request))
     }
 
-    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
-        self.store.portworx_lock(domain, name, id)
-    }
-
-    fn lock_delay(&self) -> Option<Duration> {
-        self.store.lock_delay()
-    }
-
     async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
         self.send(Call::Grant(ttl), |store| async move { store.grant_with_delay(ttl).await }).await
     }
 
     async fn is_delayed(&self, key: &Key) -> Result<bool> {
         send!(self, Call::Get(key.clone()), is_delayed(key))
-    }
-
-    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
-        self.store.delete_abandoned_lock(key).await
-    }
-
-    fn details(&self) -> Vec<(&'static str, String)> {
-        self.store.details()
     }
 
     async fn close(&self) -> Result<()> {

@@ -3,9 +3,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{Backend, Error, ErrorKind, KeyRange, Page, Result, Scan};
-
-use super::forward;
 
 /// A store whose lists end with an error after some pages.
 #[derive(Debug)]
@@ -31,8 +30,11 @@ impl BreakLists {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
-impl Backend for BreakLists {
+impl Decorator for BreakLists {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
+    }
+
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
         let pages = self.inner.list(range, scan);
         if self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_err() {
@@ -40,10 +42,5 @@ impl Backend for BreakLists {
         }
         let broken = Error::new(self.kind.clone(), "broken off for the test");
         pages.take(self.pages).chain(stream::iter([Err(broken)])).boxed()
-    }
-
-    forward! {
-        capabilities limits get commit watch grant keep_alive revoke lease_info compact native_txn get_together pin at_once
-        admin portworx_lock lock_delay grant_with_delay is_delayed delete_abandoned_lock details close
     }
 }

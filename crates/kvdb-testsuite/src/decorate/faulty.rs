@@ -2,14 +2,12 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{Backend, Error, Key, Result};
 use kvdb_sim::inject::{Call, Injected, Transport};
 use tokio::sync::oneshot;
-
-use super::forward;
 
 /// The fault of a call.
 #[derive(Debug)]
@@ -127,16 +125,13 @@ impl Faulty {
     }
 }
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl Backend for Faulty {
+impl Decorator for Faulty {
+    fn inner(&self) -> &dyn Backend {
+        &self.inner
+    }
+
     /// This call has no faults and is not recorded, so that a [`Call::Get`] is always a read of the key.
     async fn is_delayed(&self, key: &Key) -> Result<bool> {
         self.store.is_delayed(key).await
-    }
-
-    forward! {
-        capabilities limits get list commit watch grant keep_alive revoke lease_info compact native_txn get_together pin
-        at_once admin portworx_lock lock_delay grant_with_delay delete_abandoned_lock details close
     }
 }

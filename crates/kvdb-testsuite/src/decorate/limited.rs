@@ -1,8 +1,7 @@
 use std::sync::Arc;
 
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{Backend, Limits};
-
-use super::forward;
 
 /// A store with tighter limits, to check that the engine enforces them: the inner store would accept more.
 #[derive(Debug)]
@@ -20,14 +19,12 @@ impl Limited {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
-impl Backend for Limited {
-    fn limits(&self) -> Limits {
-        self.limits.clone()
+impl Decorator for Limited {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
     }
 
-    forward! {
-        capabilities get list commit watch grant keep_alive revoke lease_info compact native_txn get_together pin at_once
-        admin portworx_lock lock_delay grant_with_delay is_delayed delete_abandoned_lock details close
+    fn limits(&self) -> Limits {
+        self.limits.clone()
     }
 }

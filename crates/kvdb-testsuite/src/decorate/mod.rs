@@ -2,7 +2,6 @@
 
 mod break_lists;
 mod faulty;
-mod forward;
 mod limited;
 mod noted;
 mod shared;
@@ -10,7 +9,6 @@ mod without;
 
 pub use break_lists::BreakLists;
 pub use faulty::{Fault, Faulty};
-pub(crate) use forward::forward;
 pub use kvdb_sim::inject::Call;
 pub use limited::Limited;
 pub(crate) use noted::{LastCall, Noted};

@@ -1,12 +1,12 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use async_trait::async_trait;
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{
     AtOnce, Backend, Batch, Error, Feed, Fetched, Key, NativeReply, NativeTxn, Outcome, Read, Result, WatchSpec,
 };
 
-use super::{Call, forward};
+use super::Call;
 
 /// The last call that a test made on a store, and its error if it failed. A failed test shows it.
 #[derive(Clone, Default)]
@@ -67,9 +67,11 @@ impl AtOnce for Noted {
     }
 }
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl Backend for Noted {
+impl Decorator for Noted {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
+    }
+
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
         self.last.note(Call::Get(key.clone()), self.inner.get(key, read).await)
     }
@@ -88,10 +90,5 @@ impl Backend for Noted {
 
     fn at_once(&self) -> Option<&dyn AtOnce> {
         self.inner.at_once().map(|_| self as &dyn AtOnce)
-    }
-
-    forward! {
-        capabilities limits list grant keep_alive revoke lease_info compact get_together pin admin portworx_lock
-        lock_delay grant_with_delay is_delayed delete_abandoned_lock details close
     }
 }

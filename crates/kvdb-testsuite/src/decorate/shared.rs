@@ -1,13 +1,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{
-    AdminReply, AdminRequest, AtOnce, Backend, Batch, Bytes, Capabilities, Error, ErrorKind, Feed, Fetched, Key,
-    KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision, Scan,
-    WatchSpec,
+    AdminReply, AdminRequest, AtOnce, Backend, Batch, Error, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId,
+    LeaseInfo, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision, Scan, WatchSpec,
 };
 use tokio::sync::watch;
 
@@ -34,15 +33,9 @@ fn closed() -> Error {
     Error::new(ErrorKind::Closed, "this client of the store is closed")
 }
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl Backend for Shared {
-    fn capabilities(&self) -> Capabilities {
-        self.inner.capabilities()
-    }
-
-    fn limits(&self) -> Limits {
-        self.inner.limits()
+impl Decorator for Shared {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -117,14 +110,6 @@ impl Backend for Shared {
         self.open()?.admin(request).await
     }
 
-    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
-        self.inner.portworx_lock(domain, name, id)
-    }
-
-    fn lock_delay(&self) -> Option<Duration> {
-        self.inner.lock_delay()
-    }
-
     async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
         self.open()?.grant_with_delay(ttl).await
     }
@@ -135,10 +120,6 @@ impl Backend for Shared {
 
     async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
         self.open()?.delete_abandoned_lock(key).await
-    }
-
-    fn details(&self) -> Vec<(&'static str, String)> {
-        self.inner.details()
     }
 
     async fn close(&self) -> Result<()> {

@@ -1,8 +1,7 @@
 use std::sync::Arc;
 
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{Backend, Capabilities, Pin};
-
-use super::forward;
 
 /// A backend without some of its capabilities. The engine refuses calls that need them before it asks the store.
 #[derive(Debug)]
@@ -26,8 +25,11 @@ impl Without {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
-impl Backend for Without {
+impl Decorator for Without {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
+    }
+
     fn capabilities(&self) -> Capabilities {
         self.inner.capabilities() - self.lacks
     }
@@ -36,10 +38,5 @@ impl Backend for Without {
     fn pin(&self) -> Option<Pin> {
         let pinless = self.pinless || self.lacks.intersects(Capabilities::REVISION_READS | Capabilities::WATCH_RESUME);
         if pinless { None } else { self.inner.pin() }
-    }
-
-    forward! {
-        limits get list commit watch grant keep_alive revoke lease_info compact native_txn get_together at_once admin
-        portworx_lock lock_delay grant_with_delay is_delayed delete_abandoned_lock details close
     }
 }

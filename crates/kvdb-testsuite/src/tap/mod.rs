@@ -9,15 +9,14 @@ mod tapped;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_core::stream::BoxStream;
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{Backend, Capabilities, Fetched, Handle, Key, KeyRange, Options, Page, Read, Result, Scan};
 use kvdb_sim::inject::Injected;
 
 use self::faults::Requests;
 use self::tapped::Tapped;
 use crate::Ctx;
-use crate::decorate::forward;
 
 pub use faults::{Call, Faults};
 pub use record::Record;
@@ -73,21 +72,18 @@ impl Tap {
     }
 }
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl Backend for Tap {
+impl Decorator for Tap {
+    fn inner(&self) -> &dyn Backend {
+        &self.inner
+    }
+
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
         self.record.read();
-        self.inner.get(key, read).await
+        self.inner().get(key, read).await
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
         self.record.read();
-        self.inner.list(range, scan)
-    }
-
-    forward! {
-        capabilities limits commit watch grant keep_alive revoke lease_info compact native_txn get_together pin at_once
-        admin portworx_lock lock_delay grant_with_delay is_delayed delete_abandoned_lock details close
+        self.inner().list(range, scan)
     }
 }

@@ -1,11 +1,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{Backend, Batch, Capabilities, Feed, LeaseId, NativeReply, NativeTxn, Outcome, Pin, Result, WatchSpec};
 
 use super::{Call, Faults, Record, feed};
-use crate::decorate::forward;
 
 /// The store behind a tap's transport. It does what depends on the store's reply, which a transport does not see: it records
 /// the calls that succeeded, and applies the faults of their replies.
@@ -25,9 +24,11 @@ impl Tapped {
     }
 }
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl Backend for Tapped {
+impl Decorator for Tapped {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
+    }
+
     fn capabilities(&self) -> Capabilities {
         self.inner.capabilities() - self.without
     }
@@ -85,10 +86,5 @@ impl Backend for Tapped {
     /// Leaves the store open, because other handles may use it.
     async fn close(&self) -> Result<()> {
         Ok(())
-    }
-
-    forward! {
-        limits get list lease_info compact get_together at_once admin portworx_lock lock_delay is_delayed
-        delete_abandoned_lock details
     }
 }

@@ -4,13 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use kvdb_core::backend::{BoxStream, async_trait};
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::Queue;
-use kvdb_core::{
-    Backend, Batch, Entry, Feed, Fetched, Key, KeyRange, LeaseId, Limits, LockLayout, Op, Options, Outcome, Page, Read,
-    Scan, WatchSpec,
-};
+use kvdb_core::{Backend, Batch, Entry, Feed, KeyRange, LockLayout, Op, Options, Scan, WatchSpec};
 use kvdb_testsuite::decorate::Without;
 use kvdb_testsuite::help::{eventually, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
@@ -192,26 +189,13 @@ struct Rewound {
     down: watch::Receiver<bool>,
 }
 
-#[async_trait]
-impl Backend for Rewound {
+impl Decorator for Rewound {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
+    }
+
     fn capabilities(&self) -> Capabilities {
         self.inner.capabilities().difference(Capabilities::NATIVE_TXN | Capabilities::LEASE_INFO)
-    }
-
-    fn limits(&self) -> Limits {
-        self.inner.limits()
-    }
-
-    async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        self.inner.get(key, read).await
-    }
-
-    fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-        self.inner.list(range, scan)
-    }
-
-    async fn commit(&self, batch: &Batch) -> Result<Outcome> {
-        self.inner.commit(batch).await
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
@@ -220,17 +204,5 @@ impl Backend for Rewound {
         let Feed { revision, changes } = self.inner.watch(&WatchSpec::new(spec.range.clone(), None, false)).await?;
         let broken = async move { down.wait_for(|down| *down).await.is_ok() };
         Ok(Feed { revision, changes: changes.take_until(broken).boxed() })
-    }
-
-    async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.inner.grant(ttl).await
-    }
-
-    async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
-        self.inner.keep_alive(lease).await
-    }
-
-    async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        self.inner.revoke(lease).await
     }
 }

@@ -1,0 +1,73 @@
+//! The way to write a backend that wraps another backend.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::{
+    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Bytes, Capabilities, Feed, Fetched, Key, KeyRange,
+    LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision, Scan, WatchSpec,
+};
+
+/// Defines `Decorator`, and `Backend` for each decorator, from one list of the methods.
+macro_rules! decorator {
+    (
+        { $(fn $plain:ident($($input:ident: $input_type:ty),*) -> $output:ty;)* }
+        $(async fn $call:ident($($argument:ident: $argument_type:ty),*) -> $reply:ty;)*
+    ) => {
+        /// A [`Backend`] that forwards each method to an inner backend, unless it overrides the method.
+        ///
+        /// Override a method with a plain `async fn`, without `#[async_trait]`. Reads also arrive by `get_together`,
+        /// `native_txn` and `at_once`, writes by `native_txn` and `at_once`, and grants by `grant_with_delay`.
+        pub trait Decorator: fmt::Debug + Send + Sync + 'static {
+            /// Returns the backend that gets the forwarded calls.
+            fn inner(&self) -> &dyn Backend;
+            $(
+                #[doc = concat!("As [`Backend::", stringify!($plain), "`].")]
+                fn $plain(&self, $($input: $input_type),*) -> $output { self.inner().$plain($($input),*) }
+            )*
+            $(
+                #[doc = concat!("As [`Backend::", stringify!($call), "`].")]
+                fn $call(&self, $($argument: $argument_type),*) -> impl Future<Output = $reply> + Send {
+                    async move { self.inner().$call($($argument),*).await }
+                }
+            )*
+        }
+
+        #[super::async_trait]
+        #[diagnostic::do_not_recommend]
+        impl<D: Decorator> Backend for D {
+            $(fn $plain(&self, $($input: $input_type),*) -> $output { Decorator::$plain(self, $($input),*) })*
+            $(async fn $call(&self, $($argument: $argument_type),*) -> $reply {
+                Decorator::$call(self, $($argument),*).await
+            })*
+        }
+    };
+}
+
+decorator! {
+    {
+        fn capabilities() -> Capabilities;
+        fn limits() -> Limits;
+        fn list(range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>>;
+        fn pin() -> Option<Pin>;
+        fn portworx_lock(domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)>;
+        fn lock_delay() -> Option<Duration>;
+        fn at_once() -> Option<&dyn AtOnce>;
+        fn details() -> Vec<(&'static str, String)>;
+    }
+    async fn get(key: &Key, read: &Read) -> Result<Fetched>;
+    async fn commit(batch: &Batch) -> Result<Outcome>;
+    async fn watch(spec: &WatchSpec) -> Result<Feed>;
+    async fn grant(ttl: Duration) -> Result<(LeaseId, Duration)>;
+    async fn keep_alive(lease: &LeaseId) -> Result<Duration>;
+    async fn revoke(lease: &LeaseId) -> Result<()>;
+    async fn lease_info(lease: &LeaseId) -> Result<LeaseInfo>;
+    async fn compact(before: Revision) -> Result<()>;
+    async fn native_txn(txn: &NativeTxn) -> Result<NativeReply>;
+    async fn get_together(keys: &[Key]) -> Result<Option<Vec<Fetched>>>;
+    async fn admin(request: &AdminRequest) -> Result<AdminReply>;
+    async fn delete_abandoned_lock(key: &Key) -> Result<bool>;
+    async fn grant_with_delay(ttl: Duration) -> Result<(LeaseId, Duration)>;
+    async fn is_delayed(key: &Key) -> Result<bool>;
+    async fn close() -> Result<()>;
+}
