@@ -45,6 +45,7 @@ pub enum SslMode {
 
 /// The options of a PostgreSQL store. Those of a URL for libpq work, too: `user`, `dbname`, `sslrootcert`, `sslcert`, `sslkey`
 /// and `connect_timeout`. Some more, such as `host`, `options` and `passfile`, can only be set in a URI or in [`Options`].
+/// [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) opens a backend with any option.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PostgresConfig {

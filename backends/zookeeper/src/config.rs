@@ -29,6 +29,7 @@ const BOUNDS: (Duration, Duration) = (Duration::from_secs(4), Duration::from_sec
 /// The options of a ZooKeeper store. All are checked before anything is connected.
 ///
 /// A URI or [`Options`] can also set `auth_scheme=sasl` and `max_request_bytes`.
+/// [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) opens a backend with any option.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ZooKeeperConfig {

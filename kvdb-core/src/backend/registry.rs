@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, RwLock};
 
 pub use super::conventions::{Conventions, Environment, ReadEnvironment, UriPath};
+use crate::types::present_runtime;
 use crate::{Backend, Capabilities, Error, ErrorKind, Limits, Options, Result};
 
 /// The future of a [`BackendFactory`].
@@ -39,6 +40,25 @@ impl fmt::Debug for BackendFactory {
 }
 
 impl BackendFactory {
+    /// Opens a backend with any option of its store. A config struct, such as `ConsulConfig`, has only some of the options.
+    ///
+    /// Pass the same options to [`Handle::open`](crate::Handle::open), which reads those of every store, such as `timeout`.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// let options = kvdb::Options::new().set("history_revisions", 100).set("timeout", "3s");
+    /// let backend = kvdb_memory::FACTORY.open(&[], &options).await?;
+    /// let kv = kvdb::Handle::open("mem", backend, "myapp", &options)?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `InvalidConfig` for an unknown or invalid option, or outside a tokio runtime; the errors of the backend.
+    pub async fn open(&self, endpoints: &[String], options: &Options) -> Result<Arc<dyn Backend>> {
+        present_runtime()?;
+        (self.connect)(endpoints.to_vec(), options.clone().read_password_file()?).await
+    }
+
     fn has_name(&self, name: &str) -> bool {
         self.name == name || self.aliases.contains(&name)
     }

@@ -24,7 +24,7 @@ pub(crate) const BOUNDS: (Duration, Duration) = (Duration::from_secs(10), LONGES
 
 /// The options of a Consul store. A URI or [`Options`] can also set `acl_token_file`, `session_node`, `lock_delay`,
 /// `path_prefix`, `username`, `password`, `namespace`, `partition`, `max_request_bytes`, `max_value_bytes`, `max_txn_ops`
-/// and `batch`.
+/// and `batch`. [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) opens a backend with any option.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsulConfig {

@@ -7,8 +7,7 @@ use super::*;
 use kvdb_core::{AdminRequest, Capabilities, Options, Retry};
 
 async fn connect(endpoints: Vec<String>, options: &[(&str, &str)]) -> kvdb_core::Result<Arc<dyn Backend>> {
-    let options = options.iter().copied().collect::<Options>().read_password_file()?;
-    (kvdb_consul::FACTORY.connect)(endpoints, options).await
+    kvdb_consul::FACTORY.open(&endpoints, &options.iter().copied().collect::<Options>()).await
 }
 
 /// Sends each kind of request for keys and sessions.

@@ -26,8 +26,8 @@ pub(super) async fn neighbour(endpoint: &str) -> tokio_postgres::Client {
 
 pub(super) async fn handle(server: &Cluster, config: &PostgresConfig, options: Options) -> Handle {
     let options = options.username(config.username.as_ref().unwrap()).set("database", "postgres");
-    let backend = (kvdb_postgres::FACTORY.connect)(server.endpoints(), options.set("schema", &config.schema));
-    Handle::open("postgres", backend.await.unwrap(), "", &Options::new()).unwrap()
+    let backend = kvdb_postgres::FACTORY.open(&server.endpoints(), &options.set("schema", &config.schema)).await;
+    Handle::open("postgres", backend.unwrap(), "", &Options::new()).unwrap()
 }
 
 #[tokio::test]

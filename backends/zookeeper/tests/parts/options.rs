@@ -22,7 +22,7 @@ fn tuned() -> &'static ZooKeeper {
 
 async fn connect(server: &ZooKeeper, options: Options) -> Result<Arc<dyn Backend>> {
     let options = options.set("dial_timeout", "30s").set("session_timeout", "60s");
-    (FACTORY.connect)(server.endpoints(), options.read_password_file()?).await
+    FACTORY.open(&server.endpoints(), &options).await
 }
 
 fn ann(password: &str) -> Options {
