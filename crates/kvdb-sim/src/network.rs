@@ -1,12 +1,11 @@
 //! The links between the clients and the store.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
-use kvdb_core::backend::{BoxStream, Change, Changes, Error, ErrorKind, Feed, Result, Retry};
+use kvdb_core::backend::{BoxStream, Changes, Error, ErrorKind, Feed, Result, Retry};
 use kvdb_core::random;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -125,25 +124,8 @@ impl Wire {
         let most = if self.skips_states { usize::MAX } else { STEPS };
         steps.extend(std::iter::from_fn(|| changes.next().now_or_never().flatten()).take(most));
         self.link.travel().await;
-        Some(if self.skips_states { skip_states(with_first_previous(steps)) } else { steps })
+        Some(if self.skips_states { skip_states(steps) } else { steps })
     }
-}
-
-/// Gives each change the entry that its key had before these consecutive batches: the reader never gets the states between.
-fn with_first_previous(mut steps: Vec<Result<Changes>>) -> Vec<Result<Changes>> {
-    let mut first = BTreeMap::new();
-    for step in &mut steps {
-        let Ok(Changes::Batch { changes, .. }) = step else {
-            first.clear();
-            continue;
-        };
-        for change in changes {
-            let key = change.key().clone();
-            let (Change::Put { previous, .. } | Change::Delete { previous, .. }) = change;
-            *previous = first.entry(key).or_insert_with(|| previous.take()).clone();
-        }
-    }
-    steps
 }
 
 impl Transport for Wire {

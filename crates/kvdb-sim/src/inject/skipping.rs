@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvdb_core::{Change, Changes, Key, Result, Revision};
+use kvdb_core::{Change, Changes, Entry, Key, Result, Revision};
 
 /// Joins consecutive batches of a feed as Consul and ZooKeeper do: one batch has the last state of every key, with the
-/// deletions last and by name.
+/// deletions last and by name. `previous` is the entry before the first batch, because the reader gets no state in between.
 #[must_use]
 pub fn skip_states(steps: Vec<Result<Changes>>) -> Vec<Result<Changes>> {
     let mut out = Vec::new();
@@ -16,11 +16,14 @@ pub fn skip_states(steps: Vec<Result<Changes>>) -> Vec<Result<Changes>> {
         match step {
             Ok(Changes::Batch { revision, changes }) => {
                 at = revision;
-                for change in changes {
+                for mut change in changes {
                     let key = change.key().clone();
                     let is_made = matches!(&change, Change::Put { entry, .. } if entry.created == entry.modified);
                     if is_made && !last.contains_key(&key) {
                         made.insert(key.clone());
+                    }
+                    if let Some(earlier) = last.get_mut(&key) {
+                        *previous(&mut change) = previous(earlier).take();
                     }
                     // A key that was created and deleted within a batch is left out.
                     match change {
@@ -38,6 +41,11 @@ pub fn skip_states(steps: Vec<Result<Changes>>) -> Vec<Result<Changes>> {
     }
     out.extend(one_batch(last, at));
     out
+}
+
+fn previous(change: &mut Change) -> &mut Option<Entry> {
+    let (Change::Put { previous, .. } | Change::Delete { previous, .. }) = change;
+    previous
 }
 
 fn one_batch(last: BTreeMap<Key, Change>, at: Revision) -> Option<Result<Changes>> {
