@@ -436,9 +436,9 @@ impl Network {
         WAYS.iter().filter(is_on).map(|way| (way.store, way.server))
     }
 
-    /// Returns the configurations of the store with this name, the usual one first.
+    /// Returns the configurations of the store or backend with this name, the usual one first.
     pub(crate) fn ways(name: &str) -> impl Iterator<Item = crate::Way> {
-        let ways = WAYS.iter().filter(move |way| way.store == name);
+        let ways = WAYS.iter().filter(move |way| way.store == name || way.factory.name == name);
         ways.map(|way| {
             let store = Arc::new(Self { way, shared: OnceCell::new(), idle: Idle::default() });
             crate::Way { store, backend: way.backend, engine: way.engine }
