@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 pub mod admin;
-pub mod check;
 pub mod command;
 pub mod compat;
 pub mod demo;

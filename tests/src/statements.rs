@@ -53,6 +53,21 @@ pub fn test(names: Vec<String>) -> libtest_mimic::Trial {
     })
 }
 
+/// The tests of the comparison itself, on a small contract.
+pub fn own_tests() -> impl Iterator<Item = libtest_mimic::Trial> {
+    let tests: [(&str, fn()); 3] = [
+        ("contract: a statement needs a test", a_statement_needs_a_test),
+        ("contract: a test needs a statement", a_test_needs_a_statement),
+        ("contract: a statement hidden in another line is missed", a_statement_hidden_in_another_line_is_missed),
+    ];
+    tests.into_iter().map(|(name, body)| {
+        libtest_mimic::Trial::test(name, move || {
+            body();
+            Ok(())
+        })
+    })
+}
+
 /// Checks the tables of all tests: names are unique, and for each needed capability there is a test of a store without it.
 fn check_tables() {
     let all: Vec<_> = kvdb_testsuite::tests().chain(crate::engine::tests()).collect();
@@ -94,32 +109,24 @@ fn compare(contract: &str, names: &[String]) -> Result<(), String> {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+const SMALL: &str = "# Title\n\n1.1 One. See 2.9 there.\n\n1.2 Two.\n";
 
-    const SMALL: &str = "# Title\n\n1.1 One. See 2.9 there.\n\n1.2 Two.\n";
+fn names(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
 
-    fn names(names: &[&str]) -> Vec<String> {
-        names.iter().map(|name| (*name).to_owned()).collect()
-    }
+fn a_statement_needs_a_test() {
+    assert_eq!(compare(SMALL, &names(&["1.1 a", "1.2 b", "property c"])), Ok(()));
+    let error = compare(SMALL, &names(&["1.1 a"])).unwrap_err();
+    assert!(error.contains("1.2"), "{error}");
+}
 
-    #[test]
-    fn a_statement_needs_a_test() {
-        assert_eq!(compare(SMALL, &names(&["1.1 a", "1.2 b", "property c"])), Ok(()));
-        let error = compare(SMALL, &names(&["1.1 a"])).unwrap_err();
-        assert!(error.contains("1.2"), "{error}");
-    }
+fn a_test_needs_a_statement() {
+    let error = compare(SMALL, &names(&["1.1 a", "1.2 b", "1.3 c"])).unwrap_err();
+    assert!(error.contains("1.3 c"), "{error}");
+}
 
-    #[test]
-    fn a_test_needs_a_statement() {
-        let error = compare(SMALL, &names(&["1.1 a", "1.2 b", "1.3 c"])).unwrap_err();
-        assert!(error.contains("1.3 c"), "{error}");
-    }
-
-    #[test]
-    fn a_statement_hidden_in_another_line_is_missed() {
-        let error = compare("1.1 One. 1.2 Two.\n1.3 Three.\n", &[]).unwrap_err();
-        assert!(error.contains("one is missing"), "{error}");
-    }
+fn a_statement_hidden_in_another_line_is_missed() {
+    let error = compare("1.1 One. 1.2 Two.\n1.3 Three.\n", &[]).unwrap_err();
+    assert!(error.contains("one is missing"), "{error}");
 }

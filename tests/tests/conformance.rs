@@ -41,6 +41,7 @@ fn main() -> ExitCode {
     let tables = tables.chain(portworx::names()).chain(compat::names()).map(str::to_owned);
     let names: Vec<String> = tests.iter().map(|test| test.name().to_owned()).chain(tables).collect();
     tests.push(statements::test(names));
+    tests.extend(statements::own_tests());
     tests.push(guide::test());
     kvdb_testsuite::main(Vec::new(), kvdb_tests::ignore_without_server(tests))
 }

@@ -40,7 +40,8 @@ fn a_whole_run_closes_with_the_versions() {
 #[test]
 fn a_backend_runs_its_ignored_tests_on_servers_and_its_other_tests_without() {
     let said = run("./test", 0, "all green");
-    for line in ["conformance [] :", "consul [only-ignored-tests-have-servers] :", "consul [] --ignored --skip=deploy"] {
+    for line in ["conformance [] :", "consul [only-ignored-tests-have-servers] :", "consul [] --ignored --skip=deploy"]
+    {
         assert_eq!(said.matches(line).count(), 1, "{line}: {said}");
     }
     assert!(said.split_once("by test program").unwrap().1.contains("backends/consul consul, on servers"), "{said}");

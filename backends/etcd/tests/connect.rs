@@ -1,4 +1,4 @@
-//! Tests how the etcd store connects to real servers: routing, TLS, users, and the errors when it fails.
+//! Tests of the etcd store on real servers: routing, TLS, users, the errors when a connection fails, and the calls.
 
 #[cfg(test)]
 #[path = "connect_parts/certificates.rs"]
@@ -42,3 +42,9 @@ mod environment;
 
 #[cfg(test)]
 mod sizes;
+
+#[cfg(test)]
+mod batching;
+
+#[cfg(test)]
+mod data;

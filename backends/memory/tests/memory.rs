@@ -1,15 +1,12 @@
 //! The memory store through the `Backend` trait.
 
-#[cfg(test)]
-mod checks;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use checks::{batch, feed, gone, key, kind, put, put_leased, read, step, write};
 use kvdb_core::{Backend, Batch, Change, ErrorKind, Guard, KeyRange, Options, Outcome, Revision, WatchSpec};
 use kvdb_memory::{Clock, ManualClock};
 use kvdb_memory::{FACTORY, MemoryBackend, MemoryConfig};
+use kvdb_test_helpers::checks::{self, batch, feed, gone, key, kind, put, put_leased, read, step, write};
 
 fn config() -> MemoryConfig {
     MemoryConfig::default()

@@ -1,10 +1,6 @@
 //! The file store through the `Backend` trait.
 
 #[cfg(test)]
-#[path = "../../memory/tests/checks/mod.rs"]
-mod checks;
-
-#[cfg(test)]
 #[path = "redb_parts/copies.rs"]
 mod copies;
 
@@ -19,9 +15,9 @@ mod restart;
 use std::path::Path;
 use std::sync::Arc;
 
-use checks::{commit, kind, put, read, write};
 use kvdb_core::{Backend as _, Bytes, ErrorKind, Guard, Op, Options, Outcome};
 use kvdb_redb::{FACTORY, ManualClock, RedbBackend, RedbConfig};
+use kvdb_test_helpers::checks::{self, commit, kind, put, read, write};
 
 fn config() -> RedbConfig {
     RedbConfig::default()

@@ -1,4 +1,4 @@
-//! F3: one write or fsync fails. The store is then poisoned until it is reopened, and acknowledges nothing more.
+//! One write or fsync fails. The store is then poisoned until it is reopened, and acknowledges nothing more.
 
 use kvdb::prelude::*;
 use kvdb_tests::runtime;
@@ -85,7 +85,7 @@ pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
         }
     }
     println!(
-        "faults F3: {} faults ({while_opening} while opening), {acks} acknowledged steps; {} losses",
+        "faults of the disk: {} faults ({while_opening} while opening), {acks} acknowledged steps; {} losses",
         FAULTS.len() as u64 * ROUNDS,
         losses.len()
     );

@@ -1,4 +1,4 @@
-//! F3: the disk is full, by our own writes and by those of another program.
+//! The disk is full, by our own writes and by those of another program.
 
 use std::fs::File;
 use std::io::{ErrorKind as IoError, Write};

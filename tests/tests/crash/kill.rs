@@ -1,4 +1,4 @@
-//! F1: the process is killed in the middle of its writes, again and again on the same file.
+//! The process is killed in the middle of its writes, again and again on the same file.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -100,7 +100,7 @@ pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
         losses.append(&mut model.losses);
     }
     println!(
-        "crash F1: {rounds} kills, {acks} acknowledged steps, {seen} events seen; {mid_commit} kills in mid-commit with \
+        "crash of a writer: {rounds} kills, {acks} acknowledged steps, {seen} events seen; {mid_commit} kills in mid-commit with \
          {in_flight} steps in flight, of which {whole} were written completely and the others not at all; {} losses",
         losses.len()
     );

@@ -1,4 +1,4 @@
-//! What a crash, a power cut and a failing disk leave of the redb store (F1, F2 and F3 of the fault list).
+//! What a crash, a power cut and a failing disk leave of the redb store.
 //!
 //! `KVDB_SEED` repeats a seed that was printed; `KVDB_CRASH_ROUNDS` sets the number of kills: 60, and 200 before a
 //! release.
@@ -34,21 +34,18 @@ fn main() -> ExitCode {
         Trial::test(name, move || run(seed)).with_ignored_flag(without_redb)
     };
     let on_full_disk = |what: &str, case: &'static str| {
-        Trial::test(format!("F3 a store on a full disk {what} [redb]"), move || full::run(case))
+        Trial::test(format!("failing disk: a store on a full disk {what} [redb]"), move || full::run(case))
             .with_ignored_flag(without_redb || !full::is_possible())
     };
     let tests = vec![
-        test("F1 kill -9 loses no acknowledged write and leaves no partial one [redb]", kill::rounds),
-        test("F1 kill -9 leaves no partial transaction, and transactions stay serializable [redb]", transfers::rounds),
-        test(
-            "F1 kill -9 of the owner of a shared file loses no write and admits no second holder [redb]",
-            owners::rounds,
-        ),
-        test("F2 power loss at 512 B sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 512)),
-        test("F2 power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 4096)),
-        test("F2 power loss at any sync of the journal leaves a file that opens [redb]", power::at_every_sync),
-        test("F2 power loss while the file shrinks loses nothing [redb]", power::while_shrinking),
-        test("F3 a failed write or fsync poisons the store and never acknowledges [redb]", faults::rounds),
+        test("kill -9 loses no acknowledged write and leaves no partial one [redb]", kill::rounds),
+        test("kill -9 leaves no partial transaction, and transactions stay serializable [redb]", transfers::rounds),
+        test("kill -9 of the owner of a shared file loses no write and admits no second holder [redb]", owners::rounds),
+        test("power loss at 512 B sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 512)),
+        test("power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 4096)),
+        test("power loss at any sync of the journal leaves a file that opens [redb]", power::at_every_sync),
+        test("power loss while the file shrinks loses nothing [redb]", power::while_shrinking),
+        test("failing disk: a failed write or fsync poisons the store and never acknowledges [redb]", faults::rounds),
         on_full_disk("refuses writes, and takes deletions and compaction", "large_values"),
         on_full_disk("refuses writes in time with durability=none", "unsynced"),
         on_full_disk("takes a large deletion, or refuses it alone", "many_keys"),

@@ -1,4 +1,4 @@
-//! F1 on a shared file: eight processes raise a counter under a lock and watch it, and the owner is killed again and again.
+//! On a shared file, eight processes raise a counter under a lock and watch it, and the owner is killed again and again.
 
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write as _};

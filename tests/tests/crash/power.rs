@@ -1,4 +1,4 @@
-//! F2: the power goes. Unsynced writes are dropped, torn and reordered, also while recovering from the last time.
+//! The power goes. Unsynced writes are dropped, torn and reordered, also while recovering from the last time.
 
 use std::sync::{Arc, Mutex};
 
@@ -103,7 +103,7 @@ pub(crate) fn rounds(seed: u64, sector: u64) -> Result<(), Failed> {
         losses.append(&mut model.losses);
     }
     println!(
-        "power F2 at {sector} B: {cuts} cuts ({in_recovery} while opening, {unborn} of a file without a write), {acks} \
+        "power loss at {sector} B: {cuts} cuts ({in_recovery} while opening, {unborn} of a file without a write), {acks} \
          acknowledged steps, {steps} in flight, of which {whole} were applied completely; {} losses",
         losses.len()
     );

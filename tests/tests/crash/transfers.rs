@@ -1,4 +1,4 @@
-//! F1 for transactions: the process is killed while it moves money between accounts and changes who is on a shift.
+//! The process is killed while it moves money between accounts and changes who is on a shift.
 //! After each restart, also at past revisions, the sum of the accounts must be unchanged, and each shift must have
 //! somebody on it. Every acknowledged transfer must be counted.
 
@@ -184,7 +184,7 @@ pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
         done += KILLS_A_FILE;
     }
     println!(
-        "crash F1 transactions: {rounds} kills, {acks} acknowledged transfers in {revisions} revisions, {unanswered} more \
+        "crash in transactions: {rounds} kills, {acks} acknowledged transfers in {revisions} revisions, {unanswered} more \
          were written without an acknowledgement; {} broken promises",
         broken.len()
     );

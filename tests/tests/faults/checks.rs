@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kvdb::Capabilities;
 use kvdb::prelude::*;
-use kvdb_tests::check::{Call, Written, replay};
+use kvdb_test_helpers::consistency::{Call, Written, replay};
 use kvdb_testsuite::checker::Checker;
 use libtest_mimic::Failed;
 

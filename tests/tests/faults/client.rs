@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kvdb::prelude::*;
 use kvdb::txn::{absent, get, put, value};
-use kvdb_tests::check::{Call, Effect, Part, Refusal, Reply, Seen, Timestamp, When};
+use kvdb_test_helpers::consistency::{Call, Effect, Part, Refusal, Reply, Seen, Timestamp, When};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

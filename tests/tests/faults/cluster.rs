@@ -40,23 +40,23 @@ const APPLIED: Duration = Duration::from_millis(200);
 /// A fault of a cluster or of the connections to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
-    /// F4: the leader is killed and started again.
+    /// The leader is killed and started again.
     KillLeader,
-    /// F5: the leader is stopped for 1 to 5 s.
+    /// The leader is stopped for 1 to 5 s.
     PauseLeader,
-    /// F5: a follower is stopped for 1 to 5 s.
+    /// A follower is stopped for 1 to 5 s.
     PauseFollower,
-    /// F8: the leader is cut off from the others for 1 to 5 s, not from its clients.
+    /// The leader is cut off from the others for 1 to 5 s, not from its clients.
     IsolateLeader,
-    /// F6: every connection is reset and no new one is taken for a moment.
+    /// Every connection is reset and no new one is taken for a moment.
     Cut,
-    /// F6: the connections stay open but transfer nothing for 1 to 5 s.
+    /// The connections stay open but transfer nothing for 1 to 5 s.
     Stall,
-    /// F6: the server has closed its side of every connection, and takes what comes.
+    /// The server has closed its side of every connection, and takes what comes.
     HalfOpen,
-    /// F6: requests arrive a byte a second.
+    /// Requests arrive a byte a second.
     Trickle,
-    /// F7: the server applies the requests, but the replies are lost. Then the connections break.
+    /// The server applies the requests, but the replies are lost. Then the connections break.
     DropReplies,
 }
 

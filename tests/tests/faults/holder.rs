@@ -1,4 +1,4 @@
-//! F9 and F12: a lock's holder is cut off for longer than its TTL, and a lease's keep-alives stop.
+//! A lock's holder is cut off for longer than its TTL, and a lease's keep-alives stop.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -95,7 +95,7 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
         }
         let gone = lease(&old, &new, &proxies).await?;
         println!(
-            "faults {name} F9 F12: {ROUNDS} holders cut off past a TTL of {TTL:?}, {ROUNDS} greater tokens, lost() within \
+            "faults {name}, disconnected holders: {ROUNDS} holders cut off past a TTL of {TTL:?}, {ROUNDS} greater tokens, lost() within \
              {:.1?}, {fenced} updates lost with a fence, {unfenced} without; {gone}",
             delivered.into_iter().max().unwrap_or_default(),
         );

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kvdb::prelude::*;
-use kvdb_tests::check::{Call, History};
+use kvdb_test_helpers::consistency::{Call, History};
 
 /// The deadline of every call.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);

@@ -74,7 +74,11 @@ fn one(store: &Arc<dyn Store>, lacks: Capabilities, report: Report, seed: u64) -
         // A fixture may be shared.
         let domains = format!("test-{:016x}", rand::random::<u64>());
         let plan = Plan {
-            name: format!("{} F7{}", store.name(), if lacks.is_empty() { "" } else { " without ordered updates" }),
+            name: format!(
+                "{}, lost replies{}",
+                store.name(),
+                if lacks.is_empty() { "" } else { " without ordered updates" }
+            ),
             clients: 16,
             operations: OPERATIONS,
             seed,
@@ -108,6 +112,6 @@ pub(crate) fn detects_false_reports(store: &Arc<dyn Store>, seed: u64) -> Result
             return Err(format!("a false report goes unnoticed, {kind:?} is not in {broken:#?}").into());
         }
     }
-    println!("faults {} F7: a false report is found", store.name());
+    println!("faults {}, lost replies: a false report is found", store.name());
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Servers and connections fail under load (F4 to F9 and F12 of the fault list). Many clients use keys, watches and
+//! Servers and connections fail under load. Many clients use keys, watches and
 //! locks. Afterwards the test checks that all results are linearizable.
 //!
 //! `KVDB_TEST_STORES` narrows the stores, `KVDB_SEED` repeats a seed that was printed, and `KVDB_FAULTS=long` makes the
@@ -64,9 +64,9 @@ fn main() -> ExitCode {
             continue;
         }
         let runs: [(&str, Run); 3] = [
-            ("F7 calls stay linearizable when replies are lost", local::lost_replies),
-            ("F7 calls stay linearizable on a store with few capabilities", local::with_few_capabilities),
-            ("F7 the checks detect applied writes that are reported as not sent", local::detects_false_reports),
+            ("calls stay linearizable when replies are lost", local::lost_replies),
+            ("calls stay linearizable on a store with few capabilities", local::with_few_capabilities),
+            ("the checks detect applied writes that are reported as not sent", local::detects_false_reports),
         ];
         for (what, run) in runs {
             let store = Arc::clone(&store);

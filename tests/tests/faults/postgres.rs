@@ -26,20 +26,20 @@ pub(crate) fn tests(seed: u64) -> Vec<Trial> {
         Trial::test(format!("{what} [postgres]"), move || run("postgres", start, seed))
     };
     vec![
-        test("F4 F5 no write is lost, repeated or reordered when the server is killed or paused", servers),
-        test("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", connections),
-        test("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
+        test("no write is lost, repeated or reordered when the server is killed or paused", servers),
+        test("no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
     ]
 }
 
 fn servers(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let (operations, times) = if is_long() { (50_000, 10) } else { (3_000, 1) };
     let faults = [Fault::KillLeader, Fault::KillLeader, Fault::PauseLeader].repeat(times);
-    under_load(&format!("{name} F4 F5"), start, seed, operations, &faults, Way::Direct)
+    under_load(&format!("{name}, servers killed and paused"), start, seed, operations, &faults, Way::Direct)
 }
 
 fn connections(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let (operations, times) = if is_long() { (50_000, 4) } else { (3_000, 1) };
     let kinds = [Fault::Cut, Fault::Stall, Fault::HalfOpen, Fault::Trickle, Fault::DropReplies];
-    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times), Way::Proxies)
+    under_load(&format!("{name}, broken connections"), start, seed, operations, &kinds.repeat(times), Way::Proxies)
 }

@@ -1,4 +1,4 @@
-//! F8: most of the members are dead.
+//! Most of the members are dead.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

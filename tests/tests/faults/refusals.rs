@@ -1,4 +1,4 @@
-//! F16 and F17: what Consul refuses, the server or the library before it. Each error has its kind, and its text says
+//! What Consul refuses, the server or the library before it. Each error has its kind, and its text says
 //! what to do about it. Certificates have their tests beside the backend.
 
 use std::fmt::Debug;
@@ -134,7 +134,7 @@ pub(crate) fn explained(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
         }
         kv.get("k").await?.ok_or("the key is gone")?;
         println!(
-            "faults {name} F16 F17: {} refusals, each of its kind and with what to do; nothing too large was sent, no \
+            "faults {name}: {} refusals, each of its kind and with what to do; nothing too large was sent, no \
              token shows, and calls on silent connections end within {TIMEOUT:?}",
             refusals.count,
         );

@@ -1,4 +1,4 @@
-//! F14: an operator restores a snapshot, and Consul's index goes back.
+//! An operator restores a snapshot, and Consul's index goes back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +88,7 @@ pub(crate) fn gone_back(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
         kv.delete("d/kept").await?;
         delivered.reach(&mut resynced, &kv.list("d").await?).await?;
         println!(
-            "faults {name} F14: a restored snapshot resynced at {revision} to {} keys as listed, with {} deletions by \
+            "faults {name}: a restored snapshot resynced at {revision} to {} keys as listed, with {} deletions by \
              name; 2 watches that may not ended with Compacted; a lock of later reported as {:?}",
             then.len(),
             delivered.deletions,

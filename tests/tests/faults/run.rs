@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use kvdb::prelude::*;
-use kvdb_tests::check::{Call, linear};
+use kvdb_test_helpers::consistency::{Call, linear};
 use libtest_mimic::Failed;
 use tokio::task::JoinSet;
 

@@ -34,11 +34,11 @@ pub(crate) fn tests(name: &'static str, start: Start, seed: u64) -> Vec<Trial> {
         Trial::test(format!("{what} [{name}]"), move || run(name, start, seed))
     };
     vec![
-        test("F4 F5 no write is lost, repeated or reordered when members are killed or paused", servers),
-        test("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", connections),
-        test("F8 a leader that is isolated from the other members returns no stale data", partitions),
-        test("F8 calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
-        test("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
+        test("no write is lost, repeated or reordered when members are killed or paused", servers),
+        test("no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("a leader that is isolated from the other members returns no stale data", partitions),
+        test("calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
+        test("a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
     ]
 }
 
@@ -47,19 +47,26 @@ fn servers(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let kills = vec![Fault::KillLeader; 2 * times];
     let pauses = vec![Fault::PauseLeader; times.div_ceil(2)];
     let faults = [kills, pauses, vec![Fault::PauseFollower; times / 2]].concat();
-    under_load(&format!("{name} F4 F5"), start, seed, operations, &faults, Way::Direct)
+    under_load(&format!("{name}, servers killed and paused"), start, seed, operations, &faults, Way::Direct)
 }
 
 fn connections(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let Length { operations, times } = length();
     let kinds = [Fault::Cut, Fault::Stall, Fault::HalfOpen, Fault::Trickle, Fault::DropReplies, Fault::DropReplies];
-    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times.div_ceil(3)), Way::Proxies)
+    under_load(
+        &format!("{name}, broken connections"),
+        start,
+        seed,
+        operations,
+        &kinds.repeat(times.div_ceil(3)),
+        Way::Proxies,
+    )
 }
 
 fn partitions(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     let Length { operations, times } = length();
     under_load(
-        &format!("{name} F8"),
+        &format!("{name}, isolated leader"),
         start,
         seed,
         operations,

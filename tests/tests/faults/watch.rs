@@ -1,4 +1,4 @@
-//! F4 and F9: one watch is held while the leader is killed, another member is restarted, the watch's session ends where
+//! One watch is held while the leader is killed, another member is restarted, the watch's session ends where
 //! it has one, and keys come and go.
 
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvdb::Capabilities;
 use kvdb::prelude::*;
-use kvdb_tests::check::Batches;
+use kvdb_test_helpers::consistency::Batches;
 use kvdb_testsuite::checker::{Checker, Truth};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

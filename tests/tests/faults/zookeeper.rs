@@ -28,21 +28,18 @@ fn start() -> io::Result<Servers> {
     })
 }
 
-/// All tests of ZooKeeper. There are no proxies between its servers, so none can be isolated from the others (F8).
+/// All tests of ZooKeeper. There are no proxies between its servers, so none can be isolated from the others.
 /// Instead, a leader is paused and still believes that it leads. Some clients use only this server.
 pub(crate) fn tests(seed: u64) -> Vec<Trial> {
     let test = |what: &str, run: fn(&str, Start, u64) -> Result<(), Failed>| {
         Trial::test(format!("{what} [zookeeper]"), move || run("zookeeper", start, seed))
     };
     vec![
-        test("F4 F5 F8 no write is lost, repeated or reordered when leaders are killed or paused", servers),
-        test("F6 F7 no write is lost, repeated or reordered when connections break or replies are lost", connections),
-        test("F8 calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
-        test("F9 F12 a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
-        test(
-            "F4 F9 a watch delivers the right state and every deletion although servers and a session end",
-            watch::held,
-        ),
+        test("no write is lost, repeated or reordered when leaders are killed or paused", servers),
+        test("no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
+        test("a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
+        test("a watch delivers the right state and every deletion although servers and a session end", watch::held),
     ]
 }
 
@@ -52,7 +49,14 @@ fn servers(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     if is_long() {
         faults.push(Fault::KillLeader);
     }
-    under_load(&format!("{name} F4 F5 F8"), start, seed, operations, &faults.repeat(times), Way::Pinned)
+    under_load(
+        &format!("{name}, leaders killed and paused"),
+        start,
+        seed,
+        operations,
+        &faults.repeat(times),
+        Way::Pinned,
+    )
 }
 
 fn connections(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
@@ -61,7 +65,7 @@ fn connections(name: &str, start: Start, seed: u64) -> Result<(), Failed> {
     if is_long() {
         kinds.extend([Fault::Cut, Fault::Trickle]);
     }
-    under_load(&format!("{name} F6 F7"), start, seed, operations, &kinds.repeat(times), Way::Proxies)
+    under_load(&format!("{name}, broken connections"), start, seed, operations, &kinds.repeat(times), Way::Proxies)
 }
 
 /// Breaks these connections until a session has expired, then repairs them. Returns how many sessions have expired. On

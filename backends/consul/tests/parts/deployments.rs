@@ -1,23 +1,19 @@
 //! Slow scenarios: one busy handle on a server with stock limits, and dead connections.
 
-#[path = "silence.rs"]
-mod silence;
-
 use super::tenants::{Stock, until};
 use super::*;
 use futures_util::future::join_all;
 use kvdb_consul::FACTORY;
 use kvdb_core::{Event, KvdbExt};
+use kvdb_test_helpers::silence::Store;
 
-/// Options that make the periodic checks of a connection rare.
-const RARE_CHECKS: &[(&str, &str)] = &[("watch_wait", "10m")];
+const STORE: Store = Store {
+    factory: &FACTORY,
+    rare_checks: &[("watch_wait", "10m")],
+    start: || Consul::start(ConsulSetup::default().default_sessions()).unwrap().cluster,
+};
 
-/// Starts a server, and returns it with its port.
-fn single_server() -> (Consul, u16) {
-    let server = Consul::start(ConsulSetup::default().default_sessions()).unwrap();
-    let port = server.member(0).unwrap().port();
-    (server, port)
-}
+kvdb_test_helpers::silence_tests!(STORE);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]

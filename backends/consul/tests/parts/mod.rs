@@ -1,6 +1,7 @@
 //! Helpers: one shared server, a new directory for each test, and short functions for calls.
 
 mod agents;
+mod batching;
 mod calls;
 mod counts;
 mod deployments;

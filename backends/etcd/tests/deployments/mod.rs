@@ -4,18 +4,15 @@ mod grpc_proxy;
 mod idle;
 mod restores;
 mod rewrites;
-#[path = "../../../consul/tests/parts/silence.rs"]
-mod silence;
 
 use kvdb_etcd::FACTORY;
-use kvdb_servers::{Etcd, EtcdSetup};
+use kvdb_servers::EtcdSetup;
+use kvdb_test_helpers::silence::Store;
 
-/// Options that make the periodic checks of a connection rare.
-const RARE_CHECKS: &[(&str, &str)] = &[("keep_alive_time", "1h")];
+const STORE: Store = Store {
+    factory: &FACTORY,
+    rare_checks: &[("keep_alive_time", "1h")],
+    start: || crate::help::start(EtcdSetup::default()).cluster,
+};
 
-/// Starts a server, and returns it with its port.
-fn single_server() -> (Etcd, u16) {
-    let server = crate::help::start(EtcdSetup::default());
-    let port = server.member(0).unwrap().port();
-    (server, port)
-}
+kvdb_test_helpers::silence_tests!(STORE);

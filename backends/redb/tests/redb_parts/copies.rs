@@ -10,8 +10,8 @@ use std::time::Duration;
 use kvdb_core::{AdminRequest, Backend, Bytes, ErrorKind, Handle, KeyRange, Options, Scan, prelude::*};
 use kvdb_redb::{RedbBackend, RedbConfig};
 
-use super::checks::{kind, names, put, read, write};
 use super::config;
+use kvdb_test_helpers::checks::{kind, names, put, read, write};
 
 /// How often a test that depends on chance is repeated.
 fn rounds(usual: u32) -> u32 {

@@ -10,8 +10,8 @@ use kvdb_core::{Backend, ErrorKind, KeyRange, Read, Retry};
 use kvdb_redb::{RedbBackend, Storage, SystemClock};
 use redb::StorageBackend;
 
-use crate::checks::{batch, commit, feed, key, kind, put, put_leased, read, step, write};
 use crate::config;
+use kvdb_test_helpers::checks::{batch, commit, feed, key, kind, put, put_leased, read, step, write};
 
 /// A disk in memory that outlives the store on it and fails on demand.
 #[derive(Clone, Debug, Default)]

@@ -8,8 +8,8 @@ use kvdb_core::{Backend, Change, Changes, ErrorKind, KeyRange, Revision, Scan, W
 use kvdb_redb::ManualClock;
 use kvdb_redb::{RedbBackend, RedbConfig};
 
-use crate::checks::{at, batch, delete, feed, gone, key, kind, names, put, put_leased, read, step, write};
 use crate::{config, open};
+use kvdb_test_helpers::checks::{at, batch, delete, feed, gone, key, kind, names, put, put_leased, read, step, write};
 
 pub(crate) async fn with_clock(path: &Path, clock: &Arc<ManualClock>) -> RedbBackend {
     RedbBackend::open_with_clock(path, config(), Arc::clone(clock) as Arc<_>).await.unwrap()
@@ -68,7 +68,7 @@ async fn compaction_survives_and_takes_no_revision_back() {
     store.close().await.unwrap();
     let store = open(&path).await;
     // The row of the last revision, a deletion, is compacted away.
-    assert_eq!(crate::checks::revision(&store).await, last);
+    assert_eq!(kvdb_test_helpers::checks::revision(&store).await, last);
     let compacted = ErrorKind::Compacted { oldest: last };
     assert_eq!(kind(store.get(&key("kept"), &at(Revision::new(3))).await).await, compacted);
     let spec = WatchSpec::new(KeyRange::all(), Some(Revision::new(3)), false);

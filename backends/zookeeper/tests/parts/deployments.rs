@@ -1,28 +1,24 @@
 //! Slow scenarios: loads that can stop a server with stock limits, other configurations, and restores.
 
-#[path = "../../../consul/tests/parts/silence.rs"]
-mod silence;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
 use kvdb_core::{Event, Handle, KvdbExt, Options};
 use kvdb_servers::Member;
+use kvdb_test_helpers::silence::Store;
 use kvdb_zookeeper::FACTORY;
 
 use super::tenants::Neighbour;
 use super::*;
 
-/// Options that make the periodic checks of a connection rare.
-const RARE_CHECKS: &[(&str, &str)] = &[];
+const STORE: Store = Store {
+    factory: &FACTORY,
+    rare_checks: &[],
+    start: || ZooKeeper::start(ZooKeeperSetup::default()).unwrap().cluster,
+};
 
-/// Starts a server, and returns it with its port.
-fn single_server() -> (ZooKeeper, u16) {
-    let server = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
-    let port = server.member(0).unwrap().port();
-    (server, port)
-}
+kvdb_test_helpers::silence_tests!(STORE);
 
 async fn start(setup: ZooKeeperSetup) -> (ZooKeeper, Neighbour, ZooKeeperBackend) {
     let own = ZooKeeper::start(setup).unwrap();

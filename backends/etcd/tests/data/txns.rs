@@ -8,8 +8,8 @@ use kvdb_core::{
     NativeResult, NativeSubject, NativeTxn, Op, OpResult, Result, Revision, Scan,
 };
 
-use crate::checks::{delete, key, kind, put, put_leased, read, revision, write};
-use crate::cluster::{finished, open, start};
+use super::cluster::{finished, open, start};
+use kvdb_test_helpers::checks::{delete, key, kind, put, put_leased, read, revision, write};
 
 const COMPARISONS: [Comparison; 4] = [Comparison::Equal, Comparison::NotEqual, Comparison::Less, Comparison::Greater];
 

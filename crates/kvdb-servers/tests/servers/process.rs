@@ -1,7 +1,5 @@
 //! Servers end with the process that started them. Another program on a server's port is not mistaken for that server.
 
-#![allow(clippy::unwrap_used)]
-
 use kvdb_servers::{Etcd, EtcdSetup, Process, ports};
 use std::collections::HashSet;
 use std::fs::Permissions;
@@ -9,19 +7,13 @@ use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::{eventually, text};
 
 const LONG: Duration = Duration::from_secs(30);
-
-fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + LONG;
-    while !condition() {
-        assert!(Instant::now() < end, "never: {what}");
-        thread::yield_now();
-    }
-}
 
 fn binary(dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvdb-servers"));
@@ -33,10 +25,6 @@ fn first_line(child: &mut Child) -> String {
     let mut line = String::new();
     BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
     line.trim().to_owned()
-}
-
-fn text(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
 #[test]

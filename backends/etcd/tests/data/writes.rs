@@ -7,8 +7,8 @@ use kvdb_core::{
 };
 use kvdb_servers::{Etcd, EtcdSetup};
 
-use crate::checks::{commit, delete, key, kind, put, put_leased, read, revision, write};
-use crate::cluster::{finished, open, start};
+use super::cluster::{finished, open, start};
+use kvdb_test_helpers::checks::{commit, delete, key, kind, put, put_leased, read, revision, write};
 
 const WRITES: &[&str] = &["Put", "DeleteRange", "Txn"];
 const ALL: &[&str] = &["Put", "DeleteRange", "Txn", "Range"];
@@ -111,7 +111,7 @@ async fn keys_are_any_bytes_and_lists_cover_them() {
         for end in &all {
             let range = KeyRange { start: start.clone(), end: end.clone() };
             let expected: Vec<&Key> = keys.iter().filter(|key| range.contains(key.as_bytes())).collect();
-            let pages = crate::checks::pages(&store, &range, &kvdb_core::Scan::default()).await;
+            let pages = kvdb_test_helpers::checks::pages(&store, &range, &kvdb_core::Scan::default()).await;
             let listed: Vec<Key> = pages.into_iter().flat_map(|page| page.entries).map(|entry| entry.key).collect();
             assert_eq!(listed.iter().collect::<Vec<_>>(), expected, "{range:?}");
         }

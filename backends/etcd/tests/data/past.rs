@@ -3,8 +3,8 @@
 use futures_util::StreamExt;
 use kvdb_core::{Backend, Consistency, ErrorKind, KeyRange, Revision, Scan};
 
-use crate::checks::{at, delete, key, kind, put, read, write};
-use crate::cluster::{open, start};
+use super::cluster::{open, start};
+use kvdb_test_helpers::checks::{at, delete, key, kind, put, read, write};
 
 fn scan_at(revision: Revision) -> Scan {
     let mut scan = Scan::default();

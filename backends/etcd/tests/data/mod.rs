@@ -1,42 +1,18 @@
 //! Reads, writes, transactions, lists, watches and leases of the etcd store, through the `Backend` trait, on real
 //! servers.
 
-#[cfg(test)]
-#[path = "../../memory/tests/checks/mod.rs"]
-#[allow(dead_code, reason = "other stores run more of the checks")]
-mod checks;
-
-#[cfg(test)]
-#[path = "data_parts/leases.rs"]
-mod leases;
-
-#[cfg(test)]
-#[path = "data_parts/pages.rs"]
-mod pages;
-
-#[cfg(test)]
-#[path = "data_parts/past.rs"]
-mod past;
-
-#[cfg(test)]
-#[path = "data_parts/txns.rs"]
-mod txns;
-
-#[cfg(test)]
-#[path = "data_parts/watches.rs"]
-mod watches;
-
-#[cfg(test)]
-#[path = "data_parts/writes.rs"]
-mod writes;
-
-#[cfg(test)]
-#[path = "data_parts/cluster.rs"]
 mod cluster;
+mod leases;
+mod pages;
+mod past;
+mod txns;
+mod watches;
+mod writes;
 
 use std::sync::Mutex;
 
 use cluster::{open, start};
+use kvdb_test_helpers::checks;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: ./test etcd"]

@@ -1,7 +1,5 @@
 //! Real ZooKeeper servers, started and hurt.
 
-#![allow(clippy::unwrap_used)]
-
 use kvdb_servers::{Tls, ZooKeeper, ZooKeeperSetup};
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,7 +1,5 @@
 //! The proxy in front of a server that sends back what it gets.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use kvdb_servers::Proxy;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -9,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use crate::eventually;
 
 const LONG: Duration = Duration::from_secs(10);
 const SHORT: Duration = Duration::from_millis(100);
@@ -55,14 +55,6 @@ fn echoed(mut stream: &TcpStream, text: &[u8]) {
 
 fn read_error(mut stream: &TcpStream) -> ErrorKind {
     stream.read(&mut [0; 16]).unwrap_err().kind()
-}
-
-fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + LONG;
-    while !condition() {
-        assert!(Instant::now() < end, "never: {what}");
-        thread::yield_now();
-    }
 }
 
 #[test]

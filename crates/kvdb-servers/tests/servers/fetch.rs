@@ -1,17 +1,13 @@
 //! The script that unpacks the servers.
 
-#![allow(clippy::unwrap_used)]
+use std::process::Command;
 
-use std::process::{Command, Output};
+use crate::text;
 
 fn fetch() -> Command {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/fetch.sh"));
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
     command
-}
-
-fn text(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
 #[test]

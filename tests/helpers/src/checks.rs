@@ -1,4 +1,5 @@
-//! Checks for every store on `kvdb-mvcc`, through the trait `Backend`. The file store runs the same checks.
+//! Checks for every store with history, through the trait `Backend`, and short functions for its calls.
+#![allow(missing_docs, reason = "the short functions are named after the calls that they make")]
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -12,66 +13,66 @@ use kvdb_core::{
 /// How long a condition may take to come true before a check fails.
 const SOON: Duration = Duration::from_secs(20);
 
-pub(crate) fn key(text: &str) -> Key {
+pub fn key(text: &str) -> Key {
     Key::from(text)
 }
 
-pub(crate) fn put(name: &str, value: &str) -> Op {
+pub fn put(name: &str, value: &str) -> Op {
     Op::Put { key: key(name), value: Bytes::copy_from_slice(value.as_bytes()), lease: None, previous: false }
 }
 
-pub(crate) fn put_leased(name: &str, lease: &LeaseId) -> Op {
+pub fn put_leased(name: &str, lease: &LeaseId) -> Op {
     Op::Put { key: key(name), value: Bytes::from_static(b"leased"), lease: Some(lease.clone()), previous: false }
 }
 
-pub(crate) fn delete(name: &str) -> Op {
+pub fn delete(name: &str) -> Op {
     Op::Delete { key: key(name), previous: true }
 }
 
-pub(crate) async fn commit(store: &dyn Backend, guards: Vec<Guard>, ops: Vec<Op>) -> Result<Outcome> {
+pub async fn commit(store: &dyn Backend, guards: Vec<Guard>, ops: Vec<Op>) -> Result<Outcome> {
     store.commit(&Batch { guards, ops }).await
 }
 
-pub(crate) async fn write(store: &dyn Backend, ops: Vec<Op>) -> Revision {
+pub async fn write(store: &dyn Backend, ops: Vec<Op>) -> Revision {
     match commit(store, Vec::new(), ops).await.unwrap() {
         Outcome::Committed { revision, .. } => revision,
         Outcome::Conflict => panic!("a batch without guards has no conflict"),
     }
 }
 
-pub(crate) async fn read(store: &dyn Backend, name: &str) -> Option<Entry> {
+pub async fn read(store: &dyn Backend, name: &str) -> Option<Entry> {
     store.get(&key(name), &Read::default()).await.unwrap().entry
 }
 
-pub(crate) async fn revision(store: &dyn Backend) -> Revision {
+pub async fn revision(store: &dyn Backend) -> Revision {
     store.get(&key("any"), &Read::default()).await.unwrap().revision
 }
 
-pub(crate) fn at(revision: Revision) -> Read {
+pub fn at(revision: Revision) -> Read {
     let mut read = Read::default();
     read.at = Some(revision);
     read
 }
 
-pub(crate) async fn pages(store: &dyn Backend, range: &KeyRange, scan: &Scan) -> Vec<Page> {
+pub async fn pages(store: &dyn Backend, range: &KeyRange, scan: &Scan) -> Vec<Page> {
     store.list(range, scan).map(|page| page.unwrap()).collect().await
 }
 
-pub(crate) async fn names(store: &dyn Backend, range: &KeyRange, scan: &Scan) -> Vec<String> {
+pub async fn names(store: &dyn Backend, range: &KeyRange, scan: &Scan) -> Vec<String> {
     let pages = pages(store, range, scan).await;
     pages.iter().flat_map(|page| &page.entries).map(|entry| entry.key.to_string()).collect()
 }
 
-pub(crate) async fn feed(store: &dyn Backend, range: KeyRange, after: Option<Revision>) -> Feed {
+pub async fn feed(store: &dyn Backend, range: KeyRange, after: Option<Revision>) -> Feed {
     store.watch(&WatchSpec::new(range, after, true)).await.unwrap()
 }
 
 /// Returns the next step of a feed.
-pub(crate) async fn step(feed: &mut Feed) -> Result<Changes> {
+pub async fn step(feed: &mut Feed) -> Result<Changes> {
     tokio::time::timeout(SOON, feed.changes.next()).await.expect("a feed delivers something").expect("not over")
 }
 
-pub(crate) async fn batch(feed: &mut Feed) -> (Revision, Vec<Change>) {
+pub async fn batch(feed: &mut Feed) -> (Revision, Vec<Change>) {
     loop {
         match step(feed).await.unwrap() {
             Changes::Batch { revision, changes } => return (revision, changes),
@@ -81,12 +82,12 @@ pub(crate) async fn batch(feed: &mut Feed) -> (Revision, Vec<Change>) {
     }
 }
 
-pub(crate) async fn kind<T: std::fmt::Debug>(reply: Result<T>) -> ErrorKind {
+pub async fn kind<T: std::fmt::Debug>(reply: Result<T>) -> ErrorKind {
     reply.unwrap_err().kind().clone()
 }
 
 /// Waits until `name` is gone.
-pub(crate) async fn gone(store: &dyn Backend, name: &str) {
+pub async fn gone(store: &dyn Backend, name: &str) {
     let gone = async {
         while read(store, name).await.is_some() {
             tokio::task::yield_now().await;
@@ -97,7 +98,7 @@ pub(crate) async fn gone(store: &dyn Backend, name: &str) {
 
 /// Runs every check except [`leases_move_with_their_keys`], which needs a manual clock. Each one has a store of its
 /// own.
-pub(crate) async fn all<S: Backend>(open: impl AsyncFn() -> S) {
+pub async fn all<S: Backend>(open: impl AsyncFn() -> S) {
     without_much_room(&open).await;
     listings_show_one_revision(&open().await).await;
     listings_obey_limits_and_counts(&open().await).await;
@@ -106,7 +107,7 @@ pub(crate) async fn all<S: Backend>(open: impl AsyncFn() -> S) {
 }
 
 /// Runs the checks that a server also passes: those without large batches, pinned history and a precise clock.
-pub(crate) async fn without_much_room<S: Backend>(open: &impl AsyncFn() -> S) {
+pub async fn without_much_room<S: Backend>(open: &impl AsyncFn() -> S) {
     revisions_count_changing_batches(&open().await).await;
     guards_decide_all_or_nothing(&open().await).await;
     range_deletes_see_what_is_there(&open().await).await;
@@ -359,7 +360,7 @@ async fn leases_take_their_keys(store: &dyn Backend) {
 }
 
 /// Needs a store whose clock only changes by `advance`.
-pub(crate) async fn leases_move_with_their_keys(store: &dyn Backend, advance: impl Fn(Duration)) {
+pub async fn leases_move_with_their_keys(store: &dyn Backend, advance: impl Fn(Duration)) {
     let (short, ttl) = store.grant(Duration::from_secs(1)).await.unwrap();
     let (long, _) = store.grant(Duration::from_secs(600)).await.unwrap();
     let mut feed = feed(store, KeyRange::all(), None).await;

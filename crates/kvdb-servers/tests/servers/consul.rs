@@ -1,18 +1,10 @@
 //! Real Consul servers, started and hurt.
 
-#![allow(clippy::unwrap_used)]
-
 use kvdb_servers::{Consul, ConsulSetup, Tls};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
-fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(Instant::now() < end, "never: {what}");
-    }
-}
+use crate::eventually;
 
 fn put(consul: &Consul, key: &str, value: &str) {
     let (status, body) = consul.http("PUT", &format!("/v1/kv/{key}"), value.as_bytes()).unwrap();

@@ -1,21 +1,14 @@
 //! Real etcd members, started and hurt.
 
-#![allow(clippy::unwrap_used)]
-
 use kvdb_servers::{Etcd, EtcdSetup, Tls};
 use std::process::Output;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::eventually;
 
 fn ok(output: Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
-}
-
-fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(Instant::now() < end, "never: {what}");
-    }
 }
 
 #[test]

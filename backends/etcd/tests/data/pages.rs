@@ -6,8 +6,8 @@ use futures_util::StreamExt;
 use kvdb_core::{Backend, ErrorKind, Key, KeyRange, Op, Page, Scan};
 use kvdb_etcd::EtcdBackend;
 
-use crate::checks::{commit, delete, key, kind, pages, put, revision, write};
-use crate::cluster::{finished, open, start};
+use super::cluster::{finished, open, start};
+use kvdb_test_helpers::checks::{commit, delete, key, kind, pages, put, revision, write};
 
 /// Keys `k/00000` and so on with small values.
 async fn small(store: &EtcdBackend, keys: usize) -> Vec<String> {

@@ -1,32 +1,70 @@
-//! The packets of open connections vanish. The tests of etcd and ZooKeeper include this file, too.
+//! The packets of open connections vanish. [`silence_tests!`](crate::silence_tests) makes these tests for a store.
 //!
 //! `RUST_TEST_NOCAPTURE=1 ./test deployments silence` runs these tests, and prints the measured times.
+#![allow(missing_docs, reason = "the name of a test states its behaviour")]
+#![allow(clippy::print_stdout, reason = "the tests print their measured times")]
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use kvdb_core::registry::BackendFactory;
 use kvdb_core::{Event, Handle, KvdbExt, Options, Outage, Watch};
-use kvdb_servers::Proxy;
+use kvdb_servers::{Cluster, Proxy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::{FACTORY, RARE_CHECKS, single_server};
+/// Defines the module `silence` with every test of this file on a [`Store`].
+#[macro_export]
+macro_rules! silence_tests {
+    ($store:ident) => {
+        mod silence {
+            $crate::silence_tests! {
+                $store:
+                a_read_on_a_dead_connection_is_sent_again
+                a_write_on_a_dead_connection_ends_before_its_timeout
+                calls_leave_the_only_connection_of_a_handle
+                a_watch_leaves_a_dead_connection
+                a_lock_with_the_default_ttl_is_kept
+                a_handle_that_only_watches_reports_an_outage
+            }
+        }
+    };
+    ($store:ident: $($test:ident)*) => {$(
+        #[tokio::test(flavor = "multi_thread")]
+        #[ignore = "run by ./test deployments"]
+        async fn $test() {
+            $crate::silence::$test(super::$store).await;
+        }
+    )*};
+}
+
+/// The store under test.
+#[derive(Clone, Copy, Debug)]
+pub struct Store {
+    pub factory: &'static BackendFactory,
+    /// Options that make the periodic checks of a connection rare.
+    pub rare_checks: &'static [(&'static str, &'static str)],
+    /// Starts a single server.
+    pub start: fn() -> Cluster,
+}
 
 /// How long a test waits for something that must happen.
 const LIMIT: Duration = Duration::from_secs(45);
 
 /// A server behind one port. Each new connection goes through the newest proxy, so a fault can spare later connections.
 struct Network {
+    store: Store,
     port: u16,
     target: u16,
     proxies: Arc<Mutex<Vec<Proxy>>>,
-    _server: Box<dyn Send + Sync>,
+    _server: Cluster,
 }
 
 impl Network {
-    async fn start() -> Self {
-        let (server, target) = single_server();
+    async fn start(store: Store) -> Self {
+        let server = (store.start)();
+        let target = server.member(0).unwrap().port();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxies = Arc::new(Mutex::new(vec![Proxy::start(target).unwrap()]));
         let (port, known) = (listener.local_addr().unwrap().port(), Arc::clone(&proxies));
@@ -40,12 +78,12 @@ impl Network {
                 });
             }
         });
-        Self { port, target, proxies, _server: Box::new(server) }
+        Self { store, port, target, proxies, _server: server }
     }
 
     /// Opens a handle through the proxies, and leaves it as many unused connections as a burst of calls does.
     async fn open(&self, options: &Options) -> Handle {
-        let kv = connect(self.port, options).await;
+        let kv = connect(self.store, self.port, options).await;
         kv.put("k", "old").await.unwrap();
         join_all((0..12).map(async |_| kv.get("k").await.unwrap())).await;
         kv
@@ -70,15 +108,15 @@ impl Network {
 
     /// Changes the key past the proxies, and waits until `watch` delivers the change.
     async fn deliver(&self, watch: &mut Watch) {
-        connect(self.target, &Options::new()).await.put("k", "new").await.unwrap();
+        connect(self.store, self.target, &Options::new()).await.put("k", "new").await.unwrap();
         let delivered =
             async { while !matches!(watch.next().await.unwrap().unwrap(), Event::Put(pair) if pair.value == "new") {} };
         timeout(LIMIT, delivered).await.expect("the watch delivers the change");
     }
 }
 
-async fn connect(port: u16, options: &Options) -> Handle {
-    Handle::connect(&FACTORY, vec![format!("127.0.0.1:{port}")], "app", options).await.unwrap()
+async fn connect(store: Store, port: u16, options: &Options) -> Handle {
+    Handle::connect(store.factory, vec![format!("127.0.0.1:{port}")], "app", options).await.unwrap()
 }
 
 /// Reads a watch while nothing changes.
@@ -92,15 +130,16 @@ async fn put_at_last(kv: &Handle) {
 }
 
 /// Options with which no timeout and no periodic check ends a call during a test.
-fn patient() -> Options {
-    RARE_CHECKS.iter().fold(Options::new().set("timeout", "10m"), |options, (name, value)| options.set(name, value))
+fn patient(store: Store) -> Options {
+    store
+        .rare_checks
+        .iter()
+        .fold(Options::new().set("timeout", "10m"), |options, (name, value)| options.set(name, value))
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
-async fn a_read_on_a_dead_connection_is_sent_again() {
-    for (name, options) in [("default", Options::new()), ("patient", patient())] {
-        let network = Network::start().await;
+pub async fn a_read_on_a_dead_connection_is_sent_again(store: Store) {
+    for (name, options) in [("default", Options::new()), ("patient", patient(store))] {
+        let network = Network::start(store).await;
         let kv = network.open(&options).await;
         let lost = network.lose_connections();
         timeout(LIMIT, async { while kv.get("k").await.is_err() {} }).await.expect("a get works");
@@ -109,11 +148,9 @@ async fn a_read_on_a_dead_connection_is_sent_again() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
-async fn a_write_on_a_dead_connection_ends_before_its_timeout() {
-    for (name, options) in [("default", Options::new()), ("patient", patient())] {
-        let network = Network::start().await;
+pub async fn a_write_on_a_dead_connection_ends_before_its_timeout(store: Store) {
+    for (name, options) in [("default", Options::new()), ("patient", patient(store))] {
+        let network = Network::start(store).await;
         let kv = network.open(&options).await;
         let lost = network.lose_connections();
         put_at_last(&kv).await;
@@ -121,12 +158,10 @@ async fn a_write_on_a_dead_connection_ends_before_its_timeout() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
-async fn calls_leave_the_only_connection_of_a_handle() {
+pub async fn calls_leave_the_only_connection_of_a_handle(store: Store) {
     join_all(["get", "put"].map(async |call| {
-        let network = Network::start().await;
-        let kv = connect(network.port, &Options::new()).await;
+        let network = Network::start(store).await;
+        let kv = connect(store, network.port, &Options::new()).await;
         kv.put("k", "old").await.unwrap();
         let lost = network.lose_connections();
         if call == "get" {
@@ -138,11 +173,9 @@ async fn calls_leave_the_only_connection_of_a_handle() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
-async fn a_watch_leaves_a_dead_connection() {
+pub async fn a_watch_leaves_a_dead_connection(store: Store) {
     join_all([100, 2500, 5500].map(Duration::from_millis).map(async |age| {
-        let network = Network::start().await;
+        let network = Network::start(store).await;
         let mut watch = network.open(&Options::new()).await.watch_key("k").await.unwrap();
         idle(&mut watch, age).await;
         let lost = network.lose_connections();
@@ -152,11 +185,9 @@ async fn a_watch_leaves_a_dead_connection() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
-async fn a_lock_with_the_default_ttl_is_kept() {
+pub async fn a_lock_with_the_default_ttl_is_kept(store: Store) {
     join_all([100, 5000].map(Duration::from_millis).map(async |age| {
-        let network = Network::start().await;
+        let network = Network::start(store).await;
         let kv = network.open(&Options::new()).await;
         let lock = kv.lock("job").await.unwrap();
         sleep(age).await;
@@ -171,10 +202,8 @@ async fn a_lock_with_the_default_ttl_is_kept() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
-async fn a_handle_that_only_watches_reports_an_outage() {
-    let network = Network::start().await;
+pub async fn a_handle_that_only_watches_reports_an_outage(store: Store) {
+    let network = Network::start(store).await;
     let (sender, mut is_out) = tokio::sync::watch::channel(false);
     let options = Options::new().on_outage(move |outage| {
         sender.send_replace(matches!(outage, Outage::Began { .. }));

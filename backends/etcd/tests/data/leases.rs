@@ -5,8 +5,8 @@ use std::time::Duration;
 use kvdb_core::{Backend, ErrorKind, KeyRange, LeaseId};
 use kvdb_servers::{Etcd, EtcdSetup};
 
-use crate::checks::{batch, commit, feed, gone, kind, put, put_leased, revision, write};
-use crate::cluster::{open, start};
+use super::cluster::{open, start};
+use kvdb_test_helpers::checks::{batch, commit, feed, gone, kind, put, put_leased, revision, write};
 
 #[tokio::test]
 #[ignore = "needs etcd: ./test etcd"]

@@ -9,8 +9,8 @@ use kvdb_core::{Backend, Change, Changes, ErrorKind, Feed, KeyRange, Op, Retry, 
 use kvdb_etcd::EtcdConfig;
 use kvdb_servers::{Etcd, EtcdSetup};
 
-use crate::checks::{batch, commit, delete, feed, key, kind, put, revision, step, write};
-use crate::cluster::{open, open_with, start};
+use super::cluster::{open, open_with, start};
+use kvdb_test_helpers::checks::{batch, commit, delete, feed, key, kind, put, revision, step, write};
 
 /// How long a condition may take to come true before a test fails.
 const SOON: Duration = Duration::from_secs(20);
@@ -269,7 +269,7 @@ async fn a_member_that_lags_reports_nothing_from_before_the_watch() {
         let after = write(&ahead, vec![put("a", "after")]).await;
         assert_eq!(batch(&mut feed).await.0, after);
         // The same with a revision that the member may not have reached.
-        let mut resumed = crate::checks::feed(&lagging, KeyRange::all(), Some(after)).await;
+        let mut resumed = kvdb_test_helpers::checks::feed(&lagging, KeyRange::all(), Some(after)).await;
         assert!(progress(&mut resumed, after).await >= after);
         commit(&ahead, vec![], vec![delete("a")]).await.unwrap();
         assert!(matches!(batch(&mut resumed).await.1.as_slice(), [Change::Delete { .. }]));

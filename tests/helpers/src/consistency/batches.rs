@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use kvdb::{Event, Revision};
+use kvdb_core::{Event, Revision};
 
 /// Follows one watch of a store without ordered updates, and returns an error for the first event that breaks a rule of
 /// contract 7.6: revisions rise from batch to batch, and all batches together are the state.
@@ -64,7 +64,7 @@ impl Batches {
 
 #[cfg(test)]
 mod tests {
-    use kvdb::KvPair;
+    use kvdb_core::KvPair;
 
     use super::*;
 

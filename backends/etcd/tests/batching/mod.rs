@@ -1,0 +1,33 @@
+//! The option `batch` on a real server.
+
+use kvdb_core::{Options, Secret};
+use kvdb_etcd::FACTORY;
+use kvdb_servers::{Etcd, EtcdSetup};
+use kvdb_test_helpers::batching::{self, open};
+
+#[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
+async fn concurrent_calls_share_requests() {
+    let etcd = Etcd::start(EtcdSetup::default()).unwrap();
+    let kv = open(&FACTORY, etcd.endpoints(), Options::new()).await;
+    let member = etcd.member(0).unwrap();
+    let service = [("grpc_service", "etcdserverpb.KV")];
+    let requests = || member.metric_sum("grpc_server_started_total", &service).unwrap() as u64;
+
+    let (puts, gets) = batching::requests_of_puts_and_gets(&kv, requests).await;
+    assert_eq!(puts, 3, "one alone, then 128 and 127");
+    assert_eq!(gets, 3);
+}
+
+#[tokio::test]
+#[ignore = "needs etcd: ./test etcd"]
+async fn each_call_keeps_its_result() {
+    let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
+    let grant = "role grant-permission ann --prefix=true readwrite app/mine/";
+    for line in ["user add ann:pw", "role add ann", grant, "user grant-role ann ann"] {
+        assert!(etcd.etcdctl(line.split(' ')).unwrap().status.success(), "{line}");
+    }
+    let kv = open(&FACTORY, etcd.endpoints(), Options::new().username("ann").password(&Secret::new("pw"))).await;
+
+    batching::each_call_keeps_its_result(&kv, |pair| pair.version == Some(1)).await;
+}
