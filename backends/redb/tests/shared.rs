@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use kvdb_core::LeaseId;
 use kvdb_core::backend::{Batch, KeyRange, Op, Scan};
 use kvdb_core::prelude::*;
 use kvdb_redb::FACTORY;
@@ -167,21 +168,41 @@ async fn a_watch_and_a_list_go_on_at_the_next_owner() {
     assert!(matches!(changes.next().await, Some(Ok(Event::Delete(pair))) if pair.key == "d/10"));
 }
 
+/// Leaves a key with a lease that nobody keeps alive. This uses no handle, because a handle revokes its leases when it closes.
+async fn put_under_a_dead_lease(path: &Path, key: &str, ttl: Duration) -> LeaseId {
+    let peer = (FACTORY.connect)(vec![path.to_str().unwrap().to_owned()], shared()).await.unwrap();
+    let (lease, _) = peer.grant(ttl).await.unwrap();
+    let put = Op::Put { key: key.into(), value: "".into(), lease: Some(lease.clone()), previous: false };
+    drop(peer.commit(&Batch { guards: Vec::new(), ops: vec![put] }).await.unwrap());
+    peer.close().await.unwrap();
+    lease
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn take_overs_keep_a_living_lease_and_do_not_renew_a_dead_one() {
     let (_directory, path) = file();
-    let (mut owner, holder) = (open(&path).await, open(&path).await);
+    let (first, holder) = (open(&path).await, open(&path).await);
     let lock = holder.lock("job").await.unwrap();
-    let dead = owner.lease(Duration::from_secs(1)).await.unwrap();
-    owner.put("dead", "").lease(&dead).await.unwrap();
+    let (ttl, age) = (Duration::from_secs(600), Duration::from_secs(2));
+    let aged = put_under_a_dead_lease(&path, "aged", ttl).await;
+    tokio::time::sleep(age).await;
+    // In each take-over only one peer is left, so that this peer must become the owner.
+    first.close().await.unwrap();
+    let remaining = holder.lease_info(&aged, Default::default()).await.unwrap().remaining;
+    assert!(remaining < ttl - age / 2, "the take-over has renewed the lease to {remaining:?}");
+    assert!(holder.get("aged").await.unwrap().is_some());
+    holder.put("done", "").fence(&lock).await.unwrap();
+    lock.release().await.unwrap();
+
+    let mut owner = holder;
+    put_under_a_dead_lease(&path, "dead", Duration::from_secs(2)).await;
     let renewed_for_ever = async {
         while owner.get("dead").await.unwrap().is_some() {
-            owner.close().await.unwrap();
-            owner = open(&path).await;
+            let peer = open(&path).await;
+            std::mem::replace(&mut owner, peer).close().await.unwrap();
         }
     };
     tokio::time::timeout(PATIENCE, renewed_for_ever).await.unwrap();
-    holder.put("done", "").fence(&lock).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

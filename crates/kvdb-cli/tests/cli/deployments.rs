@@ -11,15 +11,22 @@ use crate::command::Kvdb;
 fn a_keep_alive_that_succeeds_shortly_before_term_saves_the_command() {
     let etcd = Etcd::start(EtcdSetup::default().client_proxy()).unwrap();
     let (kvdb, member) = (Kvdb::new(), etcd.member(0).unwrap());
-    // TERM is due after five eighths of the TTL, at 30 s. The store replies again in the last eighth before that.
-    let mut job =
-        kvdb.start(&["--store", &etcd.uri(), "lock", "job", "--ttl", "48s", "--", "sh", "-c", "echo runs; sleep 32"]);
-    assert_eq!(job.line(), "runs");
+    let (store, script) = (etcd.uri(), "echo runs; sleep 32");
+    let start = |name, grace| {
+        let lock = ["--store", &store, "lock", name, "--ttl", "48s", "--grace", grace];
+        let mut job = kvdb.start(&[&lock[..], &["--", "sh", "-c", script]].concat());
+        assert_eq!(job.line(), "runs");
+        job
+    };
+    // KILL is due at 42 s, so TERM is due at 24 s and at 28 s. The store replies again at 25 s. A supervisor that got its
+    // deadlines only every eighth of the TTL would get the new one at 30 s.
+    let (too_late, saved) = (start("too-late", "18s"), start("saved", "14s"));
     member.client_proxy().unwrap().stall();
-    std::thread::sleep(Duration::from_millis(24_500));
+    std::thread::sleep(Duration::from_secs(25));
     member.client_proxy().unwrap().heal().unwrap();
-    let ran = job.end();
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let (too_late, saved) = (too_late.end(), saved.end());
+    assert_ne!(too_late.code, 0, "the keep-alives were not held back: {too_late:?}");
+    assert_eq!(saved.code, 0, "{saved:?}");
 }
 
 #[test]
