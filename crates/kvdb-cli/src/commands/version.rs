@@ -19,7 +19,7 @@ pub(crate) struct Version {}
 
 impl Run for Version {
     async fn run(self, context: Context) -> Result<(), Failure> {
-        let command = env!("CARGO_PKG_VERSION");
+        let (command, commit) = (env!("CARGO_PKG_VERSION"), option_env!("KVDB_COMMIT"));
         let backends = kvdb::backends();
         // Only if a store is named: the default file need not exist.
         let store = match &context.store {
@@ -34,12 +34,14 @@ impl Run for Version {
             || {
                 json!({
                     "kvdb": command,
+                    "commit": commit,
                     "backends": backends.iter().map(|backend| backend.package).collect::<Vec<_>>(),
                     "store": store.as_ref().map(|store| json!({ "api": store.api, "server": store.server })),
                 })
             },
             || {
-                let mut lines = vec![format!("kvdb {command}")];
+                let commit = commit.map(|commit| format!(" ({commit})")).unwrap_or_default();
+                let mut lines = vec![format!("kvdb {command}{commit}")];
                 lines.extend(backends.iter().map(|backend| format!("backend {}: {}", backend.name, backend.package)));
                 lines.extend(store.as_ref().map(|store| store_line(store, &backends)));
                 lines.join("\n")

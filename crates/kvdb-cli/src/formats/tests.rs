@@ -46,7 +46,8 @@ fn random_pairs(random: &mut StdRng, format: Format) -> BTreeMap<String, Bytes> 
             key = format!("K{number}");
         }
         // Settings leave out the empty key of a folder.
-        if !key.is_empty() && !(format.is_document() && key.ends_with('/')) {
+        let is_folder = format.is_document() && key.ends_with('/');
+        if !key.is_empty() && !is_folder {
             pairs.insert(key, random_bytes(random).into());
         }
     }
@@ -55,7 +56,7 @@ fn random_pairs(random: &mut StdRng, format: Format) -> BTreeMap<String, Bytes> 
 
 fn written(format: Format, pairs: &BTreeMap<String, Bytes>) -> Result<String, Unfit> {
     let mut pairs: Vec<_> = pairs.iter().map(|(key, value)| KvPair::new(key, value.clone())).collect();
-    let writer = Writer { format, lists: pairs.len() % 2 == 0 };
+    let writer = Writer { format, lists: pairs.len().is_multiple_of(2) };
     if format.is_document() {
         return Ok(writer.document(&mut pairs)?.0);
     }

@@ -260,6 +260,19 @@ fn help_version_and_completions_need_no_store() {
 }
 
 #[test]
+fn version_has_the_commit_of_a_clone() {
+    let git = std::process::Command::new("git").args(["rev-parse", "HEAD"]).output();
+    let is_clone = std::path::Path::new("../../.git").exists();
+    let head = git.ok().filter(|_| is_clone).map(|output| String::from_utf8(output.stdout).unwrap());
+    let kvdb = Kvdb::new();
+    let json = kvdb.run(&["version", "--json"]).json();
+    assert_eq!(json["commit"].is_string(), head.is_some(), "{json}");
+    if let Some((commit, head)) = json["commit"].as_str().zip(head) {
+        assert!(head.starts_with(commit) && kvdb.ok(&["version"]).contains(&format!(" ({commit})\n")), "{json}");
+    }
+}
+
+#[test]
 fn version_calls_a_file_a_file_and_keeps_its_json() {
     let (kvdb, version) = (Kvdb::new(), env!("CARGO_PKG_VERSION"));
     for store in ["redb:kvdb.redb", "file:kvdb.redb"] {
