@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{CommandFactory, FromArgMatches, Parser};
 
 /// The windows of a report are this many times shorter than the default ones.
-const SHORTER: u32 = 14;
+const SHORTER: u32 = 10;
 
 /// Compares kvdb with the raw client or database below it.
 ///
@@ -33,9 +33,9 @@ const SHORTER: u32 = 14;
     after_help = "Examples:\n  \
     cargo run --release -p kvdb-bench -- --list\n  \
     cargo run --release -p kvdb-bench -- --report docs\n  \
-    cargo run --release -p kvdb-bench -- memory-get file-put consul-calls\n  \
+    cargo run --release -p kvdb-bench -- file-get file-put consul-calls\n  \
     cargo run --release -p kvdb-bench -- etcd-put etcd-lock --fsync\n  \
-    cargo run --release -p kvdb-bench --no-default-features -- memory-get\n  \
+    cargo run --release -p kvdb-bench --no-default-features -- file-get\n  \
     cargo run --release -p kvdb-bench -- file-put --pairs 40 --window 2s --dir /mnt/disk --json > put.json"
 )]
 struct Arguments {
@@ -44,7 +44,7 @@ struct Arguments {
     /// List the rows
     #[arg(long)]
     list: bool,
-    /// Measure the rows and the growth, and write performance.md and its plots into this directory; 20 rounds end within 5 minutes
+    /// Measure the rows and the growth, and write performance.md and its plots into this directory; 20 rounds end within 7 minutes
     #[arg(long, value_name = "DIR", conflicts_with_all = ["json", "only", "window", "fsync"])]
     report: Option<PathBuf>,
     /// Use the short windows of a report
@@ -68,10 +68,6 @@ struct Arguments {
     /// Run only one side of each row, for a profiler: `perf record -g target/release/kvdb-bench etcd-put --only ours`
     #[arg(long, value_name = "SIDE", value_enum)]
     only: Option<pairs::Which>,
-    /// Only run 200,000 gets from memory through 0 to 3 wrappers that do nothing, to count instructions: `valgrind
-    /// --tool=callgrind target/release/kvdb-bench --count-gets 3`
-    #[arg(long, value_name = "WRAPPERS", value_parser = clap::value_parser!(u8).range(..=3))]
-    count_gets: Option<u8>,
     /// Be the other process of a row: keep this shared file open
     #[arg(long, hide = true)]
     own: Option<PathBuf>,
@@ -104,9 +100,6 @@ fn measure(arguments: &Arguments) -> Result<(), rows::Failure> {
     }
     if cfg!(debug_assertions) {
         eprintln!("kvdb-bench: the results of a debug build are useless; use `cargo run --release -p kvdb-bench`");
-    }
-    if let Some(wrappers) = arguments.count_gets {
-        return rows::count_gets(wrappers.into(), 200_000);
     }
     if let Some(name) = &arguments.curve {
         return growth::count(name);

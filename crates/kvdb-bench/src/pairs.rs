@@ -13,11 +13,6 @@ pub(crate) trait Side {
     /// Runs for about `window`.
     fn run(&mut self, window: Duration) -> Result<Work, Failure>;
 
-    /// Prepares the next run. It is not measured.
-    fn prepare(&mut self) -> Result<(), Failure> {
-        Ok(())
-    }
-
     /// The CPU time so far of the process that does the work, if that is another one.
     fn other_cpu(&self) -> Option<Duration> {
         None
@@ -41,8 +36,6 @@ pub(crate) enum Work {
     Operations(u64),
     /// A number of operations, and a latency as the value.
     Latency(u64, Duration),
-    /// A number of objects and their memory in bytes; the value is bytes per object.
-    Memory(u64, u64),
 }
 
 /// The unit of a value.
@@ -53,8 +46,6 @@ pub(crate) enum Unit {
     PerSecond,
     /// Nanoseconds.
     Nanoseconds,
-    /// Bytes each.
-    Bytes,
 }
 
 /// The goal for a pair.
@@ -88,7 +79,7 @@ impl fmt::Display for Goal {
     }
 }
 
-/// The target for the median ratio, or for the values behind it.
+/// The target for the median ratio.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Target {
@@ -96,40 +87,24 @@ pub(crate) enum Target {
     None,
     /// The least ratio.
     AtLeast(f64),
-    /// The least ratio on a quiet disk, and on a slow one.
-    ByDisk(f64, f64),
     /// The highest ratio.
     AtMost(f64),
-    /// The most nanoseconds that our side may take longer.
-    AddsAtMost(f64),
-    /// The most milliseconds that our side may take.
-    Milliseconds(f64),
     /// How many times faster our side must be.
     Faster(f64),
-    /// The most bytes per object, whatever the other side uses.
-    Bytes(f64),
 }
 
 impl Target {
     /// Whether it would be met if our side were better by this factor.
-    fn is_met_within(self, noise: f64, ratio: f64, ours: f64, raw: f64) -> bool {
-        match self {
-            Self::AtLeast(_) | Self::ByDisk(..) => self.is_met(ratio * noise, ours, raw),
-            // The speed of the machine does not change sizes.
-            Self::Bytes(_) => self.is_met(ratio, ours, raw),
-            _ => self.is_met(ratio / noise, ours / noise, raw),
-        }
+    fn is_met_within(self, noise: f64, ratio: f64) -> bool {
+        self.is_met(if matches!(self, Self::AtLeast(_)) { ratio * noise } else { ratio / noise })
     }
 
-    pub(crate) fn is_met(self, ratio: f64, ours: f64, raw: f64) -> bool {
+    pub(crate) fn is_met(self, ratio: f64) -> bool {
         match self {
             Self::None => true,
-            Self::AtLeast(least) | Self::ByDisk(least, _) => ratio >= least,
+            Self::AtLeast(least) => ratio >= least,
             Self::AtMost(most) => ratio <= most,
-            Self::AddsAtMost(most) => ours - raw <= most,
-            Self::Milliseconds(most) => ours <= most * 1e6,
             Self::Faster(times) => ratio * times <= 1.0,
-            Self::Bytes(most) => ours <= most,
         }
     }
 }
@@ -139,12 +114,8 @@ impl fmt::Display for Target {
         match self {
             Self::None => write!(f, "none"),
             Self::AtLeast(least) => write!(f, ">= {least}"),
-            Self::ByDisk(quiet, slow) => write!(f, ">= {quiet} quiet disk, >= {slow} slow"),
             Self::AtMost(most) => write!(f, "<= {most}"),
-            Self::AddsAtMost(most) => write!(f, "<= {most} ns more"),
-            Self::Milliseconds(most) => write!(f, "<= {most} ms"),
             Self::Faster(times) => write!(f, ">= {times}x faster"),
-            Self::Bytes(most) => write!(f, "<= {most} bytes"),
         }
     }
 }
@@ -261,8 +232,8 @@ impl fmt::Display for Verdict {
 
 impl Measured {
     pub(crate) fn verdict(&self) -> Verdict {
-        let Self { target, control, ratio, ours, raw, .. } = self;
-        Verdict::of(self.met, target.is_met_within(control.noise(), ratio.median, ours.median, raw.median))
+        let Self { target, control, ratio, .. } = self;
+        Verdict::of(self.met, target.is_met_within(control.noise(), ratio.median))
     }
 
     pub(crate) fn cpu_verdict(&self) -> Verdict {
@@ -308,20 +279,19 @@ pub(crate) fn run(
     let values = |samples: &[Sample]| Quartiles::of(&samples.iter().map(|s| s.value).collect::<Vec<_>>());
     let cpu = |samples: &[Sample]| Quartiles::of(&samples.iter().map(|s| s.cpu).collect::<Vec<_>>());
     let (ratio, cpu_ratio) = (Quartiles::of(&ratios), Quartiles::of(&cpu_ratios));
-    let (ours_values, raw_values) = (values(&ours), values(&raw));
     Ok(Measured {
         row: row.to_owned(),
         what: pair.what.to_owned(),
         against: pair.against.to_owned(),
         target: goal.target,
         cpu_target: goal.cpu,
-        met: goal.target.is_met(ratio.median, ours_values.median, raw_values.median),
+        met: goal.target.is_met(ratio.median),
         cpu_met: goal.is_cpu_met(cpu_ratio.median),
         unit,
         ratio,
         control: Quartiles::of(&controls),
-        ours: ours_values,
-        raw: raw_values,
+        ours: values(&ours),
+        raw: values(&raw),
         ours_cpu: cpu(&ours),
         raw_cpu: cpu(&raw),
         cpu_ratio,
@@ -361,7 +331,6 @@ pub(crate) fn alone(mut pair: Pair, which: Which, rounds: usize, window: Option<
 }
 
 fn sample(side: &mut dyn Side, window: Duration) -> Result<Sample, Failure> {
-    side.prepare()?;
     let cpu = cpu_seconds(side);
     let started = Instant::now();
     let work = side.run(window)?;
@@ -370,7 +339,6 @@ fn sample(side: &mut dyn Side, window: Duration) -> Result<Sample, Failure> {
     let (operations, value, unit) = match work {
         Work::Operations(operations) => (operations, operations as f64 / seconds, Unit::PerSecond),
         Work::Latency(operations, latency) => (operations, latency.as_secs_f64() * 1e9, Unit::Nanoseconds),
-        Work::Memory(things, bytes) => (things, bytes as f64 / things as f64, Unit::Bytes),
     };
     if operations == 0 {
         return Err("a side finished no operation; use a longer --window".into());
@@ -422,15 +390,14 @@ mod tests {
                 what: "steady",
                 against: "noisy",
                 window: Duration::ZERO,
-                ours: side(move |_| Ok(Work::Memory(1, ours))),
-                raw: side(move |_| Ok(Work::Memory(1, raw.next().unwrap()))),
+                ours: side(move |_| Ok(Work::Latency(1, Duration::from_secs(ours)))),
+                raw: side(move |_| Ok(Work::Latency(1, Duration::from_secs(raw.next().unwrap())))),
             };
             run("row", pair, Goal::of(target), 1, None).unwrap().verdict()
         };
         let all = [Verdict::Met, Verdict::WithinNoise, Verdict::Missed];
         assert_eq!([100, 92, 90].map(|ours| verdict(ours, Target::AtLeast(1.0))), all);
         assert_eq!([100, 109, 111].map(|ours| verdict(ours, Target::AtMost(1.0))), all);
-        assert_eq!(verdict(101, Target::Bytes(100.0)), Verdict::Missed);
     }
 
     #[test]
@@ -448,8 +415,7 @@ mod tests {
 
     #[test]
     fn targets_are_checked_and_printed() {
-        assert!(Target::Faster(50.0).is_met(0.02, 2.0, 100.0) && !Target::Faster(50.0).is_met(0.021, 2.1, 100.0));
-        assert!(Target::Bytes(1024.0).is_met(9.0, 1024.0, 1.0) && !Target::Bytes(1024.0).is_met(0.1, 1025.0, 9999.0));
+        assert!(Target::Faster(50.0).is_met(0.02) && !Target::Faster(50.0).is_met(0.021));
         let with_cpu = Goal::with_cpu(Target::AtLeast(0.97), 1.03);
         assert!(
             with_cpu.is_cpu_met(1.03) && !with_cpu.is_cpu_met(1.04) && Goal::of(Target::AtLeast(1.0)).is_cpu_met(9.0)

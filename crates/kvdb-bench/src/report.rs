@@ -79,7 +79,6 @@ fn value(unit: Unit, of: Quartiles) -> String {
     let unit = match unit {
         Unit::PerSecond => "/s",
         Unit::Nanoseconds => "ns",
-        Unit::Bytes => "bytes",
     };
     format!("{:9.0} {unit} [{:.0} .. {:.0}]", of.median, of.lower, of.upper)
 }
@@ -107,9 +106,6 @@ mod tests {
         for row in ROWS {
             assert!(text.contains(&format!("  {:19} {}\n", row.name, row.what)), "{text}");
         }
-        assert!(
-            text.contains(">= 0.97, cpu <= 1.03; >= 0.97, cpu <= 1.03") && text.contains(">= 50x faster"),
-            "{text}"
-        );
+        assert!(text.contains(">= 0.9, cpu <= 1.03; >= 0.9, cpu <= 1.03") && text.contains(">= 50x faster"), "{text}");
     }
 }

@@ -13,7 +13,6 @@ use tokio::task::JoinSet;
 
 use super::{Point, QUEUE, WAITERS};
 use crate::rows::Failure;
-use crate::rows::queue::fill;
 
 const POLL: Duration = Duration::from_millis(10);
 
@@ -155,6 +154,22 @@ impl Counted {
         }
         Ok(cost)
     }
+}
+
+/// Adds jobs of 200 bytes, many at the same time.
+async fn fill(queue: &Queue, jobs: u64) -> Result<(), Failure> {
+    const TASKS: usize = 32;
+    let mut tasks = JoinSet::new();
+    for first in 0..TASKS as u64 {
+        let queue = queue.clone();
+        tasks.spawn(async move {
+            for _ in (first..jobs).step_by(TASKS) {
+                queue.put(vec![b'j'; 200]).await?;
+            }
+            Ok::<_, Failure>(())
+        });
+    }
+    tasks.join_all().await.into_iter().collect()
 }
 
 async fn acquire(kv: &Handle, is_semaphore: bool) -> kvdb_core::Result<LockGuard> {

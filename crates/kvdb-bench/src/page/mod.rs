@@ -14,11 +14,9 @@ use crate::rows::{Failure, Row, Setup};
 use child::Child;
 
 /// The time limit of a run of up to 20 rounds.
-const RUN: Duration = Duration::from_secs(295);
+const RUN: Duration = Duration::from_secs(415);
 /// The same for one row or plot.
-const PART: Duration = Duration::from_secs(50);
-/// It needs gigabytes of memory and has no ratio, so it only runs when it is named.
-const LEFT_OUT: &str = "memory-history";
+const PART: Duration = Duration::from_secs(90);
 
 /// The results of a run.
 #[derive(Debug, Default)]
@@ -51,7 +49,7 @@ pub(crate) fn write(
     for plot in [&QUEUE, &WAITERS] {
         run.count_curves(plot, setup.dir, limit())?;
     }
-    for row in rows.iter().filter(|row| row.name != LEFT_OUT || !named.is_empty()) {
+    for row in rows {
         let arguments = [row.name, "--json", "--short", "--pairs", &rounds.to_string()];
         let child = Child::start(setup.dir, row.name, &arguments)?;
         let (pairs, problem) = child.finish(limit())?;

@@ -2,51 +2,48 @@
 
 use std::fmt::{self, Write as _};
 
-use super::{LEFT_OUT, Run};
+use super::Run;
 use crate::growth::{Curve, MOST_RISE, Plot};
 use crate::pairs::{Measured, Quartiles, Target, Unit, Verdict};
 
 /// The first part of the names of a store's rows, its heading, and what a reader must know about them.
-const STORES: [(&str, &str, &str); 6] = [
-    ("etcd", "etcd", "The server does not sync to disk, so that the cost of the client is most visible."),
-    ("consul", "Consul", "The server syncs to disk."),
-    ("zookeeper", "ZooKeeper", "The raw client sends the same requests as kvdb."),
+const STORES: [(&str, &str, &str); 5] = [
+    ("etcd", "etcd", "The server does not sync to disk, which makes the cost of the client most visible."),
+    (
+        "consul",
+        "Consul",
+        "The server syncs to disk. The raw client sends one transaction for a put, and one `?consistent` query for a get.",
+    ),
+    (
+        "zookeeper",
+        "ZooKeeper",
+        "The server syncs to disk. The raw client sends the same requests as kvdb, and each side has one connection.",
+    ),
     (
         "postgres",
         "PostgreSQL",
         "The server syncs to disk. Revisions are in the order of commits, so the writes of a store take turns under one lock. The\n\
-         bare SQL only takes such a lock, appends a row and waits for the disk. It is the limit for writers with a connection each.",
+         bare SQL only takes such a lock, appends a row and waits for the disk. It is the limit for writers with a connection each.\n\
+         Plain inserts take no such lock, and have neither revisions nor history.",
     ),
-    ("file", "File", "Concurrent writers share one sync, so their gain depends on the disk."),
-    ("memory", "Memory", "kvdb also keeps revisions and history, which a plain map does not."),
+    (
+        "file",
+        "File",
+        "Concurrent writers share one sync, so their gain depends on the disk. A get has two speeds, because the store caches\n\
+         values of up to 512 bytes when they are read. The row with `cached_rows=0` turns this cache off. It shows a get that\n\
+         misses the cache, such as the first get of a value.",
+    ),
 ];
 
 pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
-    let Run { command, machine, rounds, .. } = run;
     let mut page = "# Performance\n\n".to_owned();
-    if cfg!(debug_assertions) || *rounds < 20 {
+    if cfg!(debug_assertions) || run.rounds < 20 {
         page.push_str("**This was a trial with a debug build or few rounds. Do not rely on its times.**\n\n");
     }
-    writeln!(
-        page,
-        "One run of this command wrote the page and its plots:\n\n```sh\n{command}\n```\n\n\
-         The machine had {machine}.\nIt also ran the servers, each with one node.\n\n\
-         Each of {rounds} rounds runs the raw client, kvdb and the raw client again, for some tens of milliseconds each. The **ratio** is\n\
-         kvdb / raw: the median of the rounds, with the quartiles in brackets. Compare ratios only, because the speed of a machine varies.\n\
-         For a rate, more than 1 is better. For a time or a size, less is better. **A/A** is the control: the quartiles of raw / raw in the\n\
-         same rounds. A target is met within noise if the result falls short by less than the control differs from 1. **CPU** is the\n\
-         client's time for one operation, kvdb / raw.\n\n\
-         To measure one row for longer, give its name instead of `--report docs`. `--list` names all rows, also `{LEFT_OUT}`."
-    )?;
-    misses(&mut page, run)?;
-    writeln!(
-        page,
-        "\n## Growth\n\n\
-         At ten times the size, the bytes and the requests for one unit should rise by a factor of at most {MOST_RISE}. A proxy counts the\n\
-         bytes in both directions, and the requests to Consul. The other servers count their requests themselves; PostgreSQL counts\n\
-         transactions. The renewals of leases are included."
-    )?;
-    run.plots.iter().try_for_each(|(plot, curves)| growth(&mut page, plot, curves))?;
+    page.push_str(
+        "Each row compares kvdb with something that you could use instead. The **ratio** is kvdb / the other side. For a rate, more\n\
+         than 1 is better; for a time, less is better. [Method](#method) explains the other columns and names the workloads.\n",
+    );
     for (store, heading, note) in STORES {
         let mut pairs = run.pairs.iter().filter(|pair| pair.row.starts_with(store)).peekable();
         if pairs.peek().is_some() {
@@ -57,6 +54,16 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
             pairs.try_for_each(|pair| line(&mut page, pair))?;
         }
     }
+    misses(&mut page, run)?;
+    writeln!(
+        page,
+        "\n## Growth\n\n\
+         At ten times the size, the bytes and the requests for one unit should rise by a factor of at most {MOST_RISE}. A proxy counts the\n\
+         bytes in both directions, and the requests to Consul. The other servers count their requests themselves; PostgreSQL counts\n\
+         transactions. The renewals of leases are included."
+    )?;
+    run.plots.iter().try_for_each(|(plot, curves)| growth(&mut page, plot, curves))?;
+    method(&mut page, run)?;
     page.push_str(include_str!("apart.md"));
     page.push_str(
         "\nOther pages have the [load of an idle handle][shared_servers] and the [build times][crates#what-a-feature-costs].\n\n\
@@ -65,16 +72,53 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
     Ok(page)
 }
 
-/// Why a row misses its target on two cores, as far as that was examined.
-const CAUSES: &[(&str, &str)] = &[
+fn method(page: &mut String, run: &Run) -> fmt::Result {
+    let Run { command, machine, rounds, .. } = run;
+    writeln!(
+        page,
+        "\n## Method\n\n\
+         One run of this command wrote the page and its plots:\n\n```sh\n{command}\n```\n\n\
+         The machine had {machine}.\nIt also ran the servers, each with one node.\n\n\
+         Each of {rounds} rounds runs the other side, kvdb and the other side again, for some tens of milliseconds each. The **ratio** is\n\
+         the median of the rounds, with the quartiles in brackets. Compare ratios only, because the speed of a machine varies.\n\
+         **A/A** is the control: the quartiles of the ratio between the two runs of the other side. A target is met within noise if\n\
+         the result falls short by less than the control differs from 1. **CPU** is the client's time for one operation, also as\n\
+         kvdb / the other side.\n\n\
+         To measure one row for longer, give its name instead of `--report docs`. `--list` names all rows."
+    )?;
+    page.push_str(include_str!("workloads.md"));
+    Ok(())
+}
+
+/// Why pairs miss their target on two cores, as far as that was examined. The pairs are named by their `what`.
+const CAUSES: &[(&[&str], &str)] = &[
     (
-        "etcd-batch",
-        "client and server share the cores. The server takes more than half of the CPU time, and \
-         with two transactions under way a quarter of the time is idle.",
+        &["etcd put with `batch=true`, 128 tasks"],
+        "**Batched puts on etcd.** Client and server share the cores. The server takes more than half of the CPU time, and with\n\
+         two transactions under way a quarter of the time is idle.",
     ),
     (
-        "etcd-queue",
-        "a job is two transactions with five writes. The machine is busy, and etcd takes about two thirds of its time.",
+        &["Consul put, 64 tasks", "Consul get, 64 tasks"],
+        "**64 tasks on Consul.** A handle uses 12 connections for its calls, because an agent allows only 200 for all programs\n\
+         of a host. Most of the gap closes when the raw client has the same limit. With `batch=true`, calls share requests\n\
+         and need no further connections.",
+    ),
+    (
+        &["Consul get, 1 task", "Consul get with `batch=true`, 1 task"],
+        "**A lone get on Consul.** The cost is the same with and without `batch=true`: kvdb uses about 40 µs more CPU time than\n\
+         the raw client, and a get from a local agent takes only about 200 µs. The profile has no hot spot. Each request runs in\n\
+         its own task and yields once, which wakes a second thread. Both steps protect the budget of connections, and a trial\n\
+         without them only raised the ratio from 0.77 to 0.81.",
+    ),
+    (
+        &["ZooKeeper put, 128 tasks"],
+        "**Puts by 128 tasks on ZooKeeper.** A session has at most 64 commits in progress, and the raw client has 128. The gap\n\
+         is smaller when the raw client has the same limit. kvdb also uses more CPU time, on cores that the server shares.",
+    ),
+    (
+        &["redb get with `cached_rows=0`, 1 task"],
+        "**A file's get that misses the cache.** kvdb makes two lookups where raw redb makes one. kvdb finds the key's revision\n\
+         in its index in memory, and then reads that revision from redb.",
     ),
 ];
 
@@ -115,9 +159,9 @@ fn misses(page: &mut String, run: &Run) -> fmt::Result {
     if page.len() == empty {
         page.push_str("None.\n");
     }
-    for (row, cause) in CAUSES {
-        if run.pairs.iter().any(|pair| pair.row == *row && pair.verdict() == Verdict::Missed) {
-            writeln!(page, "\nThe cause for `{row}`: {cause}")?;
+    for (pairs, cause) in CAUSES {
+        if run.pairs.iter().any(|pair| pairs.contains(&pair.what.as_str()) && pair.verdict() == Verdict::Missed) {
+            writeln!(page, "\n{cause}")?;
         }
     }
     Ok(())
@@ -179,7 +223,6 @@ fn value(pair: &Measured) -> String {
         Unit::Nanoseconds if value >= 1e6 => format!("{} ms", number(value / 1e6)),
         Unit::Nanoseconds if value >= 1e3 => format!("{} µs", number(value / 1e3)),
         Unit::Nanoseconds => format!("{value:.0} ns"),
-        Unit::Bytes => format!("{value:.0} bytes"),
     }
 }
 
@@ -201,11 +244,11 @@ mod tests {
     use crate::pairs::{self, Goal, Pair, Work, side};
 
     /// Goes through JSON, as the result of a child does.
-    fn measured(row: &'static str, ours: u64, raw: u64) -> Measured {
-        let size = |bytes| side(move |_| Ok(Work::Memory(1, bytes)));
+    fn measured(row: &'static str, ours: u64, raw: u64, target: Target) -> Measured {
+        let time = |nanos| side(move |_| Ok(Work::Latency(1, Duration::from_nanos(nanos))));
         let pair =
-            Pair { what: "a size", against: "a Vec<u8>", window: Duration::ZERO, ours: size(ours), raw: size(raw) };
-        let measured = pairs::run(row, pair, Goal::of(Target::Bytes(10.0)), 1, None).unwrap();
+            Pair { what: "a time", against: "a Vec<u8>", window: Duration::ZERO, ours: time(ours), raw: time(raw) };
+        let measured = pairs::run(row, pair, Goal::of(target), 1, None).unwrap();
         serde_json::from_str(&serde_json::to_string(&measured).unwrap()).unwrap()
     }
 
@@ -216,15 +259,19 @@ mod tests {
             Curve { name, points: points.collect() }
         };
         let page = page(&Run {
-            pairs: vec![measured("etcd-small", 10, 0), measured("file-large", 11, 11)],
+            pairs: vec![
+                measured("etcd-small", 10, 0, Target::None),
+                measured("file-large", 11, 10, Target::AtMost(1.0)),
+            ],
             plots: vec![(&QUEUE, vec![curve("etcd", [4.0, 6.0, 9.0]), curve("Consul", [4.0, 4.0, 7.0])])],
-            absent: vec![("memory-get".to_owned(), "it failed")],
+            absent: vec![("file-get".to_owned(), "it failed")],
             ..Run::default()
         })
         .unwrap();
         let misses: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("- `")?.split('`').next()).collect();
-        assert_eq!(misses, ["file-large", "queue/Consul", "memory-get"], "{page}");
-        assert!(page.contains("| `etcd-small` | a size | a Vec&lt;u8> | 10 bytes | **n/a**"), "{page}");
+        assert_eq!(misses, ["file-large", "queue/Consul", "file-get"], "{page}");
+        assert!(page.contains("| `etcd-small` | a time | a Vec&lt;u8> | 10 ns | **n/a**"), "{page}");
+        assert_eq!(page.lines().find(|line| line.starts_with("## ")), Some("## etcd"), "results come first");
     }
 
     #[test]

@@ -10,6 +10,7 @@ use kvdb_servers::{Consul, ConsulSetup};
 use reqwest::Client;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
+use tokio::sync::Semaphore;
 
 use super::keys::{DOMAIN, next, value};
 use super::tasks::{own_keys, run_tasks};
@@ -18,11 +19,13 @@ use crate::pairs::{Pair, side};
 
 /// Enough for some hundred writes; Consul always syncs them to disk.
 const WINDOW: Duration = Duration::from_millis(500);
+/// How many connections a handle of kvdb uses for its calls.
+const BUDGET: usize = 12;
 
 /// The fields are dropped in this order: clients, runtime, server.
 struct Fixture {
     kv: Handle,
-    raw: Raw,
+    base: String,
     runtime: Runtime,
     _server: Consul,
 }
@@ -32,6 +35,8 @@ struct Fixture {
 struct Raw {
     http: Client,
     base: String,
+    /// A permit for each connection, if they are limited.
+    connections: Option<Arc<Semaphore>>,
 }
 
 #[derive(Serialize)]
@@ -72,50 +77,79 @@ struct Item {
     modify_index: u64,
 }
 
+#[derive(Clone, Copy)]
+enum Call {
+    Put,
+    Get,
+}
+
+/// How many connections the raw client uses.
+#[derive(Clone, Copy)]
+enum Connections {
+    PerTask,
+    /// As many as kvdb.
+    Budget,
+}
+
 pub(super) fn calls(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     let fixture = Arc::new(open(64, Options::new())?);
-    Ok(vec![pair(&fixture, "Consul put, 64 tasks", 64, false), pair(&fixture, "Consul get, 64 tasks", 64, true)])
+    Ok(vec![
+        pair(&fixture, "Consul put, 64 tasks", 64, Call::Put, Connections::PerTask)?,
+        pair(&fixture, "Consul put, 64 tasks", 64, Call::Put, Connections::Budget)?,
+        pair(&fixture, "Consul get, 64 tasks", 64, Call::Get, Connections::PerTask)?,
+        pair(&fixture, "Consul get, 64 tasks", 64, Call::Get, Connections::Budget)?,
+        pair(&fixture, "Consul put, 1 task", 1, Call::Put, Connections::PerTask)?,
+        pair(&fixture, "Consul get, 1 task", 1, Call::Get, Connections::PerTask)?,
+    ])
 }
 
 pub(super) fn batch(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     let fixture = Arc::new(open(128, Options::new().set("batch", true))?);
     Ok(vec![
-        pair(&fixture, "Consul put with `batch=true`, 128 tasks", 128, false),
-        pair(&fixture, "Consul get with `batch=true`, 128 tasks", 128, true),
-        pair(&fixture, "Consul put with `batch=true`, 1 task", 1, false),
-        pair(&fixture, "Consul get with `batch=true`, 1 task", 1, true),
+        pair(&fixture, "Consul put with `batch=true`, 128 tasks", 128, Call::Put, Connections::PerTask)?,
+        pair(&fixture, "Consul get with `batch=true`, 128 tasks", 128, Call::Get, Connections::PerTask)?,
+        pair(&fixture, "Consul put with `batch=true`, 1 task", 1, Call::Put, Connections::PerTask)?,
+        pair(&fixture, "Consul get with `batch=true`, 1 task", 1, Call::Get, Connections::PerTask)?,
     ])
 }
 
-fn pair(fixture: &Arc<Fixture>, what: &'static str, tasks: usize, reads: bool) -> Pair {
+fn pair(
+    fixture: &Arc<Fixture>,
+    what: &'static str,
+    tasks: usize,
+    call: Call,
+    connections: Connections,
+) -> Result<Pair, Failure> {
     let (ours, raw) = (Arc::clone(fixture), Arc::clone(fixture));
-    Pair {
+    let (against, connections) = match connections {
+        Connections::PerTask => ("raw HTTP, a connection for each task", None),
+        Connections::Budget => ("raw HTTP, 12 connections like kvdb", Some(Arc::new(Semaphore::new(BUDGET)))),
+    };
+    let idle = if connections.is_some() { BUDGET } else { usize::MAX };
+    let http = Client::builder().no_proxy().http1_only().tcp_nodelay(true).pool_max_idle_per_host(idle).build()?;
+    let client = Raw { http, base: fixture.base.clone(), connections };
+    Ok(Pair {
         what,
-        against: if reads {
-            "a `?consistent` query for each over pooled HTTP"
-        } else {
-            "a transaction for each over pooled HTTP"
-        },
+        against,
         window: WINDOW,
         ours: side(move |window| {
-            run_tasks(&ours.runtime, tasks, window, |task, end| our_calls(ours.kv.clone(), task, end, reads))
+            run_tasks(&ours.runtime, tasks, window, |task, end| our_calls(ours.kv.clone(), task, end, call))
         }),
         raw: side(move |window| {
-            run_tasks(&raw.runtime, tasks, window, |task, end| raw_calls(raw.raw.clone(), task, end, reads))
+            run_tasks(&raw.runtime, tasks, window, |task, end| raw_calls(client.clone(), task, end, call))
         }),
-    }
+    })
 }
 
 /// Writes every key with kvdb. The handle then knows the keys, like one that runs for long.
 fn open(tasks: usize, options: Options) -> Result<Fixture, Failure> {
     // A server in memory would indent its JSON.
     let setup = ConsulSetup::default().durable();
-    // Each side has a connection for each task.
+    // The raw client can have a connection for each task.
     let server = Consul::start(setup.config(serde_json::json!({"limits": {"http_max_conns_per_client": 1000}})))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let endpoints = server.endpoints();
     let base = endpoints.first().ok_or("a server without an endpoint")?.clone();
-    let http = Client::builder().no_proxy().http1_only().tcp_nodelay(true).build()?;
     let kv = runtime.block_on(async {
         let backend = (kvdb_consul::FACTORY.connect)(endpoints, options).await?;
         let kv = Handle::open("consul", backend, DOMAIN, &Options::new())?;
@@ -133,30 +167,34 @@ fn open(tasks: usize, options: Options) -> Result<Fixture, Failure> {
         }
         Ok::<_, Failure>(kv)
     })?;
-    Ok(Fixture { kv, raw: Raw { http, base }, runtime, _server: server })
+    Ok(Fixture { kv, base, runtime, _server: server })
 }
 
-async fn our_calls(kv: Handle, task: usize, end: Instant, reads: bool) -> Result<u64, Failure> {
+async fn our_calls(kv: Handle, task: usize, end: Instant, call: Call) -> Result<u64, Failure> {
     let (keys, value, mut at, mut operations) = (own_keys(task), value(), 0, 0);
     while Instant::now() < end {
         let key = next(&keys, &mut at);
-        match reads {
-            true => drop(kv.get(key).await?.ok_or("a key is missing")?),
-            false => drop(kv.put(key, &value).await?),
+        match call {
+            Call::Get => drop(kv.get(key).await?.ok_or("a key is missing")?),
+            Call::Put => drop(kv.put(key, &value).await?),
         }
         operations += 1;
     }
     Ok(operations)
 }
 
-async fn raw_calls(raw: Raw, task: usize, end: Instant, reads: bool) -> Result<u64, Failure> {
+async fn raw_calls(raw: Raw, task: usize, end: Instant, call: Call) -> Result<u64, Failure> {
     let keys: Vec<String> = own_keys(task).iter().map(|key| format!("{DOMAIN}/{key}")).collect();
     let (value, mut at, mut operations) = (value(), 0, 0);
     while Instant::now() < end {
         let key = next(&keys, &mut at);
-        match reads {
-            true => raw.get(key).await?,
-            false => raw.put(key, &value).await?,
+        let _permit = match &raw.connections {
+            Some(connections) => Some(connections.acquire().await?),
+            None => None,
+        };
+        match call {
+            Call::Get => raw.get(key).await?,
+            Call::Put => raw.put(key, &value).await?,
         }
         operations += 1;
     }

@@ -1,19 +1,17 @@
-//! Puts to PostgreSQL, compared with bare SQL, and a queue at two sizes.
+//! Puts to PostgreSQL, compared with bare SQL.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvdb_core::recipes::Queue;
 use kvdb_core::{Handle, KvdbExt, Options};
 use kvdb_servers::{Postgres, PostgresSetup};
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls, Statement};
 
 use super::keys::{DOMAIN, next, value};
-use super::queue::Workers;
 use super::tasks::{own_keys, run_tasks};
 use super::{Failure, Setup};
-use crate::pairs::{Pair, Side, side};
+use crate::pairs::{Pair, side};
 
 const WINDOW: Duration = Duration::from_millis(500);
 /// Each handle has its own connections, as a process of its own would.
@@ -88,22 +86,6 @@ pub(super) fn puts(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
         pair("PostgreSQL put, 64 handles", 64, 64, Sql::Ordered),
         pair("PostgreSQL put, 64 handles", 64, 64, Sql::Insert),
     ])
-}
-
-/// Each backlog has its own server, so that the tables differ in size, too.
-pub(super) fn queue(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
-    let backlog = |jobs| -> Result<Box<dyn Side>, Failure> {
-        let (server, runtime) = (Postgres::start(PostgresSetup::default().fsync())?, Runtime::new()?);
-        let queue = Queue::new(&runtime.block_on(connect(&server))?, "jobs");
-        Ok(Box::new(Workers::new(vec![queue], jobs, runtime.handle().clone(), (runtime, server))))
-    };
-    Ok(vec![Pair {
-        what: "jobs of one worker at a backlog of 10,000",
-        against: "the same at a backlog of 1,000",
-        window: Duration::from_secs(1),
-        ours: backlog(10_000)?,
-        raw: backlog(1_000)?,
-    }])
 }
 
 async fn connect(server: &Postgres) -> Result<Handle, Failure> {

@@ -13,7 +13,7 @@ use super::keys::{DOMAIN, KEYS, key, value};
 
 pub(super) const TABLE: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("bench");
 
-/// The file store with default settings, and its runtime.
+/// The file store and its runtime.
 #[derive(Debug)]
 pub(super) struct Ours {
     pub(super) kv: Handle,
@@ -22,9 +22,13 @@ pub(super) struct Ours {
 
 impl Ours {
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+        Self::open_with(path, RedbConfig::default())
+    }
+
+    pub(super) fn open_with(path: &Path, config: RedbConfig) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         let kv = runtime.block_on(async {
-            let backend = Arc::new(RedbBackend::open(path, RedbConfig::default()).await?);
+            let backend = Arc::new(RedbBackend::open(path, config).await?);
             Handle::open("redb", backend, DOMAIN, &Options::new())
         })?;
         Ok(Self { kv, runtime })

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use kvdb_core::{Handle, KvdbExt, Options};
 use kvdb_servers::{ZooKeeper, ZooKeeperSetup};
 use tokio::runtime::Runtime;
+use tokio::sync::Semaphore;
 use zookeeper::{Acls, Client, CreateMode, MultiReadResult};
 
 use super::keys::{DOMAIN, next, value};
@@ -18,6 +19,8 @@ const TASKS: [usize; 2] = [16, 128];
 
 /// kvdb has as many nodes to distinguish incarnations of a key.
 const GENERATIONS: usize = 64;
+/// How many commits a session of kvdb has in progress.
+const BUDGET: usize = 64;
 
 /// The fields are dropped in this order: clients, runtime, server.
 struct Fixture {
@@ -29,7 +32,8 @@ struct Fixture {
 
 pub(super) fn calls(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     let fixture = Arc::new(open()?);
-    let pair = |what, against, tasks, reads| {
+    let pair = |what, against, tasks, in_flight, reads| {
+        let permits = Arc::new(Semaphore::new(in_flight));
         let (ours, raw) = (Arc::clone(&fixture), Arc::clone(&fixture));
         Pair {
             what,
@@ -39,17 +43,20 @@ pub(super) fn calls(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
                 run_tasks(&ours.runtime, tasks, window, |task, end| our_calls(ours.kv.clone(), task, end, reads))
             }),
             raw: side(move |window| {
-                run_tasks(&raw.runtime, tasks, window, |task, end| raw_calls(Arc::clone(&raw.raw), task, end, reads))
+                run_tasks(&raw.runtime, tasks, window, |task, end| {
+                    raw_calls(Arc::clone(&raw.raw), Arc::clone(&permits), task, end, reads)
+                })
             }),
         }
     };
     let [few, many] = TASKS;
     let (put, get) = ("the same read and multi by zookeeper-client", "pipelined sync and getData by zookeeper-client");
     Ok(vec![
-        pair("ZooKeeper put, 16 tasks", put, few, false),
-        pair("ZooKeeper put, 128 tasks", put, many, false),
-        pair("ZooKeeper get, 16 tasks", get, few, true),
-        pair("ZooKeeper get, 128 tasks", get, many, true),
+        pair("ZooKeeper put, 16 tasks", put, few, few, false),
+        pair("ZooKeeper put, 128 tasks", put, many, many, false),
+        pair("ZooKeeper put, 128 tasks", "the same, with 64 puts in flight like kvdb", many, BUDGET, false),
+        pair("ZooKeeper get, 16 tasks", get, few, few, true),
+        pair("ZooKeeper get, 128 tasks", get, many, many, true),
     ])
 }
 
@@ -92,11 +99,17 @@ async fn our_calls(kv: Handle, task: usize, end: Instant, reads: bool) -> Result
     Ok(operations)
 }
 
-async fn raw_calls(client: Arc<Client>, task: usize, end: Instant, reads: bool) -> Result<u64, Failure> {
+async fn raw_calls(
+    client: Arc<Client>,
+    permits: Arc<Semaphore>,
+    task: usize,
+    end: Instant,
+    reads: bool,
+) -> Result<u64, Failure> {
     let nodes: Vec<String> = own_keys(task).iter().map(|key| format!("/{DOMAIN}/{key}=")).collect();
     let (value, mut at, mut operations) = (value(), 0, 0);
     while Instant::now() < end {
-        let node = next(&nodes, &mut at);
+        let (node, _permit) = (next(&nodes, &mut at), permits.acquire().await?);
         match reads {
             true => read(&client, node).await?,
             false => write(&client, node, &generation(at % GENERATIONS), &value).await?,

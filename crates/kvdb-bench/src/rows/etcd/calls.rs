@@ -90,7 +90,7 @@ pub(super) async fn our_puts(kv: Handle, task: usize, end: Instant) -> Result<u6
     Ok(operations)
 }
 
-pub(super) async fn raw_puts(mut kv: KvClient, task: usize, end: Instant) -> Result<u64, Failure> {
+async fn raw_puts(mut kv: KvClient, task: usize, end: Instant) -> Result<u64, Failure> {
     let keys: Vec<String> = own_keys(task).iter().map(|key| absolute(key)).collect();
     let (value, mut at, mut operations) = (value(), 0, 0);
     while Instant::now() < end {

@@ -1,4 +1,4 @@
-//! Locks, compared with etcd's own Lock call and with a put.
+//! Locks, compared with etcd's own Lock call and with the same transactions by hand.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -50,6 +50,7 @@ pub(in crate::rows) fn hand_over(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure
 pub(in crate::rows) fn acquire(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     let fixture = Fixture::open(setup)?;
     let raw_owner = owner(&fixture, fixture.raw.clone())?;
+    let lease = raw_owner.1;
     let ours = |fixture: &Arc<Fixture>| {
         let ours = Arc::clone(fixture);
         side(move |window| {
@@ -65,20 +66,22 @@ pub(in crate::rows) fn acquire(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> 
             })
         })
     };
-    let (put, same) = (Arc::clone(&fixture), Arc::clone(&fixture));
+    let (own, same) = (Arc::clone(&fixture), Arc::clone(&fixture));
     Ok(vec![
         Pair {
             what: "uncontended lock, lease warm",
-            against: "one put by etcd-client",
+            against: "etcd's own Lock call",
             window: SHORT_WINDOW,
             ours: ours(&fixture),
             raw: side(move |window| {
-                put.median(window, || {
-                    let mut kv = put.raw.kv_client();
+                own.median(window, || {
+                    let mut owner = raw_owner.clone();
                     async move {
                         let started = Instant::now();
-                        kv.put(absolute(NAME), value().as_ref(), None).await?;
-                        Ok(started.elapsed())
+                        let held = lock(&mut owner).await?;
+                        let took = started.elapsed();
+                        owner.0.unlock(held).await?;
+                        Ok(took)
                     }
                 })
             }),
@@ -88,7 +91,7 @@ pub(in crate::rows) fn acquire(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> 
             against: "the same transactions by etcd-client",
             window: SHORT_WINDOW,
             ours: ours(&fixture),
-            raw: side(move |window| same.median(window, || raw_acquire(same.raw.kv_client(), raw_owner.1))),
+            raw: side(move |window| same.median(window, || raw_acquire(same.raw.kv_client(), lease))),
         },
     ])
 }
@@ -136,11 +139,12 @@ fn owner(fixture: &Fixture, client: Client) -> Result<Owner, Failure> {
     Ok((client.lock_client(), lease))
 }
 
+async fn lock((client, lease): &mut Owner) -> Result<Vec<u8>, etcd_client::Error> {
+    let options = LockOptions::new().with_lease(*lease);
+    Ok(client.lock(absolute(NAME), Some(options)).await?.key().to_vec())
+}
+
 async fn raw_hand_over(holder: Owner, waiter: Owner, queued: Duration) -> Result<Duration, Failure> {
-    async fn lock((client, lease): &mut Owner) -> Result<Vec<u8>, etcd_client::Error> {
-        let options = LockOptions::new().with_lease(*lease);
-        Ok(client.lock(absolute(NAME), Some(options)).await?.key().to_vec())
-    }
     let (mut holder, mut waiter) = (holder, waiter);
     let held = lock(&mut holder).await?;
     let waiting = tokio::spawn(async move {
