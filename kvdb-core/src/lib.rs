@@ -4,7 +4,7 @@ mod aside;
 pub mod backend;
 #[doc = include_str!("../docs/contract.md")]
 pub mod contract {
-    /// This page as text, one rule a line.
+    /// This page as text. The first line of each rule begins with its number.
     pub const TEXT: &str = include_str!("../docs/contract.md");
 }
 mod engine;
