@@ -48,6 +48,12 @@ fn a_backend_runs_its_ignored_tests_on_servers_and_its_other_tests_without() {
 }
 
 #[test]
+fn the_time_of_a_program_is_recorded() {
+    let said = run("./test >/dev/null; grep -cE '^[0-9]+ [0-9]+ [0-9]+$' target/test-logs/jobs/1/time", 0, "1");
+    assert_eq!(said, "1\n");
+}
+
+#[test]
 fn a_failed_or_missing_program_fails_the_run() {
     let said = run("FAILS='consul --ignored' ./test", 1, "FAILED: tests");
     assert!(said.contains("error: test failed: backends/consul consul, on servers, with exit code 1"), "{said}");
