@@ -16,6 +16,7 @@ use super::domain::Domain;
 pub(crate) use super::domain::{check_key, directory};
 pub(crate) use super::keys::Survey;
 pub(crate) use super::lease::HeldKey;
+pub(crate) use super::lock::ChangedLocks;
 use crate::backend::Recovery;
 use crate::random::Generator;
 use crate::{

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | limit who runs | [`Election`] for one leader, [`RwLock`], [`Semaphore`], [`LockManager`]; [`LockInspector`] lists and breaks locks |
 //! | run a job once across replicas | [`Once`] |
+//! | share partitions among replicas | [`Shards`] |
 //! | know who is alive | [`Membership`], and the table below |
 //! | hand out work | [`Queue`] |
 //! | follow a state | [`ValueWatch`] for a key, [`watch_prefix`] for a directory, [`wait_for()`] for a condition |
@@ -42,6 +43,7 @@ mod prefix_state;
 mod queue;
 mod rw_lock;
 mod semaphore;
+mod shards;
 mod sorted;
 mod temp_key;
 mod transfer;
@@ -66,6 +68,7 @@ pub use prefix_state::{PrefixState, PrefixWatch, watch_prefix, watch_text_prefix
 pub use queue::{DeadJob, Job, Queue, QueueStats};
 pub use rw_lock::RwLock;
 pub use semaphore::Semaphore;
+pub use shards::{Shard, ShardOwner, ShardOwners, Shards, shard_of};
 pub use temp_key::TempKey;
 pub use transfer::{Transfer, TransferProgress, Transferred};
 pub use value_watch::ValueWatch;

@@ -385,7 +385,7 @@ fn changed_record() -> Error {
 }
 
 /// Returns `host:pid`.
-fn process_id() -> String {
+pub(super) fn process_id() -> String {
     let variable = || std::env::var("HOSTNAME").or_else(|_| std::env::var("COMPUTERNAME")).ok();
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(variable);
     format!("{}:{}", host.as_deref().map_or("unknown", str::trim), std::process::id())

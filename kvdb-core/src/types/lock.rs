@@ -112,13 +112,15 @@ impl fmt::Display for LockLayout {
     }
 }
 
-/// What an exclusive lock is used for. Only a list of locks shows it.
+/// What a lock is used for. A list of locks shows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LockPurpose {
     Election,
     /// The idle workers of a queue take turns to watch for jobs.
     Worker,
+    /// A shard, or the members of its set. The owner detects a deleted key by its one watch of the whole set.
+    Shard,
     /// Also stands for a purpose that only a newer version knows.
     #[default]
     #[serde(other)]
@@ -148,13 +150,15 @@ pub struct LockState {
 }
 
 impl LockState {
-    /// Returns `semaphore`, `shared`, `election`, `lock`, or `worker` for the idle workers of a queue.
+    /// Returns `semaphore`, `shared`, `election`, `lock`, `worker` for the idle workers of a queue, or `shard` for the locks
+    /// of [`Shards`](crate::recipes::Shards).
     ///
     /// Older versions and the layout `etcd` do not store the kind. There, a lock whose holder has a value is an `election`,
     /// and idle workers are a `lock`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self.holders.first().or(self.waiters.first()).or(self.delayed.first()) {
+            Some(LockHolder { purpose: LockPurpose::Shard, .. }) => "shard",
             Some(LockHolder { mode: LockMode::Permits(_), .. }) => "semaphore",
             Some(LockHolder { mode: LockMode::Shared, .. }) => "shared",
             Some(LockHolder { purpose: LockPurpose::Election, .. }) => "election",

@@ -6,6 +6,6 @@ mod resume;
 mod shared;
 mod watch;
 
-pub(crate) use resume::{ResumingFeed, Step};
+pub(crate) use resume::{ResumingFeed, Step, revision_of};
 pub(crate) use shared::Watches;
 pub use watch::{Watch, WatchOptions, WatchStart};

@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use crate::backend::Backoff;
 use crate::engine::core::Core;
 use crate::engine::deadline::{Deadline, may_pass};
-use crate::{Capabilities, Changes, Error, ErrorKind, Feed, OnGap, Result, Revision, WatchSpec};
+use crate::{Capabilities, Changes, Error, ErrorKind, Feed, KeyRange, OnGap, Result, Revision, WatchSpec};
 
 /// What a feed returns: everything that happened after `from`.
 #[derive(Debug)]
@@ -26,6 +26,8 @@ pub(crate) struct ResumingFeed {
     spec: WatchSpec,
     /// With `Fail`, lost history is an error. (A store without history always resyncs.)
     on_gap: OnGap,
+    /// After a break it reads the present state, also if it could resume.
+    rereads: bool,
     feed: Option<Feed>,
     backoff: Backoff,
 }
@@ -34,7 +36,12 @@ impl ResumingFeed {
     /// A feed of everything after `spec.after`, or of the present state and everything after it. It is opened by the first
     /// [`ResumingFeed::next`].
     pub(crate) fn new(core: &Arc<Core>, spec: WatchSpec, on_gap: OnGap) -> Self {
-        Self { core: Arc::clone(core), spec, on_gap, feed: None, backoff: Backoff::new() }
+        Self { core: Arc::clone(core), spec, on_gap, rereads: false, feed: None, backoff: Backoff::new() }
+    }
+
+    /// A feed of the present state and everything after it, which does not resume: that could miss a restore of the store.
+    pub(crate) fn rereading(core: &Arc<Core>, range: KeyRange) -> Self {
+        Self { rereads: true, ..Self::new(core, WatchSpec::new(range, None, false), OnGap::Resync) }
     }
 
     /// Opens a feed before the deadline, by default of everything from now on. Lost history is an error.
@@ -100,6 +107,7 @@ impl ResumingFeed {
                     }
                     self.spec.after = None;
                 }
+                self.spec.after = self.spec.after.filter(|_| !self.rereads);
             }
             match self.try_open().await {
                 Err(error) => broken = Some(error),

@@ -61,6 +61,7 @@ pub(crate) struct Request {
     until: Instant,
     wait: Duration,
     mode: LockMode,
+    purpose: LockPurpose,
     /// `None` if the waiter reads the whole queue.
     tail: Option<Tail>,
     record: Bytes,
@@ -112,6 +113,7 @@ impl Locks {
             until: later(wait),
             wait,
             mode: options.mode,
+            purpose: options.purpose,
             tail: Tail::of(options.mode).filter(|_| reads_tail && self.core.has(Capabilities::NATIVE_TXN)),
             cancellation: options.cancellation,
         };
@@ -421,7 +423,9 @@ impl Request {
         let mut pair = pair(entry.clone(), self.name, KvAction::Create, entry.modified);
         pair.ttl = Some(self.ttl);
         let key = (entry.key, entry.modified);
-        LockGuard::new(Held::new(self.locks, key, queue_key, waiter.session, pair, self.hold, is_deduced), self.id)
+        let mut held = Held::new(self.locks, key, queue_key, waiter.session, pair, self.hold, is_deduced);
+        held.is_watched_by_owner = self.purpose == LockPurpose::Shard;
+        LockGuard::new(held, self.id)
     }
 
     fn taken(&self, queue: &Queue) -> Error {

@@ -65,6 +65,8 @@ pub(super) struct Held {
     since: Instant,
     /// The waiter became the holder because others left, but it was not checked whether its own key still exists.
     is_deduced: bool,
+    /// The owner detects a deleted key, so the lock needs no watch of its own.
+    pub(super) is_watched_by_owner: bool,
     /// A task runs [`Held::detect_loss`].
     is_watched: AtomicBool,
     /// The lock has a claim, and its deletion has not begun. A claim outlasts the loss of the lock.
@@ -108,6 +110,7 @@ impl Held {
             hold,
             since,
             is_deduced,
+            is_watched_by_owner: false,
             is_watched,
             has_claim,
             has_stale_key,
@@ -263,6 +266,9 @@ impl Held {
 
     /// Resolves when a key of the lock was deleted or overwritten.
     async fn until_key_gone(&self) {
+        if self.is_watched_by_owner {
+            return std::future::pending().await;
+        }
         let (key, written) = self.written();
         if self.locks.core.has(Capabilities::WATCH_RESUME) {
             if self.is_deduced {

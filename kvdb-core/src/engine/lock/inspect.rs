@@ -11,10 +11,10 @@ use super::{Locks, delete_if_ours};
 use crate::engine::Engine;
 use crate::engine::domain::Domain;
 use crate::engine::feed::ResumingFeed;
-use crate::types::{LockPurpose, LockState};
+use crate::types::LockState;
 use crate::{
-    Capabilities, Changes, Entry, ErrorKind, Key, KeyRange, LockHolder, LockLayout, LockMode, OnGap, Outcome, Result,
-    Revision, Target, WatchSpec,
+    Capabilities, Changes, Entry, ErrorKind, Key, KeyRange, LockHolder, LockLayout, OnGap, Outcome, Result, Revision,
+    Target, WatchSpec,
 };
 
 impl Engine {
@@ -113,17 +113,7 @@ impl Locks {
             return Ok(None);
         };
         let queue = Queue::new(&directory, entries, Revision::ZERO);
-        // One record that cannot be read must not hide all locks.
-        let describe = |waiter: &Entry| {
-            directory.holder(waiter).unwrap_or_else(|_| LockHolder {
-                id: "(unknown)".to_owned(),
-                since: None,
-                token: waiter.created,
-                mode: LockMode::Exclusive,
-                value: crate::Bytes::new(),
-                purpose: LockPurpose::Lock,
-            })
-        };
+        let describe = |waiter: &Entry| directory.holder_or_unknown(waiter);
         let (mut delayed, mut with_delayed) =
             (Vec::new(), Queue::new(&directory, queue.waiters.clone(), Revision::ZERO));
         for claim in &queue.claims {

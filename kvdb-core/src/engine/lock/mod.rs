@@ -8,6 +8,7 @@
 //!   the loss of the lock's lease ([`crate::engine::lease`], `session.rs`).
 //! - [`delay`]: the protection of a holder whose lease ends early.
 //! - [`observe`]: following who holds a lock.
+//! - [`tree`]: following all locks below a name with one watch.
 //! - [`inspect`]: all locks of a domain, and breaking one.
 //! - [`portworx`]: the additional key of the Go library portworx/kvdb.
 //!
@@ -36,11 +37,13 @@ mod observe;
 mod portworx;
 mod queue;
 mod tail;
+mod tree;
 mod wait;
 
 pub(super) use delay::claim_of;
 pub use guard::LockGuard;
 use queue::{Directory, Queue};
+pub(crate) use tree::ChangedLocks;
 
 /// The locks of a handle. No field is locked across an await, and never two at a time.
 pub(crate) struct Locks {

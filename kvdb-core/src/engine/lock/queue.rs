@@ -50,7 +50,8 @@ impl WaiterRecord {
     fn encode(id: &str, mode: LockMode, purpose: LockPurpose, value: &Bytes) -> Result<Bytes> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let since = since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
-        let purpose = (mode.is_exclusive() && purpose != LockPurpose::implied_by(value)).then_some(purpose);
+        let is_shown = mode.is_exclusive() || purpose == LockPurpose::Shard;
+        let purpose = (is_shown && purpose != LockPurpose::implied_by(value)).then_some(purpose);
         let record = Self { id: id.to_owned(), since, mode, value: value.clone(), purpose };
         let text = serde_json::to_vec(&record).map_err(|source| {
             Error::new(ErrorKind::Serialization, "the lock's id has no JSON form").with_source(source)
@@ -178,6 +179,18 @@ impl Directory {
             }),
             holder => holder,
         }
+    }
+
+    /// As [`Directory::holder`], for a list: one record that cannot be read must not hide all locks.
+    pub(super) fn holder_or_unknown(&self, waiter: &Entry) -> LockHolder {
+        self.holder(waiter).unwrap_or_else(|_| LockHolder {
+            id: "(unknown)".to_owned(),
+            since: None,
+            token: waiter.created,
+            mode: LockMode::Exclusive,
+            value: Bytes::new(),
+            purpose: LockPurpose::Lock,
+        })
     }
 
     /// A waiter's id, and its name in a message.

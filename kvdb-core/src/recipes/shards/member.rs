@@ -1,0 +1,282 @@
+//! One member of a set. It takes and releases its locks as the plan says, and removes members that are stuck.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_core::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::sync::watch;
+
+use super::roster::{Record, Roster, Seat, Share};
+use super::work::{Order, Shard, until};
+use super::{Failure, Shards};
+use crate::backend::{Backoff, sleep};
+use crate::recipes::LockInspector;
+use crate::recipes::follow::is_temporary;
+use crate::types::{LockPurpose, Mutex, to_json};
+use crate::{ErrorKind, Kvdb as _, LockGuard, LockLayout, LockMode, LockOptions, Result, Revision};
+
+/// How many locks a member takes at once. More would only wait for a connection, and could time out there.
+const AT_ONCE: usize = 16;
+
+/// How long a member may leave a free shard of its share untaken, before others probe whether the store grants it.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// The time after a probe. It is longer than the pauses of a member that waits for the store, which are at most 1 s.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// A lock that the member holds or is taking.
+struct Claim {
+    order: watch::Sender<Order>,
+    /// `None` while the lock is being taken.
+    token: Option<Revision>,
+    /// The roster has shown the lock.
+    is_seen: bool,
+}
+
+impl Claim {
+    fn give(&self, order: Order) {
+        self.order.send_if_modified(|given| std::mem::replace(given, order.max(*given)) < order);
+    }
+}
+
+/// Another member, and the first free shard of its share.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Suspect {
+    token: Revision,
+    shard: u32,
+}
+
+struct Member<'a> {
+    set: &'a Shards,
+    id: String,
+    roster: Roster,
+    claims: BTreeMap<Seat, Claim>,
+    /// The free shards of its share.
+    wanted: Vec<u32>,
+    suspects: BTreeMap<Suspect, BoxFuture<'a, Infallible>>,
+    /// The result of `run`, once the member stops.
+    end: Option<Result<()>>,
+}
+
+pub(super) async fn run<W, E>(set: &Shards, stop: impl Future<Output = ()>, work: impl FnMut(Shard) -> W) -> Result<()>
+where
+    W: Future<Output = Result<(), E>>,
+    E: Into<Failure>,
+{
+    let id = set.kv.engine().random().unique_id();
+    let options = lock_options(set, &id)?;
+    set.kv.engine().check_lock(&Seat::Members.lock_name(&set.name), options.clone())?;
+    let mut member = Member {
+        set,
+        id,
+        roster: Roster::new(set),
+        claims: BTreeMap::new(),
+        wanted: Vec::new(),
+        suspects: BTreeMap::new(),
+        end: None,
+    };
+    let work = Mutex::new(work);
+    let mut changes = set.kv.engine().follow_locks_below(&set.name);
+    let mut is_following = true;
+    let mut stop = pin!(stop);
+    let mut taking = FuturesUnordered::new();
+    let mut holding = FuturesUnordered::new();
+    loop {
+        let before = member.roster.revision;
+        tokio::select! {
+            biased;
+            () = &mut stop, if member.end.is_none() => member.stop(Ok(()), Order::Drain),
+            followed = member.roster.follow(&mut changes), if is_following => match followed {
+                Ok(()) => member.steer(before),
+                Err(error) => {
+                    // Without the watch, a broken lock would go unnoticed.
+                    is_following = false;
+                    member.stop(Err(error), Order::Drop);
+                }
+            },
+            Some((seat, taken)) = taking.next() => match (taken, member.claims.get_mut(&seat)) {
+                (Ok(Some(lock)), Some(claim)) => {
+                    claim.token = Some(LockGuard::fencing_token(&lock));
+                    holding.push(hold(set, seat, lock, claim.order.clone(), &work));
+                    member.steer(before);
+                }
+                (Err(error), _) => {
+                    member.claims.remove(&seat);
+                    member.stop(Err(error), Order::Drain);
+                }
+                _ => drop(member.claims.remove(&seat)),
+            },
+            Some(seat) = holding.next() => drop(member.claims.remove(&seat)),
+            () = poll_fn(|context| {
+                member.suspects.values_mut().for_each(|removal| _ = removal.poll_unpin(context));
+                Poll::Pending
+            }) => {}
+        }
+        if member.claims.is_empty()
+            && let Some(end) = member.end.take()
+        {
+            return end;
+        }
+        while taking.len() < AT_ONCE
+            && let Some(seat) = member.next_seat()
+        {
+            let (order, orders) = watch::channel(Order::Keep);
+            member.claims.insert(seat, Claim { order, token: None, is_seen: false });
+            taking.push(take(set, seat, options.clone(), orders));
+        }
+    }
+}
+
+impl Member<'_> {
+    fn stop(&mut self, result: Result<()>, order: Order) {
+        self.end.get_or_insert(result);
+        self.suspects.clear();
+        self.claims.values().for_each(|claim| claim.give(order));
+    }
+
+    /// The token of its lock `members`, while it holds that.
+    fn token(&self) -> Option<Revision> {
+        self.claims.get(&Seat::Members).filter(|claim| *claim.order.borrow() == Order::Keep)?.token
+    }
+
+    fn next_seat(&self) -> Option<Seat> {
+        let wanted = self.wanted.iter().filter(|_| self.token().is_some()).map(|shard| Seat::Shard(*shard));
+        let mut seats = [Seat::Members].into_iter().chain(wanted);
+        seats.find(|seat| !self.claims.contains_key(seat)).filter(|_| self.end.is_none())
+    }
+
+    /// Gives the orders that follow from the roster. `before` is the roster's revision at the last call.
+    fn steer(&mut self, before: Revision) {
+        let now = self.roster.revision;
+        for (seat, claim) in &mut self.claims {
+            let Some(token) = claim.token else { continue };
+            let is_there = self.roster.queue_has(*seat, token);
+            // The revision goes back when the store is restored.
+            if !is_there && (claim.is_seen || now >= token || now < before) {
+                claim.give(Order::Drop);
+            }
+            claim.is_seen |= is_there;
+        }
+        if let Err(error) = self.roster.check_count() {
+            self.stop(Err(error), Order::Drain);
+        }
+        self.wanted.clear();
+        let mut suspects = std::mem::take(&mut self.suspects);
+        // A member that has to join again keeps its shards meanwhile.
+        if !self.token().is_some_and(|token| self.roster.admits(token)) {
+            return;
+        }
+        for Share { member, token, shards } in self.roster.plan() {
+            let mut free = shards.iter().copied().filter(|shard| self.roster.is_free(*shard));
+            if member == self.id {
+                self.wanted.extend(free);
+                let is_surplus = |seat| matches!(seat, Seat::Shard(shard) if shards.binary_search(&shard).is_err());
+                self.claims.iter().filter(|(seat, _)| is_surplus(**seat)).for_each(|(_, it)| it.give(Order::Drain));
+            } else if let Some(shard) = free.next() {
+                let suspect = Suspect { token, shard };
+                let removal = suspects.remove(&suspect).unwrap_or_else(|| remove_if_stuck(self.set, suspect).boxed());
+                self.suspects.insert(suspect, removal);
+            }
+        }
+    }
+}
+
+fn lock_options(set: &Shards, member: &str) -> Result<LockOptions> {
+    Ok(LockOptions {
+        id: Some(set.id.clone()),
+        wait: Some(Duration::MAX),
+        ttl: set.ttl,
+        hold: Some(Duration::ZERO),
+        layout: Some(LockLayout::Kvdb),
+        value: to_json(&Record { of: set.count, member: member.to_owned(), address: set.address.clone() })?,
+        purpose: LockPurpose::Shard,
+        ..LockOptions::default()
+    })
+}
+
+/// Takes a lock, through outages. Returns `None` if the member no longer wants it.
+async fn take(
+    set: &Shards,
+    seat: Seat,
+    options: LockOptions,
+    orders: watch::Receiver<Order>,
+) -> (Seat, Result<Option<LockGuard>>) {
+    let mode = if seat == Seat::Members { LockMode::Shared } else { LockMode::Exclusive };
+    let patiently = async {
+        let mut backoff = Backoff::new();
+        loop {
+            match set.kv.lock_opts(&seat.lock_name(&set.name), LockOptions { mode, ..options.clone() }).await {
+                Err(error) if is_temporary(&error) || error == ErrorKind::LockLost => {
+                    tracing::debug!(%error, set = set.name, "waiting for the store");
+                }
+                taken => return taken.map(Some),
+            }
+            backoff.pause().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = until(&orders, Order::Drain) => (seat, Ok(None)),
+        taken = patiently => (seat, taken),
+    }
+}
+
+/// Keeps a lock until it is lost or has drained, and releases it.
+async fn hold<W, E>(
+    set: &Shards,
+    seat: Seat,
+    lock: LockGuard,
+    order: watch::Sender<Order>,
+    work: &Mutex<impl FnMut(Shard) -> W>,
+) -> Seat
+where
+    W: Future<Output = Result<(), E>>,
+    E: Into<Failure>,
+{
+    let lock = Arc::new(lock);
+    let orders = order.subscribe();
+    match seat {
+        Seat::Shard(number) => Shard::new(number, &lock, orders).work(set, &lock, work).await,
+        Seat::Members => tokio::select! {
+            biased;
+            _ = lock.lost() => {}
+            () = until(&orders, Order::Drain) => {}
+        },
+    }
+    order.send_replace(Order::Drop);
+    // If the store does not reply, the release goes on in the background.
+    let _ = lock.release().await;
+    seat
+}
+
+/// Removes a member from the set if it does not take a shard that the store grants. The shards that it holds stay its own.
+///
+/// The future is dropped when the member takes the shard, or is gone.
+async fn remove_if_stuck(set: &Shards, suspect: Suspect) -> Infallible {
+    sleep(PATIENCE).await;
+    loop {
+        // In an outage, a lock delay or a recovery delay, nobody gets the shard. The probe is a task, so that it releases
+        // the shard also if this member gets stuck.
+        let probed = set.kv.engine().runtime().spawn(probe(set.clone(), suspect.shard)).await;
+        sleep(GRACE).await;
+        let members = Seat::Members.lock_name(&set.name);
+        if let Ok(Ok(())) = probed
+            && let Ok(true) = LockInspector::new(&set.kv).break_lock(&members, suspect.token).await
+        {
+            tracing::warn!(set = set.name, shard = suspect.shard, "removed a member that did not take its shard");
+        }
+    }
+}
+
+/// Takes a shard without waiting, and releases it.
+async fn probe(set: Shards, shard: u32) -> Result<()> {
+    let options = LockOptions { wait: Some(Duration::ZERO), ..lock_options(&set, "")? };
+    set.kv.lock_opts(&Seat::Shard(shard).lock_name(&set.name), options).await?.release().await
+}
