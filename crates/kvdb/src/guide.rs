@@ -48,6 +48,11 @@ pub mod blocking {}
 /// [`UpdatesCollector`], [`Handle`], [`Engine`].
 pub mod recipes {}
 
+#[cfg_attr(any(doc, doctest), doc = page!("shards.md"))]
+///
+/// In the reference: [`Shards`], [`Shard`], [`shard_of`].
+pub mod shards {}
+
 #[cfg_attr(any(doc, doctest), doc = page!("locks.md"))]
 ///
 /// In the reference: [`KvdbExt::lock`], [`LockGuard`], [`Fence`], [`Election`], [`RwLock`], [`Semaphore`], [`Queue`].

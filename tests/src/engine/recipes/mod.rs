@@ -16,6 +16,7 @@ mod queue;
 mod queue_parts;
 mod rw_lock;
 mod semaphore;
+mod shards;
 mod temp_key;
 mod value;
 mod waiting;
@@ -39,8 +40,18 @@ tests! {
         "13.22 one of several callers runs the work, and a job that is done costs one read", needs(LEASES) => once::one_of_several;
         "13.22 a waiter takes over after an error, and results are written with the record", needs(LEASES) => once::after_an_error;
         "13.23 a job is added only if the fence and the conditions hold", needs(LEASES) => queue_parts::fenced;
+        "13.24 13.25 members share the shards evenly, one owner at a time", needs(LEASES) => shards::balance;
+        "13.24 the work of a broken shard is dropped, and its fence refuses", needs(LEASES) => shards::broken;
+        "13.26 a shard drains under its fence before the next owner starts", needs(LEASES) => shards::drains;
+        "13.27 routers see the owners, and another number of shards is refused", needs(LEASES) => shards::routers;
     }
     EachKind {
+        "13.24 a dropped call drops its work and frees its shards", needs(LEASES) => shards::dropped;
+        "13.24 closing the handle ends the call and the watch of the owners", needs(LEASES) => shards::closed;
+        "13.24 it works in the lock layout of etcd's own clients", needs(LEASES|ETCD_LOCKS) => shards::etcd_layout;
+        "13.25 sets and locks with similar names do not mix", needs(LEASES) => shards::neighbours;
+        "13.27 bad names and numbers are refused at once", needs(LEASES) => shards::refused;
+        "13.27 the shard of a key is fixed and even" => shards::keys;
         "8.14 locks are listed with holders and waiters, and a break removes one holder", needs(LEASES) => operating::locks_are_listed_and_broken;
         "8.14 a break removes the key of the Go library, too", needs(LEASES|PORTWORX_LOCKS) => operating::the_key_of_the_go_library_is_broken_too;
         "13.21 a small move is one step, and overwrites only if asked" => operating::a_small_move_is_one_step;
@@ -148,6 +159,11 @@ tests! {
         "13.22 a runner that is cut off returns LockLost, and a waiter takes over", needs(LEASES) => once::cut_runner;
         "13.22 results whose reply was lost are in doubt if the record was replaced", needs(LEASES|NATIVE_TXN) => once::in_doubt;
         "13.22 a number that is skipped for a higher one is logged", needs(LEASES) => once::warns;
+        "13.24 work that is cut off is dropped without a drain, and its member joins again", needs(LEASES) => shards::cut;
+        "13.24 an idle member has one lease and one watch, and does not poll", needs(LEASES) => shards::idle;
+        "13.25 a stuck member keeps no free shard from the others", needs(LEASES) => shards::stuck;
+        "13.26 work that ends early is reported and starts again after a pause", needs(LEASES) => shards::failures;
+        "13.26 work is dropped at the end of the drain time", needs(LEASES) => shards::overrun;
     }
 }
 
