@@ -1,3 +1,5 @@
+mod shards;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -23,6 +25,7 @@ const SEARCH: Duration = Duration::from_secs(2);
 #[command(after_help = "\
 Examples:
   kvdb locks
+  kvdb locks ingest                            each shard of the set `ingest`, with its token
   kvdb locks break nightly                     shows the holder, and asks
   kvdb locks break nightly --token 42 --yes    for scripts
 
@@ -34,6 +37,9 @@ fail. If the holder is `kvdb lock` or `kvdb elect`, its command is killed. The w
 ever if it hangs. Exits with 3 if the lock is not held, and with 4 if its holder \
 has changed.")]
 pub(crate) struct Locks {
+    /// Only this lock, or the single locks of this set of shards
+    #[arg(value_parser = key::parse)]
+    name: Option<String>,
     #[command(subcommand)]
     action: Option<Action>,
 }
@@ -61,7 +67,11 @@ impl Run for Locks {
         context
             .with_store(async |kv, out| {
                 let inspector = LockInspector::new(kv);
-                let locks = inspector.list().await?;
+                let mut locks = inspector.list().await?;
+                if let Some(name) = self.name.as_ref().map(|name| kv.info().stored_name(name)) {
+                    locks.retain(|lock| lock.name == name || shards::set_of(lock) == Some(&name));
+                    locks.sort_by_key(shards::number);
+                }
                 match self.action {
                     Some(Action::Break(lock)) => return lock.run(kv, &locks, out).await,
                     None if out.is_json() => {
@@ -69,7 +79,12 @@ impl Run for Locks {
                     }
                     None if locks.is_empty() => remark(out, &format!("no lock found: {}", inspector.scope())),
                     None => {
-                        out.line(&table(["NAME", "KIND", "STATE", "ID", "AGE", "TOKEN"], locks.iter().flat_map(rows)))?;
+                        let is_folded = |lock: &&LockState| self.name.is_none() && shards::set_of(lock).is_some();
+                        let (mut sets, single): (Vec<_>, Vec<_>) = locks.iter().partition(is_folded);
+                        sets.sort_by_key(|lock| shards::set_of(lock));
+                        let sets = sets.chunk_by(|a, b| shards::set_of(a) == shards::set_of(b)).flat_map(shards::rows);
+                        let all = single.into_iter().flat_map(rows).chain(sets);
+                        out.line(&table(["NAME", "KIND", "STATE", "ID", "AGE", "TOKEN"], all))?;
                     }
                 }
                 // A script that has got locks does not wait for the search.
@@ -165,7 +180,8 @@ fn rows(lock: &LockState) -> impl Iterator<Item = [String; 6]> {
     let groups = [(holds, &lock.holders), ("lock delay", &lock.delayed), (waits, &lock.waiters)];
     let all = groups.into_iter().flat_map(|(state, group)| group.iter().map(move |holder| (state, holder)));
     all.map(|(state, holder)| {
-        let value = if holder.value.is_empty() { String::new() } else { format!(" ({})", brief(&holder.value)) };
+        let is_plain = holder.value.is_empty() || lock.kind() == "shard";
+        let value = if is_plain { String::new() } else { format!(" ({})", brief(&holder.value)) };
         let (name, id) = (key::shown(&lock.name).into_owned(), format!("{}{value}", key::shown(&holder.id)));
         [name, lock.kind().to_owned(), state.to_owned(), id, age_text(holder), holder.token.to_string()]
     })

@@ -36,6 +36,7 @@ mod restores;
 mod safety;
 mod servers;
 mod settings;
+mod shards;
 mod slashes;
 mod temp;
 mod txn;
