@@ -84,6 +84,18 @@ export class Store {
     this.uri += "?lock_layout=etcd";
   }
 
+  /** Writes the keys of locks that `Shards` holds. Each seat has a `lock`, an `id` and the fields of its value. */
+  async holdShards(seats) {
+    const encode = (text) => Buffer.from(text).toString("base64");
+    const puts = seats.map(({ lock, id, ...value }, at) => {
+      const mode = lock.endsWith("/members") ? "shared" : "exclusive";
+      const record = { id, since: Date.now(), mode, purpose: "shard", value: encode(JSON.stringify(value)) };
+      return { requestPut: { key: encode(`shop/_kvdb/lock/${lock}/_kvdb/${at}`), value: encode(JSON.stringify(record)) } };
+    });
+    const url = `http://127.0.0.1:${this.ports[0]}/v3/kv/txn`;
+    while (puts.length > 0) await fetch(url, { method: "POST", body: JSON.stringify({ success: puts.splice(0, 100) }) });
+  }
+
   stopEtcd() {
     return kill(this.etcd);
   }

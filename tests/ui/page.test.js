@@ -322,6 +322,34 @@ withStore("10,000 locks have pages and a filter", async (store, context) => {
   await sees(page, "No lock matches the filter");
 });
 
+withStore("a set of shards is one card, which opens to show its shards", async (store) => {
+  await store.startEtcd();
+  const seat = (name, id, member = id) => ({ lock: `<i>in/${name}`, id, of: 128, member, address: `<b>${id}:80` });
+  const owner = (number) => (number < 100 ? "web1" : number % 2 ? "web2" : "old");
+  const shards = Array.from({ length: 127 }, (_, number) => seat(number, owner(number)));
+  await store.holdShards([...["web1", "web2", "<u>spare"].map((id) => seat("members", id)), ...shards, seat(127, "web1", "")]);
+  hold(store, "lock", "nightly", "--id", "alice");
+  const page = await store.open(browser, `${await store.serve("--write")}#locks`);
+  const row = (name) => page.getByRole("row", { name }).waitFor();
+  await row("nightly lock alice");
+  await sees(page, "127 of 128 shards owned");
+  await row("web1 <b>web1:80 holds 100 (0-99)");
+  await row("old <b>old:80 drains 14 (in 14 ranges)");
+  await row("<u>spare <b><u>spare:80 standby");
+  assert.equal(await page.locator("tbody tr").count(), 5);
+
+  await button(page, "Show shards").click();
+  await button(page, "Next").click();
+  await row("<i>in/49 shard web1 (<b>web1:80)");
+  await page.getByLabel("Filter locks").fill("in/42");
+  assert.match(await answer(page, button(page, "Break"), true), /^Take the lock <i>in\/42 from web1/);
+  await page.getByLabel("Filter locks").fill("");
+  await row("holds 99 (0-41, 43-99)");
+  await row("<i>in/43 shard web1");
+  await screenshot(page, "shards");
+  assert.deepEqual([await page.locator("#locks :is(b, i, u)").count(), page.errors], [0, []]);
+});
+
 withStore("invisible characters are escapes", async (store) => {
   const [raw, shown] = ["a\u202eb\u200bc", String.raw`a\xe2\x80\xaeb\xe2\x80\x8bc`];
   store.run(["put", raw, `value ${raw}\n❤️`]);
