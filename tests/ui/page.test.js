@@ -383,6 +383,8 @@ withStore("with two of three members dead, the third is up and there is no quoru
 });
 
 withStore("the list of locks says where it looked, and names other domains and idle workers", async (store) => {
+  // A page that only reads does not create the file.
+  store.run(["put", "color", "red"]);
   hold(store, "--domain", "billing", "lock", "nightly", "--id", "alice");
   const inner = await store.open(browser, `${await store.serve("--domain", "billing")}#locks`);
   await sees(inner, "alice");
