@@ -12,6 +12,7 @@ use futures_core::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::roster::{Record, Roster, Seat, Share};
 use super::work::{Order, Shard, until};
@@ -19,8 +20,8 @@ use super::{Failure, Shards};
 use crate::backend::{Backoff, sleep};
 use crate::recipes::LockInspector;
 use crate::recipes::follow::is_temporary;
-use crate::types::{LockPurpose, Mutex, to_json};
-use crate::{ErrorKind, Kvdb as _, LockGuard, LockLayout, LockMode, LockOptions, Result, Revision};
+use crate::types::{Cancellation, LockPurpose, Mutex, to_json};
+use crate::{Error, ErrorKind, Kvdb as _, LockGuard, LockLayout, LockMode, LockOptions, Result, Revision};
 
 /// How many locks a member takes at once. More would only wait for a connection, and could time out there.
 const AT_ONCE: usize = 16;
@@ -30,6 +31,10 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The time after a probe. It is longer than the pauses of a member that waits for the store, which are at most 1 s.
 const GRACE: Duration = Duration::from_secs(2);
+
+/// A member that has to join again within this time may be slow, not stuck. It then asks the others for more patience, because
+/// its shards would otherwise move back and forth for ever.
+const SOON: Duration = Duration::from_secs(60);
 
 /// A lock that the member holds or is taking.
 struct Claim {
@@ -61,6 +66,10 @@ struct Member<'a> {
     /// The free shards of its share.
     wanted: Vec<u32>,
     suspects: BTreeMap<Suspect, BoxFuture<'a, Infallible>>,
+    /// When it last began to join.
+    joined: Option<Instant>,
+    /// See [`Record::slow`].
+    slow: Option<u8>,
     /// The result of `run`, once the member stops.
     end: Option<Result<()>>,
 }
@@ -71,7 +80,7 @@ where
     E: Into<Failure>,
 {
     let id = set.kv.engine().random().unique_id();
-    let options = lock_options(set, &id)?;
+    let mut options = lock_options(set, &id, None)?;
     set.kv.engine().check_lock(&Seat::Members.lock_name(&set.name), options.clone())?;
     let mut member = Member {
         set,
@@ -80,6 +89,8 @@ where
         claims: BTreeMap::new(),
         wanted: Vec::new(),
         suspects: BTreeMap::new(),
+        joined: None,
+        slow: None,
         end: None,
     };
     let work = Mutex::new(work);
@@ -105,7 +116,7 @@ where
                 (Ok(Some(lock)), Some(claim)) => {
                     claim.token = Some(LockGuard::fencing_token(&lock));
                     holding.push(hold(set, seat, lock, claim.order.clone(), &work));
-                    member.steer(before);
+                    if seat == Seat::Members { member.steer(before) } else { member.drop_broken(before) }
                 }
                 (Err(error), _) => {
                     member.claims.remove(&seat);
@@ -127,6 +138,9 @@ where
         while taking.len() < AT_ONCE
             && let Some(seat) = member.next_seat()
         {
+            if seat == Seat::Members {
+                options = member.join()?;
+            }
             let (order, orders) = watch::channel(Order::Keep);
             member.claims.insert(seat, Claim { order, token: None, is_seen: false });
             taking.push(take(set, seat, options.clone(), orders));
@@ -152,8 +166,15 @@ impl Member<'_> {
         seats.find(|seat| !self.claims.contains_key(seat)).filter(|_| self.end.is_none())
     }
 
-    /// Gives the orders that follow from the roster. `before` is the roster's revision at the last call.
-    fn steer(&mut self, before: Revision) {
+    /// Returns the options of its locks for one membership.
+    fn join(&mut self) -> Result<LockOptions> {
+        let is_soon = self.joined.replace(Instant::now()).is_some_and(|joined| joined.elapsed() < SOON);
+        self.slow = is_soon.then(|| self.slow.map_or(5, |slow| (2 * slow).min(20)));
+        lock_options(self.set, &self.id, self.slow)
+    }
+
+    /// Drops the locks that the roster lacks. `before` is the roster's revision at the last call.
+    fn drop_broken(&mut self, before: Revision) {
         let now = self.roster.revision;
         for (seat, claim) in &mut self.claims {
             let Some(token) = claim.token else { continue };
@@ -164,6 +185,11 @@ impl Member<'_> {
             }
             claim.is_seen |= is_there;
         }
+    }
+
+    /// Gives the orders that follow from the roster.
+    fn steer(&mut self, before: Revision) {
+        self.drop_broken(before);
         if let Err(error) = self.roster.check_count() {
             self.stop(Err(error), Order::Drain);
         }
@@ -173,7 +199,7 @@ impl Member<'_> {
         if !self.token().is_some_and(|token| self.roster.admits(token)) {
             return;
         }
-        for Share { member, token, shards } in self.roster.plan() {
+        for Share { member, token, slow, shards } in self.roster.plan() {
             let mut free = shards.iter().copied().filter(|shard| self.roster.is_free(*shard));
             if member == self.id {
                 self.wanted.extend(free);
@@ -181,21 +207,22 @@ impl Member<'_> {
                 self.claims.iter().filter(|(seat, _)| is_surplus(**seat)).for_each(|(_, it)| it.give(Order::Drain));
             } else if let Some(shard) = free.next() {
                 let suspect = Suspect { token, shard };
-                let removal = suspects.remove(&suspect).unwrap_or_else(|| remove_if_stuck(self.set, suspect).boxed());
+                let removal =
+                    suspects.remove(&suspect).unwrap_or_else(|| remove_if_stuck(self.set, suspect, slow).boxed());
                 self.suspects.insert(suspect, removal);
             }
         }
     }
 }
 
-fn lock_options(set: &Shards, member: &str) -> Result<LockOptions> {
+fn lock_options(set: &Shards, member: &str, slow: Option<u8>) -> Result<LockOptions> {
     Ok(LockOptions {
         id: Some(set.id.clone()),
         wait: Some(Duration::MAX),
         ttl: set.ttl,
         hold: Some(Duration::ZERO),
         layout: Some(LockLayout::Kvdb),
-        value: to_json(&Record { of: set.count, member: member.to_owned(), address: set.address.clone() })?,
+        value: to_json(&Record { of: set.count, member: member.to_owned(), address: set.address.clone(), slow })?,
         purpose: LockPurpose::Shard,
         ..LockOptions::default()
     })
@@ -209,23 +236,35 @@ async fn take(
     orders: watch::Receiver<Order>,
 ) -> (Seat, Result<Option<LockGuard>>) {
     let mode = if seat == Seat::Members { LockMode::Shared } else { LockMode::Exclusive };
-    let patiently = async {
+    // A dropped call would leave the queue in the background, and so after the end of `run`.
+    let (cancel, is_cancelled) = watch::channel(false);
+    let options = LockOptions { mode, cancellation: Cancellation::by(is_cancelled), ..options };
+    let mut patiently = pin!(async {
         let mut backoff = Backoff::new();
-        loop {
-            match set.kv.lock_opts(&seat.lock_name(&set.name), LockOptions { mode, ..options.clone() }).await {
+        while !options.cancellation.is_cancelled() {
+            match set.kv.lock_opts(&seat.lock_name(&set.name), options.clone()).await {
+                Err(_) if options.cancellation.is_cancelled() => break,
                 Err(error) if is_temporary(&error) || error == ErrorKind::LockLost => {
                     tracing::debug!(%error, set = set.name, "waiting for the store");
+                }
+                Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) && seat != Seat::Members => {
+                    let message = "one member cannot hold more shards on this store: use fewer shards";
+                    return Err(Error::new(error.kind().clone(), message)
+                        .with_key(set.name.as_str())
+                        .with_source(error));
                 }
                 taken => return taken.map(Some),
             }
             backoff.pause().await;
         }
-    };
+        Ok(None)
+    });
     tokio::select! {
         biased;
-        () = until(&orders, Order::Drain) => (seat, Ok(None)),
-        taken = patiently => (seat, taken),
-    }
+        () = until(&orders, Order::Drain) => cancel.send_replace(true),
+        taken = &mut patiently => return (seat, taken),
+    };
+    (seat, patiently.await)
 }
 
 /// Keeps a lock until it is lost or has drained, and releases it.
@@ -259,8 +298,8 @@ where
 /// Removes a member from the set if it does not take a shard that the store grants. The shards that it holds stay its own.
 ///
 /// The future is dropped when the member takes the shard, or is gone.
-async fn remove_if_stuck(set: &Shards, suspect: Suspect) -> Infallible {
-    sleep(PATIENCE).await;
+async fn remove_if_stuck(set: &Shards, suspect: Suspect, slow: Option<u8>) -> Infallible {
+    sleep(PATIENCE + Duration::from_secs(slow.unwrap_or(0).into())).await;
     loop {
         // In an outage, a lock delay or a recovery delay, nobody gets the shard. The probe is a task, so that it releases
         // the shard also if this member gets stuck.
@@ -277,6 +316,6 @@ async fn remove_if_stuck(set: &Shards, suspect: Suspect) -> Infallible {
 
 /// Takes a shard without waiting, and releases it.
 async fn probe(set: Shards, shard: u32) -> Result<()> {
-    let options = LockOptions { wait: Some(Duration::ZERO), ..lock_options(&set, "")? };
+    let options = LockOptions { wait: Some(Duration::ZERO), ..lock_options(&set, "", None)? };
     set.kv.lock_opts(&Seat::Shard(shard).lock_name(&set.name), options).await?.release().await
 }

@@ -40,6 +40,9 @@ pub(super) struct Record {
     pub(super) member: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) address: String,
+    /// By how many seconds others wait longer before they remove the member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) slow: Option<u8>,
 }
 
 /// A holder of a seat, or a waiter for it.
@@ -64,6 +67,8 @@ pub(super) struct Share<'a> {
     pub(super) member: &'a str,
     /// The token of its lock `members`.
     pub(super) token: Revision,
+    /// See [`Record::slow`].
+    pub(super) slow: Option<u8>,
     /// Sorted.
     pub(super) shards: Vec<u32>,
 }
@@ -93,9 +98,13 @@ impl Roster {
                 Occupant { id: waiter.id, token: waiter.token, holds: position < held, record }
             });
             let queue = queue.filter(|it| it.record.as_ref().is_none_or(|record| !record.member.is_empty()));
-            self.seats.insert(seat, queue.collect());
+            let queue: Vec<_> = queue.collect();
+            if queue.is_empty() {
+                self.seats.remove(&seat);
+            } else {
+                self.seats.insert(seat, queue);
+            }
         }
-        self.seats.retain(|_, queue| !queue.is_empty());
     }
 
     pub(super) fn queue_has(&self, seat: Seat, token: Revision) -> bool {
@@ -156,7 +165,7 @@ impl Roster {
             let Some(record) = it.record.as_ref().filter(|record| record.of == self.count) else { continue };
             // A member that has joined again can still have its old key.
             positions.entry(record.member.as_str()).or_insert_with(|| {
-                shares.push(Share { member: &record.member, token: it.token, shards: Vec::new() });
+                shares.push(Share { member: &record.member, token: it.token, slow: record.slow, shards: Vec::new() });
                 shares.len() - 1
             });
         }
