@@ -236,8 +236,9 @@ impl Request {
         let Locks { core, leases, waiter_ids, .. } = &*self.locks;
         let mut deadline = Deadline::new(self.timeout);
         let mut expired = 0;
-        // A claim has the released form: no value and no purpose.
-        let claim = self.delay.map(|_| self.directory.record(&self.id, self.mode, LockPurpose::Lock, &Bytes::new()));
+        // A claim has the released form: no value and no purpose. That of a shard has one, so that lists can group it.
+        let purpose = Some(self.purpose).filter(|purpose| *purpose == LockPurpose::Shard).unwrap_or_default();
+        let claim = self.delay.map(|_| self.directory.record(&self.id, self.mode, purpose, &Bytes::new()));
         let claim = claim.transpose()?;
         loop {
             let (session, keys) = if self.layout == LockLayout::Kvdb {

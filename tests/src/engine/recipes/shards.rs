@@ -340,6 +340,23 @@ pub(super) async fn cut(ctx: Ctx) -> Proof {
     b.stop().await
 }
 
+pub(super) async fn listed_after_a_crash(ctx: Ctx) -> Proof {
+    let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
+    let board = Board::default();
+    let _member = board.join(ingest(&kv, 2), "a");
+    board.settles(&["a"], &[2]).await?;
+    tap.faults.stall_all();
+    let inspector = LockInspector::new(&ctx.open().await?);
+    let mut kinds = BTreeSet::new();
+    // On Consul, the locks are listed until their delay is over.
+    for _ in 0..60 {
+        kinds.extend(inspector.list().await?.iter().map(|lock| lock.kind()));
+        sleep(Duration::from_secs(1)).await;
+    }
+    ensure!(kinds.iter().eq(&["shard"]), "{kinds:?}");
+    Ok(())
+}
+
 pub(super) async fn idle(ctx: Ctx) -> Proof {
     let mut keep_alives = Vec::new();
     for count in [1, 40] {
