@@ -1,4 +1,4 @@
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,7 +9,7 @@ use kvdb_core::{
     Backend, Batch, Capabilities, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn,
     Options, Outcome, Page, Read, Result, Revision, Scan, WatchSpec,
 };
-use kvdb_net::future_revision;
+use kvdb_net::{future_revision, locked};
 
 use crate::call::{Call, number, revision};
 use crate::client::Client;
@@ -79,7 +79,7 @@ impl Shared {
     /// # Errors
     /// `Closed`.
     pub(crate) fn writer(&self) -> Result<Arc<Writer>> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner).clone().ok_or_else(Gate::closed_error)
+        locked(&self.writer).clone().ok_or_else(Gate::closed_error)
     }
 
     pub(crate) fn client(&self) -> Result<&Arc<Client>> {
@@ -88,7 +88,7 @@ impl Shared {
 
     fn close(&self) {
         self.client.close();
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        locked(&self.writer).take();
     }
 }
 

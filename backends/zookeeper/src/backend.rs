@@ -1,4 +1,4 @@
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,7 +10,7 @@ use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, Error, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId,
     Limits, Options, Outcome, Page, Read, Result, Retry, Scan, WatchSpec,
 };
-use kvdb_net::Endpoint;
+use kvdb_net::{Endpoint, locked};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
@@ -85,17 +85,13 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    fn known_bounds(&self) -> MutexGuard<'_, Option<(Duration, Duration)>> {
-        self.bounds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The shortest and the longest timeout of a session. Asks the servers if they are not known yet.
     pub(crate) async fn bounds(&self) -> Result<(Duration, Duration)> {
-        if let Some(bounds) = *self.known_bounds() {
+        if let Some(bounds) = *locked(&self.bounds) {
             return Ok(bounds);
         }
         let _asking = self.asking.lock().await;
-        let known = *self.known_bounds();
+        let known = *locked(&self.bounds);
         match known {
             Some(bounds) => Ok(bounds),
             None => self.probe_bounds().await,
@@ -113,7 +109,7 @@ impl Shared {
     /// Asks the servers for the bounds.
     pub(crate) async fn probe_bounds(&self) -> Result<(Duration, Duration)> {
         let bounds = self.sessions.settings.ask_bounds().await?;
-        *self.known_bounds() = Some(bounds);
+        *locked(&self.bounds) = Some(bounds);
         Ok(bounds)
     }
 }
@@ -190,7 +186,7 @@ impl Backend for ZooKeeperBackend {
     }
 
     fn limits(&self) -> Limits {
-        ZooKeeperConfig::limits(*self.shared.known_bounds(), self.shared.sessions.settings.request_bytes)
+        ZooKeeperConfig::limits(*locked(&self.shared.bounds), self.shared.sessions.settings.request_bytes)
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {

@@ -4,13 +4,13 @@ use std::fmt;
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{select_ok, try_join};
 use kvdb_core::{Error, ErrorKind, Result, Retry};
-use kvdb_net::{Attempts, Call, Connector, Endpoint, invalid, parse_endpoints, resolve, uses_tls};
+use kvdb_net::{Attempts, Call, Connector, Endpoint, invalid, locked, parse_endpoints, resolve, uses_tls};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 use zookeeper::{Acl, Error as Cause, SessionState};
@@ -260,17 +260,13 @@ impl Sessions {
         }
     }
 
-    fn current(&self) -> MutexGuard<'_, Option<Arc<Client>>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a connected client. If the session has ended, opens one new session for all callers.
     ///
     /// # Errors
     /// `Unavailable`, always safe to repeat: nothing was sent.
     pub(crate) async fn client(&self) -> Result<Arc<Client>> {
         loop {
-            let current = self.current().clone();
+            let current = locked(&self.current).clone();
             match current {
                 Some(client) if client.state() == SessionState::SyncConnected => return Ok(client),
                 Some(client) if !client.state().is_terminated() => {
@@ -282,7 +278,7 @@ impl Sessions {
     }
 
     async fn make(&self) -> Result<()> {
-        let present = || self.current().as_ref().filter(|client| !client.state().is_terminated()).map(|_| ());
+        let present = || locked(&self.current).as_ref().filter(|client| !client.state().is_terminated()).map(|_| ());
         let (settings, current, closed) =
             (Arc::clone(&self.settings), Arc::clone(&self.current), Arc::clone(&self.closed));
         let (seen, restores) = (Arc::clone(&self.seen), Arc::clone(&self.restores));
@@ -297,7 +293,7 @@ impl Sessions {
                 seen.store(zxid, Ordering::Relaxed);
                 restores.fetch_add(1, Ordering::Relaxed);
             }
-            let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut current = locked(&current);
             if closed.load(Ordering::Relaxed) == before {
                 *current = Some(Arc::new(client));
             }
@@ -308,7 +304,7 @@ impl Sessions {
 
     /// Ends the session once no call and no watch uses it.
     pub(crate) fn close(&self) {
-        let mut current = self.current();
+        let mut current = locked(&self.current);
         self.closed.fetch_add(1, Ordering::Relaxed);
         current.take();
     }

@@ -1,8 +1,9 @@
 //! The connections of a handle. Each open request takes one, and an agent allows 200 for all programs of a host.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvdb_net::locked;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -50,12 +51,12 @@ impl Queue {
 
     /// Notes that a request leaves at its deadline.
     pub(crate) fn note_overdue(&self) {
-        *self.overdue.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *locked(&self.overdue) = Some(Instant::now());
     }
 
     /// Whether the queue was full after this deadline. The retry of such a call would have no time for its reply.
     pub(crate) fn was_full_after(&self, deadline: Instant) -> bool {
-        *self.overdue.lock().unwrap_or_else(PoisonError::into_inner) >= Some(deadline)
+        *locked(&self.overdue) >= Some(deadline)
     }
 }
 

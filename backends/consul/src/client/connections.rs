@@ -1,10 +1,11 @@
 //! The connections to one agent. A firewall or a failover can swallow the packets of open connections while new ones work.
 //! The HTTP client cannot close its unused connections, so the whole client is replaced after a silence.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::Result;
+use kvdb_net::locked;
 use reqwest::Client;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -52,12 +53,8 @@ impl Connections {
         }))
     }
 
-    fn clients(&self) -> MutexGuard<'_, Clients> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn client(&self, lane: Lane) -> Client {
-        let mut clients = self.clients();
+        let mut clients = locked(&self.clients);
         if matches!(lane, Lane::WatchProbes) && clients.watch_probes.is_none() {
             clients.watch_probes = (self.build)().ok();
         }
@@ -69,7 +66,7 @@ impl Connections {
 
     /// Makes later requests use only connections that were opened after `sent`. Open requests continue.
     pub(crate) fn replace(&self, sent: Instant) {
-        let mut clients = self.clients();
+        let mut clients = locked(&self.clients);
         if clients.since <= sent
             && let Ok(requests) = (self.build)()
         {
@@ -86,7 +83,7 @@ impl Connections {
         new: impl Future<Output = bool> + Send + 'static,
     ) {
         let Ok(permit) = Arc::clone(&self.comparing).try_acquire_owned() else { return };
-        let (connections, replaced) = (Arc::clone(self), self.clients().since);
+        let (connections, replaced) = (Arc::clone(self), locked(&self.clients).since);
         tokio::spawn(async move {
             let _permit = permit;
             let replied = async {

@@ -2,12 +2,12 @@
 //! another agent has forwarded it. So an agent is asked for its leader while requests wait for it. These probes
 //! also find dead connections.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use kvdb_net::{Call, Pool};
+use kvdb_net::{Call, Pool, locked};
 use reqwest::header::HeaderMap;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -42,12 +42,8 @@ struct State {
 }
 
 impl Route {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn leads_to(&self, leader: String) {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         if state.misses >= MISSES || state.leader.as_ref() != Some(&leader) {
             self.changed.notify_waiters();
         }
@@ -55,13 +51,13 @@ impl Route {
     }
 
     fn missed(&self) {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         state.misses = state.misses.saturating_add(1);
     }
 
     /// Returns whether the caller sends the probe of this period, and when the next period begins.
     fn claim(&self, lane: Lane) -> (bool, Instant) {
-        let (mut state, now) = (self.state(), Instant::now());
+        let (mut state, now) = (locked(&self.state), Instant::now());
         let next_probe = match lane {
             Lane::Requests => &mut state.next_probe,
             Lane::WatchProbes => &mut state.next_watch_probe,

@@ -1,9 +1,10 @@
 //! The last known state of keys. With it, the first form in which a write is sent is usually the right one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use kvdb_core::{Entry, Key, LeaseId, Revision};
+use kvdb_net::locked;
 
 /// The most keys of a generation. When the younger generation is full, it replaces the older one.
 const KEYS: usize = 8192;
@@ -29,7 +30,7 @@ struct Generations {
 
 impl KeyCache {
     pub(crate) fn get(&self, key: &Key) -> Option<CachedKey> {
-        let generations = self.lock();
+        let generations = locked(&self.0);
         generations.young.get(key).or_else(|| generations.old.get(key)).cloned()
     }
 
@@ -38,7 +39,7 @@ impl KeyCache {
             Some(LeaseId::Text(session)) => Some(Arc::clone(session)),
             _ => None,
         };
-        let mut generations = self.lock();
+        let mut generations = locked(&self.0);
         if generations.young.len() >= KEYS {
             generations.old = std::mem::take(&mut generations.young);
         }
@@ -48,13 +49,9 @@ impl KeyCache {
     }
 
     pub(crate) fn forget(&self, key: &Key) {
-        let mut generations = self.lock();
+        let mut generations = locked(&self.0);
         generations.young.remove(key);
         generations.old.remove(key);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Generations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -83,7 +80,7 @@ mod tests {
         let newest = seen.get(&Key::from((5 * KEYS - 1).to_string()));
         assert_eq!(newest, Some(CachedKey { modified: Revision::new(2), holder: None }));
         assert_eq!(seen.get(&Key::from("0")), None);
-        let generations = seen.lock();
+        let generations = locked(&seen.0);
         assert!(generations.young.len() + generations.old.len() <= 2 * KEYS);
     }
 

@@ -1,7 +1,9 @@
 //! The sessions that a handle has created, and their node.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
+
+use kvdb_net::locked;
 
 use crate::config::Settings;
 
@@ -13,7 +15,7 @@ impl OwnSessions {
     const MOST: usize = 8192;
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 
     pub(crate) fn note(&self, id: &str) {
@@ -41,6 +43,6 @@ impl SessionNode {
     }
 
     pub(crate) fn name(&self) -> MutexGuard<'_, Option<String>> {
-        self.name.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.name)
     }
 }

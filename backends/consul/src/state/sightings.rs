@@ -4,9 +4,10 @@
 //! the feed, the feed would find no difference, and the watch would keep the key.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use kvdb_core::{Entry, KeyRange, Revision};
+use kvdb_net::locked;
 use tokio::sync::Notify;
 
 /// A range at one index.
@@ -36,20 +37,16 @@ pub(crate) struct Inbox {
     filled: Notify,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Sightings {
     pub(crate) fn subscribe(&self, range: &KeyRange, position: Revision) -> Arc<Inbox> {
         let inbox = Arc::new(Inbox::default());
         inbox.reached(position);
-        lock(&self.0).entry(range.clone()).or_default().push(Arc::downgrade(&inbox));
+        locked(&self.0).entry(range.clone()).or_default().push(Arc::downgrade(&inbox));
         inbox
     }
 
     pub(crate) fn unsubscribe(&self, range: &KeyRange, inbox: &Arc<Inbox>) {
-        let mut ranges = lock(&self.0);
+        let mut ranges = locked(&self.0);
         let Some(inboxes) = ranges.get_mut(range) else { return };
         inboxes.retain(|other| other.as_ptr() != Arc::as_ptr(inbox));
         if inboxes.is_empty() {
@@ -59,8 +56,8 @@ impl Sightings {
 
     /// Notes a consistent read of a whole range.
     pub(crate) fn note(&self, range: &KeyRange, revision: Revision, entries: &[Entry]) {
-        for inbox in lock(&self.0).get(range).into_iter().flatten().filter_map(Weak::upgrade) {
-            let (position, read) = &mut *lock(&inbox.state);
+        for inbox in locked(&self.0).get(range).into_iter().flatten().filter_map(Weak::upgrade) {
+            let (position, read) = &mut *locked(&inbox.state);
             let newest = read.as_ref().is_none_or(|read| read.revision < revision);
             if newest && entries.iter().any(|entry| entry.created > *position) {
                 *read = Some(RangeSnapshot { revision, entries: entries.to_vec(), ..RangeSnapshot::default() });
@@ -72,14 +69,14 @@ impl Sightings {
 
 impl Inbox {
     pub(crate) fn reached(&self, position: Revision) {
-        lock(&self.state).0 = position;
+        locked(&self.state).0 = position;
     }
 
     /// Waits for a read after the position of the feed.
     pub(crate) async fn next(&self) -> RangeSnapshot {
         loop {
             self.filled.notified().await;
-            let (position, read) = &mut *lock(&self.state);
+            let (position, read) = &mut *locked(&self.state);
             if let Some(read) = read.take().filter(|read| read.revision > *position) {
                 return read;
             }

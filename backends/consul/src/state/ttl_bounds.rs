@@ -1,10 +1,11 @@
 //! The servers' bounds of a TTL. An agent logs each refused request as an error, so only requests that it is known to
 //! allow are sent to find them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Limits, Result};
+use kvdb_net::locked;
 use serde_json::Value;
 
 use crate::client::{Client, Request};
@@ -30,18 +31,14 @@ impl Bounds {
         Self { known: Mutex::new(known), promised: known.unwrap_or(BOUNDS).0 }
     }
 
-    fn known(&self) -> MutexGuard<'_, Option<(Duration, Duration)>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn limits(&self, sizes: &Sizes) -> Limits {
-        let limits = ConsulConfig::limits(*self.known(), sizes);
+        let limits = ConsulConfig::limits(*locked(&self.known), sizes);
         Limits { ttl_min: limits.ttl_min.min(self.promised), ..limits }
     }
 
     /// Returns the TTL of the session for a lease.
     pub(crate) fn session_ttl(&self, ttl: Duration) -> Result<Duration> {
-        let Some((min, max)) = *self.known() else { return Ok(ttl) };
+        let Some((min, max)) = *locked(&self.known) else { return Ok(ttl) };
         if ttl < min.min(self.promised) || ttl > max {
             let message = format!("{ttl:?} is not granted; the servers take TTLs from {min:?} to {max:?}");
             return Err(Error::new(ErrorKind::TtlNotSupported { min, max: Some(max) }, message));
@@ -52,7 +49,7 @@ impl Bounds {
     /// Notes the bounds that a refusal names. Returns false for any other error.
     pub(crate) fn learn(&self, error: &Error) -> bool {
         let ErrorKind::TtlNotSupported { min, max: Some(max) } = *error.kind() else { return false };
-        let is_new = self.known().replace((min, max)) != Some((min, max));
+        let is_new = locked(&self.known).replace((min, max)) != Some((min, max));
         if is_new && min > self.promised {
             tracing::warn!("the servers' session_ttl_min is {min:?}; keys and locks with a shorter TTL last that long");
         }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use kvdb_net::locked;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::client::budget::{SHARED_QUERIES, Task};
@@ -70,7 +71,7 @@ impl SharedQueries {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     pub(crate) fn wake_all(&self, prefix: &str) {
