@@ -66,11 +66,7 @@ pub(crate) async fn admin(client: &Client, request: &AdminRequest) -> Result<Adm
     match request {
         // Gossip shows which members are alive, so they are not asked one by one.
         AdminRequest::ListMembers { .. } => members(client).await.map(AdminReply::Members),
-        AdminRequest::AddUser { .. }
-        | AdminRequest::RemoveUser { .. }
-        | AdminRequest::GrantUserAccess { .. }
-        | AdminRequest::RevokeUserAccess { .. }
-        | AdminRequest::ListUsers => Err(Error::unsupported(Capabilities::USERS)),
+        _ if request.needs() == Capabilities::USERS => Err(Error::unsupported(Capabilities::USERS)),
         AdminRequest::Endpoints => Ok(AdminReply::Endpoints(client.endpoints())),
         AdminRequest::SetEndpoints(endpoints) => client.set_endpoints(endpoints).map(|()| AdminReply::Done),
         // Raft's log is compacted by the servers themselves.

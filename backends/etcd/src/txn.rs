@@ -132,12 +132,9 @@ fn lower(txn: &NativeTxn) -> Result<Request> {
     if never(txn) {
         return Ok(Request { compares: Vec::new(), then: branch(&txn.otherwise, &[])?, otherwise: Vec::new() });
     }
-    let compares = txn.compares.iter().filter_map(|compare| match known(compare) {
-        Some(_) => None,
-        None => Some(lower_compare(compare)),
-    });
+    let compares = txn.compares.iter().filter(|compare| known(compare).is_none()).filter_map(lower_compare);
     Ok(Request {
-        compares: compares.flatten().collect(),
+        compares: compares.collect(),
         then: branch(&txn.then, &absent(txn))?,
         otherwise: branch(&txn.otherwise, &[])?,
     })

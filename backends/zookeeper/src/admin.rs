@@ -51,11 +51,7 @@ pub(crate) async fn admin(shared: &Shared, request: &AdminRequest) -> Result<Adm
         AdminRequest::ListMembers { within } => {
             members(shared, within.unwrap_or(DEFAULT_TIMEOUT)).await.map(AdminReply::Members)
         }
-        AdminRequest::AddUser { .. }
-        | AdminRequest::RemoveUser { .. }
-        | AdminRequest::GrantUserAccess { .. }
-        | AdminRequest::RevokeUserAccess { .. }
-        | AdminRequest::ListUsers => Err(Error::unsupported(Capabilities::USERS)),
+        _ if request.needs() == Capabilities::USERS => Err(Error::unsupported(Capabilities::USERS)),
         AdminRequest::Endpoints => Ok(AdminReply::Endpoints(shared.endpoints())),
         // Leases and open watches stay where they are while their sessions last.
         AdminRequest::SetEndpoints(endpoints) => {

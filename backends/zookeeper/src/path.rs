@@ -3,6 +3,8 @@
 //!
 //! This module defines the storage format, so what it returns for a key must never change.
 
+use std::fmt::Write as _;
+
 use kvdb_core::Key;
 
 /// How many generation nodes a first directory has.
@@ -13,18 +15,11 @@ const SYSTEM: &str = "zookeeper";
 
 /// The path of a key's value. It exists for every key, whatever its bytes are.
 pub(crate) fn value_node(key: &[u8]) -> String {
-    let (directory, name) = match key.iter().rposition(|byte| *byte == b'/') {
-        Some(slash) => (key.get(..slash), key.get(slash + 1..).unwrap_or_default()),
-        None => (None, key),
-    };
-    let mut path = String::with_capacity(key.len() + 2);
-    for (index, segment) in
-        directory.into_iter().flat_map(|directory| directory.split(|byte| *byte == b'/')).enumerate()
-    {
+    let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    let mut path = directory(key);
+    if path != "/" {
         path.push('/');
-        push_directory(&mut path, segment, index == 0);
     }
-    path.push('/');
     push_encoded(&mut path, name);
     path.push('=');
     path
@@ -33,7 +28,7 @@ pub(crate) fn value_node(key: &[u8]) -> String {
 /// The path of the directory of all keys with this prefix. The part of `prefix` after its last slash is ignored.
 pub(crate) fn directory(prefix: &[u8]) -> String {
     let Some(slash) = prefix.iter().rposition(|byte| *byte == b'/') else { return "/".to_owned() };
-    let mut path = String::with_capacity(prefix.len() + 1);
+    let mut path = String::with_capacity(prefix.len() + 2);
     for (index, segment) in prefix.get(..slash).unwrap_or_default().split(|byte| *byte == b'/').enumerate() {
         path.push('/');
         push_directory(&mut path, segment, index == 0);
@@ -44,18 +39,11 @@ pub(crate) fn directory(prefix: &[u8]) -> String {
 /// The key whose value is at this path; `None` for directories, the library's own nodes and names that this library
 /// never writes.
 pub(crate) fn key(path: &str) -> Option<Key> {
-    let path = path.strip_prefix('/')?;
-    let (directories, name) = path.rsplit_once('/').map_or((None, path), |(before, name)| (Some(before), name));
-    let mut bytes = Vec::with_capacity(path.len());
-    for segment in directories.into_iter().flat_map(|directories| directories.split('/')) {
-        if segment != "%" {
-            push_decoded(&mut bytes, segment)?;
-        }
-        bytes.push(b'/');
-    }
+    let (directory, name) = path.rsplit_once('/')?;
+    let mut bytes = prefix(directory)?;
     push_decoded(&mut bytes, name.strip_suffix('=')?)?;
     // If the path is another encoding of the same key, another program created the node.
-    (value_node(&bytes).get(1..) == Some(path)).then(|| Key::new(bytes))
+    (value_node(&bytes) == path).then(|| Key::new(bytes))
 }
 
 /// The prefix of the keys in the directory at this path.
@@ -162,12 +150,8 @@ fn push_encoded(path: &mut String, bytes: &[u8]) {
 }
 
 fn push_escaped(path: &mut String, bytes: &[u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     for byte in bytes {
-        path.push('%');
-        for digit in [byte >> 4, byte & 15] {
-            path.extend(DIGITS.get(usize::from(digit)).map(|digit| char::from(*digit)));
-        }
+        let _ = write!(path, "%{byte:02X}");
     }
 }
 

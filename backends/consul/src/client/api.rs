@@ -8,7 +8,7 @@ use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kvdb_core::{Entry, Error, ErrorKind, LeaseId, Revision};
-use serde::de::{self, Deserializer, Visitor};
+use serde::de::{self, Deserializer};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::config::scope::Scope;
@@ -60,28 +60,13 @@ impl Item {
 }
 
 fn from_base64<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Bytes>, D::Error> {
-    struct Text;
-    impl<'de> Visitor<'de> for Text {
-        type Value = Option<Bytes>;
+    /// Borrows from the reply, which a bare `Cow` does not.
+    #[derive(Deserialize)]
+    struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("base64 or null")
-        }
-
-        fn visit_none<E>(self) -> Result<Self::Value, E> {
-            Ok(None)
-        }
-
-        fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
-            from.deserialize_str(self)
-        }
-
-        fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
-            // The source of this error would show a part of the value, so it is left out.
-            STANDARD.decode(text).map(|bytes| Some(bytes.into())).map_err(|_| E::custom("the value is not base64"))
-        }
-    }
-    from.deserialize_option(Text)
+    let Some(Text(text)) = Option::deserialize(from)? else { return Ok(None) };
+    // The source of this error would show a part of the value, so it is left out.
+    STANDARD.decode(&*text).map(|bytes| Some(bytes.into())).map_err(|_| de::Error::custom("the value is not base64"))
 }
 
 /// One operation of a transaction.

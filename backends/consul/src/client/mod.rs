@@ -87,14 +87,7 @@ impl Request {
 
     /// A request that writes.
     pub(crate) fn put(path: impl Into<String>, body: impl Into<Bytes>) -> Self {
-        Self {
-            method: Method::PUT,
-            path: path.into(),
-            body: body.into(),
-            call: Call::Write,
-            hold: None,
-            keep_alive: false,
-        }
+        Self { method: Method::PUT, body: body.into(), call: Call::Write, ..Self::get(path) }
     }
 
     /// Marks the request as safe to send again.

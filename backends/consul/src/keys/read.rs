@@ -85,7 +85,7 @@ impl Shared {
         let before = self.last_index.get();
         let reply = if name.is_empty() { None } else { self.read_key(&name, mode, None).await? };
         let Some(reply) = reply else { return self.client.with_one_token(|| self.item_by_txn(&name, mode)).await };
-        Ok((items(&reply)?.into_iter().next(), self.revision(mode, before, reply.index)))
+        Ok((found::<Item>(&reply)?.into_iter().next(), self.revision(mode, before, reply.index)))
     }
 
     /// Returns the revision of a reply with this index. `before` is the newest index when the request was sent.
@@ -142,7 +142,7 @@ impl Shared {
         self.note_filtered(&reply);
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
         let mut entries: Vec<Entry> =
-            items(&reply)?.into_iter().map(Item::entry).filter(|entry| shown(&entry.key)).collect();
+            found::<Item>(&reply)?.into_iter().map(Item::entry).filter(|entry| shown(&entry.key)).collect();
         if !entries.is_sorted_by(|one, other| one.key < other.key) {
             entries.sort_by(|one, other| one.key.cmp(&other.key));
         }
@@ -317,10 +317,6 @@ impl Shared {
         });
         fetched.collect::<Result<_>>().map(Some)
     }
-}
-
-fn items(reply: &Reply) -> Result<Vec<Item>> {
-    found(reply)
 }
 
 /// Returns the items of a reply.
