@@ -46,7 +46,7 @@ pub(crate) fn to_scratch(store: &FileStore) -> Result<File> {
 pub(crate) fn receive(chunks: impl Iterator<Item = Result<kvdb_core::Bytes>>, to: &Path) -> Result<()> {
     let mut target = Target::new(to)?;
     for chunk in chunks {
-        io::Write::write_all(&mut target.file, &chunk?).map_err(|source| target.failed(source))?;
+        io::Write::write_all(&mut target.file, &chunk?).map_err(|source| failed_at(to, source))?;
     }
     target.finish()
 }
@@ -126,7 +126,7 @@ pub(crate) fn open_copy(from: &Path, cache_bytes: usize) -> Result<Opened> {
     const TRIES: u32 = 20;
     let modified = || from.metadata().and_then(|found| found.modified()).ok();
     let mut before = None;
-    let reading = |source| Failure::of(redb::Error::Io(source)).at(&from.display().to_string()).error();
+    let reading = |source| failed_at(from, source);
     for tries in 1..=TRIES {
         let now = modified();
         let mut source = match File::open(from) {
@@ -178,39 +178,34 @@ impl<'a> Target<'a> {
         if path.exists() {
             return Err(taken(path));
         }
-        let failed = |source| Failure::of(redb::Error::Io(source)).at(&path.display().to_string()).error();
-        let file = tempfile::Builder::new().prefix(".kvdb-backup-").tempfile_in(directory(path)).map_err(failed)?;
+        let failed = |source| failed_at(path, source);
+        let file =
+            tempfile::Builder::new().prefix(".kvdb-backup-").tempfile_in(file::directory(path)).map_err(failed)?;
         Ok(Self { file, path })
     }
 
-    fn failed(&self, source: io::Error) -> Error {
-        Failure::of(redb::Error::Io(source)).at(&self.path.display().to_string()).error()
-    }
-
     fn reopen(&self) -> Result<File> {
-        self.file.reopen().map_err(|source| self.failed(source))
+        self.file.reopen().map_err(|source| failed_at(self.path, source))
     }
 
     /// Syncs the file and gives it its name.
     fn finish(self) -> Result<()> {
-        self.file.as_file().sync_all().map_err(|source| self.failed(source))?;
+        self.file.as_file().sync_all().map_err(|source| failed_at(self.path, source))?;
         let path = self.path;
         match self.file.persist_noclobber(path) {
             Ok(_) => {}
             Err(error) if error.error.kind() == io::ErrorKind::AlreadyExists => return Err(taken(path)),
-            Err(error) => {
-                return Err(Failure::of(redb::Error::Io(error.error)).at(&path.display().to_string()).error());
-            }
+            Err(error) => return Err(failed_at(path, error.error)),
         }
         file::sync_name(path);
         Ok(())
     }
 }
 
-fn directory(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
 fn taken(path: &Path) -> Error {
     Error::invalid(format!("there is a file at {} already: name a new one", path.display()))
+}
+
+fn failed_at(path: &Path, source: io::Error) -> Error {
+    Failure::of(source).at(&path.display().to_string()).error()
 }

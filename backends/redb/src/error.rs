@@ -1,6 +1,5 @@
 //! The error table: what each error of redb means.
 
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 
@@ -14,22 +13,6 @@ pub(crate) struct Failure {
     kind: ErrorKind,
     message: String,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
-}
-
-/// A source that many errors share.
-#[derive(Debug)]
-struct Shared(Arc<dyn std::error::Error + Send + Sync>);
-
-impl fmt::Display for Shared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl std::error::Error for Shared {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.0.source()
-    }
 }
 
 impl Failure {
@@ -62,7 +45,7 @@ impl Failure {
     pub(crate) fn error(&self) -> Error {
         let error = Error::new(self.kind.clone(), self.message.clone()).with_retry(Retry::Never);
         match &self.source {
-            Some(source) => error.with_source(Shared(Arc::clone(source))),
+            Some(source) => error.with_source(Arc::clone(source)),
             None => error,
         }
     }

@@ -140,13 +140,7 @@ impl<'a, V: Payload> Stage<'a, V> {
         }
         let mut results = Vec::with_capacity(batch.ops.len());
         for op in &batch.ops {
-            match self.write(op, start) {
-                Ok(result) => results.push(result),
-                Err(error) => {
-                    self.roll_back(start);
-                    return Err(error);
-                }
-            }
+            results.push(self.write(op, start).inspect_err(|_| self.roll_back(start))?);
         }
         Ok(Outcome::Committed { revision: self.end_request(start), results })
     }

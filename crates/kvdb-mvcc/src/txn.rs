@@ -29,16 +29,9 @@ impl<V: Payload> Stage<'_, V> {
         let mut branches = Vec::new();
         self.decide(txn, &mut branches)?;
         let mut run = Run { start, written: BTreeSet::new(), branches: branches.into_iter() };
-        match self.run(txn, &mut run) {
-            Ok(mut reply) => {
-                set_revision(&mut reply, self.end_request(start));
-                Ok(reply)
-            }
-            Err(error) => {
-                self.roll_back(start);
-                Err(error)
-            }
-        }
+        let mut reply = self.run(txn, &mut run).inspect_err(|_| self.roll_back(start))?;
+        set_revision(&mut reply, self.end_request(start));
+        Ok(reply)
     }
 
     fn decide(&self, txn: &NativeTxn, branches: &mut Vec<bool>) -> Result<()> {

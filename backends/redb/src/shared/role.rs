@@ -188,11 +188,8 @@ impl Seeker {
         let mut served = match started {
             Ok(served) => served,
             Err(error) => {
-                return Ok(backend
-                    .close()
-                    .await
-                    .err()
-                    .map_or(Some(Failure::of(redb::Error::Io(error))), |error| Some((&error).into())));
+                let unclosed = backend.close().await.err();
+                return Ok(Some(unclosed.as_ref().map_or(Failure::of(error), Failure::from)));
             }
         };
         // If the runtime drops this task, `leave` is dropped, which closes the file.
