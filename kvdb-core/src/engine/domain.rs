@@ -93,26 +93,17 @@ impl Domain {
     }
 
     fn bounds(&self, start: Bound<&str>, end: Bound<&str>) -> Result<KeyRange> {
-        let bound = |bound: Bound<&str>| -> Result<Bound<Key>> {
+        let bound = |bound: Bound<&str>, unbounded: Bound<Key>| -> Result<Bound<Key>> {
             Ok(match bound.map(|text| self.slashes.bound(text)) {
                 // No key of the domain has an empty name.
                 Bound::Included("") | Bound::Excluded("") => Bound::Excluded(self.join(&[])),
                 Bound::Included(text) => Bound::Included(self.join(&[&stored(text)?])),
                 Bound::Excluded(text) => Bound::Excluded(self.join(&[&stored(text)?])),
-                Bound::Unbounded => Bound::Unbounded,
+                Bound::Unbounded => unbounded,
             })
         };
         let whole = self.whole();
-        Ok(KeyRange {
-            start: match bound(start)? {
-                Bound::Unbounded => whole.start,
-                bound => bound,
-            },
-            end: match bound(end)? {
-                Bound::Unbounded => whole.end,
-                bound => bound,
-            },
-        })
+        Ok(KeyRange { start: bound(start, whole.start)?, end: bound(end, whole.end)? })
     }
 
     /// The directory of a lock's waiters. The reserved segment at its end cannot be part of another lock's name.

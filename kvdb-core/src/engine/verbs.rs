@@ -59,20 +59,11 @@ impl Kvdb for Engine {
     }
 
     async fn delete_opts(&self, target: Target<'_>, options: DeleteOptions) -> Result<Deleted> {
+        let operation = options.operation(target);
         match target {
-            Target::Key(key) => {
-                let operation = if options.when.is_none() { Operation::Delete } else { Operation::CompareAndDelete };
-                self.core.call(operation, key, options.timeout, self.core.delete(key, options)).await
-            }
+            Target::Key(key) => self.core.call(operation, key, options.timeout, self.core.delete(key, options)).await,
             _ => {
-                self.core
-                    .call(
-                        Operation::DeleteTree,
-                        target.name(),
-                        options.timeout,
-                        self.core.delete_range(target, options),
-                    )
-                    .await
+                self.core.call(operation, target.name(), options.timeout, self.core.delete_range(target, options)).await
             }
         }
     }

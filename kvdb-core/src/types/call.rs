@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{
-    Cancellation, Consistency, Fence, KvPair, LeaseId, LockLayout, LockMode, Operation, Precondition, Revision,
+    Cancellation, Consistency, Fence, KvPair, LeaseId, LockLayout, LockMode, Operation, Precondition, Revision, Target,
 };
 use super::{Compat, Slashes, Turns};
 
@@ -134,6 +134,16 @@ pub struct DeleteOptions {
     pub fence: Option<Fence>,
     /// How long the call may take. `None`: the handle's timeout.
     pub timeout: Option<Duration>,
+}
+
+impl DeleteOptions {
+    pub(crate) const fn operation(&self, target: Target<'_>) -> Operation {
+        match target {
+            Target::Key(_) if self.when.is_none() => Operation::Delete,
+            Target::Key(_) => Operation::CompareAndDelete,
+            _ => Operation::DeleteTree,
+        }
+    }
 }
 
 /// The result of a deletion.

@@ -2,7 +2,7 @@ use bitflags::bitflags;
 use bytes::Bytes;
 
 use super::{KvPair, Revision};
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, Result};
 
 bitflags! {
     /// Flags of `compare_and_set` and `compare_and_delete`. The numbers are those of portworx/kvdb.
@@ -93,8 +93,7 @@ impl Precondition {
         if flags.contains(KvFlags::MODIFIED_INDEX) {
             if pair.modified_index == Revision::ZERO {
                 if when.exists == Some(true) || when.created.is_some() || when.value.is_some() {
-                    return Err(Error::new(
-                        ErrorKind::InvalidArgument,
+                    return Err(Error::invalid(
                         "MODIFIED_INDEX 0 means that the key must not exist; remove the other conditions",
                     )
                     .with_key(&pair.key));
@@ -105,8 +104,7 @@ impl Precondition {
             }
         }
         if when.is_none() {
-            return Err(Error::new(
-                ErrorKind::InvalidArgument,
+            return Err(Error::invalid(
                 "a condition is missing: set MODIFIED_INDEX, CREATED_INDEX or PREV_EXISTS, or give the previous value",
             )
             .with_key(&pair.key));

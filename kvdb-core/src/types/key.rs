@@ -140,15 +140,7 @@ impl KeyRange {
     /// Returns whether the range contains `key`.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
-        (match &self.start {
-            Bound::Included(start) => key >= start.as_bytes(),
-            Bound::Excluded(start) => key > start.as_bytes(),
-            Bound::Unbounded => true,
-        }) && (match &self.end {
-            Bound::Included(end) => key <= end.as_bytes(),
-            Bound::Excluded(end) => key < end.as_bytes(),
-            Bound::Unbounded => true,
-        })
+        RangeBounds::contains(self, key)
     }
 
     /// Returns whether no key can be in the range. The ordered maps of the standard library panic for such bounds.

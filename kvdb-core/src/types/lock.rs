@@ -254,3 +254,10 @@ pub struct LockHolder {
     pub value: Bytes,
     pub(crate) purpose: LockPurpose,
 }
+
+impl LockHolder {
+    /// A holder without a record of this library.
+    pub(crate) fn foreign(id: String, token: Revision, value: Bytes) -> Self {
+        Self { id, since: None, token, mode: LockMode::Exclusive, purpose: LockPurpose::implied_by(&value), value }
+    }
+}

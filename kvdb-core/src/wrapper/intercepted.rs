@@ -111,12 +111,7 @@ impl<I: Interceptor> Kvdb for Intercepted<I> {
     }
 
     async fn delete_opts(&self, target: Target<'_>, options: DeleteOptions) -> Result<Deleted> {
-        let operation = match target {
-            Target::Key(_) if options.when.is_none() => Operation::Delete,
-            Target::Key(_) => Operation::CompareAndDelete,
-            _ => Operation::DeleteTree,
-        };
-        let call = Call::new(operation, target.name());
+        let call = Call::new(options.operation(target), target.name());
         self.around(call, self.inner.delete_opts(target, options), |deleted| at(deleted.revision)).await
     }
 

@@ -13,33 +13,21 @@ pub(super) type Dropped = oneshot::Receiver<Infallible>;
 
 /// A call that always runs to its end. The caller polls it, so it costs no task and no wake-up of another thread. If the
 /// caller drops it, a task of the handle continues it, and [`Dropped`] resolves.
-pub(super) struct ToTheEnd<F>
-where
-    F: Future + Send + 'static,
-    F::Output: Send,
-{
+pub(super) struct ToTheEnd<F: Future<Output: Send> + Send + 'static> {
     runtime: runtime::Handle,
     /// `None` once it has ended.
     call: Option<Pin<Box<F>>>,
     caller: Option<oneshot::Sender<Infallible>>,
 }
 
-impl<F> ToTheEnd<F>
-where
-    F: Future + Send + 'static,
-    F::Output: Send,
-{
+impl<F: Future<Output: Send> + Send + 'static> ToTheEnd<F> {
     pub(super) fn new(runtime: &runtime::Handle, call: impl FnOnce(Dropped) -> F) -> Self {
         let (caller, dropped) = oneshot::channel();
         Self { runtime: runtime.clone(), call: Some(Box::pin(call(dropped))), caller: Some(caller) }
     }
 }
 
-impl<F> Future for ToTheEnd<F>
-where
-    F: Future + Send + 'static,
-    F::Output: Send,
-{
+impl<F: Future<Output: Send> + Send + 'static> Future for ToTheEnd<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -53,11 +41,7 @@ where
     }
 }
 
-impl<F> Drop for ToTheEnd<F>
-where
-    F: Future + Send + 'static,
-    F::Output: Send,
-{
+impl<F: Future<Output: Send> + Send + 'static> Drop for ToTheEnd<F> {
     fn drop(&mut self) {
         drop(self.caller.take());
         if let Some(call) = self.call.take() {

@@ -13,8 +13,7 @@ use crate::backend::Backoff;
 use crate::engine::deadline::{Deadline, is_safe_to_repeat};
 use crate::key_text::short;
 use crate::{
-    Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, LockHolder, LockLayout, LockMode, Op, OpResult, Outcome,
-    Result, Retry,
+    Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, LockHolder, LockLayout, Op, OpResult, Outcome, Result, Retry,
 };
 
 impl Locks {
@@ -85,14 +84,7 @@ impl Locks {
         let first = queue.holder(&directory);
         match now.entry {
             Some(entry) if first.is_none_or(|first| entry.lease.is_none() || first.lease != entry.lease) => {
-                Ok(Some(LockHolder {
-                    id: locker_id(&entry.value),
-                    since: None,
-                    token: entry.created,
-                    mode: LockMode::Exclusive,
-                    value: Bytes::new(),
-                    purpose: crate::types::LockPurpose::Lock,
-                }))
+                Ok(Some(LockHolder::foreign(locker_id(&entry.value), entry.created, Bytes::new())))
             }
             _ => first.map(|first| directory.holder(first)).transpose(),
         }

@@ -21,8 +21,8 @@ use super::delay::CLAIMS;
 use super::wait::Blockers;
 use crate::key_text::short;
 use crate::random::Generator;
-use crate::types::LockPurpose;
 use crate::types::in_json::{from_base64, to_base64};
+use crate::types::{LockPurpose, to_json};
 use crate::{Entry, Error, ErrorKind, Key, KeyRange, LeaseId, LockHolder, LockMode, Result, Retry, Revision};
 
 /// The value of a waiter's key.
@@ -52,11 +52,7 @@ impl WaiterRecord {
         let since = since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
         let is_shown = mode.is_exclusive() || purpose == LockPurpose::Shard;
         let purpose = (is_shown && purpose != LockPurpose::implied_by(value)).then_some(purpose);
-        let record = Self { id: id.to_owned(), since, mode, value: value.clone(), purpose };
-        let text = serde_json::to_vec(&record).map_err(|source| {
-            Error::new(ErrorKind::Serialization, "the lock's id has no JSON form").with_source(source)
-        })?;
-        Ok(text.into())
+        to_json(&Self { id: id.to_owned(), since, mode, value: value.clone(), purpose })
     }
 
     fn decode(waiter: &Entry) -> Result<LockHolder> {
@@ -166,31 +162,21 @@ impl Directory {
     /// Describes a waiter as the holder that it is or will be.
     pub(super) fn holder(&self, waiter: &Entry) -> Result<LockHolder> {
         match WaiterRecord::decode(waiter) {
-            Err(_) if self.is_foreign => Ok(LockHolder {
-                id: match &waiter.lease {
+            Err(_) if self.is_foreign => {
+                let id = match &waiter.lease {
                     Some(lease) => format!("lease {lease}"),
                     None => format!("key {}", short(&waiter.key.to_string())),
-                },
-                since: None,
-                token: waiter.created,
-                mode: LockMode::Exclusive,
-                value: waiter.value.clone(),
-                purpose: LockPurpose::implied_by(&waiter.value),
-            }),
+                };
+                Ok(LockHolder::foreign(id, waiter.created, waiter.value.clone()))
+            }
             holder => holder,
         }
     }
 
     /// As [`Directory::holder`], for a list: one record that cannot be read must not hide all locks.
     pub(super) fn holder_or_unknown(&self, waiter: &Entry) -> LockHolder {
-        self.holder(waiter).unwrap_or_else(|_| LockHolder {
-            id: "(unknown)".to_owned(),
-            since: None,
-            token: waiter.created,
-            mode: LockMode::Exclusive,
-            value: Bytes::new(),
-            purpose: LockPurpose::Lock,
-        })
+        self.holder(waiter)
+            .unwrap_or_else(|_| LockHolder::foreign("(unknown)".to_owned(), waiter.created, Bytes::new()))
     }
 
     /// A waiter's id, and its name in a message.

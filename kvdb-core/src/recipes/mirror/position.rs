@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Bytes, Error, ErrorKind, Info, Result, Revision};
+use crate::{Bytes, Info, Result, Revision};
 
 /// The newest format that this version reads, and the one that it writes.
 const FORM: u32 = 1;
@@ -32,10 +32,7 @@ impl Position {
     }
 
     pub(super) fn write(&self) -> Result<Bytes> {
-        let written = serde_json::to_vec(self).map(Bytes::from);
-        written.map_err(|source| {
-            Error::new(ErrorKind::Serialization, "the position cannot be written as JSON").with_source(source)
-        })
+        crate::types::to_json(self)
     }
 }
 
