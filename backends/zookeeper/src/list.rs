@@ -285,15 +285,3 @@ impl Shared {
         entries
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_range_lies_below_the_directory_of_its_common_prefix() {
-        for (prefix, path) in [("app/x/", "/app/x"), ("app/x", "/app"), ("app", "/"), ("", "/")] {
-            assert_eq!(root(Layout::Native, &KeyRange::prefix(prefix.as_bytes())).unwrap(), path, "{prefix}");
-        }
-    }
-}

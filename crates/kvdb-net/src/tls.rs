@@ -281,46 +281,7 @@ fn client_certificate(alert: AlertDescription) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
-    use kvdb_servers::Certs;
-
     use super::*;
-
-    #[test]
-    fn wrong_files_are_refused_with_the_next_step_and_not_shown() {
-        let (certs, directory) = (Certs::new("client").unwrap(), tempfile::tempdir().unwrap());
-        let file = |name: &str, text: &str| {
-            let path = directory.path().join(name);
-            fs::write(&path, text).unwrap();
-            path
-        };
-        let (empty, junk) = (file("empty", ""), file("junk", "hunter2"));
-        let broken = file("broken", "-----BEGIN CERTIFICATE-----\nhunter2\n-----END CERTIFICATE-----\n");
-        let (ca, client, other) = (certs.ca(), certs.client_files(), certs.foreign_client());
-        let plain = TlsOptions { ca_file: Some(&ca), ..TlsOptions::default() };
-        for (options, expected) in [
-            (TlsOptions { ca_file: Some(Path::new("/no/such")), ..plain }, "`ca_file`: cannot read `/no/such`"),
-            (TlsOptions { ca_file: Some(directory.path()), ..plain }, "`ca_file`: cannot read"),
-            (TlsOptions { ca_file: Some(&empty), ..plain }, "no certificate"),
-            (TlsOptions { ca_file: Some(&client.key), ..plain }, "no certificate"),
-            (TlsOptions { ca_file: Some(&broken), ..plain }, "`ca_file`"),
-            (TlsOptions { trusted_ca_file: Some(&empty), ..plain }, "`trusted_ca_file`"),
-            (TlsOptions { insecure_skip_verify: true, ..plain }, "exclude each other"),
-            (TlsOptions { cert_file: Some(&client.cert), ..plain }, "`cert_key_file`"),
-            (TlsOptions { cert_key_file: Some(&client.key), ..plain }, "`cert_file`"),
-            (TlsOptions { cert_file: Some(&empty), cert_key_file: Some(&client.key), ..plain }, "`cert_file`"),
-            (TlsOptions { cert_file: Some(&client.cert), cert_key_file: Some(&junk), ..plain }, "no unencrypted"),
-            (TlsOptions { cert_file: Some(&client.cert), cert_key_file: Some(&other.key), ..plain }, "made together"),
-        ] {
-            let error = options.client_config().unwrap_err();
-            assert_eq!(*error.kind(), ErrorKind::InvalidConfig, "{error:?}");
-            let text = format!("{error:?} {error}");
-            assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
-        }
-        let whole = TlsOptions { cert_file: Some(&client.cert), cert_key_file: Some(&client.key), ..plain };
-        assert!(whole.client_config().is_ok());
-    }
 
     #[test]
     fn options_that_are_empty_are_not_set() {

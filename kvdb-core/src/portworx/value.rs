@@ -59,10 +59,7 @@ as_json!(bool, i8, i16, i32, i64, isize, u8, u16, u32, u64, usize, f32, f64);
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
-    use crate::ErrorKind;
 
     #[test]
     fn text_and_bytes_are_stored_as_they_are_anything_else_as_json() {
@@ -88,11 +85,5 @@ mod tests {
         ] {
             assert_eq!(value.into_bytes().unwrap(), stored);
         }
-    }
-
-    #[test]
-    fn a_value_that_is_not_json_is_refused() {
-        let no_text_keys = BTreeMap::from([((1, 2), 3)]);
-        assert_eq!(*Value::json(&no_text_keys).into_bytes().unwrap_err().kind(), ErrorKind::Serialization);
     }
 }

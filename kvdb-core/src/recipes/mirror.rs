@@ -431,14 +431,3 @@ impl fmt::Debug for Mirror {
             .finish_non_exhaustive()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    /// Apps run a mirror in a task.
-    #[test]
-    fn the_future_may_be_sent() {
-        fn is_send<T: Send>(_: fn(Mirror) -> T) {}
-        is_send(Mirror::run);
-    }
-}

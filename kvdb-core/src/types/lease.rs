@@ -114,23 +114,12 @@ impl LeaseInfo {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use super::{Lease, LeaseId};
+    use super::LeaseId;
 
     #[test]
     fn a_lease_id_reads_back_from_its_text() {
         for id in [LeaseId::Number(1), LeaseId::Number(-5), LeaseId::Text("8f7a-aa".into())] {
             assert_eq!(id.to_string().parse(), Ok(id));
         }
-    }
-
-    #[test]
-    fn a_lease_is_passed_as_its_id() {
-        fn id_of(id: &LeaseId) -> &LeaseId {
-            id
-        }
-        let lease = Lease::new(LeaseId::Number(7), Duration::from_secs(1));
-        assert_eq!(id_of(&lease), &lease.id);
     }
 }

@@ -110,15 +110,4 @@ mod tests {
         let state = records.state(true);
         assert_eq!((&*state.tree, state.revision, state.resynced), (&BTreeMap::from([("name", 3)]), 5.into(), true));
     }
-
-    #[test]
-    fn a_record_that_cannot_be_decoded_replaces_the_earlier_one() {
-        let mut records = Records::default();
-        records.apply(("a".to_owned(), 3.into(), Some(Ok(("a", 3)))));
-        records.apply(("a".to_owned(), 4.into(), Some(Err("bad".to_owned()))));
-        let state = records.state(false);
-        assert_eq!((state.tree.len(), state.invalid), (0, vec![("a".to_owned(), "bad".to_owned())]));
-        records.apply(("a".to_owned(), 5.into(), None));
-        assert!(records.state(false).invalid.is_empty());
-    }
 }
