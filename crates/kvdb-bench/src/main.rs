@@ -45,14 +45,14 @@ struct Arguments {
     /// List the rows
     #[arg(long)]
     list: bool,
-    /// Measure the rows and the growth, and write performance.md and its plots into this directory; 20 rounds end within 9 minutes
+    /// Measure the rows and the growth, and write performance.md and its plots into this directory; 20 rounds end within 10 minutes
     #[arg(long, value_name = "DIR", conflicts_with_all = ["json", "only", "window", "fsync"])]
     report: Option<PathBuf>,
     /// Use the short windows of a report
     #[arg(long, conflicts_with = "window")]
     short: bool,
-    /// Be a process of a report: count this curve of the plots, and print it as JSON
-    #[arg(long, hide = true)]
+    /// Count one curve of the plots, such as shards/etcd, and print it as JSON; idle/etcd counts an idle member of a set of shards
+    #[arg(long, value_name = "PLOT/CURVE")]
     curve: Option<String>,
     /// Rounds for each row; use at least 20 for a report
     #[arg(long, default_value_t = 20)]
@@ -99,11 +99,11 @@ fn measure(arguments: &Arguments) -> Result<(), rows::Failure> {
     if let Some(path) = &arguments.own {
         return rows::own(path);
     }
-    if cfg!(debug_assertions) {
-        eprintln!("kvdb-bench: the results of a debug build are useless; use `cargo run --release -p kvdb-bench`");
-    }
     if let Some(name) = &arguments.curve {
         return growth::count(name);
+    }
+    if cfg!(debug_assertions) {
+        eprintln!("kvdb-bench: the results of a debug build are useless; use `cargo run --release -p kvdb-bench`");
     }
     let chosen = rows::choose(&arguments.rows)?;
     let directory = match &arguments.dir {

@@ -12,10 +12,20 @@ use kvdb_servers::{
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::{Point, QUEUE, WAITERS};
+use super::member::Member;
+use super::{Point, QUEUE, SHARDS, WAITERS};
 use crate::rows::Failure;
 
 const POLL: Duration = Duration::from_millis(10);
+
+/// The most shards that are counted on Consul and ZooKeeper.
+const FEW_SHARDS: u32 = 256;
+
+/// How long the bytes of an idle member are counted: two TTLs of its lease.
+const IDLE: Duration = Duration::from_secs(32);
+
+/// The time after the last lock in which a member is not yet idle.
+const CALMING: Duration = Duration::from_secs(3);
 
 enum Server {
     Etcd(Etcd),
@@ -32,24 +42,42 @@ struct Counted {
 }
 
 /// Counts the curve `PLOT/CURVE`. Prints all points so far after each size, so that a time limit only loses the larger ones.
+///
+/// `idle/STORE` is no curve. It prints the bytes of an idle member with few and with many shards.
 pub(crate) fn count(name: &str) -> Result<(), Failure> {
-    let server = match name {
-        "queue/etcd" | "waiters/lock" | "waiters/semaphore" => Server::Etcd(Etcd::start(EtcdSetup::default())?),
+    let unknown = || format!("no curve is called `{}`", name.escape_debug());
+    let (plot, curve) = name.split_once('/').ok_or_else(unknown)?;
+    let server = match (plot, curve) {
+        ("waiters", "lock" | "semaphore") | ("queue" | "shards" | "idle", "etcd") => {
+            Server::Etcd(Etcd::start(EtcdSetup::default())?)
+        }
         // A server in memory would indent its JSON.
-        "queue/Consul" => Server::Consul(Consul::start(ConsulSetup::default().durable())?),
-        "queue/ZooKeeper" => Server::ZooKeeper(ZooKeeper::start(ZooKeeperSetup::default())?),
-        "queue/PostgreSQL" => Server::Postgres(Postgres::start(PostgresSetup::default())?),
-        "queue/Redis" => Server::Redis(Redis::start(RedisSetup::default())?),
-        _ => return Err(format!("no curve is called `{}`", name.escape_debug()).into()),
+        ("queue" | "shards" | "idle", "Consul") => Server::Consul(Consul::start(ConsulSetup::default().durable())?),
+        ("queue" | "shards" | "idle", "ZooKeeper") => Server::ZooKeeper(ZooKeeper::start(ZooKeeperSetup::default())?),
+        ("queue" | "shards" | "idle", "PostgreSQL") => Server::Postgres(Postgres::start(PostgresSetup::default())?),
+        ("queue" | "shards" | "idle", "Redis") => Server::Redis(Redis::start(RedisSetup::default())?),
+        _ => return Err(unknown().into()),
+    };
+    let most_shards = if matches!(server, Server::Consul(_) | Server::ZooKeeper(_)) { FEW_SHARDS } else { 1_024 };
+    let sizes = match plot {
+        "queue" => QUEUE.sizes.to_vec(),
+        "waiters" => WAITERS.sizes.to_vec(),
+        "shards" => SHARDS.sizes.into_iter().filter(|size| *size <= most_shards).collect(),
+        _ => vec![4, most_shards],
     };
     let counted = Counted { proxy: Proxy::start(server.parts().0.member(0)?.port())?, server };
-    let waiters = name.strip_prefix("waiters/");
     Runtime::new()?.block_on(async {
         let mut points = Vec::new();
-        for size in if waiters.is_some() { WAITERS.sizes } else { QUEUE.sizes } {
-            let [bytes, requests] = match waiters {
-                Some(kind) => counted.waiters(size, kind == "semaphore").await?,
-                None => counted.queue(size).await?,
+        for size in sizes {
+            let [bytes, requests] = match plot {
+                "queue" => counted.queue(size).await?,
+                "waiters" => counted.waiters(size, curve == "semaphore").await?,
+                "shards" => counted.moves(size).await?,
+                _ => {
+                    let bytes = counted.idle_bytes(size).await?;
+                    crate::report::json(&serde_json::json!({ "shards": size, "bytes_per_second": bytes }))?;
+                    continue;
+                }
             };
             points.push(Point { size, bytes: bytes / f64::from(size), requests: requests / f64::from(size) });
             crate::report::json(&points)?;
@@ -115,7 +143,11 @@ impl Counted {
                 ["evalsha", "xread"].into_iter().filter_map(calls).sum()
             }
         };
-        Ok([(self.proxy.bytes_up() + self.proxy.bytes_down()) as f64, requests])
+        Ok([self.bytes(), requests])
+    }
+
+    fn bytes(&self) -> f64 {
+        (self.proxy.bytes_up() + self.proxy.bytes_down()) as f64
     }
 
     async fn cost(&self, work: impl Future<Output = Result<(), Failure>>) -> Result<[f64; 2], Failure> {
@@ -139,6 +171,41 @@ impl Counted {
             Ok(kv.close().await?)
         };
         Ok(minus(self.cost(work(size)).await?, self.cost(work(0)).await?))
+    }
+
+    /// The cost of `size` moves: half of the shards go to a second member and back.
+    ///
+    /// PostgreSQL's counts need closed handles, so this subtracts a run without the second member.
+    async fn moves(&self, size: u32) -> Result<[f64; 2], Failure> {
+        let work = async |has_second| {
+            let mut first = Member::join(self.connect().await?, size);
+            first.until_it_owns(size).await?;
+            let kv = self.connect().await?;
+            if has_second {
+                let mut second = Member::join(kv, size);
+                second.until_it_owns(size / 2).await?;
+                second.stop().await?;
+                first.until_it_owns(size).await?;
+            } else {
+                kv.close().await?;
+            }
+            first.stop().await
+        };
+        // The first run creates the schema or the parent nodes.
+        work(false).await?;
+        Ok(minus(self.cost(work(true)).await?, self.cost(work(false)).await?))
+    }
+
+    /// The bytes a second of a member that owns all shards.
+    async fn idle_bytes(&self, size: u32) -> Result<f64, Failure> {
+        let mut member = Member::join(self.connect().await?, size);
+        member.until_it_owns(size).await?;
+        tokio::time::sleep(CALMING).await;
+        let before = self.bytes();
+        tokio::time::sleep(IDLE).await;
+        let bytes = self.bytes() - before;
+        member.stop().await?;
+        Ok(bytes / IDLE.as_secs_f64())
     }
 
     /// The cost from the first waiter's request to the last one's release.

@@ -1,7 +1,9 @@
-//! What one job or one waiter costs as their number grows.
+//! What one job, waiter or moved shard costs as their number grows.
 
 #[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
 mod count;
+#[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
+mod member;
 
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +44,17 @@ pub(crate) const WAITERS: Plot = Plot {
     size: "waiters on etcd",
     sizes: [1, 10, 100],
     curves: &["lock", "semaphore"],
+};
+
+pub(crate) const SHARDS: Plot = Plot {
+    name: "shards",
+    what: "One member of `Shards` owns all shards. A second member joins, takes half of them, and stops again. The figures are for one\n\
+           moved shard, and include the watches of both members. Consul and ZooKeeper are not counted above 256 shards.\n\
+           `cargo run -p kvdb-bench -- --curve shards/etcd` counts one row.",
+    unit: "moved shard",
+    size: "shards in the set",
+    sizes: [10, 100, 1_000],
+    curves: QUEUE.curves,
 };
 
 /// The cost of one unit at one size.

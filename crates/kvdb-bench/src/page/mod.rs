@@ -8,13 +8,13 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::growth::{Curve, Plot, QUEUE, WAITERS};
+use crate::growth::{Curve, Plot, QUEUE, SHARDS, WAITERS};
 use crate::pairs::Measured;
 use crate::rows::{Failure, Row, Setup};
 use child::Child;
 
 /// The time limit of a run of up to 20 rounds.
-const RUN: Duration = Duration::from_secs(535);
+const RUN: Duration = Duration::from_secs(595);
 /// The same for one row or plot.
 const PART: Duration = Duration::from_secs(90);
 
@@ -46,7 +46,7 @@ pub(crate) fn write(
     let command = format!("cargo run --release -p kvdb-bench -- --report docs --pairs {rounds}{named_rows}");
     let mut run = Run { command, machine: machine(setup)?, rounds, ..Run::default() };
     let limit = || end.min(Instant::now() + PART.mul_f64(scale));
-    for plot in [&QUEUE, &WAITERS] {
+    for plot in [&QUEUE, &WAITERS, &SHARDS] {
         run.count_curves(plot, setup.dir, limit())?;
     }
     for row in rows {

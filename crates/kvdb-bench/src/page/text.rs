@@ -74,6 +74,7 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
          transactions, and Redis counts calls of the script and reads of the log. The renewals of leases are included."
     )?;
     run.plots.iter().try_for_each(|(plot, curves)| growth(&mut page, plot, curves))?;
+    page.push_str(include_str!("idle.md"));
     method(&mut page, run)?;
     page.push_str(include_str!("apart.md"));
     page.push_str(
@@ -101,7 +102,8 @@ fn method(page: &mut String, run: &Run) -> fmt::Result {
     Ok(())
 }
 
-/// Why pairs miss their target on two cores, as far as that was examined. The pairs are named by their `what`.
+/// Why pairs miss their target on two cores, as far as that was examined. The pairs are named by their `what`,
+/// and curves as `PLOT/CURVE`.
 const CAUSES: &[(&[&str], &str)] = &[
     (
         &["etcd put with `batch=true`, 128 tasks"],
@@ -131,14 +133,21 @@ const CAUSES: &[(&[&str], &str)] = &[
         "**A file's get that misses the cache.** kvdb makes two lookups where raw redb makes one. kvdb finds the key's revision\n\
          in its index in memory, and then reads that revision from redb.",
     ),
+    (
+        &["shards/Consul"],
+        "**A moved shard on Consul.** A watch on Consul receives all keys of its prefix after each change. Each member therefore\n\
+         reads the locks of all shards whenever some of them move.",
+    ),
 ];
 
 fn misses(page: &mut String, run: &Run) -> fmt::Result {
     page.push_str("\n## Missed targets\n\n");
     let empty = page.len();
+    let mut missed = Vec::new();
     for pair in &run.pairs {
         let Measured { row, what, against, target, .. } = pair;
         if pair.verdict() == Verdict::Missed {
+            missed.push(what.clone());
             let (ratio, ours) = (number(pair.ratio.median), value(pair));
             writeln!(
                 page,
@@ -162,6 +171,7 @@ fn misses(page: &mut String, run: &Run) -> fmt::Result {
                 "- `{name}`: the cost of a {} rises by a factor of {rise}. The target is `<= {MOST_RISE}`.",
                 plot.unit
             )?;
+            missed.push(name);
         }
     }
     for (name, why) in &run.absent {
@@ -170,8 +180,8 @@ fn misses(page: &mut String, run: &Run) -> fmt::Result {
     if page.len() == empty {
         page.push_str("None.\n");
     }
-    for (pairs, cause) in CAUSES {
-        if run.pairs.iter().any(|pair| pairs.contains(&pair.what.as_str()) && pair.verdict() == Verdict::Missed) {
+    for (names, cause) in CAUSES {
+        if missed.iter().any(|name| names.contains(&name.as_str())) {
             writeln!(page, "\n{cause}")?;
         }
     }
@@ -191,10 +201,9 @@ fn growth(page: &mut String, plot: &Plot, curves: &[Curve]) -> fmt::Result {
         for point in &curve.points {
             write!(page, " {:.1} kB, {:.1} requests |", point.bytes / 1e3, point.requests)?;
         }
-        match plot.sizes.len().saturating_sub(curve.points.len()) {
-            0 => writeln!(page, " {} |", number(curve.rise()))?,
-            missing => writeln!(page, "{}", " n/a |".repeat(missing + 1))?,
-        }
+        let missing = " n/a |".repeat(plot.sizes.len().saturating_sub(curve.points.len()));
+        let rise = if curve.points.len() > 1 { curve.rise() } else { f64::NAN };
+        writeln!(page, "{missing} {} |", number(rise))?;
     }
     Ok(())
 }
@@ -251,7 +260,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::growth::{Point, QUEUE};
+    use crate::growth::{Point, QUEUE, SHARDS};
     use crate::pairs::{self, Goal, Pair, Work, side};
 
     /// Goes through JSON, as the result of a child does.
@@ -283,6 +292,16 @@ mod tests {
         assert_eq!(misses, ["file-large", "queue/Consul", "file-get"], "{page}");
         assert!(page.contains("| `etcd-small` | a time | a Vec&lt;u8> | 10 ns | **n/a**"), "{page}");
         assert_eq!(page.lines().find(|line| line.starts_with("## ")), Some("## etcd"), "results come first");
+    }
+
+    #[test]
+    fn a_curve_without_its_largest_size_has_a_rise_and_a_cause() {
+        let points =
+            vec![Point { size: 10, bytes: 1e3, requests: 3.0 }, Point { size: 100, bytes: 2e3, requests: 3.0 }];
+        let plots = vec![(&SHARDS, vec![Curve { name: "Consul", points }])];
+        let page = page(&Run { plots, ..Run::default() }).unwrap();
+        assert!(page.contains("| 2.0 kB, 3.0 requests | n/a | 2.00 |"), "{page}");
+        assert!(page.contains("**A moved shard on Consul.**"), "{page}");
     }
 
     #[test]
