@@ -26,6 +26,7 @@ mod keys;
 mod locks;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod macos;
+mod many_shards;
 mod min_interval;
 mod mirror;
 mod operating;
