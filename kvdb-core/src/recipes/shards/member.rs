@@ -228,7 +228,7 @@ fn lock_options(set: &Shards, member: &str, slow: Option<u8>) -> Result<LockOpti
     })
 }
 
-/// Takes a lock, through outages. Returns `None` if the member no longer wants it.
+/// Takes a lock, through outages. Returns `None` if the member no longer wants it, or has to join again.
 async fn take(
     set: &Shards,
     seat: Seat,
@@ -244,6 +244,8 @@ async fn take(
         while !options.cancellation.is_cancelled() {
             match set.kv.lock_opts(&seat.lock_name(&set.name), options.clone()).await {
                 Err(_) if options.cancellation.is_cancelled() => break,
+                // It was removed while it joined, so it joins again with a new record.
+                Err(error) if error == ErrorKind::LockLost && seat == Seat::Members => _ = cancel.send_replace(true),
                 Err(error) if is_temporary(&error) || error == ErrorKind::LockLost => {
                     tracing::debug!(%error, set = set.name, "waiting for the store");
                 }
