@@ -13,7 +13,7 @@ const PARTITIONS: u32 = 12;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let uri = std::env::args().nth(1).unwrap_or_else(|| "redb:kvdb.redb?domain=examples".to_owned());
+    let uri = std::env::args().nth(1).unwrap_or_else(|| "redb:kvdb.redb?domain=examples&shared=true".to_owned());
     let kv = kvdb::connect(&uri).await?;
     replica(&kv, tokio::signal::ctrl_c()).await?;
     Ok(kv.close().await?)

@@ -1,7 +1,8 @@
 //! Partitions that the living replicas share (contract 13.24 to 13.27).
 //!
 //! Keys: the lock `<name>/<number>` for each shard, and the shared lock `<name>/members`. The value of each is JSON:
-//! `{"of":64,"member":"<random>","address":"10.0.0.7:80"}`. All locks of a member have one lease, so a crash ends them together.
+//! `{"of":64,"member":"<random>","address":"10.0.0.7:80"}`, see [`roster::Record`]. All locks of a member have one lease, so a
+//! crash ends them together.
 //!
 //! Timing: there is no leader. Each member follows these locks with one watch, and computes the same plan from them
 //! ([`roster`]). It takes and releases its own shards ([`member`]), and runs their work ([`work`]).
