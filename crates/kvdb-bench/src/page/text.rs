@@ -136,7 +136,8 @@ const CAUSES: &[(&[&str], &str)] = &[
     (
         &["shards/Consul"],
         "**A moved shard on Consul.** A watch on Consul receives all keys of its prefix after each change. Each member therefore\n\
-         reads the locks of all shards whenever some of them move.",
+         reads the locks of all shards whenever some of them move. The rise differs between runs, because moves that are\n\
+         close in time share a read.",
     ),
 ];
 
