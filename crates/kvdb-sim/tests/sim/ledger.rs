@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::damage::{Damage, Stamp};
 use crate::holders::Holder;
 use crate::workloads::{CLIENTS, TaskId};
-use crate::{locks, once, queues, reach, transactions, watches};
+use crate::{locks, once, queues, reach, shards, transactions, watches};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
@@ -52,6 +52,7 @@ pub(crate) struct Ledger {
     pub(crate) calls: reach::Calls,
     pub(crate) jobs: queues::Jobs,
     pub(crate) reports: once::Reports,
+    pub(crate) shards: shards::Works,
     pub(crate) commits: transactions::Commits,
     pub(crate) puts: watches::Puts,
 }
@@ -76,6 +77,7 @@ impl Ledger {
             holders: RefCell::default(),
             jobs: queues::Jobs::random(),
             reports: once::Reports::default(),
+            shards: shards::Works::random(),
             commits: transactions::Commits::default(),
             puts: watches::Puts::default(),
         }

@@ -4,6 +4,7 @@
 mod conflicts;
 mod damage;
 mod faults;
+mod fleet;
 mod found;
 mod handouts;
 mod holders;
@@ -19,6 +20,8 @@ mod reach;
 mod recovery;
 mod run;
 mod seeds;
+mod shards;
+mod shards_faults;
 mod transactions;
 mod watches;
 mod workloads;

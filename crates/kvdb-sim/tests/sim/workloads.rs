@@ -10,7 +10,7 @@ use kvdb_core::recipes::Queue;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::ledger::{Ledger, Phase};
-use crate::{conflicts, handouts, leases, locks, moves, once, queues, transactions, watches};
+use crate::{conflicts, handouts, leases, locks, moves, once, queues, shards, transactions, watches};
 
 pub(crate) const CLIENTS: [&str; 3] = ["a", "b", "c"];
 
@@ -32,6 +32,7 @@ pub(crate) const SUBJECTS: &[Subject] = &[
     handouts::HANDOUTS,
     moves::MOVES,
     once::ONCE,
+    shards::SHARDS,
 ];
 
 pub(crate) struct Subject {
