@@ -51,6 +51,12 @@ pub fn is_secret(name: &str) -> bool {
     name.ends_with("password") || name.ends_with("token")
 }
 
+/// Returns the names of the options that a config struct reads.
+#[must_use]
+pub fn names<T: DeserializeOwned>() -> &'static [&'static str] {
+    parse::fields::<T>().unwrap_or_default()
+}
+
 /// Options of every store.
 const COMMON: &[&str] =
     &["timeout", "connect_wait", "lock_ttl", "lock_wait", "lock_hold", "lock_layout", "trim_slashes", "compat"];
@@ -76,6 +82,8 @@ pub struct Options {
     map: BTreeMap<String, String>,
     /// Our names of the options that were set by their names in portworx/kvdb.
     from_go: BTreeSet<String>,
+    /// The names that [`Options::except`] has removed.
+    read_elsewhere: BTreeSet<&'static str>,
     /// The reader of these options makes no connection.
     is_local: bool,
     /// The file from which the password was read.
@@ -293,6 +301,14 @@ impl Options {
         self
     }
 
+    /// Removes options that a store takes, but reads outside of its config struct. Unlike with [`Options::without`], the
+    /// errors of [`Options::backend_config`] still list and suggest them. [`names`] returns those of another struct.
+    #[must_use]
+    pub fn except(mut self, names: &[&'static str]) -> Self {
+        self.read_elsewhere.extend(names);
+        names.iter().copied().fold(self, Self::without)
+    }
+
     /// Reads all options except the common ones into the config of a backend or wrapper.
     ///
     /// An option with a name of portworx/kvdb that the config lacks is ignored, unless it has credentials or asks for TLS.
@@ -310,7 +326,10 @@ impl Options {
         let own: BTreeMap<_, _> = own
             .filter_map(|(name, value)| Some((go_map::field(self, name, value, fields)?.to_owned(), value)))
             .collect();
-        parse::read(own.iter().map(|(name, value)| (name, *value)), COMMON)
+        let mut known = self.read_elsewhere.clone();
+        known.extend([fields.unwrap_or_default(), COMMON, &["batch"]].concat());
+        known.extend(known.contains("password").then_some("password_file"));
+        parse::read(own.iter().map(|(name, value)| (name, *value)), &Vec::from_iter(known))
     }
 
     /// Returns the options for a backend that makes no connection. [`Options::backend_config`] then also ignores the
@@ -433,13 +452,13 @@ fn unknown_option(name: &str, known: &[&str]) -> Error {
         return Error::new(ErrorKind::Unsupported(Capabilities::USERS), message)
             .with_detail(DetailedError::AuthNotSupported);
     }
-    let meant = known
-        .iter()
-        .map(|field| (strsim::damerau_levenshtein(field, &name.to_lowercase()), field))
-        .min()
-        .filter(|(distance, _)| *distance <= 3)
-        .map(|(_, field)| format!("; did you mean `{field}`?"))
-        .unwrap_or_default();
+    let typed = name.to_lowercase().replace('-', "_");
+    let distance = |field: &str| strsim::damerau_levenshtein(field, &typed);
+    // A slip of a few letters, or a part of the name, such as `token` for `acl_token`.
+    let is_close =
+        |field: &str| distance(field) <= (typed.len() / 3).max(1) || (typed.len() > 2 && field.contains(&typed));
+    let meant = known.iter().filter(|field| is_close(field)).min_by_key(|field| distance(field));
+    let meant = meant.map(|field| format!("; did you mean `{field}`?")).unwrap_or_default();
     Error::new(
         ErrorKind::InvalidConfig,
         format!("unknown option `{}`{meant} (this store takes: {})", name.escape_debug(), known.join(", ")),

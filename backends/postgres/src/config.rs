@@ -119,7 +119,7 @@ impl Extras {
         let create_on_write = options.get("create") == Some("on-write");
         let rewrite_tables = options.get("rewrite_tables").map_or(Ok(false), str::parse);
         let rewrite_tables = rewrite_tables.map_err(|_| invalid("`rewrite_tables` is true or false"))?;
-        let rest = options.clone().without("rewrite_tables");
+        let rest = options.clone().except(&["rewrite_tables"]);
         let mut rest = Rest(if create_on_write { rest.without("create") } else { rest });
         let extras = Self {
             password_file: options.password_file().map(PathBuf::from),
@@ -154,13 +154,13 @@ struct Rest(Options);
 
 impl Rest {
     /// Takes an option out. An empty one counts as unset.
-    fn text(&mut self, name: &str) -> Option<String> {
+    fn text(&mut self, name: &'static str) -> Option<String> {
         let value = self.0.get(name).filter(|value| !value.is_empty()).map(str::to_owned);
-        self.0 = std::mem::take(&mut self.0).without(name);
+        self.0 = std::mem::take(&mut self.0).except(&[name]);
         value
     }
 
-    fn number(&mut self, name: &str) -> Result<Option<u32>> {
+    fn number(&mut self, name: &'static str) -> Result<Option<u32>> {
         let number = self.text(name).map(|text| text.trim().parse()).transpose();
         number.map_err(|_| invalid(format!("`{name}` is a whole number, 0 or more")))
     }

@@ -68,6 +68,7 @@ const ASK_FOR_TLS: &[(&str, &[&str], &str)] = &[
 
 /// The other values of these options, which leave the choice to `sslmode`.
 const LEAVE_TLS: &[(&str, &[&str])] = &[
+    ("transport_scheme", &["http", ""]),
     ("sslaccept", &["accept_invalid_certs"]),
     ("ssl", &["false", "0", "disable", "prefer"]),
     ("requiressl", &["0"]),
@@ -91,8 +92,9 @@ pub(crate) fn translate(options: &Options) -> Result<Options> {
             if options.get(ours).is_some_and(|given| given != value) {
                 return Err(invalid(format!("`{theirs}` and `{ours}` mean the same: remove one")));
             }
-            options = options.without(theirs).set(ours, value);
+            options = options.set(ours, value);
         }
+        options = options.except(&[theirs]);
     }
     if options.get("sslcertmode") == Some("disable") {
         options = options.without("cert_file").without("cert_key_file");
@@ -145,7 +147,7 @@ fn sslmode(mut options: Options) -> Result<Options> {
         if options.get(name).is_some() && !has(&options, name, values) {
             return Err(invalid(format!("`{name}` has an unknown value: remove it, and set `sslmode`")));
         }
-        options = options.without(name);
+        options = options.except(&[name]);
     }
     Ok(options)
 }

@@ -41,7 +41,7 @@ pub static FACTORY: BackendFactory = BackendFactory {
 inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let config: RedbConfig = options.for_local_use().without("shared").backend_config()?;
+    let config: RedbConfig = options.for_local_use().except(&["shared"]).backend_config()?;
     let sharing = Sharing::read(options.get("shared"), &config)?;
     let path = match endpoints.as_slice() {
         [] => DEFAULT_PATH,

@@ -115,11 +115,10 @@ pub(crate) fn own_options(mut options: Options) -> Options {
         ("skip_verify", "insecure_skip_verify"),
         ("virtual_host", "db"),
     ] {
-        if let Some(value) = options.get(ours).or(options.get(theirs)).map(str::to_owned) {
-            options = options.without(theirs).set(ours, value);
-        }
+        let value = options.get(ours).or(options.get(theirs)).map(str::to_owned);
+        options = value.into_iter().fold(options.except(&[theirs]), |options, value| options.set(ours, value));
     }
-    IGNORED.split(' ').fold(options.without("ssl_cert_reqs"), Options::without)
+    IGNORED.split(' ').fold(options.except(&["ssl_cert_reqs"]), Options::without)
 }
 
 /// Where a server listens.

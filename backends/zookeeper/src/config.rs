@@ -101,7 +101,7 @@ impl Default for Extras {
 impl Extras {
     /// Reads all options of a store.
     pub(crate) fn read(options: &Options) -> Result<(ZooKeeperConfig, Self)> {
-        let config = options.clone().without("auth_scheme").without("max_request_bytes").backend_config()?;
+        let config = options.clone().except(&["auth_scheme", "max_request_bytes"]).backend_config()?;
         let auth_scheme = match options.get("auth_scheme") {
             None | Some("digest") => AuthScheme::Digest,
             Some("sasl") => AuthScheme::Sasl,

@@ -94,7 +94,7 @@ pub async fn connect(uri: &str) -> Result<Handle> {
 pub async fn connect_with(uri: &str, options: Options) -> Result<Handle> {
     let (uri, options) = read(uri, options).map_err(|error| error.with_operation(Operation::Connect))?;
     let domain = options.get("domain").unwrap_or_default().to_owned();
-    open(uri.conventions().factory.name, &domain, uri.endpoints(), options.without("domain")).await
+    open(uri.conventions().factory.name, &domain, uri.endpoints(), options.except(&["domain"])).await
 }
 
 fn read(uri: &str, options: Options) -> Result<(StoreUri, Options)> {
@@ -117,7 +117,7 @@ pub(crate) async fn open(name: &str, domain: &str, endpoints: Vec<String>, optio
 fn complete(factory: &'static BackendFactory, endpoints: &[String], options: Options) -> Result<Options> {
     let read_env = options.get("read_env").map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
     let read_env = read_env.map_err(|_| Error::new(ErrorKind::InvalidConfig, "`read_env` is true or false"))?;
-    let options = password::fill(options.without("read_env"))?;
+    let options = password::fill(options.except(&["read_env"]))?;
     if !read_env {
         return Ok(options);
     }
@@ -155,7 +155,7 @@ pub struct Version {
 pub async fn version_at(uri: &str, options: Options) -> Result<Version> {
     let (uri, options) = read(uri, options).map_err(|error| error.with_operation(Operation::Connect))?;
     let endpoint = uri.endpoints().into_iter().next().unwrap_or_default();
-    version(uri.conventions().factory.name, &endpoint, options.without("domain")).await
+    version(uri.conventions().factory.name, &endpoint, options.except(&["domain"])).await
 }
 
 /// Returns the version of the store behind one endpoint. Opens no handle. The name `etcd-kv` of portworx/kvdb asks etcd, too.

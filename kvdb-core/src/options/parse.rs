@@ -10,33 +10,25 @@ use serde::forward_to_deserialize_any;
 use super::unknown_option;
 use crate::{Error, ErrorKind, Result};
 
-/// Reads the pairs into `T`. `more` has the names that are known in addition to the fields of `T`.
+/// Reads the pairs into `T`. `known` has all names that the error for an unknown one offers.
 pub(super) fn read<'a, T: DeserializeOwned>(
     pairs: impl Iterator<Item = (&'a String, &'a String)>,
-    more: &[&str],
+    known: &[&str],
 ) -> Result<T> {
-    let fields = Cell::new(None);
     let current = Cell::new("");
     let entries = pairs.map(|(name, value)| (Name { name, current: &current }, Text { name, text: value }));
-    T::deserialize(Struct { entries: MapDeserializer::new(entries), fields: &fields }).map_err(
-        |problem| match problem {
-            Problem::Unknown(name) => {
-                let known: Vec<&str> = fields.get().unwrap_or_default().iter().chain(more).copied().collect();
-                unknown_option(&name, &known)
-            }
-            Problem::Value(message) => {
-                Error::new(ErrorKind::InvalidConfig, format!("option `{}`: {message}", current.get()))
-            }
-        },
-    )
+    T::deserialize(MapDeserializer::new(entries)).map_err(|problem| match problem {
+        Problem::Unknown(name) => unknown_option(&name, known),
+        Problem::Value(message) => {
+            Error::new(ErrorKind::InvalidConfig, format!("option `{}`: {message}", current.get()))
+        }
+    })
 }
 
 /// Returns the names of the fields of `T`; `None` if it does not name them, as a map does not.
 pub(super) fn fields<T: DeserializeOwned>() -> Option<&'static [&'static str]> {
     let fields = Cell::new(None);
-    let entries = MapDeserializer::<_, Problem>::new(std::iter::empty::<(&str, &str)>());
-    // The names are known before a missing field fails.
-    drop(T::deserialize(Struct { entries, fields: &fields }));
+    drop(T::deserialize(Fields(&fields)));
     fields.get()
 }
 
@@ -66,17 +58,14 @@ impl de::Error for Problem {
     }
 }
 
-/// The whole map. It stores the field names of the struct for error messages.
-struct Struct<'f, D> {
-    entries: D,
-    fields: &'f Cell<Option<&'static [&'static str]>>,
-}
+/// Stores the field names of a struct, and reads nothing.
+struct Fields<'f>(&'f Cell<Option<&'static [&'static str]>>);
 
-impl<'de, D: de::MapAccess<'de, Error = Problem>> Deserializer<'de> for Struct<'_, D> {
+impl<'de> Deserializer<'de> for Fields<'_> {
     type Error = Problem;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
-        visitor.visit_map(self.entries)
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Problem> {
+        Err(Problem::Value(String::new()))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -85,8 +74,8 @@ impl<'de, D: de::MapAccess<'de, Error = Problem>> Deserializer<'de> for Struct<'
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Problem> {
-        self.fields.set(Some(fields));
-        visitor.visit_map(self.entries)
+        self.0.set(Some(fields));
+        self.deserialize_any(visitor)
     }
 
     forward_to_deserialize_any! {

@@ -3,16 +3,14 @@
 pub(crate) mod environment;
 pub(crate) mod scope;
 
-use std::fmt;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvdb_core::options::duration;
+use kvdb_core::options::{duration, names};
 use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{Endpoint, TlsOptions, invalid, parse_endpoints, uses_tls};
-use serde::de::{self, IgnoredAny, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 use crate::config::scope::Scope;
 use crate::protocol::sizes::{KEY_BYTES, Sizes};
@@ -22,9 +20,8 @@ pub(crate) const LONGEST: Duration = Duration::from_secs(24 * 3600);
 /// The bounds of a TTL with Consul's default settings.
 pub(crate) const BOUNDS: (Duration, Duration) = (Duration::from_secs(10), LONGEST);
 
-/// The options of a Consul store. A URI or [`Options`] can also set `acl_token_file`, `session_node`, `lock_delay`,
-/// `path_prefix`, `username`, `password`, `namespace`, `partition`, `max_request_bytes`, `max_value_bytes`, `max_txn_ops`
-/// and `batch`. [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) opens a backend with any option.
+/// The options of a Consul store. A URI or [`Options`] can set more, which the manual lists.
+/// [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) opens a backend with any option.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsulConfig {
@@ -85,7 +82,9 @@ impl ConsulConfig {
     fn tls_options(&self) -> Result<TlsOptions<'_>> {
         let server_name = match (self.server_name.as_deref(), self.ca_auth_address.as_deref()) {
             (Some(one), Some(other)) if one != other => {
-                return Err(invalid("`server_name` and `ca_auth_address` mean the same and differ"));
+                return Err(invalid(
+                    "`server_name` and `ca_auth_address` are two names of one option, and differ: set only one",
+                ));
             }
             (one, other) => one.or(other),
         };
@@ -169,13 +168,15 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) fn read(options: &Options) -> Result<Self> {
-        options.backend_config::<KnownNames>()?;
-        let rest = NAMES.iter().copied().skip_while(|name| *name != MORE).fold(options.clone(), Options::without);
+        const USER: [&str; 2] = ["username", "password"];
+        let mut others = [names::<Self>(), names::<Scope>(), names::<Sizes>()].concat();
+        others.retain(|name| !USER.contains(name));
+        let rest = options.clone().except(&others);
         // Under the names of portworx/kvdb a user is meant for the store, and is refused (contract 13.20). Only such a one
         // is ignored for local use.
         let rest = match rest.for_local_use().backend_config::<ConsulConfig>() {
             Ok(_) => rest,
-            Err(_) => rest.without("username").without("password"),
+            Err(_) => rest.except(&USER),
         };
         Ok(Self {
             config: rest.backend_config()?,
@@ -184,42 +185,6 @@ impl Settings {
             sizes: options.backend_config::<Sizes>()?.checked()?,
             ..options.backend_config()?
         })
-    }
-}
-
-/// The names of all options: first those of [`ConsulConfig`] and the user, then from [`MORE`] on the others.
-#[rustfmt::skip]
-const NAMES: &[&str] = &[
-    "acl_token", "ca_file", "cert_file", "cert_key_file", "server_name", "ca_auth_address", "insecure_skip_verify",
-    "transport_scheme", "datacenter", "dial_timeout", "watch_wait", "watch_rate", "username", "password",
-    MORE, "session_node", "lock_delay", "path_prefix", "namespace", "partition", "max_request_bytes", "max_value_bytes",
-    "max_txn_ops", "batch",
-];
-const MORE: &str = "acl_token_file";
-
-/// Refuses an unknown option. Unlike [`ConsulConfig`], it can suggest every name.
-struct KnownNames;
-
-impl<'de> Deserialize<'de> for KnownNames {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Self, D::Error> {
-        from.deserialize_struct("options", NAMES, Self)
-    }
-}
-
-impl<'de> Visitor<'de> for KnownNames {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("options")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut options: A) -> std::result::Result<Self, A::Error> {
-        while let Some((name, IgnoredAny)) = options.next_entry::<String, _>()? {
-            if !NAMES.contains(&name.as_str()) {
-                return Err(de::Error::unknown_field(&name, NAMES));
-            }
-        }
-        Ok(self)
     }
 }
 

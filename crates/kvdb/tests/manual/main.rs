@@ -6,3 +6,4 @@ mod examples;
 #[cfg(feature = "sim")]
 mod failover;
 mod links;
+mod options;
