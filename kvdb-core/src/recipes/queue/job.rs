@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{ClaimLease, Queue};
+use super::{ClaimLease, FAILED, Queue};
 use crate::engine::for_recipes::HeldKey;
 use crate::types::reads_value;
 use crate::{Fence, KvdbExt, Result, TxnOp, txn};
@@ -122,6 +122,8 @@ impl Job {
     /// As [`Job::fail`]. After the last try it waits until the job is put aside, and stores the time and `reason` with it, which
     /// [`Queue::dead_jobs`] returns. Returns whether the job is dead now.
     ///
+    /// After an earlier try it marks the job, so that [`Queue::stats`] counts it as `retrying`. An error of that write is ignored.
+    ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
@@ -136,6 +138,8 @@ impl Job {
     /// `LockLost` if the job was lost. After any error, the next worker that claims the job decides by its own `tries`.
     pub async fn fail_with(self, reason: &str) -> Result<bool> {
         if self.last_try.0.is_none() {
+            let mark = txn::put(self.queue.key("claims", &self.id), FAILED).lease(&self.lease.kept);
+            let _ = self.queue.kv.txn().fenced_by(&self).then(mark).await;
             return Ok(false);
         }
         self.queue.burial(&self.id, self.value.clone(), Some(reason)).fenced_by(&self).await?.or_err()?;

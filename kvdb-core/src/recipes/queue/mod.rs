@@ -1,9 +1,9 @@
 //! A work queue: every job is done by one worker at a time, until one reports it as finished (contract 13.16).
 //!
 //! Keys below the name of the queue: `jobs/<id>` has the value of a job; ids are in the order of the puts. `claims/<id>` is
-//! there while a worker has the job, attached to a lease of its own, so it goes with the worker. `tries/<id>` counts the
-//! claims. `dead/<id>` is a job that was claimed too often without being finished, and `why/<id>` has the time and the reason
-//! of its last failure as JSON, if a worker gave one.
+//! there while a worker has the job, attached to a lease of its own, so it goes with the worker. It is empty, or
+//! `failed` once the worker has reported a failure. `tries/<id>` counts the claims. `dead/<id>` is a job that was claimed too
+//! often without being finished, and `why/<id>` has the time and the reason of its last failure as JSON, if a worker gave one.
 //!
 //! Timing: a worker takes the first free job at once, by a look at the head and a claim. If there is none, it queues up for the *watch lock*
 //! `<name>/turn`. Its holder watches for jobs; the others send nothing meanwhile. Later workers leave the first free
@@ -47,6 +47,9 @@ const TRIES: u32 = 5;
 
 /// How long a job stays claimed after its worker has died.
 const TTL: Duration = Duration::from_secs(16);
+
+/// The value of a claim that only delays the next try. Workers do not read it.
+const FAILED: &str = "failed";
 
 /// If the first waiting worker dies or is no longer polled, the other waiting workers get no job for this long.
 const WATCH_LOCK_TTL: Duration = Duration::from_secs(5);
@@ -118,6 +121,7 @@ pub struct Queue {
     name: String,
     tries: u32,
     ttl: Duration,
+    worker_id: Option<String>,
     shared: Arc<Shared>,
 }
 
@@ -188,6 +192,7 @@ impl Queue {
             name: kv.info().stored_name(name).into_owned(),
             tries: TRIES,
             ttl,
+            worker_id: None,
             shared: Arc::default(),
         }
     }
@@ -205,6 +210,13 @@ impl Queue {
     pub fn ttl(mut self, ttl: Duration) -> Self {
         // The leases of the old clones have another TTL.
         (self.ttl, self.shared) = (ttl, Arc::default());
+        self
+    }
+
+    /// Sets the name under which a waiting worker appears in the list of locks. It need not be unique. Random by default.
+    #[must_use]
+    pub fn worker_id(mut self, id: impl Into<String>) -> Self {
+        self.worker_id = Some(id.into());
         self
     }
 
@@ -344,6 +356,7 @@ impl Queue {
         let (name, ttl) = (self.watch_lock_name(), self.kv.limits().nearest_ttl(WATCH_LOCK_TTL));
         // It may be held for as long as there are no jobs, whatever `lock_hold` is.
         let options = LockOptions {
+            id: self.worker_id.clone(),
             layout: Some(WATCH_LOCK_LAYOUT),
             ttl: Some(ttl),
             hold: Some(Duration::ZERO),

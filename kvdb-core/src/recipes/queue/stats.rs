@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Queue;
+use super::{FAILED, Queue};
 use crate::{Handle, Kvdb, KvdbExt, ListOptions, Result, Target};
 
 /// The numbers of a queue's jobs. They are counted one after the other, so a job that moves meanwhile can count twice or not at all.
@@ -11,8 +11,10 @@ use crate::{Handle, Kvdb, KvdbExt, ListOptions, Result, Target};
 pub struct QueueStats {
     /// Jobs that no worker has.
     pub waiting: u64,
-    /// Jobs that a worker has, or that have failed and wait for the TTL.
+    /// Jobs that a worker has, or that wait for the TTL because they have failed or their worker has died.
     pub claimed: u64,
+    /// Those of the claimed jobs that wait for their next try after [`Job::fail_with`](super::Job::fail_with).
+    pub retrying: u64,
     /// Jobs that were put aside.
     pub dead: u64,
 }
@@ -36,8 +38,11 @@ impl Queue {
     /// The errors of a list.
     pub async fn stats(&self) -> Result<QueueStats> {
         let count = async |kind| self.kv.count(&self.key(kind, "")).await;
-        let (jobs, claimed, dead) = tokio::try_join!(count("jobs"), count("claims"), count("dead"))?;
-        Ok(QueueStats { waiting: jobs.saturating_sub(claimed), claimed, dead })
+        let claims = async { self.kv.list(&self.key("claims", "")).await };
+        let (jobs, claims, dead) = tokio::try_join!(count("jobs"), claims, count("dead"))?;
+        let claimed = claims.len() as u64;
+        let retrying = claims.iter().filter(|claim| claim.value == FAILED).count() as u64;
+        Ok(QueueStats { waiting: jobs.saturating_sub(claimed), claimed, retrying, dead })
     }
 
     /// Returns the sorted names of the queues that have jobs, also dead ones. This reads the names of all keys of the domain.

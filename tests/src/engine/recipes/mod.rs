@@ -44,6 +44,7 @@ tests! {
         "13.24 the work of a broken shard is dropped, and its fence refuses", needs(LEASES) => shards::broken;
         "13.26 a shard drains under its fence before the next owner starts", needs(LEASES) => shards::drains;
         "13.27 routers see the owners, and another number of shards is refused", needs(LEASES) => shards::routers;
+        "13.16 a failure marks a job, and the last one puts it aside with its reason", needs(LEASES) => queue::last_failure;
     }
     EachKind {
         "13.24 a dropped call drops its work and frees its shards", needs(LEASES) => shards::dropped;
@@ -129,7 +130,6 @@ tests! {
         "13.16 a failed job keeps its delay when its worker closes", needs(SHARED_LEASES) => queue::delay_after_close;
         "13.16 few jobs pass a revived one although many workers share the queue", needs(LEASES) => queue::revived_among_many_workers;
         "13.16 a worker that asks alone after contention gets the first job", needs(LEASES) => queue::alone_after_contention;
-        "13.16 the last failure puts a job aside with its time and reason", needs(LEASES) => queue::last_failure;
         "13.16 a call dropped at any await keeps no job", needs(LEASES) => queue::dropped_at_any_await;
         "13.18 a live value is the last good one" => value::live;
         "13.18 after an outage the present value comes, if it is new" => value::reconnects;

@@ -337,6 +337,14 @@ pub(super) async fn last_failure(ctx: Ctx) -> Proof {
     queue.revive(&ids[1]).await?;
     expect_kind(queue.discard(&ids[1]).await, &ErrorKind::NotFound)?;
     ensure_eq!(kv.list("jobs").names().await?, [format!("jobs/jobs/{}", ids[1])]);
-    ensure!(!next(&queue.clone().tries(2)).await?.fail_with("again").await?, "it has another try");
+    let queue = queue.tries(2).ttl(kv.limits().nearest_ttl(Duration::from_secs(60)));
+    let job = next(&queue).await?;
+    let claim = format!("jobs/claims/{}", job.id);
+    let lease = kv.get(&claim).await?.and_then(|claim| claim.lease);
+    ensure_eq!(queue.stats().await?.retrying, 0);
+    ensure!(!job.fail_with("again").await?, "it has another try");
+    let stats = queue.stats().await?;
+    ensure_eq!((stats.waiting, stats.claimed, stats.retrying), (0, 1, 1));
+    ensure!(lease.is_some() && kv.get(&claim).await?.and_then(|claim| claim.lease) == lease, "the delay must end");
     Ok(())
 }
