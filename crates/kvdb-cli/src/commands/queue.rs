@@ -1,5 +1,5 @@
 use std::ffi::OsString;
-use std::io::{Seek as _, Write as _};
+use std::io::{IsTerminal as _, Seek as _, Write as _};
 use std::path::Path;
 use std::pin::pin;
 use std::process::ExitStatus;
@@ -7,17 +7,18 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use kvdb::prelude::*;
-use kvdb::recipes::{self, DeadJob, Job};
+use kvdb::recipes::{self, DeadJob, Job, QueueStats};
 use serde_json::json;
 
 use super::Run;
 use super::cluster::table;
+use super::lock::this_process;
 use crate::child::{self, Variables};
 use crate::failure::Failure;
 use crate::job::{self, Grace, JobOptions};
 use crate::output::{self, Output, note};
 use crate::signals::{self, Signals};
-use crate::store::{Context, MissingFile};
+use crate::store::{Context, MissingFile, describe};
 use crate::terminal::confirm;
 use crate::{arguments, key};
 
@@ -27,7 +28,7 @@ use crate::{arguments, key};
 Examples:
   kvdb queue put mail 'welcome user 7'
   kvdb queue work mail -- ./send.sh    the job is on its stdin
-  kvdb queue work mail --until-empty -- ./send.sh    for cron
+  kvdb queue work mail --until-empty --timeout 30s -- ./send.sh    for cron
   kvdb queue stats
   kvdb queue dead mail
   kvdb queue retry mail --all
@@ -38,7 +39,9 @@ when the TTL is over, and after --tries it is dead. A job can be done twice, so 
 command also gets KVDB_JOB_ID and KVDB_JOB_ATTEMPT.
 
 TERM, INT and HUP stop the worker. They reach the command, and unless it exits with 0 the job is given back without using up a try. \
-If the store cannot be reached, the command is ended as described in `kvdb lock --help`, before another worker can get the job.")]
+If the store cannot be reached, the command is ended as described in `kvdb lock --help`, before another worker can get the job.
+
+CLAIMED jobs run, or wait for the end of the TTL after a failure or a crash. RETRYING counts those whose command has failed.")]
 pub(crate) struct Queue {
     #[command(subcommand)]
     action: Action,
@@ -67,28 +70,26 @@ enum Action {
         name: String,
     },
     /// Put dead jobs back into the queue
-    Retry {
-        #[arg(value_parser = key::parse)]
-        name: String,
-        #[arg(required_unless_present = "all", conflicts_with = "all", value_name = "ID")]
-        ids: Vec<String>,
-        /// All dead jobs
-        #[arg(long)]
-        all: bool,
-    },
-    /// Delete dead jobs
+    Retry(Chosen),
+    /// Delete dead jobs; --all asks first
     Drop {
-        #[arg(value_parser = key::parse)]
-        name: String,
-        #[arg(required_unless_present = "all", conflicts_with = "all", value_name = "ID")]
-        ids: Vec<String>,
-        /// All dead jobs, after a question
-        #[arg(long)]
-        all: bool,
+        #[command(flatten)]
+        jobs: Chosen,
         /// Do not ask
         #[arg(long)]
         yes: bool,
     },
+}
+
+#[derive(Debug, Args)]
+struct Chosen {
+    #[arg(value_parser = key::parse)]
+    name: String,
+    #[arg(required_unless_present = "all", conflicts_with = "all", value_name = "ID")]
+    ids: Vec<String>,
+    /// All dead jobs
+    #[arg(long)]
+    all: bool,
 }
 
 #[derive(Debug, Args)]
@@ -107,7 +108,7 @@ struct Work {
     /// The time between TERM and KILL if the store cannot be reached [default: a quarter of the TTL]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     grace: Option<Duration>,
-    /// End when the queue is empty: no job waits, runs at another worker or will be tried again
+    /// End when no job waits, runs at another worker or will be tried again; with --timeout, also fail in an outage
     #[arg(long)]
     until_empty: bool,
     /// At the first TERM or Ctrl-C, let the running job finish
@@ -132,36 +133,48 @@ impl Run for Queue {
     }
 
     async fn run(self, mut context: Context) -> Result<(), Failure> {
-        context.outlasts_outages = matches!(self.action, Action::Work(_));
+        let is_patient = matches!(&self.action, Action::Work(work) if !work.until_empty || context.timeout.is_none());
+        context.outlasts_outages = is_patient;
+        let place = describe(context.uri());
         let store = context.for_child();
         let job = match &self.action {
             Action::Put { name, value } if value == "-" => super::put::read_value(Path::new("-"), name, &context)?,
             Action::Put { value, .. } => Bytes::from(value.clone()),
             _ => Bytes::new(),
         };
-        context
-            .with_store(async |kv, out| match self.action {
+        let act = async |kv: &Handle, out: Output| {
+            let place = format!("in {place}, domain `{}`", key::shown(&kv.info().domain));
+            // A queue without jobs has no keys, so nothing tells it from a misspelt one. Under cron, it is no news.
+            let name = match &self.action {
+                Action::Work(work) if work.until_empty && std::io::stderr().is_terminal() => Some(&work.name),
+                Action::Stats { name: Some(name) } | Action::Dead { name } => Some(name),
+                Action::Retry(jobs) | Action::Drop { jobs, .. } => Some(&jobs.name),
+                _ => None,
+            };
+            if let Some(name) = name.filter(|_| !out.is_json()) {
+                match kv.count(name).await {
+                    Ok(0) => note(&format!("the queue `{}` has no jobs {place}; check its name", key::shown(name))),
+                    Err(error) if error.is_transient() && !is_patient => return Err(error.into()),
+                    _ => {}
+                }
+            }
+            match self.action {
                 Action::Put { name, .. } => {
                     let id = recipes::Queue::new(kv, &name).put(job).await?;
                     out.print(|| json!({ "id": id }), || id.clone())
                 }
-                Action::Work(work) => work.run(kv, &store, out).await,
-                Action::Stats { name } => stats(kv, name, out).await,
-                Action::Dead { name } => recipes::Queue::new(kv, &name)
-                    .dead_jobs()
-                    .await?
-                    .into_iter()
-                    .try_for_each(|job| print_dead(job, out)),
-                Action::Drop { name, mut ids, all, yes } => {
+                Action::Work(work) => work.run(kv, &store, is_patient, out).await,
+                Action::Stats { name } => stats(kv, name, &place, out).await,
+                Action::Dead { name } => {
+                    let dead = recipes::Queue::new(kv, &name).dead_jobs().await?;
+                    dead.into_iter().try_for_each(|job| print_dead(job, out))
+                }
+                Action::Drop { jobs: Chosen { name, ids, all }, yes } => {
                     let queue = recipes::Queue::new(kv, &name);
-                    if all {
-                        ids = queue.dead().await?.into_iter().map(|job| job.key).collect();
-                    }
+                    let ids = if all { dead_ids(&queue).await? } else { ids };
                     if all && !yes && !ids.is_empty() {
-                        confirm(
-                            &format!("delete all dead jobs of `{}` ({})", key::shown(&name), ids.len()),
-                            "add --yes to do it",
-                        )?;
+                        let question = format!("delete all dead jobs of `{}` ({})", key::shown(&name), ids.len());
+                        confirm(&question, "add --yes to do it")?;
                     }
                     for id in ids {
                         queue.discard(&id).await?;
@@ -169,20 +182,22 @@ impl Run for Queue {
                     }
                     Ok(())
                 }
-                Action::Retry { name, mut ids, all } => {
+                Action::Retry(Chosen { name, ids, all }) => {
                     let queue = recipes::Queue::new(kv, &name);
-                    if all {
-                        ids = queue.dead().await?.into_iter().map(|job| job.key).collect();
-                    }
-                    for id in ids {
+                    for id in if all { dead_ids(&queue).await? } else { ids } {
                         queue.revive(&id).await?;
                         out.print(|| json!({ "id": id }), || format!("{} is in the queue again", key::shown(&id)))?;
                     }
                     Ok(())
                 }
-            })
-            .await
+            }
+        };
+        context.with_store(act).await
     }
+}
+
+async fn dead_ids(queue: &recipes::Queue) -> Result<Vec<String>, Failure> {
+    Ok(queue.dead().await?.into_iter().map(|job| job.key).collect())
 }
 
 /// Scripts read the id and the value from a line, so the last failure goes to stderr.
@@ -199,21 +214,29 @@ fn print_dead(job: DeadJob, out: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn stats(kv: &Handle, name: Option<String>, out: Output) -> Result<(), Failure> {
+async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> Result<(), Failure> {
     let names = match name {
         Some(name) => vec![name],
         None => recipes::Queue::names(kv).await?,
     };
+    if names.is_empty() && !out.is_json() {
+        note(&format!("no queue has jobs {place}"));
+    }
     let mut rows = Vec::new();
     for name in &names {
-        let (stats, name) = (recipes::Queue::new(kv, name).stats().await?, key::shown(name));
+        let QueueStats { waiting, claimed, retrying, dead, .. } = recipes::Queue::new(kv, name).stats().await?;
+        let name = key::shown(name);
         if out.is_json() {
-            let json = json!({ "name": name, "waiting": stats.waiting, "claimed": stats.claimed, "dead": stats.dead });
+            let json =
+                json!({ "name": name, "waiting": waiting, "claimed": claimed, "dead": dead, "retrying": retrying });
             out.line(&json.to_string())?;
+        } else if retrying > 0 {
+            note(&format!("`{name}`: RETRYING jobs also count as CLAIMED; they failed, and come again after the TTL"));
         }
-        rows.push([name.into_owned(), stats.waiting.to_string(), stats.claimed.to_string(), stats.dead.to_string()]);
+        rows.push([&name as &dyn ToString, &waiting, &claimed, &dead, &retrying].map(ToString::to_string));
     }
-    if out.is_json() { Ok(()) } else { out.line(&table(["NAME", "WAITING", "CLAIMED", "DEAD"], rows.into_iter())) }
+    let head = ["NAME", "WAITING", "CLAIMED", "DEAD", "RETRYING"];
+    if out.is_json() { Ok(()) } else { out.line(&table(head, rows.into_iter())) }
 }
 
 /// Later times have no text form.
@@ -232,15 +255,16 @@ const LAST_CLAIM: Duration = Duration::from_millis(250);
 const OWN_SIGNAL: Duration = Duration::from_millis(100);
 
 impl Work {
-    async fn run(self, kv: &Handle, store: &Variables, out: Output) -> Result<(), Failure> {
+    async fn run(self, kv: &Handle, store: &Variables, is_patient: bool, out: Output) -> Result<(), Failure> {
         let ttl = self.ttl.unwrap_or_else(|| kv.limits().nearest_ttl(DEFAULT_TTL));
         let grace = Grace::capped("job", ttl, kv.engine().lease_validity(ttl), self.grace)?;
-        let (mut queue, mut signals) = (recipes::Queue::new(kv, &self.name).ttl(ttl), Signals::for_job()?);
+        let mut queue = recipes::Queue::new(kv, &self.name).ttl(ttl).worker_id(this_process());
+        let mut signals = Signals::for_job()?;
         if let Some(tries) = self.tries {
             queue = queue.tries(tries);
         }
         for _ in 0..self.count.unwrap_or(u64::MAX) {
-            let Some(job) = self.next(&queue, &mut signals).await? else { break };
+            let Some(job) = self.next(&queue, is_patient, &mut signals).await? else { break };
             let (id, attempt) = (job.id.clone(), job.attempt);
             let failure = self.work_on(job, store, grace, &mut signals).await?;
             match &failure {
@@ -257,20 +281,21 @@ impl Work {
         Ok(())
     }
 
-    /// Waits for the next job. Returns `None` if the worker has to end.
-    async fn next(&self, queue: &recipes::Queue, signals: &mut Signals) -> Result<Option<Job>, Failure> {
+    /// Waits for the next job. Returns `None` if the worker has to end. An outage ends a wait that is not `patient`.
+    async fn next(&self, queue: &recipes::Queue, patient: bool, signals: &mut Signals) -> Result<Option<Job>, Failure> {
         let empty = async {
             // Errors that last also end the wait for a job.
-            while !queue.is_empty().await.unwrap_or(false) {
+            while !queue.is_empty().await.or_else(|error| if patient { Ok(false) } else { Err(error) })? {
                 tokio::time::sleep(COUNT_EVERY).await;
             }
+            Ok::<_, Error>(())
         };
         let mut next = pin!(queue.next());
         let signal = tokio::select! {
             biased;
             signal = signals.next() => Some(signal),
             job = &mut next => return Ok(Some(job?)),
-            () = empty, if self.until_empty => None,
+            empty = empty, if self.until_empty => empty.map(|()| None)?,
         };
         match (tokio::time::timeout(LAST_CLAIM, next).await, signal) {
             (Ok(job), None) => return Ok(Some(job?)),

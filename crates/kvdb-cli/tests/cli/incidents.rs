@@ -33,9 +33,27 @@ fn locks_says_where_it_looked_and_names_the_domains_that_have_locks() {
 #[test]
 fn locks_shows_an_idle_worker_as_one() {
     let kvdb = Kvdb::new();
-    let _worker = kvdb.start(&["queue", "work", "q", "--", "true"]);
+    let worker = kvdb.start(&["queue", "work", "q", "--", "true"]);
     let table = until("the worker shows", || Some(kvdb.run(&["locks"]).out).filter(|table| table.contains("q/turn")));
     assert!(table.contains("worker") && table.contains("idle") && !table.contains("holds"), "{table}");
+    assert!(table.contains(&format!(" process {}", worker.pid().as_raw_nonzero())), "{table}");
+}
+
+#[test]
+#[ignore = "needs a server: ./test command"]
+fn a_worker_with_until_empty_and_a_timeout_fails_in_an_outage() {
+    let (kvdb, etcd) = (Kvdb::new(), Etcd::start(EtcdSetup::default()).unwrap());
+    let store = etcd.uri();
+    kvdb.ok(&["--store", &store, "queue", "put", "q", "job"]);
+    // The failed job keeps the queue from being empty.
+    let work = ["queue", "work", "q", "--until-empty", "--ttl", "1h", "--json", "--", "false"];
+    let mut worker = kvdb.start(&[&["--store", &store, "--timeout", "6s"], &work[..]].concat());
+    assert!(worker.line().contains("exit status: 1"));
+    etcd.member(0).unwrap().kill().unwrap();
+    let late = kvdb.run(&[&["--store", &store, "--timeout", "1s"], &work[..]].concat());
+    for ran in [late, worker.end()] {
+        assert!(matches!(ran.code, 1 | 5), "{ran:?}");
+    }
 }
 
 #[test]

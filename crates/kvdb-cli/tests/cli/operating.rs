@@ -49,7 +49,27 @@ fn a_failed_job_keeps_its_delay_when_its_worker_ends() {
     kvdb.ok(&["queue", "put", "mail", "job"]);
     assert_eq!(kvdb.run(&["queue", "work", "mail", "--count", "1", "--ttl", "1h", "--", "false"]).code, 0);
     let stats = kvdb.run(&["queue", "stats", "mail", "--json"]).json();
-    assert_eq!(stats, json!({ "name": "mail", "waiting": 0, "claimed": 1, "dead": 0 }));
+    assert_eq!(stats, json!({ "name": "mail", "waiting": 0, "claimed": 1, "dead": 0, "retrying": 1 }));
+    let ran = kvdb.run(&["queue", "stats"]);
+    assert!(ran.out.contains("RETRYING") && ran.err.contains("come again after the TTL"), "{ran:?}");
+}
+
+#[test]
+fn a_queue_without_jobs_gets_a_note_on_where_kvdb_looked() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["--domain", "shop", "queue", "put", "mail", "job"]);
+    let run = |arguments: &[&str]| kvdb.run(&[&["--domain", "shop", "queue"], arguments].concat());
+    for arguments in [&["stats", "mial"][..], &["dead", "mial"], &["retry", "mial", "--all"], &["drop", "mial", "7"]] {
+        let ran = run(arguments);
+        assert_eq!(ran.code, if arguments[0] == "drop" { 3 } else { 0 }, "{ran:?}");
+        assert!(ran.err.contains("`mial` has no jobs in redb kvdb.redb, domain `shop"), "{ran:?}");
+    }
+    assert!(kvdb.run(&["--domain", "other", "queue", "stats"]).err.contains("no queue has jobs in redb"));
+    let work = ["queue", "work", "mial", "--until-empty", "--", "true"];
+    assert!(kvdb.show_at_terminal(&work).1.contains("`mial` has no jobs"));
+    kvdb.ok(&work);
+    assert_eq!(run(&["dead", "mail"]).err, "");
+    assert_eq!(run(&["stats", "mial", "--json"]).err, "");
 }
 
 #[test]
@@ -74,7 +94,7 @@ fn a_job_fails_dies_is_retried_and_writes_its_result() {
     let stats = || kvdb.run(&["queue", "stats", "mail", "--json"]).json();
     let id = kvdb.run_with(&["queue", "put", "mail", "-"], b"$(hello)").out.trim().to_owned();
     kvdb.fails(127, &["queue", "work", "mail", "--", "no-such-command"]);
-    assert_eq!(stats(), json!({ "name": "mail", "waiting": 1, "claimed": 0, "dead": 0 }));
+    assert_eq!(stats(), json!({ "name": "mail", "waiting": 1, "claimed": 0, "dead": 0, "retrying": 0 }));
     let failing = kvdb.start(&["queue", "work", "mail", "--tries", "1", "--ttl", "1s", "--", "false"]);
     until("the job is dead", || (stats()["dead"] == 1).then_some(()));
     failing.signal(rustix::process::Signal::TERM);
