@@ -369,6 +369,13 @@ withStore("invisible characters are escapes", async (store) => {
   assert.doesNotMatch(await page.locator("body").textContent(), /[\u202e\u200b]/);
 });
 
+withStore("a failed job that waits for its next try is shown as retrying", async (store) => {
+  store.run(["queue", "put", "mail", "hello"]);
+  const page = await store.open(browser, `${await store.serve()}#queues`);
+  store.start(["queue", "work", "mail", "--ttl", "1h", "--count", "1", "--", "false"]);
+  await sees(page, "1 retrying");
+});
+
 withStore("with two of three members dead, the third is up and there is no quorum", async (store) => {
   const members = await store.startEtcdCluster();
   const page = await store.open(browser, `${await store.serve()}#members`);
@@ -376,7 +383,7 @@ withStore("with two of three members dead, the third is up and there is no quoru
   members.slice(1).forEach((member) => member.kill("SIGKILL"));
   await page.getByRole("row", { name: "m0 follower up, but has no leader" }).waitFor();
   await sees(page, "There is no quorum");
-  assert.equal(await page.getByRole("row", { name: "voter no reply" }).count(), 2);
+  assert.equal(await page.getByRole("row", { name: /voter no reply.* http:\/\/127\.0\.0\.1:\d+/ }).count(), 2);
   await page.getByRole("status").getByText("no quorum").waitFor();
   await screenshot(page, "no-quorum");
   assert.throws(() => store.run(["status"]), ({ stdout }) => /m0 .*up, but has no leader/.test(stdout) && /no quorum/.test(stdout));

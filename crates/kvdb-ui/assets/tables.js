@@ -285,32 +285,35 @@ const queues = view("queues", async () => {
   const names = (queueNames ??= new Set(await call("queues")));
   let details;
   const row = async (key) => {
-    const { waiting, claimed, dead } = await call("queue", { key });
+    const { waiting, claimed, retrying, dead } = await call("queue", { key });
     if (dead && key === openQueue) details = await deadTable(key).catch((error) => problem(error.message));
     const toggle = () => {
       [openQueue, deadJobs] = [key === openQueue ? undefined : key];
       queues();
     };
     const opener = button(key === openQueue ? "Hide" : "Show", toggle, { id: `dead:${key}`, ariaExpanded: key === openQueue });
-    return [name(key), String(waiting), String(claimed), dead ? element("span", { className: "holder" }, badge(String(dead), "bad"), opener) : "0"];
+    const claims = retrying ? element("span", { className: "holder" }, String(claimed), badge(`${retrying} retrying`, "bad")) : String(claimed);
+    return [name(key), String(waiting), claims, dead ? element("span", { className: "holder" }, badge(String(dead), "bad"), opener) : "0"];
   };
   const rows = await Promise.all([...names].sort().map(row));
   if (rows.length === 0) return dim("No queue has jobs. ", name("kvdb queue put NAME VALUE"), " adds one.");
-  return element("div", {}, table(["Name", "Waiting", "Claimed", "Dead"], rows), details);
+  const legend = dim("A claimed job runs, or waits for the end of its TTL: after a failure (retrying), or after a crash of its worker.");
+  return element("div", {}, table(["Name", "Waiting", "Claimed", "Dead"], rows), legend, details);
 });
 
 const members = view("members", async () => {
   const cluster = await call("members");
   if (!cluster) return dim("This store has no members to show. The state at the top tells whether it replies.");
-  const row = ({ name: member, role, healthy, alarms, version, latency_ms: latency }) => [
+  const row = ({ name: member, role, healthy, alarms, version, latency_ms: latency, addresses }) => [
     name(member),
     role,
     healthy ? badge("healthy", "good") : badge(alarms.join(", ") || (latency === null ? "no reply" : "up, but has no leader"), "bad"),
     version || "–",
     latency === null ? "–" : `${latency.toFixed(1)} ms`,
+    name(addresses.join(", ") || "–"),
   ];
   const warning = !cluster.quorum && problem("There is no quorum. More than half of the voters must run and reach each other.");
-  return element("div", {}, warning, table(["Name", "Role", "Health", "Version", "Reply time"], cluster.members.map(row)));
+  return element("div", {}, warning, table(["Name", "Role", "Health", "Version", "Reply time", "Address"], cluster.members.map(row)));
 });
 
 // No watch reports the health of members.

@@ -73,7 +73,9 @@ pub(crate) async fn queue_names(State(app): Shared) -> Reply {
 
 pub(crate) async fn queue(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
     let stats = Queue::new(&app.kv, &key.0).stats().await?;
-    Ok(Json(json!({ "waiting": stats.waiting, "claimed": stats.claimed, "dead": stats.dead })))
+    Ok(Json(
+        json!({ "waiting": stats.waiting, "claimed": stats.claimed, "retrying": stats.retrying, "dead": stats.dead }),
+    ))
 }
 
 /// Returns the first dead `jobs` of a queue, and the `count` of all.
@@ -136,6 +138,7 @@ pub(crate) async fn members(State(app): Shared) -> Reply {
         json!({
             "name": if member.name.is_empty() { &member.id } else { &member.name },
             "role": role,
+            "addresses": if member.client_urls.is_empty() { &member.peer_urls } else { &member.client_urls },
             "healthy": member.healthy,
             "alarms": member.alarms,
             "version": member.version,

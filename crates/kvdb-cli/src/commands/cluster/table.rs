@@ -21,9 +21,9 @@ pub(crate) fn member_table(members: &BTreeMap<u64, MemberInfo>) -> String {
     )
 }
 
-/// Health, size, revision, version and latency.
+/// Health, size, revision, version, latency and address.
 pub(crate) fn health_table(members: &BTreeMap<u64, MemberInfo>) -> String {
-    let head = ["ID", "NAME", "STATE", "HEALTH", "SIZE", "REVISION", "VERSION", "LATENCY"];
+    let head = ["ID", "NAME", "STATE", "HEALTH", "SIZE", "REVISION", "VERSION", "LATENCY", "ADDRESS"];
     table(
         head,
         members.values().map(|member| {
@@ -37,6 +37,7 @@ pub(crate) fn health_table(members: &BTreeMap<u64, MemberInfo>) -> String {
                 known(member.revision.to_string()),
                 known(inline(member.version.as_bytes()).into_owned()),
                 member.latency.map_or_else(|| "-".to_owned(), milliseconds),
+                urls(if member.client_urls.is_empty() { &member.peer_urls } else { &member.client_urls }),
             ]
         }),
     )
@@ -139,6 +140,7 @@ mod tests {
         silent.id = "c".to_owned();
         silent.name = "m3".to_owned();
         silent.started = true;
+        silent.client_urls = vec!["c3:2379".to_owned()];
         BTreeMap::from([(10, leader), (11, new), (12, silent)])
     }
 
@@ -154,10 +156,13 @@ mod tests {
     #[test]
     fn each_member_is_a_row_and_unknown_fields_are_dashes() {
         let table = health_table(&members());
-        assert_eq!(row(&table, "a"), ["a", "m1", "leader", "healthy", "1.1 MiB", "7", "3.5.30", "1.5 ms"]);
-        assert_eq!(row(&table, "b"), ["b", "-", "learner, never started", "UNHEALTHY", "-", "-", "-", "-"]);
+        assert_eq!(
+            row(&table, "a"),
+            ["a", "m1", "leader", "healthy", "1.1 MiB", "7", "3.5.30", "1.5 ms", "http://10.0.0.1:2380"]
+        );
+        assert_eq!(row(&table, "b"), ["b", "-", "learner, never started", "UNHEALTHY", "-", "-", "-", "-", "-"]);
         // It did not reply, so it is unknown whether it leads.
-        assert_eq!(row(&table, "c"), ["c", "m3", "voter", "UNHEALTHY", "-", "-", "-", "-"]);
+        assert_eq!(row(&table, "c"), ["c", "m3", "voter", "UNHEALTHY", "-", "-", "-", "-", "c3:2379"]);
         let table = member_table(&members());
         assert_eq!(row(&table, "a"), ["a", "m1", "leader", "http://10.0.0.1:2380", "-"]);
     }
