@@ -45,6 +45,13 @@ fn parents(key: &str) -> impl Iterator<Item = &str> {
     key.match_indices('/').filter_map(|(end, _)| key.get(..end))
 }
 
+/// Prints a note if a flag is given in vain. That is no error, because scripts pass the same flags for any file.
+pub(crate) fn remark_if_ignored(out: Output, is_ignored: bool, flag: &str, applies_to: &str) {
+    if is_ignored {
+        remark(out, &format!("{flag} has no effect here; it applies only to {applies_to}"));
+    }
+}
+
 /// Prints a note to stderr; with `--json` as a document, as everything else there.
 pub(crate) fn remark(out: Output, text: &str) {
     if out.is_json() { print_error(&json!({ "note": text }).to_string()) } else { note(text) }

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::Run;
 use crate::failure::Failure;
+use crate::files::remark_if_ignored;
 use crate::key;
 use crate::output::{self, Color, Output};
 use crate::signals::Signals;
@@ -44,6 +45,7 @@ pub(crate) struct Diff {
 
 impl Run for Diff {
     async fn run(self, context: Context) -> Result<(), Failure> {
+        remark_if_ignored(context.out, context.store_is_argument, "--store", "commands that use one store");
         let mut signals = Signals::listen()?;
         let stores = (self.first.as_str(), self.second.as_str());
         context

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::Run;
 use crate::failure::Failure;
-use crate::files::{Leased, remark, shown, write_file, write_stdout, write_tree};
+use crate::files::{Leased, remark, remark_if_ignored, shown, write_file, write_stdout, write_tree};
 use crate::formats::{Format, Writer};
 use crate::key;
 use crate::output::{Output, count_keys, note};
@@ -81,7 +81,10 @@ impl Run for Export {
             Some("-") => Destination::Stdout(writer),
             _ => Destination::File(self.path, writer),
         };
+        let forces_stdout = self.force && matches!(destination, Destination::Stdout(_));
         write(context, &self.prefix, destination, self.force, self.skip_leased).await?;
+        remark_if_ignored(out, self.lists && !writer.format.is_nested(), "--lists", "--format json, yaml and toml");
+        remark_if_ignored(out, forces_stdout, "--force", "a file or a directory");
         if let Some(name) = named.map(Format::name) {
             remark(out, &format!("the file is a dump of kvdb in JSON; add --format {name} to write {name}"));
         }

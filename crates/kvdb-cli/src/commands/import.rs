@@ -10,7 +10,8 @@ use super::Run;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::{Failure, error_json};
 use crate::files::{
-    BadName, Exclude, Extent, Item, Leased, Scan, Selection, Spool, compare, load, refusal, remark, scan, shown,
+    BadName, Exclude, Extent, Item, Leased, Scan, Selection, Spool, compare, load, refusal, remark, remark_if_ignored,
+    scan, shown,
 };
 use crate::formats::{self, Format};
 use crate::key;
@@ -142,6 +143,7 @@ impl Import {
         }
         let selection = Selection { follow_links: self.follow_links, all: self.all, exclude: &self.exclude };
         let Scan { items, bad, internal } = scan(&self.path, &selection)?;
+        self.remark_on_flags(None, out);
         if !internal.is_empty() {
             let paths = key::first_of(&internal, EXAMPLES, |path| shown(path));
             remark(out, &format!("left out {paths}; --all imports the files of Git and Kubernetes, too"));
@@ -160,16 +162,28 @@ impl Import {
             empty_table: self.keep_empty.clone(),
         };
         let mut leased = Leased::new(self.skip_leased);
-        let notes = formats::read(&self.path, &options, &mut |key, value, is_leased| {
+        let mut notes = Vec::new();
+        let format = formats::read(&self.path, &options, &mut notes, &mut |key, value, is_leased| {
             if !self.exclude.iter().any(|pattern| pattern.matches_key(&key)) && leased.admit(&key, is_leased) {
                 items.push(Item::new(key, value));
             }
         })?;
-        for text in &notes {
-            remark(out, text);
-        }
+        self.remark_on_flags(Some(format), out);
+        notes.iter().for_each(|text| remark(out, text));
         leased.report(out, "after an import", "--skip-leased");
         Ok(items)
+    }
+
+    /// Names the flags that do not apply to this format. `None` stands for a directory.
+    fn remark_on_flags(&self, format: Option<Format>, out: Output) {
+        let is_nested = format.is_some_and(Format::is_nested);
+        let is_dump = format.is_some_and(|format| !format.is_document());
+        remark_if_ignored(out, self.document.is_some() && format != Some(Format::Yaml), "--document", "YAML");
+        remark_if_ignored(out, self.keep_empty.is_some() && !is_nested, "--keep-empty", "JSON, YAML and TOML settings");
+        remark_if_ignored(out, self.skip_leased && !is_dump, "--skip-leased", "dumps");
+        remark_if_ignored(out, self.max_size.is_some() && format.is_none(), "--max-size", "a single file");
+        remark_if_ignored(out, self.all && format.is_some(), "--all", "a directory");
+        remark_if_ignored(out, self.follow_links && format.is_some(), "--follow-links", "a directory");
     }
 
     /// Sorts the items by their keys in the store, and reports those that cannot be keys.

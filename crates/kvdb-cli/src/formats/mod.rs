@@ -87,7 +87,12 @@ impl Format {
         format!("{self:?}").to_lowercase()
     }
 
-    const fn is_document(self) -> bool {
+    /// Whether it has tables and lists.
+    pub(crate) const fn is_nested(self) -> bool {
+        matches!(self, Self::Json | Self::Yaml | Self::Toml)
+    }
+
+    pub(crate) const fn is_document(self) -> bool {
         matches!(self, Self::Json | Self::Yaml | Self::Toml | Self::Env | Self::Properties)
     }
 }
@@ -117,11 +122,11 @@ pub(crate) struct Options {
     pub(crate) empty_table: Option<String>,
 }
 
-/// Reads a whole file; `-` is stdin. Returns notes on what the file has and the pairs do not.
+/// Reads a whole file; `-` is stdin. Returns its format. `notes` gets what the file has and the pairs do not.
 ///
 /// # Errors
 /// If any part of the file cannot be read, or it is beyond the limits. `each` may have got pairs by then.
-pub(crate) fn read(path: &Path, options: &Options, each: Sink<'_>) -> Result<Vec<String>, Failure> {
+pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each: Sink<'_>) -> Result<Format, Failure> {
     let Options { format, limits, .. } = *options;
     let name = if path.as_os_str() == "-" { "stdin".to_owned() } else { crate::files::shown(path) };
     let mut read = || {
@@ -130,7 +135,8 @@ pub(crate) fn read(path: &Path, options: &Options, each: Sink<'_>) -> Result<Vec
         let head = input.head_of_large_text()?;
         match head.as_ref().map(|head| (detect::format(head, format, by_name), head)) {
             Some((Ok(format @ (Format::Kvdb | Format::Consul | Format::Ls)), _)) if input.is_utf8() => {
-                return input.stream(&mut *each, |from, each| read_dump(format, from, each));
+                *notes = input.stream(&mut *each, |from, each| read_dump(format, from, each))?;
+                return Ok(format);
             }
             Some((Ok(format), head)) if format.is_document() && !detect::may_hide_dump(head) => {
                 input.expect_document()?
@@ -155,7 +161,8 @@ pub(crate) fn read(path: &Path, options: &Options, each: Sink<'_>) -> Result<Vec
             let is_leased = content.leased.contains(&key);
             each(key, value, is_leased);
         }
-        Ok(content.notes)
+        *notes = content.notes;
+        Ok(format)
     };
     read().map_err(|problem| {
         let (kind, why) = match problem {

@@ -186,3 +186,42 @@ fn settings_beyond_the_limits_are_refused_before_memory_runs_out() {
     let packed = [crate::formats::gzip("{\"a\":\""), megabyte.repeat(1_100)].concat();
     assert!(refusal_within(700, "big.json.gz", packed).contains("limit of 100 MB"));
 }
+
+#[test]
+fn a_name_with_a_slash_is_named_in_a_note() {
+    for (name, text) in [
+        ("a.yaml", "pod: {a.io/b: 1}"),
+        ("a.json", r#"{"pod":{"a.io/b":1}}"#),
+        ("a.toml", "[pod]\n'a.io/b' = 1"),
+        ("a.properties", "pod/a.io/b=1"),
+    ] {
+        let note = imports(name, text, &[], "pod/a.io/b=1");
+        assert!(note.contains("a slash in a name") && note.contains("`pod/a.io/b`"), "{note}");
+    }
+}
+
+#[test]
+fn a_flag_that_does_not_apply_is_named_in_a_note() {
+    let flags = ["--document=1", "--keep-empty", "--skip-leased", "--max-size=1", "--all", "--follow-links"];
+    let ignored = |notes: &str| {
+        let lines = notes.lines().filter(|line| line.contains("has no effect"));
+        lines.map(|line| line.split(' ').nth(1).unwrap()).collect::<Vec<_>>().join(" ")
+    };
+    for (name, text, expected) in [
+        ("a.yaml", "a: 1", "--skip-leased --all --follow-links"),
+        ("a.env", "a=1", "--document --keep-empty --skip-leased --all --follow-links"),
+        ("a.json", r#"[{"key":"a","flags":0,"value":"MQ=="}]"#, "--document --keep-empty --all --follow-links"),
+    ] {
+        assert_eq!(ignored(&imports(name, text, &flags, "a=1")), expected);
+    }
+    let (kvdb, _) = import("a.env", "a=1", &[]);
+    for (arguments, expected) in [
+        (&["export", "tree/", "--force"][..], ""),
+        (&[&["import", "tree"], &flags[..]].concat(), "--document --keep-empty --skip-leased --max-size"),
+        (&["export", "-", "--format", "env", "--lists", "--force"], "--lists --force"),
+        (&["diff", "mem:", "mem:"], "--store"),
+    ] {
+        let ran = on(&kvdb, STORE, arguments);
+        assert_eq!((ran.code, ignored(&ran.err).as_str()), (0, expected), "{ran:?}");
+    }
+}
