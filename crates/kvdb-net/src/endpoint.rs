@@ -113,7 +113,10 @@ fn parse(text: &str, tls: bool, default_port: u16) -> Result<Endpoint> {
             "an endpoint names a user: set the options for users and tokens instead, such as `username`",
         ));
     }
-    let wrong = |what: &str| invalid(format!("the endpoint `{}` {what}", text.escape_debug()));
+    // Letters in place of a port may be a password without its `@`.
+    let port = text.rsplit("://").next().and_then(|place| place.split_once(':')).unwrap_or_default().1;
+    let shown = if text.contains('=') || port.contains(char::is_alphabetic) { "(hidden)" } else { text };
+    let wrong = |what: &str| invalid(format!("the endpoint `{}` {what}", shown.escape_debug()));
     let place = match text.split_once("://") {
         Some((own, place)) if is_tls(own)? == tls => place,
         Some(_) => return Err(wrong(&format!("is not {} like the store's other endpoints", scheme(tls)))),
@@ -142,7 +145,7 @@ fn parse(text: &str, tls: bool, default_port: u16) -> Result<Endpoint> {
         return Err(wrong("has brackets around something that is not an IPv6 address"));
     }
     if ServerName::try_from(bare).is_err() {
-        return Err(wrong("has characters that no host can have"));
+        return Err(wrong("is no host: look for a missing `://`, and for characters such as blanks or quotes"));
     }
     let port = match port {
         None => default_port,
@@ -210,6 +213,8 @@ mod tests {
             (&["h 1"], None, None, "characters"),
             (&["h\u{0}1"], None, None, "characters"),
             (&["me:hunter2@h1"], None, None, "`username`"),
+            (&["me:hunter2h1:1"], None, None, "colon"),
+            (&["http://h1?password=hunter2"], None, None, "path"),
             (&["http://h1", "https://h2"], None, None, "one scheme"),
             (&["https://h1"], Some("http"), None, "`transport_scheme`"),
             (&["h1"], Some("ftp"), None, "http or https"),

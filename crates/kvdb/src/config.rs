@@ -97,13 +97,13 @@ impl fmt::Debug for StoreConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let uri =
             self.uri.as_ref().map(|uri| StoreUri::parse(uri).map_or("(invalid)".to_owned(), |uri| uri.to_string()));
-        // An endpoint can be a URL with a user or with options.
-        let endpoints = self.endpoints.iter().map(|text| if text.contains(['@', '=']) { "(hidden)" } else { text });
+        // A URI may be in the wrong field, and an endpoint can be a URL with a user or with options.
+        let shown = |text: &String| if text.contains(['@', '=']) { "(hidden)".to_owned() } else { text.clone() };
         f.debug_struct("StoreConfig")
             .field("uri", &uri)
-            .field("name", &self.name)
+            .field("name", &shown(&self.name))
             .field("domain", &self.domain)
-            .field("endpoints", &endpoints.collect::<Vec<_>>())
+            .field("endpoints", &Vec::from_iter(self.endpoints.iter().map(shown)))
             .field("options", &self.options)
             .finish()
     }

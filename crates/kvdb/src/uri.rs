@@ -46,7 +46,8 @@ impl StoreUri {
         let text = text.trim_start_matches('\u{feff}').trim();
         let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| is_scheme(scheme)) else {
             return Err(invalid(
-                "a store URI begins with its kind, such as `mem:`, `redb:app.redb` or `redb:///var/lib/app.redb`",
+                "a store URI begins with its scheme and has no quotes around it: `etcd://HOST:2379`, `redb:app.redb`, \
+                 `redb:///var/lib/app.redb` or `mem:`",
             ));
         };
         let (backend, transport) = match scheme.split_once('+').filter(|_| linked::further_scheme(scheme).is_none()) {
@@ -55,17 +56,20 @@ impl StoreUri {
         };
         let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
         // Any text before an `@` may be a part of a password.
-        let harmless =
-            place.strip_prefix("//").filter(|_| !query.contains('@')).and_then(|hosts| hosts.rsplit('@').next());
+        let harmless = place.strip_prefix("//").and_then(|hosts| hosts.rsplit('@').next()).filter(|hosts| {
+            !query.contains('@') && !hosts.contains('=') && hosts.split([',', '/']).all(has_port_or_none)
+        });
         let conventions = linked::conventions(linked::find_scheme(backend, harmless)?);
         let scheme = backend.to_ascii_lowercase();
         let mut uri =
             Self { scheme, conventions, transport, hosts: Vec::new(), name: String::new(), options: Vec::new() };
         let further = linked::further_scheme(backend).map(|(_, scheme)| scheme);
         let path = place.strip_prefix("//").map_or(place, |place| place.split_once('/').unwrap_or_default().1);
+        let is_socket = matches!(further, Some(UriScheme::Socket(_)));
+        let is_name = is_socket || (!uri.is_file() && (!place.starts_with("//") || place.starts_with("///")));
         match place.strip_prefix("//") {
-            _ if matches!(further, Some(UriScheme::Socket(_))) => uri.read_socket(place)?,
-            _ if conventions.password_alone && path.contains('@') => {
+            _ if is_socket && !has_login(path) => uri.read_socket(place)?,
+            _ if (conventions.password_alone && path.contains('@')) || (is_name && has_login(path)) => {
                 return Err(invalid(
                     "a store URI has `@` in its path. Begin it with `://`, and write `/` in a password as `%2F`",
                 ));
@@ -78,6 +82,10 @@ impl StoreUri {
         }
         if let Some(transport) = uri.transport.as_ref().filter(|_| uri.hosts.is_empty()) {
             return Err(invalid(format!("`+{transport}` needs hosts: `{backend}+{transport}://host:port/domain`")));
+        }
+        let mut shown = place.rsplit('@').take(1).chain([path]).filter(|_| !uri.is_file());
+        if shown.any(has_secret_option) || query.split('&').any(shows_secret) {
+            return Err(invalid("a store URI has a password or token out of place. Write `?name=value&name=value`"));
         }
         uri.read_query(query)?;
         if let Some(UriScheme::Flag { name, option }) = further
@@ -136,7 +144,8 @@ impl StoreUri {
                 // The message must not show the host, because it may be a part of a password.
                 return Err(invalid(
                     "a port of a store URI is not a number. In a password after `user:`, write `/` as `%2F`, `?` as `%3F` and \
-                     `@` as `%40`. If hosts have ports or there is a password, write `@` in a domain as `%40`, too",
+                     `@` as `%40`. If hosts have ports or there is a password, write `@` in a domain as `%40`, too. Put an \
+                     IPv6 address in brackets, and remove a quote or a comment behind the URI",
                 ));
             }
             self.hosts.push(host.to_owned());
@@ -235,9 +244,7 @@ impl StoreUri {
     #[must_use]
     pub fn with_absolute_paths(mut self) -> Self {
         let absolute = |path: &mut String| {
-            if let Some(found) =
-                std::path::absolute(&*path).ok().and_then(|path| path.into_os_string().into_string().ok())
-            {
+            if let Ok(Ok(found)) = std::path::absolute(&*path).map(|path| path.into_os_string().into_string()) {
                 *path = found;
             }
         };
@@ -260,7 +267,7 @@ impl StoreUri {
     #[must_use]
     pub fn reveal(&self) -> String {
         let in_path = |name: &str| !self.hosts.is_empty() && name == self.path_option();
-        let options = self.options.iter().filter(|(name, value)| !in_path(name) || value.is_empty());
+        let options = self.options.iter().filter(|(name, text)| !in_path(name) || text.is_empty() || has_login(text));
         let query: Vec<String> = options.map(|(name, value)| format!("{}={}", encode(name), encode(value))).collect();
         format!("{self}{}{}", if query.is_empty() { "" } else { "?" }, query.join("&"))
     }
@@ -271,7 +278,7 @@ impl StoreUri {
     }
 }
 
-/// Shows the URI up to its path, without the user.
+/// Shows the URI up to its path. Leaves out the user, and a path that may have a password.
 impl fmt::Display for StoreUri {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.scheme)?;
@@ -284,7 +291,7 @@ impl fmt::Display for StoreUri {
         }
         write!(f, "://{}", self.hosts.join(","))?;
         match self.option(self.path_option()) {
-            Some(path) if !path.is_empty() => write!(f, "/{}", encode(path)),
+            Some(path) if !path.is_empty() && !has_login(path) => write!(f, "/{}", encode(path)),
             _ => Ok(()),
         }
     }
@@ -302,8 +309,27 @@ fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
 
 /// Returns whether a host has no port, or a number as its port.
 fn has_port_or_none(host: &str) -> bool {
-    let port = host.rsplit_once(':').filter(|_| !host.ends_with(']'));
-    port.is_none_or(|(_, port)| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()))
+    let rest = host.strip_prefix('[').and_then(|host| host.split_once(']')).map_or(host, |(_, rest)| rest);
+    rest.split_once(':').is_none_or(|(_, port)| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// Returns whether a text may contain `user:password@`.
+fn has_login(text: &str) -> bool {
+    text.split_once(':').is_some_and(|(_, rest)| rest.contains('@'))
+}
+
+/// Returns whether a text contains `password=` or the like.
+fn has_secret_option(text: &str) -> bool {
+    text.rsplit('=').skip(1).any(|name| is_secret(name.trim_end()))
+}
+
+/// Returns whether a message about an option could show a password: in its name, or in a value that is not secret.
+fn shows_secret(pair: &str) -> bool {
+    let (name, value) = pair.split_once('=').unwrap_or_default();
+    // Without its `=`, a password continues the name in another way than `_file` does.
+    let is_value = |(start, rest): (&str, &str)| is_secret(start) && rest.len() > 4 && !rest.starts_with(['_', '-']);
+    let mut parts = name.char_indices().map(|(at, _)| name.split_at(at));
+    name.contains(['@', ':']) || parts.any(is_value) || (!is_secret(name) && has_secret_option(value))
 }
 
 fn is_scheme(text: &str) -> bool {
@@ -321,14 +347,12 @@ fn decode(text: &str) -> Result<String> {
             continue;
         }
         let digit = |byte: Option<u8>| byte.and_then(|byte| char::from(byte).to_digit(16));
-        match (digit(rest.next()), digit(rest.next())) {
-            (Some(high), Some(low)) => bytes.extend(u8::try_from(high * 16 + low)),
-            _ => {
-                return Err(invalid(
-                    "in a store URI, two hexadecimal digits must follow `%`; write `%25` for a percent sign",
-                ));
-            }
-        }
+        let (Some(high), Some(low)) = (digit(rest.next()), digit(rest.next())) else {
+            return Err(invalid(
+                "in a store URI, two hexadecimal digits must follow `%`; write `%25` for a percent sign",
+            ));
+        };
+        bytes.extend(u8::try_from(high * 16 + low));
     }
     String::from_utf8(bytes).map_err(|_| invalid("a store URI decodes to bytes that are not UTF-8"))
 }

@@ -1,0 +1,110 @@
+//! No slip in a URI puts its password into a message. A damaged URI can name any host, so only `mem` is opened.
+
+use kvdb::{StoreConfig, StoreUri};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+const SCHEMES: &str = "mem etcd etcd+https consul zk postgres postgresql redis rediss redis+sentinel unix http https";
+
+/// What follows the scheme. `$` stands for the password.
+const FORMS: &[&str] = &[
+    "://me:$@h/app",
+    "://me:$@h:1,i:2/app?timeout=3s",
+    "://me:$@[::1]:1",
+    "://:$@h:1/2",
+    "://me:$@/run/socket",
+    "://h?password=$",
+    "://me@h/app?password=$&timeout=3s",
+    "://h:1/app?timeout=3s&acl_token=$",
+    "://h?domain=app&Password=$",
+    ":h?sentinel_password=$",
+];
+
+/// Returns the text with each slip at each place.
+fn slips(text: &str) -> Vec<String> {
+    let mut all = vec![format!("'{text}'"), format!("\"{text}\""), format!("{text} # live"), format!("URL={text}")];
+    for (at, char) in text.char_indices() {
+        let (before, from) = text.split_at(at);
+        let after = from.split_at(1).1;
+        all.extend([from.to_owned(), format!("{before}{after}"), format!("{before}{char}{from}")]);
+        all.extend(after.split_at_checked(1).map(|(next, rest)| format!("{before}{next}{char}{rest}")));
+        if "?&@/".contains(char) {
+            all.extend(" ?&;".chars().map(|other| format!("{before}{other}{after}")));
+            all.push(format!("{before} {char} {after}"));
+        }
+    }
+    all.push(text.replace("://", ":"));
+    // A slip moves one character, and not the whole password.
+    all.retain(|text| !text.contains("@$") && !text.contains("&$"));
+    all
+}
+
+async fn messages(text: &str) -> String {
+    let mut config = StoreConfig::default();
+    config.uri = Some(text.to_owned());
+    let read = match StoreUri::parse(text) {
+        Ok(uri) if uri.conventions().factory.name == "mem" => {
+            format!("{uri} {uri:?} {} {:?}", uri.describe(), kvdb::connect(text).await.err())
+        }
+        Ok(uri) => format!("{uri} {uri:?} {}", uri.describe()),
+        Err(error) => format!("{error} {error:?}"),
+    };
+    format!("{read} {config:?}").to_lowercase()
+}
+
+#[tokio::test]
+async fn no_slip_shows_the_password() {
+    let mut random = StdRng::seed_from_u64(53);
+    let mut shown = Vec::new();
+    for scheme in SCHEMES.split(' ') {
+        for form in FORMS {
+            let whole = format!("{scheme}{form}");
+            for text in slips(&whole).into_iter().chain(vec![whole.clone(); 40]) {
+                let odd = *["", "", "/", "?", "#", "&", "@", ":", " ", "%", "'"].choose(&mut random).unwrap();
+                // With a second slip, the rest of a password can be a valid host or path.
+                let odd = if text == whole { odd } else { "" };
+                let padding = if random.random_bool(0.3) { "==" } else { "" };
+                let text = text.replace('$', &format!("canary{odd}canary{padding}"));
+                let message = messages(&text).await;
+                // The manual lists this case: a well-formed option behind a password.
+                if message.contains("canary") && !text.contains("&canary=") {
+                    shown.push(format!("{text}: {message}"));
+                }
+            }
+        }
+    }
+    let examples = Vec::from_iter(shown.sample(&mut random, 30));
+    assert!(shown.is_empty(), "{} URIs, such as {examples:#?}", shown.len());
+}
+
+#[test]
+fn the_error_has_the_cure() {
+    for (text, cure) in [
+        ("mem:/me:pw@h/app", "`://`"),
+        ("'mem://h/app'", "quotes"),
+        ("mem://h:1 # live", "comment"),
+        ("mem://h:1\"", "quote"),
+        ("mem://h/app&password=pw", "`?name=value"),
+        ("mem://::1", "brackets"),
+        ("localhost", "`etcd://"),
+    ] {
+        let error = StoreUri::parse(text).unwrap_err().to_string();
+        assert!(error.contains(cure), "{text}: {error}");
+    }
+}
+
+#[test]
+fn odd_but_valid_uris_keep_their_meaning() {
+    for (text, option, value) in [
+        ("mem://h/a:b@c", "domain", "a:b@c"),
+        ("mem://h/a=b # c", "domain", "a=b # c"),
+        ("mem://h/token%3D1", "domain", "token=1"),
+        ("mem://me:token=1@h", "password", "token=1"),
+        ("mem://h:1?password=token=@1", "password", "token=@1"),
+        ("mem://h?password_file=/run/token", "password_file", "/run/token"),
+    ] {
+        let uri = StoreUri::parse(&StoreUri::parse(text).unwrap().reveal()).unwrap();
+        assert_eq!(uri.option(option), Some(value), "{text}");
+    }
+}
