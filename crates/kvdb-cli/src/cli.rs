@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::styling::Styles;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 
@@ -42,6 +43,22 @@ Exit codes:
   1 error          4 a condition failed   127 the command to run was not found
   2 wrong usage    5 timeout              141 the reader of the output has gone
 `lock`, `elect`, `temp` and `group join` exit with the code of the command that they run.";
+
+/// Our commands and options, each with its names in other tools.
+const GUESSES: &[(&str, &str)] = &[
+    ("put", "set setex setnx mset write create add update push enqueue"),
+    ("get", "cat read show stat exists mget"),
+    ("del", "rm delete remove unlink unset"),
+    ("del --tree", "rmr rmdir deleteall"),
+    ("ls", "list keys scan dir"),
+    ("mv", "move rename"),
+    ("locks break", "unlock release"),
+    ("elect", "leader election campaign"),
+    ("status", "ping info health endpoint"),
+    ("cluster members", "member members"),
+    ("remove", "rm del delete"),
+    ("--tree", "-r --recurse --recursive --prefix"),
+];
 
 /// Heading of the options that every command has.
 const GLOBAL: &str = "Options of every command";
@@ -81,10 +98,46 @@ pub(crate) struct Cli {
 
 /// Parses the arguments; the error is also the help text, if that was asked for.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    let mut command = command();
-    let matches = command.try_get_matches_from_mut(arguments)?;
+    let words = Vec::from_iter(arguments.iter().map(|word| word.to_str().unwrap_or_default()));
+    let help = words.iter().find(|word| matches!(**word, "-h" | "--help"));
+    let mut command = if help == Some(&"-h") { without_after_help(command()) } else { command() };
+    let matches = command.try_get_matches_from_mut(arguments).map_err(|error| explain(error, &command, &words))?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     Ok(Cli { store_is_argument: matches.value_source("store") == Some(ValueSource::CommandLine), ..cli })
+}
+
+/// Ends each help after its options. Always using `after_long_help` would give each option of `--help` three lines.
+fn without_after_help(command: clap::Command) -> clap::Command {
+    command.after_help(None).after_long_help("").mut_subcommands(without_after_help)
+}
+
+/// Suggests our name for a word of another tool, and hides a word that may be a part of a URI with a password.
+fn explain(mut error: clap::Error, root: &clap::Command, words: &[&str]) -> clap::Error {
+    let (wrong, similar) = match error.kind() {
+        ErrorKind::InvalidSubcommand => (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
+        ErrorKind::UnknownArgument => (ContextKind::InvalidArg, ContextKind::SuggestedArg),
+        _ => (ContextKind::InvalidValue, ContextKind::SuggestedValue),
+    };
+    let Some(word) = error.get(wrong).map(ToString::to_string) else { return error };
+    let before = Vec::from_iter(words.iter().take_while(|other| **other != word));
+    let parent = before.iter().fold(root, |parent, name| parent.find_subcommand(name).unwrap_or(parent));
+    let guess = GUESSES.iter().find(|(ours, theirs)| {
+        let name = ours.split(' ').next().unwrap_or(ours);
+        let is_option = parent.get_arguments().filter_map(clap::Arg::get_long).any(|long| name == format!("--{long}"));
+        (is_option || parent.find_subcommand(name).is_some())
+            && theirs.split(' ').chain([*ours]).any(|name| name.eq_ignore_ascii_case(&word))
+    });
+    // A blank splits a URI without quotes into several words.
+    let last = before.last().map_or("", |last| last);
+    let lacks_at = last.contains(":/") && !last.contains('@') && words.iter().any(|other| other.contains('@'));
+    let is_rest = (lacks_at || last.contains("password=") || last.contains("token=")) && !word.starts_with("--");
+    if let Some((ours, _)) = guess {
+        error.insert(similar, ContextValue::String((*ours).to_owned()));
+    } else if word.contains(['@', '=']) || word.contains(":/") || is_rest {
+        error.insert(wrong, ContextValue::String("(hidden: it may contain a password)".to_owned()));
+        error.remove(ContextKind::Suggested);
+    }
+    error
 }
 
 /// The parser, whose main help lists the commands in their groups: clap has only one heading for all of them.

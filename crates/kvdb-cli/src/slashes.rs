@@ -7,7 +7,6 @@ use kvdb::{Handle, ListOptions, Target};
 
 use crate::failure::Failure;
 use crate::key;
-use crate::output::note;
 use crate::store::{Context, has_option, is_file};
 
 const OPTION: &str = "trim_slashes";
@@ -102,10 +101,7 @@ pub(crate) async fn open_with_hint(
     // A cancelled search could leave a file open.
     let limit = if is_file(context.uri()) { Duration::MAX } else { TIMEOUT };
     if tokio::time::timeout(limit, search).await == Ok(Some(true)) {
-        let hint = trimmed.hint(&domain);
-        if context.hint.set(hint.clone()).is_ok() && !context.out.is_json() {
-            note(&hint);
-        }
+        context.advise(&trimmed.hint(&domain));
     }
     if closed { open().await } else { Ok(kv) }
 }

@@ -30,7 +30,11 @@ pub(crate) fn describe(uri: &str) -> String {
 pub(crate) fn parse(uri: &str) -> Result<StoreUri, Failure> {
     StoreUri::parse(uri).map_err(|error| {
         let name = uri.trim().split([':', '+']).next().unwrap_or_default().to_ascii_lowercase();
-        not_linked(&name, error).with_operation(Operation::Connect).into()
+        let error = not_linked(&name, error).with_operation(Operation::Connect);
+        let has_port = uri.trim().split([':', ',', '/']).nth(1).is_some_and(|port| port.parse::<u16>().is_ok());
+        let hosts = if uri.contains(['@', '=']) { "HOST:PORT" } else { uri.trim() };
+        let cure = format!("put the scheme in front: etcd://{hosts}, or consul://, zk://, postgres:// or redis://");
+        if has_port { Failure::with_hint(&error, &cure) } else { error.into() }
     })
 }
 
@@ -41,11 +45,6 @@ fn not_linked(name: &str, error: Error) -> Error {
          --features {feature}` installs it with `{name}`"
     );
     Error::new(ErrorKind::UnknownBackend, message)
-}
-
-/// The failure to open a store. It names the process that has a file open.
-fn not_opened(uri: &str, error: Error) -> Failure {
-    if error == ErrorKind::AlreadyOpen { Failure::with_hint(&error, &file_owner(uri)) } else { error.into() }
 }
 
 /// Returns a text that names the process that has the store's file open, or explains how to find it.
@@ -96,7 +95,7 @@ pub(crate) struct Context {
     pub(crate) reads_once: bool,
     pub(crate) out: Output,
     pub(crate) subject: Option<Subject>,
-    /// The hint about stray slashes. With `--json` it is printed last, so that an error stays one document.
+    /// The hint about a slip, such as stray slashes. With `--json` it is printed last, so that an error stays one document.
     pub(crate) hint: Arc<OnceLock<String>>,
 }
 
@@ -110,13 +109,24 @@ impl Context {
         child::store(self.uri(), self.store_is_argument, self.domain.as_deref())
     }
 
+    /// Gives a hint, unless there was one already.
+    pub(crate) fn advise(&self, hint: &str) {
+        if self.hint.set(hint.to_owned()).is_ok() && !self.out.is_json() {
+            note(hint);
+        }
+    }
+
     /// The options of the command line, which are added to those of this URI.
     ///
     /// # Errors
-    /// If the URI is invalid, or has one of them, too: it would override the one of the command line.
+    /// If the URI is invalid, or sets the same option as the command line.
     pub(crate) fn options(&self, uri: &str) -> Result<Options, Failure> {
         let twice =
             |name: &str| Failure::Usage(format!("`--{name}` and the store's URI both set the {name}: leave one out"));
+        let is_stray = |word: &str| word.starts_with(['#', ';', '?', '&']) || word.starts_with("//");
+        if uri.trim_end().ends_with(['"', '\'', '`', ';']) || uri.split_whitespace().skip(1).any(is_stray) {
+            self.advise("a comment, blank or quote counts as a part of the store's URI: remove or percent-encode it");
+        }
         let uri = parse(uri)?;
         let mut options: Options =
             uri.conventions().command_options.iter().copied().chain([("read_env", "true")]).collect();
@@ -203,7 +213,10 @@ impl Context {
                 {
                     break self.connect(uri, options.set("copy", true)).await.map_err(|_| error)?;
                 }
-                opened => break opened.map_err(|error| not_opened(uri, error))?,
+                Err(error) if error == ErrorKind::AlreadyOpen => {
+                    return Err(Failure::with_hint(&error, &file_owner(uri)));
+                }
+                opened => break opened?,
             }
         };
         if let Some(path) = &self.log {
@@ -295,11 +308,8 @@ impl ForeignData {
         // The plain layout of ZooKeeper also shows kvdb's own value nodes, whose names end with `=`.
         let has_data = found.ok()?.pairs.iter().any(|pair| !pair.value.is_empty() && !pair.key.ends_with('='));
         let joint = if self.uri.contains('?') { '&' } else { '?' };
-        has_data.then(|| {
-            format!(
-                "another program stored data there: add `{joint}{option}={value}` to the URI of the store to use it"
-            )
-        })
+        let cure = format!("add `{joint}{option}={value}` to the URI of the store to use it");
+        has_data.then(|| format!("another program stored data there: {cure}"))
     }
 }
 

@@ -91,12 +91,10 @@ impl Keys {
     }
 
     fn explain(&self, error: Error) -> Failure {
-        match (error.kind(), self.slash_hint()) {
-            (ErrorKind::AlreadyExists, Some(hint)) => {
-                Failure::with_hint(&error, &format!("--force overwrites it; {hint}"))
-            }
-            (ErrorKind::AlreadyExists, None) => Failure::with_hint(&error, "--force overwrites it"),
-            (ErrorKind::NotFound, _) if !self.tree => Failure::with_hint(&error, "a directory needs --tree"),
+        let hint = self.slash_hint().map(|hint| format!("; {hint}")).unwrap_or_default();
+        match error.kind() {
+            ErrorKind::AlreadyExists => Failure::with_hint(&error, &format!("--force overwrites it{hint}")),
+            ErrorKind::NotFound if !self.tree => Failure::with_hint(&error, "a directory needs --tree"),
             _ => error.into(),
         }
     }

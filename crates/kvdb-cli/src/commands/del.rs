@@ -1,12 +1,10 @@
-use std::borrow::Cow;
-
 use clap::Args;
 use kvdb::ListOptions;
 use kvdb::prelude::*;
 use serde_json::json;
 
 use super::Run;
-use super::get::not_found;
+use super::get::{directory_hint, not_found};
 use crate::child::Fenced;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::Failure;
@@ -88,7 +86,7 @@ impl Run for Del {
                 };
                 if let Err(error) = &deleted
                     && *error.kind() == ErrorKind::NotFound
-                    && let Some(advice) = foreign.advice(Target::Key(key)).await
+                    && let Some(advice) = directory_hint(kv, key).await.or(foreign.advice(Target::Key(key)).await)
                 {
                     return Err(Failure::with_hint(error, &advice));
                 }
@@ -132,9 +130,10 @@ impl Del {
             while let Some(page) = pages.next().await {
                 page?.names.iter().try_for_each(|name| dry_run.change(Change::Delete, name))?;
             }
-        } else {
-            let pair = kv.get(key).await?.ok_or_else(|| not_found(kv, key, Cow::default()))?;
+        } else if let Some(pair) = kv.get(key).await? {
             dry_run.change(Change::Delete, &pair.key)?;
+        } else {
+            return Err(not_found(kv, key, directory_hint(kv, key).await).into());
         }
         dry_run.finish()
     }

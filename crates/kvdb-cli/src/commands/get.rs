@@ -1,5 +1,3 @@
-use std::borrow::Cow;
-
 use clap::Args;
 use kvdb::prelude::*;
 
@@ -44,11 +42,7 @@ impl Run for Get {
                     None => get,
                 };
                 let Some(pair) = get.await? else {
-                    let why = if !kv.list(&self.key).limit(1).await?.is_empty() {
-                        format!("it is a directory; `kvdb ls {}` lists its keys", key::shown(&self.key)).into()
-                    } else {
-                        foreign.advice(Target::Key(&self.key)).await.unwrap_or_default().into()
-                    };
+                    let why = directory_hint(kv, &self.key).await.or(foreign.advice(Target::Key(&self.key)).await);
                     return Err(not_found(kv, &self.key, why).into());
                 };
                 if out.is_json() { out.line(&output::pair_json(&pair).to_string()) } else { out.value(&pair.value) }
@@ -58,7 +52,15 @@ impl Run for Get {
 }
 
 /// The error about a key that does not exist.
-pub(super) fn not_found(kv: &Handle, key: &str, why: Cow<'static, str>) -> Error {
-    let error = Error::new(ErrorKind::NotFound, why);
+pub(super) fn not_found(kv: &Handle, key: &str, why: Option<String>) -> Error {
+    let error = Error::new(ErrorKind::NotFound, why.unwrap_or_default());
     error.with_operation(kvdb::Operation::Get).with_key(key).with_backend(kv.info().backend)
+}
+
+/// Returns which command to use if a name is a directory.
+pub(super) async fn directory_hint(kv: &Handle, name: &str) -> Option<String> {
+    let has_keys = !kv.list(name).limit(1).await.ok()?.is_empty();
+    let name = key::shown(name);
+    has_keys
+        .then(|| format!("it is a directory; `kvdb ls {name}` lists its keys, and `del`, `cp` and `mv` take --tree"))
 }

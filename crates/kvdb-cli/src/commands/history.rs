@@ -1,6 +1,7 @@
 use clap::Args;
 
 use super::Run;
+use super::get::directory_hint;
 use super::watch::{event_json, event_line};
 use crate::failure::Failure;
 use crate::key;
@@ -36,6 +37,11 @@ impl Run for History {
                 let history = kvdb::recipes::history(kv, &self.key).await?;
                 if let Some(oldest) = history.compacted {
                     note(&format!("the store has no history before revision {oldest}"));
+                }
+                if history.events.is_empty()
+                    && let Some(hint) = directory_hint(kv, &self.key).await
+                {
+                    note(&hint);
                 }
                 history.events.iter().try_for_each(|event| out.print(|| event_json(event), || event_line(event, out)))
             })

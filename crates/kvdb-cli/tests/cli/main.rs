@@ -39,6 +39,7 @@ mod servers;
 mod settings;
 mod shards;
 mod slashes;
+mod slips;
 mod temp;
 mod txn;
 mod verbs;

@@ -1,0 +1,120 @@
+//! A slip of the hand gets its cure, and shows no password.
+
+use crate::command::Kvdb;
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+#[test]
+fn a_command_of_another_tool_suggests_ours() {
+    let kvdb = Kvdb::new();
+    for (line, ours) in [
+        ("set a 1", "'put'"),
+        ("--store mem: SET a 1", "'put'"),
+        ("GET a", "'get'"),
+        ("rm a", "'del'"),
+        ("cat a", "'get'"),
+        ("list", "'ls'"),
+        ("unlock a", "'locks break'"),
+        ("leader a", "'elect'"),
+        ("deleteall a", "'del --tree'"),
+        ("users rm a", "'remove'"),
+        ("lease ls", "'list'"),
+        ("copy a b", "'cp'"),
+        ("del -r a", "'--tree'"),
+        ("cp --recursive a b", "'--tree'"),
+    ] {
+        let err = kvdb.fails(2, &words(line));
+        assert!(err.contains(ours), "{line}: {err}");
+    }
+}
+
+#[test]
+fn a_store_without_a_scheme_gets_one() {
+    let kvdb = Kvdb::new();
+    for (store, cure) in [
+        ("localhost:2379", "etcd://localhost:2379"),
+        ("127.0.0.1:2181,127.0.0.1:2182", "zk://"),
+        ("http://localhost:8500", "etcd://localhost:8500"),
+        ("localhost:1", "etcd://localhost:1"),
+        ("localhost", "etcd://"),
+        ("data/my.redb", "redb:"),
+        ("\"mem:\"", "quotes"),
+    ] {
+        let err = kvdb.fails(2, &["--store", store, "ls"]);
+        assert!(err.contains(cure), "{store}: {err}");
+    }
+}
+
+#[test]
+fn a_comment_or_a_quote_behind_a_uri_gets_one_note() {
+    let kvdb = Kvdb::new();
+    for store in ["mem://h/app # live", "mem:?domain=app\t; live", "mem://h/app\"", "mem://h/app ?timeout=9s"] {
+        let ran = kvdb.run(&["--store", store, "ls"]);
+        assert_eq!((ran.code, ran.out.as_str(), ran.err.matches("comment").count()), (0, "", 1), "{ran:?}");
+    }
+    assert!(kvdb.run(&["--store", "mem://h/a # b", "--json", "get", "a"]).error()["hint"].is_string());
+    for store in ["mem://h/app%20#%20live", "redb:my store.redb", "mem:1 \n"] {
+        kvdb.ok(&["--store", store, "put", "a", "1"]);
+    }
+}
+
+/// Each URI is refused before a store is opened.
+#[test]
+fn no_usage_error_shows_a_password() {
+    let kvdb = Kvdb::new();
+    for line in [
+        "--store postgres:/app:canary@127.0.0.1:1/db ls",
+        "--store mem://app:canaryhost:1 ls",
+        "--store app:canaryhost:2379 ls",
+        "--store http://app:canaryhost:2379 ls",
+        "--store mem://h?timeout=3s?password=canary ls",
+        "--store mem://app:my canary word@h ls",
+        "--store mem://h?password= canary ls",
+        "mem://app:canary@h ls",
+        "ls a mem://app:canary@h",
+        "ls --stor=mem://app:canary@h",
+        "ls --store:mem://app:canary@h",
+        "ls --json=mem://app:canary@h",
+        "ls --json --timeout mem:?password=canary",
+        "diff mem:/app:canary@h mem:",
+        "mirror mem: mem:/app:canary@h",
+    ] {
+        let err = kvdb.fails(2, &words(line));
+        assert!(!err.contains("canary"), "{line}: {err}");
+    }
+    for arguments in [["ls"], ["status"], ["version"], ["--help"]] {
+        let output = kvdb.command(&arguments).env("KVDB_URL", "mem:/app:canary@h").output().unwrap();
+        assert!(!String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains("canary"));
+    }
+    assert!(kvdb.fails(2, &["ls", "--password"]).contains("'--password'"));
+}
+
+#[test]
+fn a_directory_in_place_of_a_key_names_the_way() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["put", "config/a", "1"]);
+    for (line, code, way) in [
+        ("del config", 3, "--tree"),
+        ("del config/ --dry-run", 3, "--tree"),
+        ("cp config b", 3, "--tree"),
+        ("mv config b", 3, "--tree"),
+        ("history config", 0, "`kvdb ls config`"),
+    ] {
+        let err = kvdb.fails(code, &words(line));
+        assert!(err.contains(way), "{line}: {err}");
+    }
+    assert!(!kvdb.fails(3, &["del", "other"]).contains("--tree"));
+}
+
+#[test]
+fn the_short_help_ends_after_the_options() {
+    let kvdb = Kvdb::new();
+    for command in ["", "get ", "lock ", "queue work "] {
+        let short = kvdb.ok(&words(&format!("{command}-h")));
+        let long = kvdb.ok(&words(&format!("{command}--help")));
+        assert!(short.contains("--store") && !short.contains("Example"), "{short}");
+        assert!(long.contains("Example") || command == "queue work ", "{long}");
+    }
+}
