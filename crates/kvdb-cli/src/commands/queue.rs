@@ -143,7 +143,8 @@ impl Run for Queue {
             _ => Bytes::new(),
         };
         let act = async |kv: &Handle, out: Output| {
-            let place = format!("in {place}, domain `{}`", key::shown(&kv.info().domain));
+            let domain = key::shown(&kv.info().domain).into_owned();
+            let place = if domain.is_empty() { place } else { format!("{place}, domain `{domain}`") };
             // A queue without jobs has no keys, so nothing tells it from a misspelt one. Under cron, it is no news.
             let name = match &self.action {
                 Action::Work(work) if work.until_empty && std::io::stderr().is_terminal() => Some(&work.name),
@@ -152,8 +153,8 @@ impl Run for Queue {
                 _ => None,
             };
             if let Some(name) = name.filter(|_| !out.is_json()) {
-                match kv.count(name).await {
-                    Ok(0) => note(&format!("the queue `{}` has no jobs {place}; check its name", key::shown(name))),
+                match recipes::Queue::new(kv, name).stats().await.map(|jobs| jobs.waiting + jobs.claimed + jobs.dead) {
+                    Ok(0) => note(&format!("the queue `{}` has no jobs in {place}; check its name", key::shown(name))),
                     Err(error) if error.is_transient() && !is_patient => return Err(error.into()),
                     _ => {}
                 }
@@ -220,7 +221,7 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
         None => recipes::Queue::names(kv).await?,
     };
     if names.is_empty() && !out.is_json() {
-        note(&format!("no queue has jobs {place}"));
+        note(&format!("no queue has jobs in {place}"));
     }
     let mut rows = Vec::new();
     for name in &names {

@@ -12,7 +12,7 @@ use crate::key;
 const EMPTY_TABLES: &str = "empty tables become no keys. If their presence means something, as Traefik's `tls: {}` does, \
                             add --keep-empty, which writes these keys";
 const EMPTY_LISTS: &str = "empty lists become no keys";
-const SLASHES: &str = "a slash in a name begins a new level, and an export to JSON, YAML or TOML writes it so. Such names end these paths";
+const SLASHES: &str = "a slash in a name begins a new level, which an export to JSON, YAML or TOML nests";
 const NULLS: &str = "a store has no null, so `null` and `~` stay text. They are the values of";
 const NUMBERS: &str =
     "numbers keep their `_`, `0x`, `0o` or `0b`, which not every program reads. They are the values of";

@@ -58,6 +58,7 @@ fn a_failed_job_keeps_its_delay_when_its_worker_ends() {
 fn a_queue_without_jobs_gets_a_note_on_where_kvdb_looked() {
     let kvdb = Kvdb::new();
     kvdb.ok(&["--domain", "shop", "queue", "put", "mail", "job"]);
+    kvdb.ok(&["--domain", "shop", "put", "mial/setting", "no job"]);
     let run = |arguments: &[&str]| kvdb.run(&[&["--domain", "shop", "queue"], arguments].concat());
     for arguments in [&["stats", "mial"][..], &["dead", "mial"], &["retry", "mial", "--all"], &["drop", "mial", "7"]] {
         let ran = run(arguments);
