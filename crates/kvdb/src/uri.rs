@@ -348,9 +348,7 @@ fn decode(text: &str) -> Result<String> {
         }
         let digit = |byte: Option<u8>| byte.and_then(|byte| char::from(byte).to_digit(16));
         let (Some(high), Some(low)) = (digit(rest.next()), digit(rest.next())) else {
-            return Err(invalid(
-                "in a store URI, two hexadecimal digits must follow `%`; write `%25` for a percent sign",
-            ));
+            return Err(invalid("two hexadecimal digits must follow `%` in a URI; write `%25` for a percent sign"));
         };
         bytes.extend(u8::try_from(high * 16 + low));
     }

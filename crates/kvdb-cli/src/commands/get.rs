@@ -61,6 +61,5 @@ pub(super) fn not_found(kv: &Handle, key: &str, why: Option<String>) -> Error {
 pub(super) async fn directory_hint(kv: &Handle, name: &str) -> Option<String> {
     let has_keys = !kv.list(name).limit(1).await.ok()?.is_empty();
     let name = key::shown(name);
-    has_keys
-        .then(|| format!("it is a directory; `kvdb ls {name}` lists its keys, and `del`, `cp` and `mv` take --tree"))
+    has_keys.then(|| format!("it is a directory; `kvdb ls {name}` lists its keys; `del`, `cp` and `mv` take --tree"))
 }
