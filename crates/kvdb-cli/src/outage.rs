@@ -1,17 +1,23 @@
-//! Reports on stderr that the store cannot be reached, and that it is back: one line each.
+//! Reports on stderr that the store cannot be reached, and that it is back: one line each. Lets a command outlast that.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use kvdb::{Error, ErrorKind, Options, Outage};
+use futures_util::FutureExt as _;
+use kvdb::{Error, ErrorKind, Handle, Options, Outage};
 use serde_json::json;
+use tokio::time::{sleep, timeout};
 
-use crate::output::print_error;
-use crate::store::{Context, describe};
+use crate::failure::Failure;
+use crate::output::{Output, print_error};
+use crate::store::{Context, close, describe};
 
 /// How long printing a line may take.
 const PRINT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The pause before a call is repeated, in case it has failed at once.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Adds the report to the options with which this URI is opened.
 pub(crate) fn report(context: &Context, uri: &str, options: Options) -> Options {
@@ -29,14 +35,41 @@ pub(crate) fn report(context: &Context, uri: &str, options: Options) -> Options 
             let clear = if io::stderr().is_terminal() { "\r\x1b[K" } else { "" };
             format!("{clear}kvdb: {text}")
         };
-        // Keep-alives wait for this callback, so a pipe or a terminal that takes no text must not block it.
-        let (printed, done) = mpsc::channel();
-        std::thread::spawn(move || {
-            print_error(&line);
-            let _ = printed.send(());
-        });
-        let _ = done.recv_timeout(PRINT_TIMEOUT);
+        // Keep-alives wait for this callback.
+        print_without_blocking(line);
     })
+}
+
+/// Prints a line on stderr, and returns even if a pipe or a terminal takes no text.
+pub(crate) fn print_without_blocking(line: String) {
+    let (printed, done) = mpsc::channel();
+    std::thread::spawn(move || {
+        print_error(&line);
+        let _ = printed.send(());
+    });
+    let _ = done.recv_timeout(PRINT_TIMEOUT);
+}
+
+/// Repeats a call while the store is out of reach, until `limit` has passed. The call itself gives up after `--timeout`.
+pub(crate) async fn outlast<T>(limit: Duration, call: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
+    let started = Instant::now();
+    let mut outcome = call().await;
+    while matches!(&outcome, Err(Failure::Store(error)) if error.is_transient()) {
+        let again = sleep(RETRY_PAUSE).then(|()| call());
+        let Ok(next) = timeout(limit.saturating_sub(started.elapsed()), again).await else { break };
+        outcome = next;
+    }
+    outcome
+}
+
+/// As [`Context::with_store`], but waits up to `limit` for a store that starts late: a login to etcd needs the server.
+pub(crate) async fn with_store<T>(
+    context: &Context,
+    limit: Duration,
+    work: impl AsyncFnOnce(&Handle, Output) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let kv = outlast(limit, async || context.open().await).await?;
+    close(&kv, work(&kv, context.out).await).await
 }
 
 fn began(store: &str, error: &Error, left: Option<Duration>) -> String {

@@ -21,6 +21,9 @@ const ENDING: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
 /// The other signals that people and service managers send to a program.
 const PASSED_ON: [Signal; 5] = [Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM, Signal::WINCH];
 
+/// The signals that make a server reload its settings or reopen its logs.
+pub(crate) const RELOADING: &[Signal] = &[Signal::HUP, Signal::USR1, Signal::USR2];
+
 /// The signals that were ignored when kvdb started, as by `nohup`. They get no handler, so commands inherit that, too.
 static IGNORED: LazyLock<u64> = LazyLock::new(|| ignored_by_proc().or_else(ignored_by_shell).unwrap_or(0));
 
@@ -105,6 +108,8 @@ pub(crate) struct Signals {
     pub(crate) is_ending: bool,
     /// Whether a signal has reached the command of a job.
     pub(crate) passed_on: bool,
+    /// The signals that do not [interrupt](Self::interrupt) a wait.
+    pub(crate) survived: &'static [Signal],
 }
 
 impl Signals {
@@ -135,7 +140,7 @@ impl Signals {
             }
         };
         std::thread::Builder::new().name("kvdb-signals".to_owned()).spawn(listen).map_err(failed)?;
-        Ok(Self { arrived, listener, received: false, is_ending: false, passed_on: false })
+        Ok(Self { arrived, listener, received: false, is_ending: false, passed_on: false, survived: &[] })
     }
 
     /// Waits for any signal. Cancel safe.
@@ -146,12 +151,19 @@ impl Signals {
         received
     }
 
-    /// Waits for a signal that ends a program without handlers, and returns its number. Cancel safe.
+    /// Waits for a signal that ends kvdb between two runs of a command, and returns its number. Cancel safe.
     pub(crate) async fn next(&mut self) -> i32 {
+        self.next_except(&[Signal::USR1, Signal::USR2]).await
+    }
+
+    /// Waits for a signal that ends a program without handlers, and is not one of `survived`.
+    async fn next_except(&mut self, survived: &[Signal]) -> i32 {
+        let received = self.received;
         loop {
-            let signal = self.receive().await.signal;
-            if !matches!(signal, Signal::CHILD | Signal::WINCH) {
-                return signal.as_raw();
+            match self.receive().await.signal {
+                Signal::CHILD | Signal::WINCH => {}
+                signal if survived.contains(&signal) => self.received = received,
+                signal => return signal.as_raw(),
             }
         }
     }
@@ -176,15 +188,19 @@ impl Signals {
     pub(crate) async fn interrupt<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         tokio::select! {
             outcome = work => outcome,
-            signal = self.next() => Err(ended_by(signal)),
+            signal = self.next_except(self.survived) => Err(ended_by(signal)),
         }
     }
 
-    /// Runs `work`, for which a signal is the normal end.
-    pub(crate) async fn end(&mut self, work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    /// Runs `work`, for which a signal that [asks to end](asks_to_end) is the normal end. That returns the default value.
+    pub(crate) async fn end<T: Default>(
+        &mut self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
         tokio::select! {
+            biased;
+            signal = self.next() => if asks_to_end(signal) { Ok(T::default()) } else { Err(ended_by(signal)) },
             outcome = work => outcome,
-            _ = self.next() => Ok(()),
         }
     }
 }

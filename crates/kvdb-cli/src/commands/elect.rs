@@ -13,10 +13,11 @@ use crate::child::{self, Variables};
 use crate::failure::Failure;
 use crate::job::{self, Grace, Held, Job, JobOptions};
 use crate::output::{self, Output, note};
-use crate::signals::Signals;
+use crate::signals::{RELOADING, Signals};
 use crate::slashes::Subject;
 use crate::store::{self, Context, MissingFile};
-use crate::{arguments, key};
+use crate::terminal::has_terminal;
+use crate::{arguments, key, outage};
 
 /// Run a command as the leader, or print who leads
 #[derive(Debug, Args)]
@@ -36,7 +37,8 @@ With a command, kvdb exits with its code. KVDB_FENCING_TOKEN rises with every le
 can reject a smaller token than the last.
 
 The command is ended before another candidate can lead. kvdb then exits with 1, or campaigns again with --again. \
-`kvdb lock --help` has the exceptions, and says how signals reach the command.")]
+`kvdb lock --help` has the exceptions, and says how signals reach the command. With --again and without a terminal, a \
+candidate that waits ignores HUP, USR1 and USR2, so that a reload does not end it.")]
 pub(crate) struct Elect {
     /// The name of the election; it is also the name of a lock that the leader holds
     #[arg(value_parser = key::parse)]
@@ -77,13 +79,18 @@ impl Run for Elect {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         if self.command.is_empty() {
-            return context
-                .with_store(async |kv, out| Signals::listen()?.end(observe(Election::new(kv, &self.name), out)).await)
-                .await;
+            let observe =
+                async |kv: &Handle, out| Signals::listen()?.end(observe(Election::new(kv, &self.name), out)).await;
+            return outage::with_store(&context, Duration::MAX, observe).await;
         }
         let mut signals = Signals::for_job()?;
+        // A reload is meant for the command. At a terminal, HUP means that the terminal has closed.
+        if self.again && !has_terminal() {
+            signals.survived = RELOADING;
+        }
         // Waits for a file that another process has open, because that process usually leads.
-        let kv = signals.interrupt(context.open_within(Duration::MAX)).await?;
+        let open = outage::outlast(Duration::MAX, async || context.open_within(Duration::MAX).await);
+        let kv = signals.interrupt(open).await?;
         let outcome = self.campaign(&kv, &context.for_child(), &mut signals).await;
         store::close(&kv, outcome).await
     }
@@ -169,7 +176,7 @@ fn lost(name: &str) -> Failure {
 }
 
 async fn observe(election: Election, out: Output) -> Result<(), Failure> {
-    let mut leaders = election.observe().await?;
+    let mut leaders = outage::outlast(Duration::MAX, async || Ok(election.observe().await?)).await?;
     while let Some(leader) = leaders.next().await {
         let leader = leader?;
         out.print(|| json!({ "leader": leader.as_ref().map(leader_json) }), || leader_line(leader.as_ref()))?;

@@ -1,4 +1,5 @@
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use kvdb::prelude::*;
@@ -9,12 +10,12 @@ use super::Run;
 use crate::child::Variables;
 use crate::failure::Failure;
 use crate::job::{self, Grace, Job, JobOptions};
-use crate::key;
 use crate::output::{self, Output};
 use crate::owned_key::{OwnedKeyOptions, held};
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::{Context, MissingFile};
+use crate::{key, outage};
 
 /// Join a group while a command runs, or list its members
 #[derive(Debug, Args)]
@@ -84,7 +85,6 @@ struct Join {
 
 impl Run for Group {
     const COORDINATES: bool = true;
-    const OUTLASTS_OUTAGES: bool = true;
 
     fn missing_file(&self) -> MissingFile {
         if matches!(self.action, Action::Join(_)) { MissingFile::Create } else { MissingFile::Refuse }
@@ -96,23 +96,22 @@ impl Run for Group {
         Some(Subject::Directory(group.clone()))
     }
 
-    async fn run(self, context: Context) -> Result<(), Failure> {
+    async fn run(self, mut context: Context) -> Result<(), Failure> {
+        context.outlasts_outages = !matches!(self.action, Action::List(_));
+        let limit = if context.outlasts_outages { Duration::MAX } else { Duration::ZERO };
         let variables = context.for_child();
         // Signals are received only once the store is open: until then they end the process by themselves.
-        context
-            .with_store(async |kv, out| match self.action {
-                Action::Join(join) => join.run(kv, variables, &mut Signals::for_job()?).await,
-                Action::List(GroupName { group }) => {
-                    for member in Membership::new(kv, &group).members().await? {
-                        out.print(|| member_json(&member), || member_line(&member))?;
-                    }
-                    Ok(())
+        outage::with_store(&context, limit, async |kv, out| match self.action {
+            Action::Join(join) => join.run(kv, variables, &mut Signals::for_job()?).await,
+            Action::List(GroupName { group }) => {
+                for member in Membership::new(kv, &group).members().await? {
+                    out.print(|| member_json(&member), || member_line(&member))?;
                 }
-                Action::Watch(GroupName { group }) => {
-                    Signals::listen()?.end(watch(Membership::new(kv, &group), out)).await
-                }
-            })
-            .await
+                Ok(())
+            }
+            Action::Watch(GroupName { group }) => Signals::listen()?.end(watch(Membership::new(kv, &group), out)).await,
+        })
+        .await
     }
 }
 

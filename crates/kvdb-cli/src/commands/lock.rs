@@ -12,11 +12,11 @@ use super::Run;
 use crate::failure::Failure;
 use crate::job::{self, Grace, Job, JobOptions};
 use crate::last_run::LastRun;
-use crate::output::note;
+use crate::output::{Output, note, print_error};
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::{self, Context, MissingFile};
-use crate::{arguments, child, key};
+use crate::{arguments, child, key, outage};
 
 /// Run a command while holding a lock
 #[derive(Debug, Args)]
@@ -34,7 +34,9 @@ Examples:
   kvdb --store 'etcd://host?lock_layout=etcd' lock nightly -- ./backup.sh
                                                 shares the lock with `etcdctl lock`
 
-Exits with the code of the command, and with 5 if the lock was not free in time.
+Exits with the code of the command. Exit code 5 has two meanings: the lock was not free in time, or the store did not reply. \
+--conflict-exit-code replaces 5 only if the store names another holder: not in the recovery delay of Redis, and not for a file that \
+another process has open without sharing it. While the store cannot be reached, kvdb keeps trying until --wait is over.
 
 With --min-interval, a run that exits with 0 is recorded in the key last-run/NAME; delete that key to allow the next run at once. \
 A skipped run exits with 0. If the record cannot be written, kvdb exits with 1. Under cron, use half the period as the interval, \
@@ -74,6 +76,9 @@ pub(crate) struct Lock {
     /// How long to wait for the lock [default: 5m]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     wait: Option<Duration>,
+    /// The exit code, from 0 to 255, if others still hold the lock after --wait [default: 5]
+    #[arg(long, value_name = "N")]
+    conflict_exit_code: Option<u8>,
     /// How long the lock outlives a crash [default: 16s]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     ttl: Option<Duration>,
@@ -114,8 +119,10 @@ impl Run for Lock {
     async fn run(self, context: Context) -> Result<(), Failure> {
         let mut signals = Signals::for_job()?;
         let started = Instant::now();
-        let kv = signals.interrupt(self.open(&context)).await?;
-        let outcome = self.run_command(&kv, &context, started, &mut signals).await;
+        let in_uri = store::parse(context.uri())?.option("lock_wait").and_then(|text| arguments::duration(text).ok());
+        let left = || self.wait.or(in_uri).unwrap_or(DEFAULT_WAIT).saturating_sub(started.elapsed());
+        let kv = signals.interrupt(outage::outlast(left(), async || self.open(&context).await)).await?;
+        let outcome = self.run_command(&kv, &context, left, &mut signals).await;
         store::close(&kv, outcome).await
     }
 }
@@ -138,7 +145,7 @@ impl Lock {
         &self,
         kv: &Handle,
         context: &Context,
-        started: Instant,
+        left: impl Fn() -> Duration,
         signals: &mut Signals,
     ) -> Result<(), Failure> {
         let grace = Grace::of_lock(kv, self.ttl, self.grace)?;
@@ -151,7 +158,8 @@ impl Lock {
             return Ok(());
         }
         let holders = self.holders.map_or(1, |holders| holders.get() as usize);
-        let lock = signals.interrupt(while_reporting(kv, &self.name, holders, self.acquire(kv, started))).await?;
+        let lock = signals.interrupt(while_reporting(kv, &self.name, holders, self.acquire(kv, left))).await;
+        let lock = lock.map_err(|failure| self.with_conflict_code(failure, context.out))?;
         if let Some(last_run) = &last_run
             && let skips @ (Ok(true) | Err(_)) = signals.interrupt(last_run.skips(true)).await
         {
@@ -177,13 +185,21 @@ impl Lock {
         recorded.and_then(|()| job::exit_like(status))
     }
 
-    /// Takes the lock in the rest of the wait. Queues again if an outage cost the place in the queue.
-    async fn acquire(&self, kv: &Handle, started: Instant) -> Result<LockGuard, Failure> {
+    /// Reports a busy lock and returns `--conflict-exit-code`. Without a holder, nobody may be running the command.
+    fn with_conflict_code(&self, failure: Failure, out: Output) -> Failure {
+        let (Some(code), Failure::Store(error)) = (self.conflict_exit_code, &failure) else { return failure };
+        match error.kind() {
+            ErrorKind::LockTimeout { holder: Some(_) } if out.is_json() => print_error(&failure.json().to_string()),
+            ErrorKind::LockTimeout { holder: Some(_) } => note(&error.to_string()),
+            _ => return failure,
+        }
+        Failure::Exit(code)
+    }
+
+    /// Takes the lock in the time that is `left`. Queues again after an outage.
+    async fn acquire(&self, kv: &Handle, left: impl Fn() -> Duration) -> Result<LockGuard, Failure> {
         loop {
-            let mut lock = kv.lock(&self.name);
-            if let Some(wait) = self.wait {
-                lock = lock.wait(wait.saturating_sub(started.elapsed()));
-            }
+            let mut lock = kv.lock(&self.name).wait(left());
             if let Some(holders) = self.holders {
                 lock = lock.layout(LockLayout::Kvdb).mode(LockMode::Permits(holders));
             }
@@ -191,9 +207,12 @@ impl Lock {
                 lock = lock.ttl(ttl);
             }
             match lock.id(self.id.clone().unwrap_or_else(this_process)).await {
-                Err(error)
-                    if *error.kind() == ErrorKind::LockLost
-                        && started.elapsed() < self.wait.unwrap_or(DEFAULT_WAIT) => {}
+                Err(error) if (error.is_transient() || error == ErrorKind::LockLost) && !left().is_zero() => {
+                    tokio::time::sleep(outage::RETRY_PAUSE).await;
+                    // A new attempt could outlast the wait by a whole `--timeout`, so a read finds out when the store is back.
+                    let back = outage::outlast(Duration::MAX, async || Ok(kv.lock_holder(&self.name).await?));
+                    tokio::time::timeout(left(), back).await.map(drop).map_err(|_| error)?;
+                }
                 acquired => return Ok(acquired?),
             }
         }

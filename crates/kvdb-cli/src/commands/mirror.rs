@@ -15,9 +15,9 @@ use crate::failure::Failure;
 use crate::files::Leased;
 use crate::output::Output;
 use crate::signals::Signals;
-use crate::store::{Context, MissingFile};
+use crate::store::{Context, MissingFile, is_file};
 use crate::terminal::progress_bar;
-use crate::{arguments, key};
+use crate::{arguments, key, outage};
 
 /// Keep a copy of a store up to date in another store
 #[derive(Debug, Args)]
@@ -43,6 +43,8 @@ wrote to TO before its first run or since its last commit. Keys that others writ
 
 Only one mirror at a time can write to TO. Another one waits for a short time and exits with 5. After a crash, the next \
 mirror can start within a few seconds. Ctrl-C is safe at any time: exit code 0, or 130 with --once.
+
+The mirror outlasts an outage of either store. With --once or --dry-run it gives up, after about a minute at most.
 
 --store is not used. --domain applies to both stores, and a domain in a URI to its own.")]
 pub(crate) struct Mirror {
@@ -82,13 +84,18 @@ pub(crate) struct Mirror {
 const HINT: &str = "add --delete to do it, or --dry-run to see the keys";
 
 impl Run for Mirror {
-    const OUTLASTS_OUTAGES: bool = true;
-
     fn missing_file(&self) -> MissingFile {
         if self.dry_run { MissingFile::Empty } else { MissingFile::Create }
     }
 
-    async fn run(self, context: Context) -> Result<(), Failure> {
+    async fn run(self, mut context: Context) -> Result<(), Failure> {
+        context.outlasts_outages = !self.dry_run;
+        // A login to etcd needs the server.
+        for uri in [&self.from, &self.to].into_iter().filter(|uri| !self.once && !self.dry_run && !is_file(uri)) {
+            let options = outage::report(&context, uri, context.options(uri)?);
+            let connect = async || Ok(kvdb::connect_with(uri, options.clone()).await?.close().await?);
+            outage::outlast(Duration::MAX, connect).await?;
+        }
         let stores = (self.from.as_str(), self.to.as_str());
         context.with_two_stores(stores, async |from, to, out| self.mirror(from, to, out).await).await
     }
@@ -102,8 +109,11 @@ impl Mirror {
         // Signals are caught only from here on. An earlier signal ends the process directly.
         let mut signals = Signals::listen()?;
         let (send, mut steps) = mpsc::unbounded_channel();
-        let running = self.recipe(from, to).on_progress(move |step| drop(send.send(step.clone()))).run();
-        let mut running = std::pin::pin!(running);
+        let run = async || {
+            let send = send.clone();
+            Ok(self.recipe(from, to).on_progress(move |step| drop(send.send(step.clone()))).run().await?)
+        };
+        let mut running = std::pin::pin!(outage::outlast(if self.once { Duration::ZERO } else { Duration::MAX }, run));
         let mut report = Report { bar: progress_bar(None, "keys"), last: MirrorProgress::default() };
         let ended = loop {
             tokio::select! {
@@ -123,7 +133,9 @@ impl Mirror {
             leased.report(out, "in the target", "--skip-leased --compare");
         }
         match ended {
-            Ok(Err(error)) if *error.kind() == ErrorKind::NotEmpty => Err(Failure::with_hint(&error, HINT)),
+            Ok(Err(Failure::Store(error))) if *error.kind() == ErrorKind::NotEmpty => {
+                Err(Failure::with_hint(&error, HINT))
+            }
             Ok(ended) => report.end("done", &ended?, out),
             Err(signal) => {
                 report.end("interrupted", &report.last, out)?;

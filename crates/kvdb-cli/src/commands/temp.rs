@@ -1,4 +1,5 @@
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::Args;
 use kvdb::prelude::*;
@@ -7,11 +8,11 @@ use kvdb::recipes::PersistentLease;
 use super::Run;
 use crate::failure::Failure;
 use crate::job::{self, Grace, Job, JobOptions};
-use crate::key;
 use crate::owned_key::{OwnedKeyOptions, held};
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::{Context, MissingFile};
+use crate::{key, outage};
 
 /// Run a command while a key exists
 #[derive(Debug, Args)]
@@ -60,26 +61,24 @@ impl Run for Temp {
         use std::os::unix::ffi::OsStringExt as _;
         let value = Bytes::from(self.value.into_vec());
         let mut variables = context.for_child();
-        context
-            .with_store(async |kv, _| {
-                // Signals are caught only once the store is open. An earlier signal ends the process directly.
-                let mut signals = Signals::for_job()?;
-                let create = async {
-                    self.owned.report_wait(kv, &self.key).await;
-                    let lease = PersistentLease::new(kv, &self.key, value, self.owned.lease()).await?;
-                    lease.ready().await?;
-                    Ok(lease)
-                };
-                let lease = signals.interrupt(async { create.await.map_err(OwnedKeyOptions::explain) }).await?;
-                variables.push(("KVDB_KEY", key::shown(lease.key()).into_owned()));
-                let key = held(lease.states(), lease.key());
-                let ended =
-                    Job::new(&self.command, &variables, self.job, Grace::SELF_HEALING).run(key, &mut signals).await;
-                let closed = lease.close().await;
-                let status = ended?;
-                job::report_release("key", closed);
-                job::exit_like(status)
-            })
-            .await
+        outage::with_store(&context, Duration::MAX, async |kv, _| {
+            // Signals are caught only once the store is open. An earlier signal ends the process directly.
+            let mut signals = Signals::for_job()?;
+            let create = async {
+                self.owned.report_wait(kv, &self.key).await;
+                let lease = PersistentLease::new(kv, &self.key, value, self.owned.lease()).await?;
+                lease.ready().await?;
+                Ok(lease)
+            };
+            let lease = signals.interrupt(async { create.await.map_err(OwnedKeyOptions::explain) }).await?;
+            variables.push(("KVDB_KEY", key::shown(lease.key()).into_owned()));
+            let key = held(lease.states(), lease.key());
+            let ended = Job::new(&self.command, &variables, self.job, Grace::SELF_HEALING).run(key, &mut signals).await;
+            let closed = lease.close().await;
+            let status = ended?;
+            job::report_release("key", closed);
+            job::exit_like(status)
+        })
+        .await
     }
 }

@@ -1,19 +1,20 @@
 use std::ffi::OsString;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
+use futures_util::FutureExt as _;
 use kvdb::prelude::*;
 use kvdb::recipes::{Condition, wait_for, wait_for_within};
 use serde_json::json;
 
 use super::Run;
-use crate::arguments;
+use super::watch::note_directory;
 use crate::failure::Failure;
-use crate::key;
 use crate::output::{self, Output};
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::Context;
+use crate::{arguments, key, outage};
 
 /// Wait until a key exists, is deleted or has a value
 #[derive(Debug, Args)]
@@ -53,7 +54,15 @@ impl Run for Wait {
     async fn run(self, mut context: Context) -> Result<(), Failure> {
         // It limits the whole wait, not each call.
         let timeout = context.timeout.take();
-        context.with_store(async |kv, out| Signals::listen()?.interrupt(self.wait(kv, timeout, out)).await).await
+        let started = Instant::now();
+        let wait = async |kv: &Handle, out| {
+            // In whole seconds, so that a quick start does not change the time in the message.
+            let spent = Duration::from_secs(started.elapsed().as_secs());
+            let left = timeout.map(|time| time.checked_sub(spent).unwrap_or(time));
+            let waiting = note_directory(kv, &self.key, &context).then(|()| self.wait(kv, left, out));
+            Signals::listen()?.interrupt(waiting).await
+        };
+        outage::with_store(&context, timeout.unwrap_or(Duration::MAX), wait).await
     }
 }
 

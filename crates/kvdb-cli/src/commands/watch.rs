@@ -1,22 +1,24 @@
-use std::process::Stdio;
+use std::ffi::{OsStr, OsString};
+use std::io::Write as _;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
 use kvdb::prelude::*;
 use kvdb::{WatchOptions, WatchStart};
 use serde_json::{Value, json};
-use tokio::io::AsyncWriteExt as _;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Run;
-use crate::arguments;
 use crate::child::Variables;
 use crate::failure::Failure;
-use crate::key;
+use crate::job::{Grace, Job, JobOptions, SelfHealing};
 use crate::output::{self, Output, note};
 use crate::signals::Signals;
 use crate::slashes::Subject;
-use crate::store::{Context, MissingFile};
+use crate::store::{Context, MissingFile, is_file};
+use crate::{arguments, key, outage};
 
 /// Print every change of a key or directory
 #[derive(Debug, Args)]
@@ -38,6 +40,9 @@ Some events have no key:
 --exec runs the command with `sh -c`, for one event at a time. It gets KVDB_EVENT, KVDB_KEY, KVDB_REVISION and \
 KVDB_VALUE. The value is also on its stdin, because a variable cannot hold binary or very long values. For a deleted key, the value \
 is the old value on etcd, PostgreSQL, Redis, a file and memory, and empty on Consul and ZooKeeper.
+
+TERM, INT and HUP reach all processes of a running command, and the watch ends when the command has ended. A second TERM or INT \
+kills the command; see `kvdb lock --help`.
 
 With --debounce, the command gets the last event of the burst, and their number in KVDB_COUNT. A burst ends after ten times the \
 duration at the latest.")]
@@ -68,6 +73,9 @@ pub(crate) struct Watch {
 /// The longest value in KVDB_VALUE. Linux allows 128 KiB for one variable, including its name.
 const VARIABLE_BYTES: usize = 100 << 10;
 
+/// The longest time by which a slow server delays a command for the hint about a directory.
+const HINT_TIMEOUT: Duration = Duration::from_millis(500);
+
 impl Run for Watch {
     const OUTLASTS_OUTAGES: bool = true;
 
@@ -82,12 +90,25 @@ impl Run for Watch {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         let store = context.for_child();
-        context.with_store(async |kv, out| Signals::listen()?.end(self.watch(kv, &store, out)).await).await
+        let watch = async |kv: &Handle, out| {
+            let mut signals = if self.exec.is_some() { Signals::for_job() } else { Signals::listen() }?;
+            let Some(mut changes) = signals.end(async { self.open(kv, &context).await.map(Some) }).await? else {
+                return Ok(());
+            };
+            while !signals.received
+                && let (Some(burst), Some(command)) =
+                    (signals.end(self.next_burst(&mut changes, out)).await?, &self.exec)
+            {
+                execute(command, &store, &burst, &mut signals).await?;
+            }
+            Ok(())
+        };
+        outage::with_store(&context, Duration::MAX, watch).await
     }
 }
 
 impl Watch {
-    async fn watch(&self, kv: &Handle, store: &Variables, out: Output) -> Result<(), Failure> {
+    async fn open(&self, kv: &Handle, context: &Context) -> Result<kvdb::Watch, Failure> {
         let key = self.key.as_deref().unwrap_or_default();
         let target = if self.prefix {
             Target::TextPrefix(key)
@@ -102,7 +123,16 @@ impl Watch {
             Some(revision) => WatchStart::After(Revision::new(revision)),
             None => WatchStart::Now,
         };
-        let mut changes = kv.watch_opts(target, options).await?;
+        let changes =
+            outage::outlast(Duration::MAX, async || Ok(kv.watch_opts(target, options.clone()).await?)).await?;
+        if !self.tree && !self.prefix {
+            note_directory(kv, key, context).await;
+        }
+        Ok(changes)
+    }
+
+    /// Prints events until the command is due. Returns `None` at the end of the watch.
+    async fn next_burst(&self, changes: &mut kvdb::Watch, out: Output) -> Result<Option<Burst>, Failure> {
         let mut burst: Option<Burst> = None;
         loop {
             let next = match &burst {
@@ -110,17 +140,8 @@ impl Watch {
                 Some(burst) => timeout_at(burst.due, changes.next()).await.ok(),
                 None => Some(changes.next().await),
             };
-            let event = match (next, burst.take(), &self.exec) {
-                (None, Some(ended), Some(command)) => {
-                    execute(command, store, &ended).await?;
-                    continue;
-                }
-                (Some(Some(event)), running, _) => {
-                    burst = running;
-                    event?
-                }
-                _ => return Ok(()),
-            };
+            let Some(next) = next else { return Ok(burst) };
+            let Some(event) = next.transpose()? else { return Ok(None) };
             out.print(|| event_json(&event), || event_line(&event, out))?;
             if let Some(pair) = event.pair().filter(|_| self.exec.is_some()) {
                 let (now, quiet) = (Instant::now(), self.debounce.unwrap_or_default());
@@ -133,6 +154,20 @@ impl Watch {
                     latest,
                 });
             }
+        }
+    }
+}
+
+/// Gives a hint if `name` is no key but a directory. A failed read gives none.
+pub(super) async fn note_directory(kv: &Handle, name: &str, context: &Context) {
+    let is_directory =
+        async { Some(kv.get(name).await.ok()?.is_none() && !kv.list(name).limit(1).names().await.ok()?.is_empty()) };
+    let limit = if is_file(context.uri()) { Duration::MAX } else { HINT_TIMEOUT };
+    if timeout(limit, is_directory).await == Ok(Some(true)) {
+        let name = key::shown(name);
+        let text = format!("`{name}` is a directory and no key; `kvdb watch --tree {name}` watches the keys below it");
+        if context.hint.set(text.clone()).is_ok() && !context.out.is_json() {
+            note(&text);
         }
     }
 }
@@ -190,27 +225,24 @@ pub(super) fn event_line(event: &Event, out: Output) -> String {
 }
 
 /// Runs the command for an event and waits for it. Its failure is reported and does not end the watch.
-async fn execute(command: &str, store: &Variables, burst: &Burst) -> Result<(), Failure> {
+async fn execute(command: &str, store: &Variables, burst: &Burst, signals: &mut Signals) -> Result<(), Failure> {
     let Burst { event, pair, count, .. } = burst;
-    let failed = |error| Failure::Io(format!("cannot run `{command}`"), error);
-    let mut shell = tokio::process::Command::new("sh");
-    shell.arg("-c").arg(command).envs(store.iter().cloned()).stdin(Stdio::piped()).kill_on_drop(true);
-    shell.env("KVDB_KEY", &*key::shown(&pair.key)).env("KVDB_EVENT", event).env("KVDB_ACTION", event);
-    shell
-        .env("KVDB_REVISION", pair.modified_index.to_string())
-        .env("KVDB_COUNT", count.to_string())
-        .env_remove("KVDB_VALUE");
-    if pair.value.len() <= VARIABLE_BYTES && !pair.value.contains(&0) {
-        use std::os::unix::ffi::OsStrExt as _;
-        shell.env("KVDB_VALUE", std::ffi::OsStr::from_bytes(&pair.value));
-    }
-    let mut child = shell.spawn().map_err(failed)?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // The command need not read its stdin.
-        let _ = stdin.write_all(&pair.value).await;
-    }
-    let status = child.wait().await.map_err(failed)?;
-    if !status.success() {
+    let mut variables = store.clone();
+    variables.extend(["KVDB_EVENT", "KVDB_ACTION"].map(|name| (name, (*event).to_owned())));
+    variables.push(("KVDB_KEY", key::shown(&pair.key).into_owned()));
+    variables.extend([("KVDB_REVISION", pair.modified_index.to_string()), ("KVDB_COUNT", count.to_string())]);
+    let (stdin, mut pipe) = std::io::pipe().map_err(|error| Failure::Io(format!("cannot run `{command}`"), error))?;
+    let value = pair.value.clone();
+    // The command need not read its stdin.
+    std::thread::spawn(move || pipe.write_all(&value));
+    let shell = ["sh", "-c", command].map(OsString::from);
+    let mut job = Job::new(&shell, &variables, JobOptions::default(), Grace::SELF_HEALING);
+    let fits = pair.value.len() <= VARIABLE_BYTES && !pair.value.contains(&0);
+    job.raw_variable = Some(("KVDB_VALUE", fits.then(|| OsStr::from_bytes(&pair.value))));
+    job.input = Some(OwnedFd::from(stdin).into());
+    job.holds = false;
+    let status = job.run(SelfHealing::new(std::future::pending()), signals).await?;
+    if !status.success() && !signals.received {
         note(&format!("`{command}` for {} ended with {status}", key::shown(&pair.key)));
     }
     Ok(())

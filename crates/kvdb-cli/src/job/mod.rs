@@ -7,7 +7,7 @@ mod processes;
 mod runner;
 pub(crate) mod supervisor;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
@@ -22,7 +22,7 @@ use crate::output::note;
 use crate::signals::{self, Signals};
 
 /// The options of every command that runs another one.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct JobOptions {
     /// After the command has ended, wait for the processes that it has left in the background
     #[arg(long, requires = "command")]
@@ -51,6 +51,10 @@ pub(crate) struct Job<'a> {
     pub(crate) input: Option<File>,
     /// The first INT or TERM does not reach the command.
     pub(crate) finishes: bool,
+    /// Whether something is held. Otherwise the processes that the command leaves behind are not reported.
+    pub(crate) holds: bool,
+    /// A variable that need not be UTF-8. Without a value, the command does not inherit it.
+    pub(crate) raw_variable: Option<(&'static str, Option<&'a OsStr>)>,
 }
 
 impl<'a> Job<'a> {
@@ -60,7 +64,7 @@ impl<'a> Job<'a> {
         options: JobOptions,
         grace: Grace,
     ) -> Self {
-        Self { command, variables, options, grace, input: None, finishes: false }
+        Self { command, variables, options, grace, input: None, finishes: false, holds: true, raw_variable: None }
     }
 
     /// Runs the command while `held` lasts. `signals` come from [`Signals::for_job`].

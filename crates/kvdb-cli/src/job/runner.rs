@@ -29,7 +29,7 @@ const REFRESH: Duration = Duration::from_millis(50);
 /// An INT or TERM within this time after the last one is the same request: `timeout` signals its child, and then its group.
 const REPEAT: Duration = Duration::from_millis(500);
 
-/// If a command exits within this time after HUP or Ctrl-C, that signal has probably ended it.
+/// If a command fails within this time after HUP or Ctrl-C, that signal has probably ended it.
 const CAUSED: Duration = Duration::from_secs(60);
 
 /// Processes that end within this time after the command are not reported, such as the `tee` of a process substitution.
@@ -139,9 +139,9 @@ impl<'a> Runner<'a> {
     fn on_exit(&mut self, status: ExitStatus) {
         let now = Instant::now();
         let is_asked = self.requests > usize::from(self.job.finishes);
+        let is_interrupted = !status.success() && self.interrupted.is_some_and(|at| at.elapsed() < CAUSED);
         // Also the supervisor's signal, if a keep-alive succeeded too late.
-        let is_signalled =
-            is_asked || status.signal().is_some() || self.interrupted.is_some_and(|at| at.elapsed() < CAUSED);
+        let is_signalled = is_asked || status.signal().is_some() || is_interrupted;
         let rest = match (self.job.options.wait_all, is_signalled) {
             (true, _) => Rest::Wait,
             (false, true) => Rest::Kill(now + self.job.grace.time),
@@ -202,6 +202,10 @@ impl<'a> Runner<'a> {
             }
             // Ctrl-C is no request to kvdb while the command runs: a shell or `psql` gets it many times.
             Signal::INT if is_from_terminal && self.pid.is_some() && !self.job.finishes => self.interrupted = Some(at),
+            // The exit of a command that has handled Ctrl-C can be noticed before the key.
+            Signal::INT if is_from_terminal && matches!(self.ended, Some((end, Rest::Leave(_))) if end.success()) => {
+                return true;
+            }
             Signal::INT | Signal::TERM => return self.on_request(received),
             Signal::HUP => self.interrupted = Some(at),
             _ => {
@@ -230,7 +234,7 @@ impl<'a> Runner<'a> {
             1 if repeated.is_some_and(|last| last.signal == received.signal) => {}
             // A shell starts its background processes with INT ignored.
             1 => self.pass_on(if self.pid.is_some() { received.signal } else { Signal::TERM }),
-            _ => self.processes.signal(Signal::KILL),
+            _ => self.kill("all processes of the command, because of a further TERM or INT"),
         }
         let is_passed_on = self.requests > usize::from(self.job.finishes);
         if let Some((status, Rest::Wait)) = self.ended.as_mut().filter(|_| is_passed_on) {
@@ -238,6 +242,11 @@ impl<'a> Runner<'a> {
             *status = ExitStatus::from_raw(received.signal.as_raw());
         }
         is_passed_on
+    }
+
+    fn kill(&mut self, whom: &str) {
+        self.processes.signal(Signal::KILL);
+        note(&format!("sent KILL to {whom}"));
     }
 
     fn pass_on(&mut self, signal: Signal) {
@@ -283,6 +292,9 @@ impl<'a> Runner<'a> {
             let is_ending = self.is_supervised && self.has_got_term();
             return (!is_ending).then(|| self.kill_after_loss()).map(|()| status);
         }
+        if let Some((status, Rest::Leave(_))) = self.ended.filter(|_| !self.job.holds) {
+            return Some(status);
+        }
         if now < self.next_search {
             return None;
         }
@@ -300,7 +312,10 @@ impl<'a> Runner<'a> {
                 ));
                 return Some(status);
             }
-            Some((_, Rest::Kill(at))) if now >= at => self.processes.signal(Signal::KILL),
+            Some((status, Rest::Kill(at))) if now >= at => {
+                self.kill(&format!("{}, which outlived the command by the grace period", processes::named(&left)?));
+                self.ended = Some((status, Rest::Wait));
+            }
             _ => {}
         }
         self.warn_of_unreachable();
@@ -331,6 +346,9 @@ fn spawn(job: &Job<'_>, supervisor: &Supervisor, prefix: &[OsString]) -> io::Res
     let mut words = prefix.iter().chain(job.command);
     let mut command = Command::new(words.next().ok_or(io::ErrorKind::InvalidInput)?);
     command.args(words).envs(job.variables.iter().cloned()).envs([marked(&supervisor.mark)]).kill_on_drop(true);
+    if let Some((name, value)) = job.raw_variable {
+        command.env_remove(name).envs(value.map(|value| (name, value)));
+    }
     if let Some(input) = &job.input {
         command.stdin(input.try_clone()?);
     }

@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use super::grace::Deadlines;
 use super::processes::Processes;
 use crate::failure::Failure;
+use crate::outage::print_without_blocking;
 use crate::output::Output;
 use crate::signals::Signals;
 
@@ -55,7 +56,7 @@ impl Supervisor {
             let mut command = Command::new(own_binary()?);
             command.arg(ARGUMENT).arg(grace.as_millis().to_string()).arg(&mark);
             command.arg0("kvdb").current_dir("/").process_group(0);
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
             let mut process = command.spawn()?;
             let missing = || io::Error::other("it ended at once");
             let group = process.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)).ok_or_else(missing)?;
@@ -144,10 +145,12 @@ async fn supervise(grace: Duration, mark: &str) -> Result<(), Failure> {
     processes.signal(Signal::TERM);
     // A command that Ctrl-Z has stopped could not clean up.
     processes.signal(Signal::CONT);
+    let mut has_killed = false;
     while !processes.have_ended() {
         let left = kill.saturating_sub(now());
         if left.is_zero() {
             processes.signal(Signal::KILL);
+            has_killed = true;
             if processes.only_unreachable_are_left() {
                 break;
             }
@@ -155,6 +158,9 @@ async fn supervise(grace: Duration, mark: &str) -> Result<(), Failure> {
         } else {
             tokio::time::sleep(left.min(POLL)).await;
         }
+    }
+    if has_killed {
+        print_without_blocking("kvdb: sent KILL to the processes of the command that TERM did not end in time".into());
     }
     Ok(())
 }

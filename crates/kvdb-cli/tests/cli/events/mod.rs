@@ -1,7 +1,9 @@
 //! The table of events and effects in `docs/running_commands.md`. The name of each test begins with its row.
 
 mod exits;
+mod handlers;
 mod losses;
+mod outages;
 mod scene;
 mod signals;
 mod terminal;

@@ -140,6 +140,7 @@ fn row_11_a_later_signal_kills_all_processes() {
             pause();
             job.signal(signal);
             job.assert_end(scene.expected(End::Code(128 + 9)));
+            assert_eq!(job.count("sent KILL"), 1, "{}", job.shown());
             assert_eq!(state(scene.pid("pid")), None);
             scene.assert_held(false);
         });
@@ -154,6 +155,7 @@ fn row_12_processes_that_go_on_are_killed_after_the_grace() {
         let mut job = scene.start_script(options, "sh child & wait");
         job.signal(Signal::TERM);
         job.assert_end(scene.expected(End::Signal(Signal::TERM)));
+        assert_eq!(job.count("sent KILL"), 1, "{}", job.shown());
         assert_eq!(state(scene.pid("pid")), None);
         scene.assert_held(false);
     });
@@ -213,5 +215,44 @@ fn row_14_an_ignored_signal_stays_ignored() {
         }
         scene.proceed();
         job.assert_end(scene.expected(End::Code(3)));
+    });
+}
+
+#[test]
+fn row_15_a_standby_survives_a_reload() {
+    only(&[Elect], |scene| {
+        let _leader = scene.start_script("", "up; hold");
+        let mut standby = scene.start("./kvdb elect x --again --id standby -- echo leads");
+        until("the standby waits", || scene.run("./kvdb locks x --json").1.contains("standby").then_some(()));
+        for signal in [Signal::HUP, Signal::USR1, Signal::USR2] {
+            standby.signal(signal);
+        }
+        pause();
+        scene.proceed();
+        standby.assert_end(End::Code(0));
+        assert_eq!(standby.count("leads"), 1);
+    });
+}
+
+#[test]
+fn row_15_an_idle_worker_survives_usr1_and_usr2() {
+    only(&[Worker], |scene| {
+        scene.run("./kvdb queue put x first");
+        let mut worker = scene.start("./kvdb queue work x --json -- true");
+        worker.wait_for("attempt");
+        worker.signal(Signal::USR1);
+        worker.signal(Signal::USR2);
+        pause();
+        scene.run("./kvdb queue put x second");
+        worker.wait_for_times("attempt", 2);
+    });
+}
+
+#[test]
+fn row_17_the_supervisor_reports_its_kill() {
+    only(&[Lock], |scene| {
+        let mut job = scene.start_script("--grace 10ms", "trap '' TERM; up; hold");
+        job.signal(Signal::KILL);
+        until("the KILL is reported", || (job.count("sent KILL") == 1).then_some(()));
     });
 }

@@ -193,3 +193,18 @@ fn row_15_a_signal_ends_the_wait_for_the_lock() {
         });
     }
 }
+
+#[test]
+fn row_05_a_script_that_handles_ctrl_c_and_succeeds_keeps_its_detached_daemon() {
+    with(&[], |scene| {
+        scene.script("daemon", "up; hold; echo finished >log");
+        let script = "trap 'exit 0' INT; setsid sh daemon & wait";
+        let mut job = scene.start_at_terminal(&scene.line("", script));
+        job.wait_for("up\n");
+        job.press(CTRL_C);
+        job.assert_end(End::Code(0));
+        job.wait_for("--wait-all");
+        scene.proceed();
+        scene.wait_for("log", "finished");
+    });
+}
