@@ -108,3 +108,11 @@ fn odd_but_valid_uris_keep_their_meaning() {
         assert_eq!(uri.option(option), Some(value), "{text}");
     }
 }
+
+#[tokio::test]
+async fn a_uri_in_the_place_of_a_name_is_not_repeated() {
+    let error =
+        kvdb::new("postgres://app:hunter2@127.0.0.1:1/db", "", &[""; 0], kvdb::Options::new()).await.unwrap_err();
+    assert_eq!(error, kvdb::ErrorKind::UnknownBackend);
+    assert!(error.to_string().contains("`kvdb::connect`") && !format!("{error:?}").contains("hunter2"), "{error:?}");
+}
