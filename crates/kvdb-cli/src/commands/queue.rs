@@ -20,7 +20,7 @@ use crate::output::{self, Output, note};
 use crate::signals::{self, Signals};
 use crate::store::{Context, MissingFile, describe};
 use crate::terminal::confirm;
-use crate::{arguments, key};
+use crate::{arguments, key, outage};
 
 /// Add jobs to a queue, work on them, and count them
 #[derive(Debug, Args)]
@@ -193,7 +193,7 @@ impl Run for Queue {
                 }
             }
         };
-        context.with_store(act).await
+        outage::with_store(&context, if is_patient { Duration::MAX } else { Duration::ZERO }, act).await
     }
 }
 
