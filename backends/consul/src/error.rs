@@ -121,6 +121,10 @@ fn failure(status: u16, marked: bool, text: &str) -> Failure {
         429 | 500 | 503 if text.starts_with("rate limit exceeded") => {
             is(ErrorKind::Unavailable, NotDone, "the servers are at their `limits.request_limits`")
         }
+        // https://github.com/hashicorp/consul/pull/23185
+        400 if text.contains("Invalid key in transaction") => {
+            is(ErrorKind::InvalidArgument, Refused, if text.contains("must not begin") { SLASH } else { BAD_KEY })
+        }
         _ if !marked && !origin::is_refusal(status, text) => foreign(),
         401 | 403 => is(ErrorKind::PermissionDenied, Refused, DENIED),
         413 => is(ErrorKind::TooLarge { limit: size_limit(text).unwrap_or(DEFAULT_BYTES) }, Refused, TOO_LARGE),
@@ -132,6 +136,11 @@ fn failure(status: u16, marked: bool, text: &str) -> Failure {
 }
 
 const FOREIGN: &str = "from a server that is not Consul: check the endpoints, and any proxy in front of the agent";
+
+const SLASH: &str = "this Consul refuses keys that begin with a slash: remove the slash from the key or the domain, or \
+    set `trim_slashes=true`";
+
+const BAD_KEY: &str = "this Consul refuses the name of a key: give the key another name";
 
 const TOO_LARGE: &str = "the request is above Consul's `limits.txn_max_req_len`, its `limits.kv_max_value_size` or its \
     number of operations: set `max_request_bytes`, `max_value_bytes` and `max_txn_ops` to the agent's limits";

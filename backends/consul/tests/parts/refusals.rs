@@ -110,3 +110,24 @@ async fn a_key_with_outer_blanks_or_two_dots_works_if_the_agent_refuses_its_url(
     works_without_its_url("user  ", "%20?", (400, "invalid key name")).await;
     works_without_its_url("user..1", "..", (500, "invalid key name")).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Consul: ./test consul"]
+async fn a_key_that_the_agent_refuses_in_a_transaction_is_an_error_with_the_way_out() {
+    let gateway = Gateway::start();
+    let store = gateway.open(&ConsulConfig::default()).await;
+    let key = Key::from(format!("/{}k", prefix()));
+    for (text, advice) in [
+        ("Invalid key in transaction: invalid key name, must not begin with '/'", "`trim_slashes=true`"),
+        ("Invalid key in transaction: invalid key name", "another name"),
+    ] {
+        gateway.reply(move |path| path.contains("/txn").then_some((400, text)));
+        for error in [
+            store.commit(&Batch { guards: vec![], ops: vec![put(&key, "1")] }).await.unwrap_err(),
+            store.get(&key, &Read::default()).await.unwrap_err(),
+        ] {
+            assert_eq!((error.kind(), error.retry()), (&ErrorKind::InvalidArgument, Retry::Never), "{error}");
+            assert!(error.to_string().contains(advice), "{error}");
+        }
+    }
+}
