@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::dialect::Dialect;
 use crate::{
     AdminReply, AdminRequest, CallOptions, Error, ErrorKind, Kvdb, MemberInfo, PermissionType, Result, Secret,
 };
@@ -166,13 +167,18 @@ pub trait Controller: Kvdb {
         async move { peer_urls(self, AdminRequest::UpdateMember { host, port: port?, name }).await }
     }
 
-    /// Returns the members by id, with their health.
+    /// Returns the members by id, with their health. With `compat=portworx` a dead member has no client URLs, as in Go.
     fn list_members(&self) -> impl Future<Output = Result<BTreeMap<u64, MemberInfo>>> + Send {
         async move {
-            match ask(self, AdminRequest::ListMembers { within: None }).await? {
-                AdminReply::Members(members) => Ok(members),
-                _ => Err(unexpected()),
+            let AdminReply::Members(mut members) = ask(self, AdminRequest::ListMembers { within: None }).await? else {
+                return Err(unexpected());
+            };
+            if Dialect::of(self).is_go() {
+                // A member that replies keeps its URLs in Go, even if it has an alarm or no leader.
+                let dead = members.values_mut().filter(|member| !member.healthy && member.latency.is_none());
+                dead.for_each(|member| member.client_urls.clear());
             }
+            Ok(members)
         }
     }
 

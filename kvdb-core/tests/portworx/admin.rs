@@ -47,11 +47,35 @@ impl Decorator for Administered {
             AdminRequest::AddMember { .. } | AdminRequest::AddLearner { .. } | AdminRequest::UpdateMember { .. } => {
                 AdminReply::PeerUrls(peers())
             }
-            AdminRequest::ListMembers { .. } => AdminReply::Members(BTreeMap::from([(7, MemberInfo::default())])),
+            AdminRequest::ListMembers { .. } => AdminReply::Members(members()),
             AdminRequest::Endpoints => AdminReply::Endpoints(vec!["http://10.0.0.1:2379".to_owned()]),
             _ => AdminReply::Done,
         })
     }
+}
+
+/// Member 7 is healthy, 8 replies but has an alarm, and 9 is dead.
+fn members() -> BTreeMap<u64, MemberInfo> {
+    let member = |id| {
+        let mut member = MemberInfo::default();
+        member.client_urls = vec![format!("http://10.0.0.{id}:2379")];
+        member.healthy = id == 7;
+        member.latency = (id == 8).then_some(Duration::from_millis(1));
+        (id, member)
+    };
+    [7, 8, 9].map(member).into()
+}
+
+#[tokio::test]
+async fn a_dead_member_has_no_client_urls_only_with_compat() {
+    let store = Arc::new(Administered { inner: backend(), asked: Mutex::default() });
+    let plain = open(Arc::clone(&store) as Arc<dyn Backend>, &Options::new());
+    assert_eq!(plain.list_members().await.unwrap(), members());
+
+    let go = open(store, &Options::from_iter([("compat", "portworx")]));
+    let mut expected = members();
+    expected.get_mut(&9).unwrap().client_urls.clear();
+    assert_eq!(go.list_members().await.unwrap(), expected);
 }
 
 fn peers() -> BTreeMap<String, Vec<String>> {
@@ -74,7 +98,7 @@ async fn each_call_sends_its_own_request_to_the_store() {
     kv.promote_member(1).await.unwrap();
     kv.remove_member("node", "10.0.0.1").await.unwrap();
     kv.remove_member_by_id(2).await.unwrap();
-    assert_eq!(kv.list_members().await.unwrap().into_keys().collect::<Vec<_>>(), [7]);
+    assert_eq!(kv.list_members().await.unwrap().into_keys().collect::<Vec<_>>(), [7, 8, 9]);
     kv.set_endpoints(&["http://10.0.0.1:2379", "http://10.0.0.2:2379"]).await.unwrap();
     assert_eq!(kv.get_endpoints().await.unwrap(), ["http://10.0.0.1:2379"]);
     kv.defragment("http://10.0.0.1:2379", 45).await.unwrap();
