@@ -22,8 +22,9 @@ const SHORTER: u32 = 10;
 /// result of a row is `ours / raw`. The control (A/A) is `raw / raw` of the same round: if its quartiles are not close to 1.00,
 /// the machine is too noisy for the row.
 ///
-/// For throughput, more than 1 is better, and for latency less than 1. A target counts as met if the result falls short by less
-/// than the noise of the control. CPU is the user and system time of this process per operation, without that of the servers.
+/// For throughput, more than 1 is better, and for latency less than 1. A target counts as met if the better quartile reaches it,
+/// and the median falls short by less than the noise of the control.
+/// CPU is the user and system time of this process per operation, without that of the servers.
 ///
 /// Servers are real and have one node. Each row starts its own; crates/kvdb-servers/fetch.sh downloads them. etcd does not sync
 /// to disk without --fsync, so that the cost of the client is most visible. Consul, PostgreSQL and ZooKeeper always sync.

@@ -94,9 +94,12 @@ pub(crate) enum Target {
 }
 
 impl Target {
-    /// Whether it would be met if our side were better by this factor.
-    fn is_met_within(self, noise: f64, ratio: f64) -> bool {
-        self.is_met(if matches!(self, Self::AtLeast(_)) { ratio * noise } else { ratio / noise })
+    /// Whether the better quartile meets it, and the median would if our side were better by the factor `noise`.
+    fn is_met_within(self, noise: f64, ratio: Quartiles) -> bool {
+        match self {
+            Self::AtLeast(_) => self.is_met(ratio.upper) && self.is_met(ratio.median * noise),
+            _ => self.is_met(ratio.lower) && self.is_met(ratio.median / noise),
+        }
     }
 
     pub(crate) fn is_met(self, ratio: f64) -> bool {
@@ -205,7 +208,7 @@ pub(crate) struct Measured {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Met,
-    /// It falls short by less than the noise of the control.
+    /// The better quartile meets it, and the median falls short by less than the noise of the control.
     WithinNoise,
     Missed,
 }
@@ -233,12 +236,12 @@ impl fmt::Display for Verdict {
 impl Measured {
     pub(crate) fn verdict(&self) -> Verdict {
         let Self { target, control, ratio, .. } = self;
-        Verdict::of(self.met, target.is_met_within(control.noise(), ratio.median))
+        Verdict::of(self.met, target.is_met_within(control.noise(), *ratio))
     }
 
     pub(crate) fn cpu_verdict(&self) -> Verdict {
-        let best = self.cpu_ratio.median / self.cpu_control.noise();
-        Verdict::of(self.cpu_met, self.cpu_target.is_some_and(|most| best <= most))
+        let is_near = |most| Target::AtMost(most).is_met_within(self.cpu_control.noise(), self.cpu_ratio);
+        Verdict::of(self.cpu_met, self.cpu_target.is_some_and(is_near))
     }
 }
 
@@ -382,8 +385,8 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_missed_only_beyond_the_noise_of_the_control() {
-        let verdict = |ours, target| {
+    fn a_target_is_missed_beyond_the_noise_of_the_control_or_beyond_the_quartiles() {
+        let verdict = |ours, target, spread: f64| {
             // The first sample is dropped, and the control of the round is 1.1.
             let mut raw = [100, 100, 110].into_iter();
             let pair = Pair {
@@ -393,11 +396,16 @@ mod tests {
                 ours: side(move |_| Ok(Work::Latency(1, Duration::from_secs(ours)))),
                 raw: side(move |_| Ok(Work::Latency(1, Duration::from_secs(raw.next().unwrap())))),
             };
-            run("row", pair, Goal::of(target), 1, None).unwrap().verdict()
+            let mut measured = run("row", pair, Goal::of(target), 1, None).unwrap();
+            measured.ratio.lower -= spread;
+            measured.ratio.upper += spread;
+            measured.verdict()
         };
         let all = [Verdict::Met, Verdict::WithinNoise, Verdict::Missed];
-        assert_eq!([100, 92, 90].map(|ours| verdict(ours, Target::AtLeast(1.0))), all);
-        assert_eq!([100, 109, 111].map(|ours| verdict(ours, Target::AtMost(1.0))), all);
+        assert_eq!([100, 92, 90].map(|ours| verdict(ours, Target::AtLeast(1.0), 0.2)), all);
+        assert_eq!([100, 109, 111].map(|ours| verdict(ours, Target::AtMost(1.0), 0.2)), all);
+        assert_eq!(verdict(92, Target::AtLeast(1.0), 0.05), Verdict::Missed);
+        assert_eq!(verdict(109, Target::AtMost(1.0), 0.05), Verdict::Missed);
     }
 
     #[test]

@@ -46,13 +46,32 @@ const STORES: [(&str, &str, &str); 6] = [
     ),
 ];
 
+/// The pairs that open the page, by their `what`: concurrent puts on each server.
+const HEADLINES: [&str; 5] = [
+    "etcd put, 128 tasks",
+    "Consul put, 64 tasks",
+    "ZooKeeper put, 128 tasks",
+    "PostgreSQL put, 64 tasks of one handle",
+    "Redis put, 64 tasks",
+];
+
 pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
     let mut page = "# Performance\n\n".to_owned();
     if cfg!(debug_assertions) || run.rounds < 20 {
         page.push_str("**This was a trial with a debug build or few rounds. Do not rely on its times.**\n\n");
     }
+    for pair in HEADLINES.iter().filter_map(|what| run.pairs.iter().find(|pair| pair.what == *what)) {
+        let Measured { what, against, ratio, .. } = pair;
+        writeln!(
+            page,
+            "- {what}: {}, **{}** times the rate of {}.",
+            value(pair),
+            number(ratio.median),
+            escaped(against)
+        )?;
+    }
     page.push_str(
-        "Each row compares kvdb with something that you could use instead. The **ratio** is kvdb / the other side. For a rate, more\n\
+        "\nEach row below compares kvdb with something that you could use instead. The **ratio** is kvdb / the other side. For a rate, more\n\
          than 1 is better; for a time, less is better. [Method](#method) explains the other columns and names the workloads.\n",
     );
     for (store, heading, note) in STORES {
@@ -94,8 +113,8 @@ fn method(page: &mut String, run: &Run) -> fmt::Result {
          Each of {rounds} rounds runs the other side, kvdb and the other side again, for some tens of milliseconds each. The **ratio** is\n\
          the median of the rounds, with the quartiles in brackets. Compare ratios only, because the speed of a machine varies.\n\
          **A/A** is the control: the quartiles of the ratio between the two runs of the other side. A target is met within noise if\n\
-         the result falls short by less than the control differs from 1. **CPU** is the client's time for one operation, also as\n\
-         kvdb / the other side.\n\n\
+         the better quartile of the ratio reaches it, and the median falls short by less than the control differs from 1.\n\
+         **CPU** is the client's time for one operation, also as kvdb / the other side.\n\n\
          To measure one row for longer, give its name instead of `--report docs`. `--list` names all rows."
     )?;
     page.push_str(include_str!("workloads.md"));
@@ -119,9 +138,9 @@ const CAUSES: &[(&[&str], &str)] = &[
     (
         &["Consul get, 1 task", "Consul get with `batch=true`, 1 task"],
         "**A lone get on Consul.** The cost is the same with and without `batch=true`: kvdb uses about 40 µs more CPU time than\n\
-         the raw client, and a get from a local agent takes only about 200 µs. The profile has no hot spot. Each request runs in\n\
-         its own task and yields once, which wakes a second thread. Both steps protect the budget of connections, and a trial\n\
-         without them only raised the ratio from 0.77 to 0.81.",
+         the raw client, and a get from a local agent takes only about 200 µs. No single step causes the gap. Each request runs in\n\
+         its own task and yields once, which wakes a second thread. Both steps protect the budget of connections, and together\n\
+         they lower the ratio by about 0.04.",
     ),
     (
         &["ZooKeeper put, 128 tasks"],
@@ -293,6 +312,16 @@ mod tests {
         assert_eq!(misses, ["file-large", "queue/Consul", "file-get"], "{page}");
         assert!(page.contains("| `etcd-small` | a time | a Vec&lt;u8> | 10 ns | **n/a**"), "{page}");
         assert_eq!(page.lines().find(|line| line.starts_with("## ")), Some("## etcd"), "results come first");
+    }
+
+    #[test]
+    fn the_page_opens_with_the_first_pair_of_each_headline() {
+        let pairs =
+            [5, 20].map(|ours| Measured { what: HEADLINES[0].to_owned(), ..measured("etcd", ours, 10, Target::None) });
+        let page = page(&Run { pairs: pairs.into(), ..Run::default() }).unwrap();
+        let (opening, _) = page.split_once("Each row below").unwrap();
+        let results: Vec<_> = opening.lines().filter(|line| line.starts_with("- ")).collect();
+        assert_eq!(results, ["- etcd put, 128 tasks: 5 ns, **0.50** times the rate of a Vec&lt;u8>."]);
     }
 
     #[test]
