@@ -143,6 +143,7 @@ pub trait KvdbExt: Kvdb {
     ///
     /// # Errors
     /// The error that every call has now, such as `Unavailable`.
+    #[doc(alias("health", "ping", "ready"))]
     fn check(&self) -> impl Future<Output = Result<()>> + Send {
         const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
         crate::engine::ready(self, REPLY_TIMEOUT)
@@ -157,6 +158,7 @@ pub trait KvdbExt: Kvdb {
     /// kv.put("session/42", "here").ttl(Duration::from_secs(30)).await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias("set", "insert"))]
     fn put<'a>(&'a self, key: &'a str, value: impl IntoValue) -> Put<'a, Self> {
         Put::new(self, key, Ok(value.into_value()))
     }
@@ -177,7 +179,7 @@ pub trait KvdbExt: Kvdb {
         Put::new(self, key, to_json(value).map_err(|error| error.with_key(key)))
     }
 
-    /// Writes a key that must not exist yet.
+    /// Writes a key that must not exist yet. It is short for `put` with [`if_absent`](Put::if_absent).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -193,7 +195,7 @@ pub trait KvdbExt: Kvdb {
         self.put(key, value).if_absent()
     }
 
-    /// Writes a key that must exist already.
+    /// Writes a key that must exist already. It is short for `put` with [`if_present`](Put::if_present).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -220,6 +222,7 @@ pub trait KvdbExt: Kvdb {
     ///
     /// # Errors
     /// `NotFound` if the key does not exist.
+    #[doc(alias = "remove")]
     fn delete<'a>(&'a self, key: &'a str) -> Delete<'a, Self> {
         Delete::new(self, key)
     }
@@ -250,6 +253,7 @@ pub trait KvdbExt: Kvdb {
     /// }
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "scan")]
     fn list<'a>(&'a self, prefix: &'a str) -> List<'a, Self> {
         List::new(self, Target::Tree(prefix))
     }
@@ -313,7 +317,7 @@ pub trait KvdbExt: Kvdb {
         Keys::new(self, prefix)
     }
 
-    /// Writes `new` if the key has the value `old`. Returns whether it did.
+    /// Writes `new` if the key has the value `old`. Returns whether it did. Prefer `put` with [`if_value`](Put::if_value).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -339,8 +343,8 @@ pub trait KvdbExt: Kvdb {
         }
     }
 
-    /// Starts a transaction: conditions and operations on any keys, in one atomic step. The functions of
-    /// [`txn`](crate::txn) make both.
+    /// Starts an if/then/else on any keys, as in etcd; [`txn`](crate::txn) makes its conditions and operations. Use
+    /// [`KvdbExt::run_transaction`] unless you know all conditions and writes without a read.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -359,48 +363,12 @@ pub trait KvdbExt: Kvdb {
         TxnBuilder::new(self)
     }
 
-    /// Starts a transaction that buffers its writes until it is committed, see [`Tx`].
-    ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-    /// let tx = kv.tx();
-    /// let free: u64 = tx.get_value("free").await?.unwrap_or(10);
-    /// tx.put_value("free", &(free - 3))?;
-    /// tx.commit().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Starts a [`Tx`] that you commit yourself. Use [`KvdbExt::run_transaction`] unless the work must not run twice.
     fn tx(&self) -> Tx<'_, Self> {
         Tx::new(self)
     }
 
-    /// Runs `closure` in a transaction and commits it. If another writer changed something that it read, everything runs
-    /// again, for up to 10 s. Calls of one handle that conflict [take turns](crate::contract#4.11).
-    ///
-    /// Every `Ok` commits, also `Ok(Err(..))`. To abort with an error of your own, use [`KvdbExt::run_transaction`].
-    ///
-    /// Write the closure as `async |tx|`, without `move`: it may run several times, so it borrows the variables that it uses.
-    ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-    /// let user = String::from("7");
-    /// let key = format!("visits/{user}");
-    /// let visits = kv.transact(async |tx| {
-    ///     let visits = tx.get_value(&key).await?.unwrap_or(0_u64) + 1;
-    ///     tx.put_value(&key, &visits)?;
-    ///     Ok(visits)
-    /// });
-    /// assert_eq!(visits.await?, 1);
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// The error of the closure, after a check that what it read was consistent. `Contention` if others kept writing what
-    /// it read. If the reply to the commit was lost, the error is `Ambiguous`: everything or nothing was committed.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, either nothing or everything was committed.
+    /// Use [`KvdbExt::run_transaction`]. This is the same call for a closure that returns only `kvdb::Result`.
     fn transact<'a, T, F, R>(&'a self, closure: F) -> Transact<'a, Self, F>
     where
         T: Send + 'a,
@@ -410,9 +378,13 @@ pub trait KvdbExt: Kvdb {
         Transact::new(self, closure)
     }
 
-    /// As [`KvdbExt::transact`], with the app's own error type. An `Err` of the closure aborts: nothing is written.
+    /// Runs `closure` in a transaction and commits it. If another writer changed something that it read, everything runs
+    /// again, for up to 10 s. Calls of one handle that conflict [take turns](crate::contract#4.11).
     ///
-    /// The compiler needs the error type once, as in `anyhow::Ok(..)` or `Ok::<_, MyError>(..)`.
+    /// An `Err` of the closure aborts: nothing is written. Every `Ok` commits, also `Ok(Err(..))`. The error can be the app's
+    /// own type. The compiler needs that type once, as in `anyhow::Ok(..)` or `Ok::<_, kvdb::Error>(..)`.
+    ///
+    /// Write the closure as `async |tx|`, without `move`: it may run several times, so it borrows the variables that it uses.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -429,10 +401,12 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// As [`KvdbExt::transact`].
+    /// The error of the closure, after a check that what it read was consistent. `Contention` if others kept writing what
+    /// it read. If the reply to the commit was lost, the error is `Ambiguous`: everything or nothing was committed.
     ///
     /// # Cancel safety
     /// If the future is dropped, either nothing or everything was committed.
+    #[doc(alias("transaction", "stm"))]
     fn run_transaction<'a, T, E, F, R>(&'a self, closure: F) -> Transact<'a, Self, F>
     where
         T: Send + 'a,
@@ -528,6 +502,7 @@ pub trait KvdbExt: Kvdb {
     /// }
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "subscribe")]
     fn watch_tree<'a>(&'a self, prefix: &'a str) -> WatchBuilder<'a, Self> {
         WatchBuilder::new(self, Target::Tree(prefix))
     }
@@ -558,24 +533,25 @@ pub trait KvdbExt: Kvdb {
         WatchBuilder::new(self, Target::Range(start, end))
     }
 
-    /// Takes a lock. Waits up to 300 s if somebody else holds it.
+    /// Takes a lock. Waits up to 300 s if somebody else holds it; [`Lock::wait`] sets that time.
     ///
     /// [`Lock::run`] holds it for one closure. Otherwise call [`LockGuard::release`](crate::LockGuard::release): a dropped
     /// guard releases it in the background, which needs a program that keeps running. A write with
-    /// [`fence`](builders::Put::fence) fails if the lock was lost meanwhile.
+    /// [`fenced_by`](Put::fenced_by) fails if the lock was lost meanwhile.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
     /// # use std::time::Duration;
     /// let lock = kv.lock("job").id("worker-7").wait(Duration::from_secs(5)).await?;
-    /// kv.put("job/result", "42").fence(&lock).await?;
+    /// kv.put("job/result", "42").fenced_by(&lock).await?;
     /// lock.release().await?;
     /// # Ok(()) }
     /// ```
     ///
     /// # Errors
     /// `LockTimeout` with the id of the holder if the lock did not become free in time.
+    #[doc(alias = "mutex")]
     fn lock<'a>(&'a self, name: &'a str) -> Lock<'a, Self> {
         Lock::new(self, name)
     }
@@ -585,13 +561,15 @@ pub trait KvdbExt: Kvdb {
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-    /// let lock = kv.try_lock("job").await?;
-    /// assert!(kv.try_lock("job").await.is_err());
-    /// # drop(lock); Ok(()) }
+    /// match kv.try_lock("job").await {
+    ///     Err(error) if error.is_lock_busy() => println!("somebody else does the job"),
+    ///     lock => lock?.release().await?,
+    /// }
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors
-    /// `LockTimeout` with the id of the holder if the lock is not free.
+    /// `LockTimeout` with the id of the holder if the lock is not free, see [`Error::is_lock_busy`].
     fn try_lock<'a>(&'a self, name: &'a str) -> Lock<'a, Self> {
         self.lock(name).wait(Duration::ZERO)
     }
@@ -741,7 +719,7 @@ pub trait KvdbExt: Kvdb {
 
     /// Writes `pair.value` under the conditions of `flags` and `previous`, as in portworx/kvdb.
     ///
-    /// With `KvFlags::TTL` the key lives for `pair.ttl`, without it forever.
+    /// In new code, use [`if_unchanged`](Put::if_unchanged). With `KvFlags::TTL` the key lives for `pair.ttl`, without it forever.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -764,7 +742,7 @@ pub trait KvdbExt: Kvdb {
     }
 
     /// Deletes a key under the conditions of `flags`, as in portworx/kvdb. Without a flag, the key must have the value
-    /// `pair.value`.
+    /// `pair.value`. In new code, use [`if_unchanged`](Delete::if_unchanged).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -118,7 +118,7 @@ impl Options {
         self
     }
 
-    /// Sets how long each call may take. Default: 10 s.
+    /// Sets how long each call may take. Default: 10 s. It does not limit the wait for a lock, a job or an event.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.set("timeout", humantime::format_duration(timeout))

@@ -1,4 +1,5 @@
 //! Conditions and operations of a transaction, for [`KvdbExt::txn`](crate::KvdbExt::txn).
+//! To read and then write, use [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction).
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -14,7 +14,7 @@ async fn candidate(kv: &Handle, name: &str) -> kvdb::Result<Fence> {
         println!("{name} leads");
         Ok(fence)
     };
-    Election::new(kv, "reporter").lead(name, ElectionOptions::new().id(name), work).await
+    Election::new(kv, "reporter").run(name, ElectionOptions::new().id(name), work).await
 }
 
 #[tokio::main]

@@ -26,10 +26,10 @@ async fn main() -> kvdb::Result<()> {
 
     // The lock is released when the closure ends, also by an error.
     let run = kv.lock("nightly-job").run(async |fence| {
-        let count = kv.transact(async |tx| {
+        let count = kv.run_transaction(async |tx| {
             let runs = tx.get_value::<u64>("runs").await?.unwrap_or(0) + 1;
             tx.put_value("runs", &runs)?;
-            Ok(runs)
+            Ok::<_, kvdb::Error>(runs) // or your own error type
         });
         count.fenced_by(fence).await // refused if the lock was lost
     });

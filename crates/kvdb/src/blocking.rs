@@ -351,6 +351,7 @@ impl Lock {
     ///
     /// # Errors
     /// If the store cannot be reached. The lock is then released when it is back, or ends with its lease.
+    #[doc(alias = "unlock")]
     pub fn release(&self) -> Result<()> {
         let guard = Arc::clone(&self.guard);
         self.store.wait(|_| async move { guard.release().await })

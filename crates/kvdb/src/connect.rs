@@ -71,6 +71,7 @@ pub async fn new(name: &str, domain: &str, endpoints: &[&str], options: Options)
 ///
 /// # Cancel safety
 /// As [`new`].
+#[doc(alias = "open")]
 pub async fn connect(uri: &str) -> Result<Handle> {
     connect_with(uri, Options::new()).await
 }

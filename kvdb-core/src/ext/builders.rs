@@ -40,15 +40,20 @@ macro_rules! awaited {
 
 macro_rules! timeout {
     () => {
-        /// Sets how long this call may take.
-        ///
-        /// ```
-        /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-        /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-        /// # use std::time::Duration;
-        /// let banner = kv.get("banner").timeout(Duration::from_millis(200)).await.unwrap_or_default(); // or none
-        /// # Ok(()) }
-        /// ```
+        timeout! {
+            /// Sets how long this call may take.
+            ///
+            /// ```
+            /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+            /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+            /// # use std::time::Duration;
+            /// let banner = kv.get("banner").timeout(Duration::from_millis(200)).await.unwrap_or_default(); // or none
+            /// # Ok(()) }
+            /// ```
+        }
+    };
+    ($(#[$doc:meta])+) => {
+        $(#[$doc])+
         pub fn timeout(mut self, timeout: Duration) -> Self {
             self.options.timeout = Some(timeout);
             self
@@ -102,6 +107,7 @@ macro_rules! conditions {
         /// assert_eq!(late.unwrap_err(), ErrorKind::Modified);
         /// # Ok(()) }
         /// ```
+        #[doc(alias("cas", "compare_and_swap"))]
         pub fn if_unchanged(self, pair: &KvPair) -> Self {
             self.if_revision(pair.modified_index)
         }
@@ -124,22 +130,20 @@ macro_rules! conditions {
             self
         }
 
-        /// The same as `fenced_by(lock)`.
-        ///
-        /// ```
-        /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-        /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-        /// let lock = kv.lock("report").await?;
-        /// kv.put("report", "42 jobs").fence(&lock).await?;
-        /// let fence = lock.fence(); // the same for another task
-        /// kv.put("report", "43 jobs").fenced_by(fence).await?;
-        /// # lock.release().await }
-        /// ```
+        /// Use [`Self::fenced_by`], which takes this guard and every other fence.
         pub fn fence(self, lock: &LockGuard) -> Self {
             self.fenced_by(lock)
         }
 
         /// Fails with `LockLost` if the lock of this fence is no longer held: a [`Fence`], or `&lock`, `&job`, `&fence`.
+        ///
+        /// ```
+        /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+        /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+        /// let lock = kv.lock("report").await?;
+        /// kv.put("report", "42 jobs").fenced_by(&lock).await?;
+        /// # lock.release().await }
+        /// ```
         pub fn fenced_by(mut self, fence: impl Into<Fence>) -> Self {
             self.options.fence = Some(fence.into());
             self

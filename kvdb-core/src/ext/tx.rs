@@ -17,12 +17,12 @@ use crate::{
     Kvdb, LeaseId, ListOptions, Result, Revision, Target, Txn, TxnOp, txn,
 };
 
-/// A transaction that reads and writes like a store, and is committed in one step. Returned by
-/// [`KvdbExt::tx`](crate::KvdbExt::tx).
+/// A transaction that reads and writes like a store, and is committed in one step. The closure of
+/// [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction) gets one.
 ///
 /// It sees its own writes, and repeated reads of a key return the same. The commit fails with `Modified` if another writer
-/// changed something that it read, so transactions are serializable. [`KvdbExt::transact`](crate::KvdbExt::transact) then
-/// runs everything again.
+/// changed something that it read, so transactions are serializable. `run_transaction` then runs the closure again.
+/// With [`KvdbExt::tx`](crate::KvdbExt::tx) you commit it yourself, and nothing runs again:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -169,11 +169,11 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
     /// # kv.put("seats/a", "me").await?;
-    /// kv.transact(async |tx| {
+    /// kv.run_transaction(async |tx| {
     ///     if tx.list("seats").await?.len() < 2 {
     ///         tx.put("seats/b", "you")?;
     ///     }
-    ///     Ok(())
+    ///     Ok::<_, kvdb::Error>(())
     /// })
     /// .await?;
     /// # assert_eq!(kv.count("seats").await?, 2); Ok(()) }

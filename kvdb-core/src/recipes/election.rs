@@ -43,11 +43,9 @@ pub use campaign::{Campaign, ElectionEvent};
 /// use kvdb::recipes::{Election, ElectionOptions};
 ///
 /// let election = Election::new(&kv, "scheduler");
-/// let mut campaign = election.campaign("10.0.0.7:80", ElectionOptions::new().id("node-7")).await?;
-/// let fence = campaign.elected().await?; // waits until it leads
-/// kv.put("schedule", "now").fenced_by(fence).await?; // fails if another one leads
-/// campaign.resign().await
-/// # }
+/// let work = async |fence| kv.put("schedule", "now").fenced_by(&fence).await; // fails if another one leads
+/// election.run("10.0.0.7:80", ElectionOptions::new().id("node-7"), work).await?;
+/// # Ok(()) }
 /// ```
 ///
 /// An election uses the exclusive lock with its name, so a holder of that lock is the leader, too. With the option
@@ -92,7 +90,7 @@ impl ElectionOptions {
         self
     }
 
-    /// Sets how long each round trip may take.
+    /// Sets how long each round trip may take. A candidate waits without a limit until it leads.
     #[must_use]
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -145,7 +143,8 @@ impl Election {
 
     /// Becomes a candidate. It leads after all earlier candidates have left, until it resigns or the campaign is dropped.
     ///
-    /// This call does not wait for that; [`Campaign::elected`] does. Others see `value`, such as the address of the leader.
+    /// Use [`Election::run`] unless the process must see each step, for example to work while it does not lead.
+    /// This call does not wait until it leads; [`Campaign::elected`] does. Others see `value`, such as the address of the leader.
     ///
     /// # Errors
     /// `InvalidArgument` or `TooLarge` for a name or value that the store does not take; `TtlNotSupported`; `Unsupported`
@@ -157,26 +156,10 @@ impl Election {
         Ok(Campaign::start(&self.kv, &self.name, options))
     }
 
-    /// Runs `work` while this process leads, and returns its result: for a job that one process at a time does.
-    ///
-    /// `work` gets the fence for its writes. It is dropped as soon as another process may lead, and called again when this
-    /// process leads again; the same happens if it returns `LockLost`. Tasks that it has started are not stopped. When it ends, also with
-    /// an error, the next candidate leads: call this again after a pause to take part again.
-    ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-    /// # use kvdb::recipes::{Election, ElectionOptions};
-    /// let election = Election::new(&kv, "scheduler");
-    /// election.lead("10.0.0.7:80", ElectionOptions::new(), |fence| kv.put("schedule", "now").fenced_by(fence)).await?;
-    /// # Ok(()) }
-    /// ```
+    /// Use [`Election::run`]. This call takes only work that returns `kvdb::Result`, and repeats it after each `LockLost`.
     ///
     /// # Errors
     /// The errors of `work`, except `LockLost`; those of [`Election::campaign`]. `Closed` after the handle was closed.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, `work` is dropped, and the next candidate leads.
     pub async fn lead<T, W: IntoFuture<Output = Result<T>>>(
         &self,
         value: impl IntoValue,
@@ -208,7 +191,11 @@ impl Election {
         }
     }
 
-    /// As [`Election::lead`], with the app's own error type.
+    /// Runs `work` while this process leads, and returns its result. Others see `value`, such as the address of the leader.
+    ///
+    /// `work` gets the fence for its writes. It is dropped as soon as another process may lead, and called again when this
+    /// process leads again. Tasks that it has started are not stopped. When it ends, also with an error, the next candidate
+    /// leads: call this again after a pause to take part again. Its error can be the app's own type.
     ///
     /// An error of `work` is returned, unless the store shows that this process no longer leads. In that case the loss may
     /// have caused the error, and `work` runs again when this process leads again.
@@ -231,7 +218,7 @@ impl Election {
     /// The errors of `work` and of [`Election::campaign`]. `Closed` after the handle was closed.
     ///
     /// # Cancel safety
-    /// As [`Election::lead`].
+    /// If the future is dropped, `work` is dropped, and the next candidate leads.
     pub async fn run<T, E: From<Error>, W: IntoFuture<Output = Result<T, E>>>(
         &self,
         value: impl IntoValue,

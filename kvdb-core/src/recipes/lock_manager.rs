@@ -23,8 +23,8 @@ use crate::{Error, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockGuard, LockOpt
 
 /// Makes locks below a common root. Others see its value, see [`LockHolder::value`](crate::LockHolder::value).
 ///
-/// A manager is one owner. While one of its lock objects holds a name or waits for it, other lock objects with that name
-/// get `LockHeld`. A clone is the same owner.
+/// A manager is one owner. A second lock of one manager and name gets `LockHeld` at once, while the first one holds the name
+/// or waits for it. A clone is the same owner. Tasks that must wait for each other need a manager each.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -10,9 +10,9 @@
 //! | share partitions among replicas | [`Shards`] |
 //! | know who is alive | [`Membership`], and the table below |
 //! | hand out work | [`Queue`] |
-//! | follow a state | [`ValueWatch`] for a key, [`watch_prefix`] for a directory, [`wait_for()`] for a condition |
+//! | follow a state | [`live_value`](crate::Handle::live_value) for a key, [`watch_prefix`] for a directory, [`wait_for()`] for a condition |
 //! | follow each change | [`call_back`], [`UpdatesCollector`]; [`history()`] returns the past changes of a key |
-//! | change keys together | [`Tx`] |
+//! | change keys together | [`run_transaction`](crate::KvdbExt::run_transaction) |
 //! | copy and compare | [`Mirror`], [`Transfer`], [`Diff`]; [`DumpWriter`] and [`deserialize`] write and read a dump |
 //!
 //! # Keep a key alive

@@ -43,6 +43,7 @@ const UNWATCHED: Duration = Duration::from_millis(200);
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
+#[doc(alias("cron", "migration"))]
 pub struct Once {
     kv: Handle,
     name: String,

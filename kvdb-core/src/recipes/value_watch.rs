@@ -161,6 +161,7 @@ impl Handle {
 
 impl<T: DeserializeOwned> ValueWatch<T> {
     /// Returns the current value at the first call, and then each new one. `None`: the key does not exist.
+    /// The watch goes on after `None`, so use `loop`, and not `while let Ok(Some(..))`.
     ///
     /// It continues after an outage, with the value that the key has then.
     ///

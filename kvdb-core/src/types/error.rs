@@ -107,7 +107,7 @@ pub enum ErrorKind {
     },
     /// The guard belongs to another store or handle, or others use this lock in another mode.
     InvalidLock,
-    /// Somebody else held the lock until the wait was over.
+    /// The lock is busy: somebody else held it at a `try_lock`, or until the wait was over. See [`Error::is_lock_busy`].
     LockTimeout {
         /// The id of the holder.
         holder: Option<String>,
@@ -116,7 +116,7 @@ pub enum ErrorKind {
     LockLost,
     /// The lock was held longer than allowed.
     LockHoldTimeout,
-    /// This handle holds the lock already.
+    /// The same `LockManager`, or the same handle of hmetcd, holds the lock or waits for it. A busy lock is `LockTimeout`.
     LockHeld,
     /// The store cannot be reached: no server listens there, or the connection broke.
     Unavailable,
@@ -264,7 +264,7 @@ impl Error {
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-    /// let paid = kv.transact(async |tx| {
+    /// let paid = kv.run_transaction(async |tx| {
     ///     let balance: u64 = tx.get_value("balance").await?.unwrap_or_default();
     ///     let left = balance.checked_sub(5).ok_or_else(|| Error::invalid("the balance is too low"))?;
     ///     tx.put_value("balance", &left)
@@ -351,6 +351,20 @@ impl Error {
     #[must_use]
     pub fn is_conflict(&self) -> bool {
         matches!(self.0.kind, ErrorKind::AlreadyExists | ErrorKind::Modified | ErrorKind::ValueMismatch)
+    }
+
+    /// Returns whether a lock or permit was not free in time: the kind is `LockTimeout`.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// let lock = kv.lock("job").await?;
+    /// assert!(kv.try_lock("job").await.is_err_and(|error| error.is_lock_busy()));
+    /// # assert!(!kv.delete("job").await.unwrap_err().is_lock_busy()); lock.release().await }
+    /// ```
+    #[must_use]
+    pub fn is_lock_busy(&self) -> bool {
+        matches!(self.0.kind, ErrorKind::LockTimeout { .. })
     }
 
     /// Returns whether the call may succeed later without any change: the store was out of reach, had no quorum, was too

@@ -60,7 +60,7 @@ impl LockMode {
 /// /// Excludes `etcdctl lock backup` and Go's `concurrency.NewMutex(session, "backup")`.
 /// async fn back_up(kv: &dyn Kvdb) -> kvdb::Result<()> {
 ///     let lock = kv.lock("backup").layout(LockLayout::Etcd).await?;
-///     kv.put("last-backup", "now").fence(&lock).await?;
+///     kv.put("last-backup", "now").fenced_by(&lock).await?;
 ///     lock.release().await
 /// }
 /// ```

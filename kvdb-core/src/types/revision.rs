@@ -1,6 +1,9 @@
 use std::fmt;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+use super::Error;
 
 /// The number of a write. It counts for the whole store, rises with every write and survives restarts.
 ///
@@ -12,6 +15,10 @@ use serde::{Deserialize, Serialize};
 /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
 /// let before = kv.put("a", "1").await?.modified_index;
 /// assert!(kv.put("b", "1").await?.modified_index > before);
+/// assert_eq!(before.to_string().parse::<Revision>()?, before);
+/// # for text in ["", "-1", "1.0", "18446744073709551616"] {
+/// #     assert_eq!(text.parse::<Revision>().unwrap_err(), ErrorKind::InvalidArgument);
+/// # }
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -70,5 +77,13 @@ impl PartialOrd<u64> for Revision {
 impl fmt::Display for Revision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
+    }
+}
+
+impl FromStr for Revision {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        text.parse().map(Self).map_err(|error| Error::invalid(format!("a revision is a number such as 42: {error}")))
     }
 }

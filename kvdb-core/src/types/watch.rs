@@ -118,8 +118,9 @@ pub enum Event {
     /// The key was written. The action of the pair is `Create` or `Set`.
     Put(KvPair),
     /// The key was deleted. The pair has the revision of the deletion, and the old value and created revision if known.
+    /// Match [`Event::Expire`] with it.
     Delete(KvPair),
-    /// The key was deleted because its lease expired.
+    /// The key was deleted because its TTL or lease expired. Some stores send `Delete` instead, so handle both alike.
     Expire(KvPair),
     /// All changes at or below this revision were delivered.
     Progress(Revision),

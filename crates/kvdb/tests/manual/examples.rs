@@ -63,3 +63,40 @@ fn the_readme_shows_the_quick_start() {
     let (_header, program) = include_str!("../../examples/quick_start.rs").split_once("\n\n").unwrap();
     assert!(include_str!("../../../../README.md").contains(&format!("```rust\n{program}```\n")));
 }
+
+/// The calls in the README's table of jobs.
+#[cfg(feature = "sim")]
+#[expect(dead_code, unused_variables, reason = "it only has to compile")]
+async fn jobs() -> kvdb::Result<()> {
+    use kvdb::{prelude::*, recipes::*};
+    let kv = kvdb::connect("mem:").await?;
+    let work = async |held| kv.put("done", "yes").fenced_by(&held).await.map(drop);
+    kv.lock("deploy").run(work).await?;
+    let work = async |held| kv.put("done", "yes").fenced_by(&held).await.map(drop);
+    Election::new(&kv, "boss").run("my address", ElectionOptions::new(), work).await?;
+    let work = async |held| kv.put("done", "yes").fenced_by(&held).await.map(drop);
+    Once::new(&kv, "report").run(20_261_231, work).await?;
+    let work = async |held| kv.put("done", "yes").fenced_by(&held).await.map(drop);
+    Shards::new(&kv, "ingest", 64).run(work).await?;
+    let jobs = Queue::new(&kv, "jobs");
+    jobs.put("hello").await?;
+    let job = jobs.next().await?;
+    job.finish().await?;
+    let workers = kv.live_value::<u32>("workers").await?;
+    let now = *workers.borrow();
+    let sim = kvdb::sim::Sim::new();
+    let kv = sim.client("a")?;
+    sim.cut("a");
+    Ok(())
+}
+
+#[test]
+fn the_calls_in_the_readme_compile_as_typed() {
+    let (_, jobs) = include_str!("../../../../README.md").split_once("Each job below").unwrap();
+    let (jobs, _) = jobs.split_once("|\n\n").unwrap();
+    let calls: Vec<_> = jobs.split('`').skip(1).step_by(2).collect();
+    assert!(calls.len() > 7, "{calls:?}");
+    for call in calls {
+        assert!(include_str!("examples.rs").contains(call), "`jobs` lacks {call}");
+    }
+}

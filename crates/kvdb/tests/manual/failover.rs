@@ -2,23 +2,33 @@
 
 use kvdb::prelude::*;
 use kvdb::recipes::{Election, ElectionOptions};
+use tokio::sync::mpsc;
+
+/// Sends its fence when it is elected, and then keeps leading.
+async fn candidate(kv: Handle, elected: mpsc::Sender<Fence>) -> kvdb::Result<()> {
+    let work = async |fence| {
+        elected.send(fence).await.unwrap();
+        std::future::pending().await
+    };
+    Election::new(&kv, "scheduler").run("", ElectionOptions::new(), work).await
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_was_cut_off_cannot_write() -> kvdb::Result<()> {
     let sim = kvdb::sim::Sim::new();
     let (a, b) = (sim.client("a")?, sim.client("b")?);
-    let mut first = Election::new(&a, "scheduler").campaign("a", ElectionOptions::new()).await?;
-    let old_fence = first.elected().await?;
-    let mut second = Election::new(&b, "scheduler").campaign("b", ElectionOptions::new()).await?;
+    let (elected, mut fences) = mpsc::channel(1);
+    tokio::spawn(candidate(a.clone(), elected.clone()));
+    let old_fence = fences.recv().await.unwrap();
+    tokio::spawn(candidate(b.clone(), elected));
 
     sim.cut("a");
-    let new_fence = second.elected().await?; // after the default TTL of 16 s
+    let new_fence = fences.recv().await.unwrap(); // after the default TTL of 16 s
     b.put("plan", "of b").fenced_by(&new_fence).await?;
 
     sim.heal("a");
     let late = a.put("plan", "of a").fenced_by(&old_fence).await;
     assert_eq!(late.unwrap_err(), ErrorKind::LockLost);
-    assert!(!first.is_leader());
     Ok(())
 }
 

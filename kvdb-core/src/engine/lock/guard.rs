@@ -470,6 +470,7 @@ impl LockGuard {
     ///
     /// # Cancel safety
     /// Once polled, the lock is released even if the future is dropped.
+    #[doc(alias = "unlock")]
     pub async fn release(&self) -> Result<()> {
         match self.handle.get() {
             Some(handle) => handle.unlock_opts(self, CallOptions::default()).await,

@@ -60,7 +60,7 @@ awaited!(Delete, KvPair, |delete| {
 /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
 /// # kv.put("uploads/1", "").await?;
 /// let lock = kv.lock("cleanup").await?;
-/// assert_eq!(kv.delete_tree("uploads").fence(&lock).await?, 1);
+/// assert_eq!(kv.delete_tree("uploads").fenced_by(&lock).await?, 1);
 ///
 /// let fence = lock.fence(); // the same for another task
 /// lock.release().await?; // or it was lost
@@ -92,7 +92,9 @@ impl<'a, K: Kvdb + ?Sized> DeleteTree<'a, K> {
         self.fenced_by(lock)
     }
 
-    timeout!();
+    timeout! {
+        /// Sets how long each step may take. A large directory is deleted in several steps.
+    }
 }
 
 awaited!(DeleteTree, u64, |delete| Box::pin(async move {

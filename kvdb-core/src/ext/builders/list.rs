@@ -38,7 +38,9 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
     }
 
     freshness!();
-    timeout!();
+    timeout! {
+        /// Sets how long each page may take. A long list has several pages.
+    }
 
     /// Returns the pairs page by page, so that a long list does not need much memory.
     ///
@@ -54,6 +56,7 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
     ///
     /// # Errors
     /// As [`Kvdb::list_opts`].
+    #[doc(alias("paging", "paginate"))]
     pub async fn pages(self) -> Result<Pages> {
         self.kv.list_opts(self.target, self.options).await
     }
@@ -143,7 +146,9 @@ impl<'a, K: Kvdb + ?Sized> Keys<'a, K> {
     }
 
     freshness!();
-    timeout!();
+    timeout! {
+        /// Sets how long each page may take. A long list has several pages.
+    }
 
     async fn names(self) -> Result<Vec<String>> {
         let slashes = self.kv.info().slashes;

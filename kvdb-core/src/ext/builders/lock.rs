@@ -39,7 +39,7 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
         self
     }
 
-    /// Sets how long to wait for the lock. Zero tries once.
+    /// Sets how long to wait for the lock. Default: 300 s. Zero tries once. Then the error is `LockTimeout`.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
@@ -85,7 +85,9 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
         self
     }
 
-    timeout!();
+    timeout! {
+        /// Sets how long each round trip to the store may take. It does not limit the wait for the lock: [`Lock::wait`] does.
+    }
 
     /// Takes the lock, runs `work` with its fence, and releases the lock: also after an error or a panic of `work`.
     ///

@@ -6,8 +6,7 @@ use std::time::Duration;
 use crate::ext::transact::transact;
 use crate::{Error, Fence, Kvdb, LockGuard, Result, Tx};
 
-/// Runs a closure in a transaction. Returned by [`KvdbExt::transact`](crate::KvdbExt::transact) and
-/// [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction).
+/// Runs a closure in a transaction. Returned by [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction).
 #[must_use = "a builder does nothing until it is awaited"]
 pub struct Transact<'a, K: ?Sized, F> {
     kv: &'a K,
@@ -21,7 +20,12 @@ impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
         Self { kv, closure, fence: None, timeout: None }
     }
 
-    /// Fails with `LockLost` if this lock is no longer held when the transaction is committed.
+    /// Use [`Self::fenced_by`], which takes this guard and every other fence.
+    pub fn fence(self, lock: &LockGuard) -> Self {
+        self.fenced_by(lock)
+    }
+
+    /// Fails with `LockLost` if the lock of this fence is no longer held when the transaction is committed.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -29,15 +33,10 @@ impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
     /// let leader = kv.lock("leader").await?;
     /// let fence = leader.fence();
     /// leader.release().await?; // or it was lost
-    /// let late = kv.transact(async |tx| tx.put("schedule", "12:00")).fenced_by(fence).await;
+    /// let late = kv.run_transaction(async |tx| tx.put("schedule", "12:00")).fenced_by(fence).await;
     /// assert_eq!(late.unwrap_err(), ErrorKind::LockLost);
     /// # Ok(()) }
     /// ```
-    pub fn fence(self, lock: &LockGuard) -> Self {
-        self.fenced_by(lock)
-    }
-
-    /// Fails with `LockLost` if the lock of this fence is no longer held: a [`Fence`], or `&lock`, `&job`, `&fence`.
     pub fn fenced_by(mut self, fence: impl Into<Fence>) -> Self {
         self.fence = Some(fence.into());
         self

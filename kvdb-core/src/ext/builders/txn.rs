@@ -42,20 +42,20 @@ impl<'a, K: Kvdb + ?Sized> TxnBuilder<'a, K> {
         self
     }
 
-    /// Fails with `LockLost` if this lock is no longer held. Then neither branch runs.
+    /// Use [`Self::fenced_by`], which takes this guard and every other fence.
+    pub fn fence(self, lock: &LockGuard) -> Self {
+        self.fenced_by(lock)
+    }
+
+    /// Fails with `LockLost` if the lock of this fence is no longer held. Then neither branch runs.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
     /// let lock = kv.lock("stock").await?;
-    /// kv.txn().fence(&lock).then(txn::delete("shelf/1")).then(txn::put("shelf/2", "apples")).await?.or_err()?;
+    /// kv.txn().fenced_by(&lock).then(txn::delete("shelf/1")).then(txn::put("shelf/2", "apples")).await?.or_err()?;
     /// # lock.release().await }
     /// ```
-    pub fn fence(self, lock: &LockGuard) -> Self {
-        self.fenced_by(lock)
-    }
-
-    /// Fails with `LockLost` if the lock of this fence is no longer held: a [`Fence`], or `&lock`, `&job`, `&fence`.
     pub fn fenced_by(mut self, fence: impl Into<Fence>) -> Self {
         self.txn.fence = Some(fence.into());
         self

@@ -107,7 +107,9 @@ impl<'a, K: Kvdb + ?Sized> WatchBuilder<'a, K> {
         self
     }
 
-    timeout!();
+    timeout! {
+        /// Sets how long the start of the watch may take. To limit the wait for an event, put `tokio::time::timeout` around `next`.
+    }
 }
 
 awaited!(WatchBuilder, Watch, |watch| watch.kv.watch_opts(watch.target, watch.options));

@@ -87,6 +87,7 @@ impl Job {
     ///
     /// # Cancel safety
     /// If the future is dropped, the job is removed or comes again.
+    #[doc(alias("ack", "complete"))]
     pub async fn finish(self) -> Result<()> {
         self.finish_with([]).await
     }
@@ -117,6 +118,7 @@ impl Job {
 
     /// Ends this try, because the work failed; the same as dropping the job. It comes again after the TTL of the queue. After
     /// its last try it is put aside in the background.
+    #[doc(alias = "nack")]
     pub fn fail(self) {}
 
     /// As [`Job::fail`]. After the last try it waits until the job is put aside, and stores the time and `reason` with it, which
@@ -152,6 +154,7 @@ impl Job {
     /// # Errors
     /// `LockLost` if the job was lost. If the store cannot be reached, another worker gets the job when it is back, and the
     /// try counts.
+    #[doc(alias = "requeue")]
     pub async fn give_back(mut self) -> Result<()> {
         self.last_try.0 = None;
         let key = |kind| self.queue.key(kind, &self.id);

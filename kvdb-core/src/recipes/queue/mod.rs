@@ -229,6 +229,7 @@ impl Queue {
     /// The errors of a put. If the outcome of the put is unknown, the job may be there, and calling this again may add it twice.
     /// If that matters, put an id of your own into the value. Write the result with `kv.create(..).fenced_by(&job)`, take
     /// `AlreadyExists` as done, and then call [`Job::finish`].
+    #[doc(alias("push", "enqueue"))]
     pub async fn put(&self, value: impl IntoValue + Send) -> Result<String> {
         let (id, value) = (new_id(self.kv.engine().random()), value.into_value());
         self.kv.create(&self.key("jobs", &id), value).await?;
@@ -283,6 +284,7 @@ impl Queue {
     ///
     /// # Cancel safety
     /// If the future is dropped, no job stays claimed. A job that was being claimed has used up one try.
+    #[doc(alias("pop", "dequeue"))]
     pub async fn next(&self) -> Result<Job> {
         let mut backoff = Backoff::new();
         loop {
