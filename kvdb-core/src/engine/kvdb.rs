@@ -36,7 +36,6 @@ use crate::{
 /// # Ok(()) }
 /// ```
 ///
-/// An app holds a [`Handle`](crate::Handle), and not an `Arc<dyn Kvdb>`: the recipes need it.
 /// Wrappers implement this trait, too. No method has a default body, so a wrapper cannot forget one.
 #[async_trait]
 pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
