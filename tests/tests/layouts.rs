@@ -1,21 +1,23 @@
-//! The keys of locks, elections, queues and mirrors as releases wrote them: this code honours them and writes the same.
-//!
-//! `./test upgrade --record` compiles this file against the last release, so it uses only the released API.
+//! The keys of recipes as releases wrote them: this code honours them and writes the same.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures_util::TryStreamExt;
 use kvdb::backend::{Backend, Batch, KeyRange, Op, Page, Scan};
 use kvdb::prelude::*;
-use kvdb::recipes::{Election, ElectionOptions, LockInspector, Mirror, MirrorStage, Queue, RwLock, Semaphore};
+use kvdb::recipes::{
+    Election, ElectionOptions, LockInspector, Mirror, MirrorStage, Once, OnceOutcome, Queue, RwLock, Semaphore, Shard,
+    Shards,
+};
 use kvdb_memory::{MemoryBackend, MemoryConfig};
 use serde::{Deserialize, Serialize};
 
 /// The releases that have a fixture, oldest first.
-const RELEASES: [&str; 2] = ["439cbd7", "48c1b1e"];
+const RELEASES: [&str; 3] = ["439cbd7", "48c1b1e", "0.1.2"];
 
 /// A key as the backend has it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -158,6 +160,36 @@ async fn write_failed_job() -> Result<Vec<Row>> {
     Ok(store.rows().await)
 }
 
+async fn write_retrying_job() -> Result<Vec<Row>> {
+    let store = Store::new();
+    let queue = Queue::new(&store.kv, "mail");
+    queue.put("job").await?;
+    queue.next().await?.fail_with("no mailbox").await?;
+    Ok(store.rows().await)
+}
+
+async fn write_once() -> Result<Vec<Row>> {
+    let store = Store::new();
+    Once::new(&store.kv, "report").id("runner").run(7, async |_| Ok::<_, Error>(())).await?;
+    let mut rows = store.rows().await;
+    let at = serde_json::from_str::<serde_json::Value>(&rows[0].value).unwrap()["at"].to_string();
+    let fixed = r#""2026-01-02T03:04:05Z""#;
+    assert_eq!(at.len(), fixed.len(), "{at}");
+    rows[0].value = rows[0].value.replace(&at, fixed);
+    Ok(rows)
+}
+
+async fn until_leaving(shard: Shard) -> Result<()> {
+    shard.leaving().await;
+    Ok(())
+}
+
+async fn write_shards() -> Result<Vec<Row>> {
+    let store = Store::new();
+    let set = Shards::new(&store.kv, "ingest", 1).id("owner").address("one:80");
+    Ok(store.rows_during(set.run(until_leaving), 2).await)
+}
+
 async fn mirror_source() -> Result<Handle> {
     let source = Store::new().kv;
     for key in ["conf/a", "conf/b", "conf/c"] {
@@ -182,6 +214,9 @@ async fn written() -> Result<Layouts> {
         ("mirror".into(), write_mirror().await?),
         ("purposes".into(), write_purposes().await?),
         ("failed job".into(), write_failed_job().await?),
+        ("retrying job".into(), write_retrying_job().await?),
+        ("once".into(), write_once().await?),
+        ("shards".into(), write_shards().await?),
     ]))
 }
 
@@ -190,9 +225,16 @@ fn ids(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_ascii_hexdigit()).filter(|digits| digits.len() >= 8)
 }
 
+/// Decodes the value in the record of a lock, which can have a random id.
+fn decoded(record: &str) -> String {
+    let json: serde_json::Value = serde_json::from_str(record).unwrap_or_default();
+    let Some(value) = json["value"].as_str() else { return record.to_owned() };
+    record.replace(value, &String::from_utf8(BASE64_STANDARD.decode(value).unwrap()).unwrap())
+}
+
 /// Describes rows with only the length left of each id and time.
 fn shapes(rows: &[Row]) -> Vec<String> {
-    let lines = rows.iter().map(|row| format!("{} = {} (leased: {})", row.key, row.value, row.leased));
+    let lines = rows.iter().map(|row| format!("{} = {} (leased: {})", row.key, decoded(&row.value), row.leased));
     lines.map(|line| ids(&line).fold(line.clone(), |line, id| line.replacen(id, &"#".repeat(id.len()), 1))).collect()
 }
 
@@ -323,5 +365,49 @@ async fn the_reason_of_a_released_dead_job_is_read_and_deleted_with_the_job() ->
     assert_eq!(dead.reason.as_deref(), Some("no mailbox"));
     queue.discard(&dead.id).await?;
     assert_eq!(store.kv.count("mail").await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_failed_job_is_retrying_until_its_claim_ends() -> Result<()> {
+    let mut store = Store::load(&released()["retrying job"]).await?;
+    let queue = Queue::new(&store.kv, "mail");
+    let stats = queue.stats().await?;
+    assert_eq!([stats.claimed, stats.retrying], [1, 1]);
+    store.expire_first().await?;
+    assert_eq!(soon(queue.next()).await?.attempt, 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_record_of_a_job_counts() -> Result<()> {
+    let store = Store::load(&released()["once"]).await?;
+    let once = Once::new(&store.kv, "report");
+    let work = async |_| Ok::<_, Error>(());
+    let OnceOutcome::Done(record) = once.run(7, work).await? else { panic!("the job ran again") };
+    assert_eq!(record.by, "runner");
+    assert_eq!(record.at, Some(SystemTime::UNIX_EPOCH + Duration::from_secs(1_767_323_045)));
+    assert_eq!(once.run(8, work).await?, OnceOutcome::Ran(()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_member_keeps_its_shard_until_its_lease_ends() -> Result<()> {
+    let mut store = Store::load(&released()["shards"]).await?;
+    let set = Shards::new(&store.kv, "ingest", 1).id("next");
+    let owner = set.owners().await?.remove(0).unwrap();
+    assert_eq!([owner.id, owner.address], ["owner", "one:80"]);
+    assert_eq!(
+        soon(Shards::new(&store.kv, "ingest", 2).run(until_leaving)).await.unwrap_err(),
+        ErrorKind::InvalidArgument
+    );
+
+    let mut standby = std::pin::pin!(set.run(until_leaving));
+    store.rows_during(&mut standby, 3).await;
+    assert_eq!(set.owners().await?.remove(0).unwrap().id, "owner");
+    store.expire_first().await?;
+    store.expire_first().await?;
+    store.rows_during(&mut standby, 2).await;
+    assert_eq!(set.owners().await?.remove(0).unwrap().id, "next");
     Ok(())
 }

@@ -121,6 +121,9 @@ pub mod shared_servers {}
 #[cfg_attr(any(doc, doctest), doc = page!("upgrading.md"))]
 pub mod upgrading {}
 
+#[cfg_attr(any(doc, doctest), doc = page!("upgrading_from_0_1_0.md"))]
+pub mod upgrading_from_0_1_0 {}
+
 #[cfg_attr(any(doc, doctest), doc = page!("stores/etcd.md"))]
 pub mod etcd {}
 

@@ -7,6 +7,7 @@ mod neighbours;
 mod networks;
 mod primaries;
 mod recovery;
+mod released;
 mod server;
 mod slowlog;
 
