@@ -452,38 +452,7 @@ fn refused(response: &PbWatchResponse) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use kvdb_servers::{Etcd, EtcdSetup};
-
     use super::*;
-    use crate::{EtcdBackend, EtcdConfig};
-
-    #[tokio::test]
-    #[ignore = "needs etcd: ./test etcd"]
-    async fn previous_entries_that_etcd_leaves_out_are_read_unless_they_are_compacted() {
-        let etcd = Etcd::start(EtcdSetup::default()).unwrap();
-        let config = EtcdConfig { dial_timeout: Duration::from_secs(60), ..EtcdConfig::default() };
-        let store = EtcdBackend::connect(&etcd.endpoints(), &config).await.unwrap();
-        let client = store.shared.client().unwrap();
-        for revision in ["2", "3", "4"] {
-            client.kv().put("k", revision, None).await.unwrap();
-        }
-        client.kv().delete("k", None).await.unwrap();
-        client.kv().compact(3, None).await.unwrap();
-        let without_previous = WatchOptions::new().with_start_revision(3);
-        let stream = client.watch().watch("k", Some(without_previous)).await.unwrap();
-        let spec = WatchSpec::new(KeyRange::single(Key::from("k")), None, true);
-        let span = Span::of(&spec.range).unwrap();
-        let mut follower = Follower::new(Arc::clone(&store.shared), stream, &spec, span, Revision::new(2));
-        let mut values = Vec::new();
-        while values.len() < 3 {
-            let Changes::Batch { changes, .. } = follower.next().await.unwrap() else { continue };
-            for change in changes {
-                let (Change::Put { previous, .. } | Change::Delete { previous, .. }) = change;
-                values.push(previous.map(|entry| entry.value));
-            }
-        }
-        assert_eq!(values, [None, Some("3".into()), Some("4".into())]);
-    }
 
     #[test]
     fn the_end_of_a_watch_has_its_reason() {

@@ -5,6 +5,7 @@ mod cluster;
 mod leases;
 mod pages;
 mod past;
+mod previous;
 mod txns;
 mod watches;
 mod writes;
