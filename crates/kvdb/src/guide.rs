@@ -19,6 +19,17 @@ macro_rules! page {
     };
 }
 
+/// Embeds plots, because rustdoc copies no images. A script moves each one to the place of its `<img>`.
+#[cfg(doc)]
+macro_rules! plots {
+    ($($name:literal),*) => {
+        concat!(
+            $("\n<div data-plot=\"plots/", $name, ".svg\">", include_str!(concat!("../guide/plots/", $name, ".svg")), "</div>\n",)*
+            include_str!("../guide/plots/rustdoc.html")
+        )
+    };
+}
+
 #[cfg_attr(any(doc, doctest), doc = page!("service.md"))]
 ///
 /// In the reference: [`live_value`](crate::Handle::live_value), [`Membership`], [`Election::lead`], [`Queue`], [`Job`],
@@ -113,6 +124,7 @@ pub mod architecture {}
 pub mod wrappers {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("performance.md"))]
+#[cfg_attr(doc, doc = plots!("queue", "waiters", "shards"))]
 pub mod performance {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("shared_servers.md"))]

@@ -1,3 +1,4 @@
+#![cfg_attr(docsrs, feature(doc_cfg))]
 // The examples open stores in memory.
 #![cfg_attr(feature = "memory", doc = include_str!("../README.md"))]
 // The README is also the page of a registry, where links to items are dead.
