@@ -32,7 +32,7 @@ macro_rules! plots {
 
 #[cfg_attr(any(doc, doctest), doc = page!("service.md"))]
 ///
-/// In the reference: [`live_value`](crate::Handle::live_value), [`Membership`], [`Election::lead`], [`Queue`], [`Job`],
+/// In the reference: [`live_value`](crate::Handle::live_value), [`Membership`], [`Election::run`], [`Queue`], [`Job`],
 /// [`KvdbExt::check`], [`Kvdb::close`].
 pub mod service {}
 
@@ -55,7 +55,7 @@ pub mod blocking {}
 ///
 /// In the reference: [`Election`], [`Membership`], [`Queue`], [`Job`], [`live_value`](crate::Handle::live_value),
 /// [`watch_value`](crate::Handle::watch_value), [`watch_prefix`], [`KeptLease`], [`PersistentLease`], [`TempKey`], [`RwLock`],
-/// [`Semaphore`], [`KvdbExt::transact`], [`wait_for`], [`LockManager`], [`Mirror`], [`Diff`], [`CallbackWatch`],
+/// [`Semaphore`], [`KvdbExt::run_transaction`], [`wait_for`], [`LockManager`], [`Mirror`], [`Diff`], [`CallbackWatch`],
 /// [`UpdatesCollector`], [`Handle`], [`Engine`].
 pub mod recipes {}
 
@@ -76,7 +76,7 @@ pub mod outages {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("kubernetes.md"))]
 ///
-/// In the reference: [`KvdbExt::check`], [`Kvdb::close`], [`Election::lead`].
+/// In the reference: [`KvdbExt::check`], [`Kvdb::close`], [`Election::run`].
 pub mod kubernetes {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("security.md"))]

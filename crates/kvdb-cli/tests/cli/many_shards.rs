@@ -1,4 +1,5 @@
 //! Many shards on servers with stock limits. Of the programs that `./test deployments` runs, only this one has all stores.
+#![allow(clippy::indexing_slicing, reason = "a panic in a helper fails the test")]
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

@@ -399,8 +399,7 @@ impl LockGuard {
     /// Three keep-alives are sent per TTL, and each successful one moves this moment forward; while the store does not
     /// reply it stands still. [`LockGuard::lost`] resolves only when it has passed, so work that needs time to stop
     /// watches this instead. On Consul it is at most 60 s ahead, and on Redis one `recovery_delay`.
-    /// [Contract 8.5](crate::contract#8.5) lists the faults in
-    /// which only the fence protects.
+    /// [Contract 8.5](crate::contract#8.5) names the faults in which only the fence protects.
     ///
     /// ```
     /// use std::time::{Duration, Instant};
