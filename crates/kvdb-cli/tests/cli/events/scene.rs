@@ -141,6 +141,8 @@ impl Scene {
     pub(super) fn assert_held(&self, expected: bool) {
         let is_held = match self.wrapper {
             Wrapper::Bare | Wrapper::Worker => return,
+            // flock can die of a signal before its command, which has the lock's file open, too.
+            Wrapper::Flock if !expected => self.run("flock --wait 30 x true").0 != End::Code(0),
             Wrapper::Flock => self.run("flock --nonblock x true").0 != End::Code(0),
             Wrapper::Lock => self.run("./kvdb lock x --wait 0s -- true").0 != End::Code(0),
             Wrapper::Elect => {
