@@ -60,3 +60,21 @@ async fn a_lock_that_was_released_in_time_is_not_held_too_long_while_the_store_i
     assert_eq!(calls.try_recv().ok(), None);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_without_a_reply_does_not_take_the_key_of_a_lost_release_for_its_own() -> Result<()> {
+    let sim = Sim::new();
+    let kv = sim.client("a")?;
+    let _keeps_the_lease = kv.lock("other").await?;
+    // Two calls in the same millisecond of the real clock have equal records.
+    for _ in 0..200 {
+        let first = kv.lock("job").id("a").await?;
+        first.release().await?;
+        assert_eq!(sim.lose_writes(1), 1);
+        sim.lose_next_reply("a");
+        let second = kv.lock("job").id("a").await?;
+        assert!(second.fencing_token() > first.fencing_token(), "{first:?}, then {second:?}");
+        second.release().await?;
+    }
+    Ok(())
+}

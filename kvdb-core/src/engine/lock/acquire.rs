@@ -241,9 +241,12 @@ impl Request {
         let claim = self.delay.map(|_| self.directory.record(&self.id, self.mode, purpose, &Bytes::new()));
         let claim = claim.transpose()?;
         loop {
+            let mut used = Revision::ZERO;
             let (session, keys) = if self.layout == LockLayout::Kvdb {
                 let session = leases.session(self.ttl, self.delay, &mut deadline).await?;
-                let keys = WaiterKeys::new(self.directory.prefix(), &waiter_ids.take(&core.random));
+                let id = waiter_ids.take(&core.random);
+                used = id.used;
+                let keys = WaiterKeys::new(self.directory.prefix(), &id.id);
                 (session.with_key(&keys.waiter), keys)
             } else {
                 let session = leases.dedicated_session(self.ttl, self.delay, &mut deadline).await?;
@@ -285,10 +288,11 @@ impl Request {
                 deadline = deadline.renewed();
                 continue;
             } else if is_unknown {
-                // An entry with another record is that of an earlier waiter, whose release the store has lost.
+                // An older entry, or one with another record, is that of an earlier waiter, whose release the store has lost.
                 if in_time
                     && let Ok(Fetched { entry: Some(entry), .. }) = core.fetch(&keys.waiter, &mut deadline).await
                     && entry.value == self.record
+                    && entry.created > used
                 {
                     return Ok((Waiter { entry, session }, None));
                 }

@@ -82,7 +82,7 @@ impl Locks {
         claims.forget(key);
         // After the end of the session, another deletion of these keys may be on its way.
         if session.is_alive() {
-            self.waiter_ids.give_back(key);
+            self.waiter_ids.give_back(key, written);
         }
         Ok(())
     }

@@ -502,7 +502,7 @@ impl Locks {
             self.leave(held.written(), &held.session, &mut self.core.deadline(options.timeout)).await?;
             release.has_left = true;
             if !held.session.is_dedicated && !held.session.has_delay {
-                self.waiter_ids.give_back(&held.key.0);
+                self.waiter_ids.give_back(&held.key.0, held.key.1);
             }
         }
         Ok(())

@@ -4,29 +4,36 @@
 //! A store with history keeps deleted keys in its index, and passes them when it lists a queue. On etcd, taking a lock that
 //! had been taken 1,500 times took 160 us longer with a new id each time than with the same id.
 
-use crate::Key;
 use crate::random::Generator;
 use crate::types::Mutex;
+use crate::{Key, Revision};
 
 /// How many ids are kept. More waiters at a time belong to hundreds of locks, each with a short queue.
 const KEPT: usize = 256;
 
+#[derive(Debug)]
+pub(super) struct WaiterId {
+    pub(super) id: String,
+    /// The revision of the last waiter with this id. A key up to that revision is not the next waiter's own.
+    pub(super) used: Revision,
+}
+
 /// Ids that no waiter of this handle uses, and with which no write is on its way to the store.
 #[derive(Debug, Default)]
-pub(super) struct WaiterIds(Mutex<Vec<String>>);
+pub(super) struct WaiterIds(Mutex<Vec<WaiterId>>);
 
 impl WaiterIds {
     /// Returns an id that no other waiter uses: the one that was given back last, or a new one.
-    pub(super) fn take(&self, random: &Generator) -> String {
-        self.0.lock().pop().unwrap_or_else(|| random.unique_id())
+    pub(super) fn take(&self, random: &Generator) -> WaiterId {
+        self.0.lock().pop().unwrap_or_else(|| WaiterId { id: random.unique_id(), used: Revision::ZERO })
     }
 
     /// Makes the id of a waiter available. The store must have confirmed that it entered and that it left.
-    pub(super) fn give_back(&self, waiter: &Key) {
+    pub(super) fn give_back(&self, waiter: &Key, used: Revision) {
         let id = waiter.as_bytes().rsplit(|byte| *byte == b'/').next().and_then(|id| std::str::from_utf8(id).ok());
         let mut free = self.0.lock();
         if let Some(id) = id.filter(|_| free.len() < KEPT) {
-            free.push(id.to_owned());
+            free.push(WaiterId { id: id.to_owned(), used });
         }
     }
 }
@@ -38,18 +45,18 @@ mod tests {
     #[test]
     fn an_id_is_used_by_one_waiter_at_a_time_and_again_by_a_later_one() {
         let ids = WaiterIds::default();
-        let (first, second) = (ids.take(&Generator::default()), ids.take(&Generator::default()));
+        let (first, second) = (ids.take(&Generator::default()).id, ids.take(&Generator::default()).id);
         assert_ne!(first, second);
-        ids.give_back(&Key::from(format!("app/_kvdb/lock/a/_kvdb/{first}")));
-        assert_eq!(ids.take(&Generator::default()), first);
-        assert_ne!(ids.take(&Generator::default()), first);
+        ids.give_back(&Key::from(format!("app/_kvdb/lock/a/_kvdb/{first}")), Revision::ZERO);
+        assert_eq!(ids.take(&Generator::default()).id, first);
+        assert_ne!(ids.take(&Generator::default()).id, first);
     }
 
     #[test]
     fn ids_are_kept_up_to_a_bound() {
         let ids = WaiterIds::default();
         for n in 0..KEPT + 10 {
-            ids.give_back(&Key::from(format!("lock/{n}")));
+            ids.give_back(&Key::from(format!("lock/{n}")), Revision::ZERO);
         }
         assert_eq!(ids.0.lock().len(), KEPT);
     }
