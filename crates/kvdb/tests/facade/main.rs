@@ -3,6 +3,7 @@
 #![cfg(feature = "memory")]
 
 mod as_typed;
+mod busy_shards;
 mod damaged_uris;
 mod first_steps;
 #[cfg(feature = "sim")]

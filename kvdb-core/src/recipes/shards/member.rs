@@ -11,11 +11,11 @@ use std::time::Duration;
 use futures_core::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::roster::{Record, Roster, Seat, Share};
-use super::work::{Order, Shard, until};
+use super::work::{Order, Shard, in_turns, until};
 use super::{Failure, Shards};
 use crate::backend::{Backoff, sleep};
 use crate::recipes::LockInspector;
@@ -94,6 +94,7 @@ where
         end: None,
     };
     let work = Mutex::new(work);
+    let turn = Semaphore::new(1);
     let mut changes = set.kv.engine().follow_locks_below(&set.name);
     let mut is_following = true;
     let mut stop = pin!(stop);
@@ -115,7 +116,7 @@ where
             Some((seat, taken)) = taking.next() => match (taken, member.claims.get_mut(&seat)) {
                 (Ok(Some(lock)), Some(claim)) => {
                     claim.token = Some(LockGuard::fencing_token(&lock));
-                    holding.push(hold(set, seat, lock, claim.order.clone(), &work));
+                    holding.push(in_turns(&turn, hold(set, seat, lock, claim.order.clone(), &work)));
                     if seat == Seat::Members { member.steer(before) } else { member.drop_broken(before) }
                 }
                 (Err(error), _) => {
@@ -124,11 +125,12 @@ where
                 }
                 _ => drop(member.claims.remove(&seat)),
             },
-            Some(seat) = holding.next() => drop(member.claims.remove(&seat)),
             () = poll_fn(|context| {
                 member.suspects.values_mut().for_each(|removal| _ = removal.poll_unpin(context));
                 Poll::Pending
             }) => {}
+            // Last, because busy work uses up the task's budget.
+            Some(seat) = holding.next() => drop(member.claims.remove(&seat)),
         }
         if member.claims.is_empty()
             && let Some(end) = member.end.take()

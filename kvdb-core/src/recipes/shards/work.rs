@@ -8,7 +8,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::coop::{consume_budget, unconstrained};
 
 use super::{Failure, Shards};
 use crate::backend::{Backoff, sleep};
@@ -26,6 +27,23 @@ pub(super) enum Order {
 /// Resolves when at least this order is given, or the member has given up the lock.
 pub(super) async fn until(orders: &watch::Receiver<Order>, order: Order) {
     let _ = orders.clone().wait_for(|given| *given >= order).await;
+}
+
+/// Polls a future in turns with the others that share `turn`.
+///
+/// All work of a member shares the [budget](tokio::task::coop) of one task. Without turns, work that is always ready would
+/// use up each new budget, and some other shards would never run.
+pub(super) async fn in_turns<T>(turn: &Semaphore, future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    loop {
+        let permit = unconstrained(turn.acquire()).await;
+        consume_budget().await;
+        if let Poll::Ready(output) = futures_util::poll!(&mut future) {
+            return output;
+        }
+        drop(permit);
+        futures_util::pending!();
+    }
 }
 
 /// One partition that this member owns. It can fence a write: `.fenced_by(&shard)`.
