@@ -77,7 +77,8 @@ fn what_is_written_reads_back_the_same_or_is_refused_by_its_key() {
                         assert_eq!(detect::format(&text, None, by_name), Ok(format), "{case}");
                     }
                     let read = parse(format, &text, &Options::default()).unwrap_or_else(|why| panic!("{why}: {case}"));
-                    assert_eq!((read.pairs.len(), &read.notes), (pairs.len(), &Vec::new()), "{case}");
+                    let has_slash = format == Format::Properties && pairs.keys().any(|key| key.contains('/'));
+                    assert_eq!((read.pairs.len(), read.notes.len()), (pairs.len(), has_slash.into()), "{case}");
                     assert_eq!(BTreeMap::from_iter(read.pairs), pairs, "{case}");
                     same += 1;
                 }

@@ -40,7 +40,7 @@ tests! {
         "13.22 one of several callers runs the work, and a job that is done costs one read", needs(LEASES) => once::one_of_several;
         "13.22 a waiter takes over after an error, and results are written with the record", needs(LEASES) => once::after_an_error;
         "13.23 a job is added only if the fence and the conditions hold", needs(LEASES) => queue_parts::fenced;
-        "13.24 13.25 members share the shards evenly, one owner at a time", needs(LEASES) => shards::balance;
+        "13.25 13.24 members share the shards evenly, one owner at a time", needs(LEASES) => shards::balance;
         "13.24 the work of a broken shard is dropped, and its fence refuses", needs(LEASES) => shards::broken;
         "13.26 a shard drains under its fence before the next owner starts", needs(LEASES) => shards::drains;
         "13.27 routers see the owners, and another number of shards is refused", needs(LEASES) => shards::routers;
