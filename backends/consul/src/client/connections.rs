@@ -83,7 +83,8 @@ impl Connections {
         new: impl Future<Output = bool> + Send + 'static,
     ) {
         let Ok(permit) = Arc::clone(&self.comparing).try_acquire_owned() else { return };
-        let (connections, replaced) = (Arc::clone(self), locked(&self.clients).since);
+        let connections = Arc::clone(self);
+        let replaced = locked(&self.clients).since;
         tokio::spawn(async move {
             let _permit = permit;
             let replied = async {

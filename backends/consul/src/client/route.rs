@@ -57,7 +57,8 @@ impl Route {
 
     /// Returns whether the caller sends the probe of this period, and when the next period begins.
     fn claim(&self, lane: Lane) -> (bool, Instant) {
-        let (mut state, now) = (locked(&self.state), Instant::now());
+        let mut state = locked(&self.state);
+        let now = Instant::now();
         let next_probe = match lane {
             Lane::Requests => &mut state.next_probe,
             Lane::WatchProbes => &mut state.next_watch_probe,

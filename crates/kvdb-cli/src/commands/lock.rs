@@ -185,7 +185,7 @@ impl Lock {
         recorded.and_then(|()| job::exit_like(status))
     }
 
-    /// Reports a busy lock and returns `--conflict-exit-code`. Without a holder, nobody may be running the command.
+    /// Reports a busy lock and returns `--conflict-exit-code`. That needs a named holder, who runs the command instead.
     fn with_conflict_code(&self, failure: Failure, out: Output) -> Failure {
         let (Some(code), Failure::Store(error)) = (self.conflict_exit_code, &failure) else { return failure };
         match error.kind() {

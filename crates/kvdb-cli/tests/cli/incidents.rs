@@ -42,7 +42,8 @@ fn locks_shows_an_idle_worker_as_one() {
 #[test]
 #[ignore = "needs a server: ./test command"]
 fn a_worker_with_until_empty_and_a_timeout_fails_in_an_outage() {
-    let (kvdb, etcd) = (Kvdb::new(), Etcd::start(EtcdSetup::default()).unwrap());
+    let kvdb = Kvdb::new();
+    let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     let store = etcd.uri();
     kvdb.ok(&["--store", &store, "queue", "put", "q", "job"]);
     // The failed job keeps the queue from being empty.

@@ -45,7 +45,8 @@ mod tests {
     #[test]
     fn an_id_is_used_by_one_waiter_at_a_time_and_again_by_a_later_one() {
         let ids = WaiterIds::default();
-        let (first, second) = (ids.take(&Generator::default()).id, ids.take(&Generator::default()).id);
+        let first = ids.take(&Generator::default()).id;
+        let second = ids.take(&Generator::default()).id;
         assert_ne!(first, second);
         ids.give_back(&Key::from(format!("app/_kvdb/lock/a/_kvdb/{first}")), Revision::ZERO);
         assert_eq!(ids.take(&Generator::default()).id, first);

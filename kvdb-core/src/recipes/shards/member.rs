@@ -305,7 +305,7 @@ where
 async fn remove_if_stuck(set: &Shards, suspect: Suspect, slow: Option<u8>) -> Infallible {
     sleep(PATIENCE + Duration::from_secs(slow.unwrap_or(0).into())).await;
     loop {
-        // In an outage, a lock delay or a recovery delay, nobody gets the shard. The probe is a task, so that it releases
+        // In an outage, a lock delay or a recovery delay, the store refuses the probe. The probe is a task, so that it releases
         // the shard also if this member gets stuck.
         let probed = set.kv.engine().runtime().spawn(probe(set.clone(), suspect.shard)).await;
         sleep(GRACE).await;
