@@ -29,13 +29,6 @@ const ON_EVERY_STORE: &[(&str, Run)] = &[
 const FOR_EACH_KIND: &[(&str, Run)] = &[
     ("12.1 held locks and open watches continue under no-quorum", |on| Box::pin(table::held_and_open(on))),
     ("12.1 new watches wait until no-quorum is gone", |on| Box::pin(table::watches_wait(on))),
-    ("12.2 auto refuses calls when the store is out of reach for too long", |on| Box::pin(auto::out_of_reach(on))),
-    ("12.2 auto counts from the start of a call, also if it never returns", |on| Box::pin(auto::unfinished_call(on))),
-    ("12.2 auto does not take the wait for a lock for an outage", |on| Box::pin(auto::long_wait(on))),
-    ("12.2 any reply of the store restarts the time of auto", |on| Box::pin(auto::reply_in_between(on))),
-    ("12.2 auto counts only calls that were sent to the store", |on| Box::pin(auto::only_what_was_asked(on))),
-    ("12.2 auto does not count failures of an earlier outage", |on| Box::pin(auto::forgets_the_outage(on))),
-    ("12.2 auto refuses nothing while the store is healthy", |on| Box::pin(auto::stays_down(on))),
     ("12.3 log: no value and no secret in any line", |on| Box::pin(log::canary(on))),
     ("12.3 log: the file is the owner's alone and appended to", |on| Box::pin(log::file(on))),
     ("12.3 log: a file that cannot be written fails no call", |on| Box::pin(log::full(on))),
@@ -44,32 +37,55 @@ const FOR_EACH_KIND: &[(&str, Run)] = &[
     ("12.5 options that make no sense add nothing", |on| Box::pin(names::options(on))),
 ];
 
+/// These run on memory, with paused time. On a real clock, a busy server is a store that is out of reach.
+const IN_PAUSED_TIME: &[(&str, Run)] = &[
+    ("12.2 auto refuses calls when the store is out of reach for too long", |on| Box::pin(auto::out_of_reach(on))),
+    ("12.2 auto counts from the start of a call, also if it never returns", |on| Box::pin(auto::unfinished_call(on))),
+    ("12.2 auto does not take the wait for a lock for an outage", |on| Box::pin(auto::long_wait(on))),
+    ("12.2 any reply of the store restarts the time of auto", |on| Box::pin(auto::reply_in_between(on))),
+    ("12.2 auto counts only calls that were sent to the store", |on| Box::pin(auto::only_what_was_asked(on))),
+    ("12.2 auto does not count failures of an earlier outage", |on| Box::pin(auto::forgets_the_outage(on))),
+    ("12.2 auto refuses nothing while the store is healthy", |on| Box::pin(auto::stays_down(on))),
+];
+
 type Run = fn(On) -> std::pin::Pin<Box<dyn Future<Output = Proof> + Send>>;
 
 /// The tests over these stores.
 #[must_use]
 pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
-    let all = stores.iter().flat_map(|store| {
+    let mut tests = Vec::new();
+    for store in stores {
         let more = if Unit::of(store.name()).stands_for_its_kind() { FOR_EACH_KIND } else { &[] };
-        ON_EVERY_STORE.iter().chain(more).map(move |test| (store, test))
-    });
-    all.map(|(store, (name, run))| {
-        let (store, run) = (Arc::clone(store), *run);
-        Trial::test(format!("{name} [{}]", store.name()), move || {
-            // There is only one thread, so that a subscriber of this thread gets every line of the test.
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let limit = std::time::Duration::from_secs(60);
-            let proof = runtime.block_on(async {
-                let fixture = store.exclusive_fixture().await.map_err(kvdb_testsuite::Failure::from)?;
-                // Makes the linked wrappers known, as opening a store through the facade does.
-                ensure!(!kvdb::wrappers().is_empty(), "no wrapper is linked");
-                let domain = format!("test-{:016x}", rand::random::<u64>());
-                tokio::time::timeout(limit, run(On { store, fixture: fixture.into(), domain })).await?
-            });
-            proof.map_err(|failure| Failed::from(failure.to_string()))
-        })
+        tests.extend(ON_EVERY_STORE.iter().chain(more).map(|(name, run)| trial(store, name, *run, Clock::Real)));
+        if store.name() == "mem" {
+            tests.extend(IN_PAUSED_TIME.iter().map(|(name, run)| trial(store, name, *run, Clock::Paused)));
+        }
+    }
+    tests
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Clock {
+    Real,
+    Paused,
+}
+
+fn trial(store: &Arc<dyn Store>, name: &str, run: Run, clock: Clock) -> Trial {
+    let store = Arc::clone(store);
+    Trial::test(format!("{name} [{}]", store.name()), move || {
+        // There is only one thread, so that a subscriber of this thread gets every line of the test.
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().start_paused(clock == Clock::Paused).build()?;
+        let limit = std::time::Duration::from_secs(60);
+        let proof = runtime.block_on(async {
+            let fixture = store.exclusive_fixture().await.map_err(kvdb_testsuite::Failure::from)?;
+            // Makes the linked wrappers known, as opening a store through the facade does.
+            ensure!(!kvdb::wrappers().is_empty(), "no wrapper is linked");
+            let domain = format!("test-{:016x}", rand::random::<u64>());
+            tokio::time::timeout(limit, run(On { store, fixture: fixture.into(), domain })).await?
+        });
+        proof.map_err(|failure| Failed::from(failure.to_string()))
     })
-    .collect()
 }
 
 /// A fixture, and a domain that no other test uses.

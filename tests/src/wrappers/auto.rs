@@ -1,12 +1,13 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvdb::prelude::*;
 use kvdb::{Error, ErrorKind};
 use kvdb_testsuite::decorate::{Call, Fault};
 use kvdb_testsuite::help::{eventually, expect_error, expect_kind, next_pair, soon};
 use kvdb_testsuite::{Proof, ensure, ensure_eq};
+use tokio::time::Instant;
 
 use super::On;
 
@@ -41,6 +42,10 @@ const UNREACHABLE: Duration = Duration::from_millis(1500);
 
 /// Opens a handle with short timeouts and the wrapper. The state of its store can be set.
 async fn open(on: &On) -> Proof<(Handle, Network)> {
+    open_with(on, UNREACHABLE).await
+}
+
+async fn open_with(on: &On, unreachable: Duration) -> Proof<(Handle, Network)> {
     let network = Network { state: Arc::new(Mutex::new(State::Up)), asked: Arc::default() };
     let seen = network.clone();
     let plan = move |_: &Call| {
@@ -53,7 +58,8 @@ async fn open(on: &On) -> Proof<(Handle, Network)> {
         }
     };
     let kv = on.over(Options::new().timeout(Duration::from_millis(150)), plan).await?;
-    let options = Options::new().set("auto", true).set("unreachable", "1500ms").set("probe", "30ms");
+    let unreachable = format!("{}ms", unreachable.as_millis());
+    let options = Options::new().set("auto", true).set("unreachable", unreachable).set("probe", "30ms");
     kv.add_wrapper("no-quorum", &options)?;
     Ok((kv, network))
 }
@@ -86,7 +92,8 @@ async fn recovers(kv: &Handle, network: &Network) -> Proof {
 }
 
 pub(super) async fn lost_quorum(on: On) -> Proof {
-    let (kv, network) = open(&on).await?;
+    // A busy server can be silent for seconds. Only the lost quorum may start the refusals here.
+    let (kv, network) = open_with(&on, LONG).await?;
     kv.put("k", "1").timeout(LONG).await?;
     for round in 0..3 {
         network.set(State::NoQuorum);
