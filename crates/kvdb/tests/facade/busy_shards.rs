@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvdb::prelude::*;
 use kvdb::recipes::{Shard, Shards};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 const SHARDS: u32 = 8;
 
@@ -41,4 +41,24 @@ async fn on_one_thread() -> anyhow::Result<()> {
 async fn in_main_and_in_a_task() -> anyhow::Result<()> {
     every_shard_makes_progress().await?;
     tokio::spawn(every_shard_makes_progress()).await?
+}
+
+#[tokio::test]
+async fn busy_work_is_dropped_at_the_end_of_the_drain_time() -> anyhow::Result<()> {
+    let kv = kvdb::connect("mem:").await?;
+    let (report, mut reports) = mpsc::unbounded_channel();
+    let (begun, mut has_begun) = watch::channel(false);
+    let set = Shards::new(&kv, "ingest", SHARDS)
+        .drain(Duration::from_millis(50))
+        .on_failure(move |_, failure| drop(report.send(failure.to_string())));
+    let work = async |shard: Shard| -> kvdb::Result<()> {
+        loop {
+            kv.put("offset", "1").fenced_by(&shard).await?;
+            begun.send_replace(true);
+        }
+    };
+    let stopped = set.run_until(has_begun.wait_for(|begun| *begun), &work);
+    tokio::time::timeout(Duration::from_secs(60), stopped).await??;
+    assert!(reports.try_recv()?.contains("the end of the drain time"));
+    Ok(())
 }

@@ -110,6 +110,8 @@ where
                 Err(error) => {
                     // Without the watch, a broken lock would go unnoticed.
                     is_following = false;
+                    // A drain that is cut short is no graceful stop.
+                    member.end.take_if(|end| end.is_ok());
                     member.stop(Err(error), Order::Drop);
                 }
             },

@@ -152,7 +152,7 @@ impl Shards {
     /// As [`run`](Self::run), until `stop` resolves. It then drains and releases all shards, so others take them at once.
     ///
     /// # Errors
-    /// As [`run`](Self::run).
+    /// As [`run`](Self::run). Also if the handle is closed during the drain, which drops the work at once.
     pub async fn run_until<W, E>(&self, stop: impl Future, work: impl FnMut(Shard) -> W) -> Result<()>
     where
         W: Future<Output = Result<(), E>>,

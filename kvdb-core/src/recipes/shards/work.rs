@@ -89,10 +89,11 @@ impl Shard {
         until(&self.orders, Order::Drain).await;
     }
 
-    /// Returns whether [`leaving`](Self::leaving) would resolve at once.
+    /// Returns whether the shard must move, is lost or is released. It also shows a loss while the future of `run` is not
+    /// polled, which [`leaving`](Self::leaving) does not.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
-        *self.orders.borrow() != Order::Keep || self.orders.has_changed().is_err()
+        self.valid_until().is_none() || *self.orders.borrow() != Order::Keep
     }
 
     /// Runs the work until it has drained or the shard is lost.
@@ -112,7 +113,8 @@ impl Shard {
             _ = lock.lost() => {}
             () = until(&self.orders, Order::Drop) => {}
             () = checked => {}
-            () = self.leaving().then(|()| sleep(set.drain)) => {
+            // Busy work has used up the task's budget by now.
+            () = unconstrained(self.leaving().then(|()| sleep(set.drain))) => {
                 self.report(set, format!("the work was dropped at the end of the drain time of {:?}", set.drain).into());
             }
         }

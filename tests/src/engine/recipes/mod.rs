@@ -160,6 +160,8 @@ tests! {
         "13.22 results whose reply was lost are in doubt if the record was replaced", needs(LEASES|NATIVE_TXN) => once::in_doubt;
         "13.22 a number that is skipped for a higher one is logged", needs(LEASES) => once::warns;
         "13.24 work that is cut off is dropped without a drain, and its member joins again", needs(LEASES) => shards::cut;
+        "13.24 a clone of a shard shows the loss, also if the call is not polled", needs(LEASES) => shards::lost_while_not_polled;
+        "13.26 a drain that is cut short by an error is no graceful stop", needs(LEASES) => shards::closed_in_a_drain;
         "13.24 the locks of a crashed member are listed as shards until they are free", needs(LEASES) => shards::listed_after_a_crash;
         "13.24 an idle member has one lease and one watch, and does not poll", needs(LEASES) => shards::idle;
         "13.25 a stuck member keeps no free shard from the others", needs(LEASES) => shards::stuck;

@@ -340,6 +340,42 @@ pub(super) async fn cut(ctx: Ctx) -> Proof {
     b.stop().await
 }
 
+pub(super) async fn lost_while_not_polled(ctx: Ctx) -> Proof {
+    let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
+    let (started, mut shards) = mpsc::unbounded_channel();
+    let set = ingest(&kv, 1);
+    let mut call = pin!(set.run(|shard| {
+        drop(started.send(shard.clone()));
+        idle_work(shard)
+    }));
+    let clone = tokio::select! {
+        ended = &mut call => fail!("the call has ended: {ended:?}"),
+        shard = next(&mut shards) => shard?,
+    };
+    ensure!(!clone.is_leaving());
+    tap.faults.stall_all();
+    let board = Board::default();
+    let b = board.join(ingest(&ctx.open().await?, 1), "b");
+    board.settles(&["b"], &[1]).await?;
+    ensure!(clone.is_leaving(), "a task of the old owner would go on");
+    b.stop().await
+}
+
+pub(super) async fn closed_in_a_drain(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    let (started, mut shards) = mpsc::unbounded_channel();
+    let Member { call, stop } = Member::start(ingest(&kv, 1).drain(Duration::from_secs(3600)), move |shard| {
+        drop(started.send(shard));
+        pending()
+    });
+    let shard = next(&mut shards).await?;
+    drop(stop);
+    soon("the drain", shard.leaving()).await?;
+    kv.close().await?;
+    expect_kind(soon("the end of the call", call).await??, &ErrorKind::Closed)?;
+    Ok(())
+}
+
 pub(super) async fn listed_after_a_crash(ctx: Ctx) -> Proof {
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
     let board = Board::default();
