@@ -43,6 +43,12 @@ fn a_set_of_shards_is_one_entry_and_its_name_lists_the_single_shards() {
     let set = "in/gest|shard|12 of 12 owned|";
     let first = join("a");
     shows(&[set, "||holds 12 (0-11)|a (a:80)"]);
+    // It joins again with another record, and keeps its shards.
+    let first_row = || rows(&kvdb, &["in/gest"]).swap_remove(0);
+    let before = first_row();
+    kvdb.ok(&["--store", STORE, "locks", "break", "in/gest/members", "--token", &before[5], "--yes"]);
+    until("it has joined again", || Some(first_row()).filter(|row| row[0] == before[0] && row[5] != before[5]));
+    shows(&[set, "||holds 12 (0-11)|a (a:80)"]);
     let _second = join("b\u{1b}");
     shows(&[set, "||holds 12 (0-11)|a (a:80)", "||standby|b\\x1b (b\\u{1b}:80)"]);
     drop(first);

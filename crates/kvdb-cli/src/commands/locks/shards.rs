@@ -1,5 +1,6 @@
 //! A set of shards as one entry of the table: a row for the set, and a row for each member.
 
+use kvdb::LockHolder;
 use kvdb::recipes::LockState;
 use serde_json::Value;
 
@@ -26,9 +27,10 @@ pub(super) fn rows(set: &[&LockState]) -> Vec<[String; 6]> {
     let state = if delayed == 0 { state } else { format!("{state}, {delayed} in lock delay") };
     let name = key::shown(set.first().and_then(|lock| set_of(lock)).unwrap_or_default());
     let mut rows = vec![[&name, "shard", &state, "", "", ""].map(str::to_owned)];
-    // All locks of a member have the same value. Its lock `members` has no number, and comes first.
-    seats.sort_by_key(|(number, it)| (&it.id, &it.value, *number));
-    for seats in seats.chunk_by(|(_, a), (_, b)| a.value == b.value) {
+    let member = |it: &LockHolder| field(&it.value, "member").map(|member| member.to_string());
+    // A member's lock `members` has no number, and comes first.
+    seats.sort_by_cached_key(|(number, it)| (it.id.clone(), member(it), *number));
+    for seats in seats.chunk_by(|(_, a), (_, b)| member(a) == member(b)) {
         let Some((first, holder)) = seats.first() else { continue };
         let shards = Vec::from_iter(seats.iter().filter_map(|(number, _)| *number));
         let verb = if first.is_none() { "holds" } else { "drains" };
