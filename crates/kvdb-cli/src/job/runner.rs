@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use kvdb::{Error, ErrorKind, Operation};
 use nix::unistd::{self, getpgid, getpgrp};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::MissedTickBehavior;
 
@@ -141,7 +141,7 @@ impl<'a> Runner<'a> {
         let is_asked = self.requests > usize::from(self.job.finishes);
         let is_interrupted = !status.success() && self.interrupted.is_some_and(|at| at.elapsed() < CAUSED);
         // Also the supervisor's signal, if a keep-alive succeeded too late.
-        let is_signalled = is_asked || status.signal().is_some() || is_interrupted;
+        let is_signalled = is_asked || (self.job.holds && status.signal().is_some()) || is_interrupted;
         let rest = match (self.job.options.wait_all, is_signalled) {
             (true, _) => Rest::Wait,
             (false, true) => Rest::Kill(now + self.job.grace.time),
@@ -196,6 +196,8 @@ impl<'a> Runner<'a> {
         let group_of = |pid: Pid| getpgid(Some(unistd::Pid::from_raw(pid.as_raw_pid())));
         let has_it = is_from_terminal && self.pid.map(group_of) == Some(Ok(getpgrp()));
         match signal {
+            // A watch starts many commands, and the search reads the whole table of processes.
+            Signal::CHILD if !self.job.holds && !getpid().is_init() => return false,
             Signal::CHILD => {
                 processes::reap_others(&[self.pid, Some(self.supervisor.group)]);
                 return false;

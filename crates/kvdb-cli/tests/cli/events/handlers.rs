@@ -69,6 +69,20 @@ fn row_26_a_watch_leaves_background_processes_alone() {
 }
 
 #[test]
+fn row_26_a_watch_leaves_background_processes_alone_if_their_shell_dies() {
+    only(&[Bare], |scene| {
+        scene.run("./kvdb put a 1");
+        scene.write("hold", "");
+        scene.script("job", "hold; echo $KVDB_KEY >>log");
+        let mut watch = scene.start("./kvdb watch a --current --exec 'sh job & kill $$'");
+        watch.wait_for("synced");
+        assert_eq!(watch.count("sent KILL"), 0, "{}", watch.shown());
+        scene.proceed();
+        scene.wait_for("log", "a");
+    });
+}
+
+#[test]
 fn a_directory_in_place_of_a_key_gets_a_hint() {
     only(&[Bare], |scene| {
         const HINT: &str = "kvdb watch --tree config";
