@@ -76,10 +76,11 @@ fn began(store: &str, error: &Error, left: Option<Duration>) -> String {
     let retrying = left.map_or_else(|| "retrying".to_owned(), |left| format!("retrying for {}", seconds(left)));
     let reason = match error.kind() {
         ErrorKind::NoQuorum => "has no quorum",
-        ErrorKind::Timeout => "does not reply",
         // The message contains the text of the operating system.
         _ if error.message().contains("refused") => "refused the connection",
-        _ => "cannot be reached",
+        ErrorKind::Timeout => "does not reply",
+        // It can name a cure, such as TLS, and a command that keeps trying prints no later error.
+        _ => return format!("{store} cannot be reached, {retrying}: {}", error.message()),
     };
     format!("{store} {reason}, {retrying}")
 }
@@ -99,5 +100,7 @@ mod tests {
         let left = Some(Duration::from_millis(8_990));
         assert_eq!(began("etcd h", &error, left), "etcd h refused the connection, retrying for 9 s");
         assert_eq!(began("etcd h", &Error::new(ErrorKind::NoQuorum, ""), None), "etcd h has no quorum, retrying");
+        let error = Error::new(ErrorKind::Unavailable, "it wants TLS");
+        assert_eq!(began("etcd h", &error, None), "etcd h cannot be reached, retrying: it wants TLS");
     }
 }
