@@ -57,8 +57,10 @@ const GUESSES: &[(&str, &str)] = &[
     ("status", "ping info health endpoint"),
     ("cluster members", "member members"),
     ("remove", "rm del delete"),
-    ("--tree", "-r --recurse --recursive --prefix"),
+    ("--tree", TREE),
 ];
+
+const TREE: &str = "-r --recurse --recursive --prefix";
 
 /// Heading of the options that every command has.
 const GLOBAL: &str = "Options of every command";
@@ -133,6 +135,9 @@ fn explain(mut error: clap::Error, root: &clap::Command, words: &[&str]) -> clap
     let is_rest = (lacks_at || last.contains("password=") || last.contains("token=")) && !word.starts_with("--");
     if let Some((ours, _)) = guess {
         error.insert(similar, ContextValue::String((*ours).to_owned()));
+    } else if parent.get_name() == "get" && (word == "--tree" || TREE.split(' ').any(|flag| flag == word)) {
+        let tip = "`kvdb ls DIRECTORY` prints the keys of a directory with their values";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     } else if word.contains(['@', '=']) || word.contains(":/") || is_rest {
         error.insert(wrong, ContextValue::String("(hidden: it may contain a password)".to_owned()));
         error.remove(ContextKind::Suggested);

@@ -32,7 +32,10 @@ pub(crate) fn parse(uri: &str) -> Result<StoreUri, Failure> {
         let name = uri.trim().split([':', '+']).next().unwrap_or_default().to_ascii_lowercase();
         let error = not_linked(&name, error).with_operation(Operation::Connect);
         let has_port = uri.trim().split([':', ',', '/']).nth(1).is_some_and(|port| port.parse::<u16>().is_ok());
-        let hosts = if uri.contains(['@', '=']) { "HOST:PORT" } else { uri.trim() };
+        // Any other text can contain a password.
+        let is_host = |host: &str| host.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let hosts =
+            if !uri.contains(['@', '=']) && uri.trim().split(',').all(is_host) { uri.trim() } else { "HOST:PORT" };
         let cure = format!("put the scheme in front: etcd://{hosts}, or consul://, zk://, postgres:// or redis://");
         if has_port { Failure::with_hint(&error, &cure) } else { error.into() }
     })

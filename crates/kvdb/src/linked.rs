@@ -128,15 +128,16 @@ pub(crate) fn find_scheme(scheme: &str, hosts: Option<&str>) -> Result<&'static 
     let lower = scheme.to_ascii_lowercase();
     let name = names.find(|name| name.eq_ignore_ascii_case(scheme)).map_or(lower.as_str(), |name| name);
     find(scheme).or_else(|_| find(name)).map_err(|error| {
-        let (Some(hosts), Some((_, ours))) = (hosts, CLIENT_URLS.iter().find(|(theirs, _)| *theirs == lower)) else {
+        let (Some(hosts), Some((_, tls))) = (hosts, CLIENT_URLS.iter().find(|(theirs, _)| *theirs == lower)) else {
             return error;
         };
-        Error::new(error.kind().clone(), format!("{}; for etcd, write {ours}://{hosts}", error.message()))
+        let cure = format!("for etcd, write etcd{tls}://{hosts}, and for Consul, consul{tls}://{hosts}");
+        Error::new(error.kind().clone(), format!("{}; {cure}", error.message()))
     })
 }
 
-/// The schemes of etcd's client URLs, and ours. The hint is needed in a build without etcd, too.
-const CLIENT_URLS: &[(&str, &str)] = &[("http", "etcd"), ("https", "etcd+https")];
+/// The schemes of client URLs, and the ends of ours. The hint is needed in a build without these stores, too.
+const CLIENT_URLS: &[(&str, &str)] = &[("http", ""), ("https", "+https")];
 
 /// Returns the cargo feature that adds the backend with this name.
 #[doc(hidden)] // For the command `kvdb`, whose features have the same names.

@@ -88,7 +88,7 @@ impl Run for Del {
                     && *error.kind() == ErrorKind::NotFound
                     && let Some(advice) = directory_hint(kv, key).await.or(foreign.advice(Target::Key(key)).await)
                 {
-                    return Err(Failure::with_hint(error, &advice));
+                    return Err(Failure::with_message(error, advice));
                 }
                 let pair = deleted?;
                 out.print(

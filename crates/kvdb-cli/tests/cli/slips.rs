@@ -24,6 +24,8 @@ fn a_command_of_another_tool_suggests_ours() {
         ("copy a b", "'cp'"),
         ("del -r a", "'--tree'"),
         ("cp --recursive a b", "'--tree'"),
+        ("get --tree a", "kvdb ls"),
+        ("get a --prefix", "kvdb ls"),
     ] {
         let err = kvdb.fails(2, &words(line));
         assert!(err.contains(ours), "{line}: {err}");
@@ -36,7 +38,8 @@ fn a_store_without_a_scheme_gets_one() {
     for (store, cure) in [
         ("localhost:2379", "etcd://localhost:2379"),
         ("127.0.0.1:2181,127.0.0.1:2182", "zk://"),
-        ("http://localhost:8500", "etcd://localhost:8500"),
+        ("http://localhost:2379", "etcd://localhost:2379"),
+        ("https://localhost:8501", "consul+https://localhost:8501"),
         ("localhost:1", "etcd://localhost:1"),
         ("localhost", "etcd://"),
         ("data/my.redb", "redb:"),
@@ -68,6 +71,8 @@ fn no_usage_error_shows_a_password() {
         "--store postgres:/app:canary@127.0.0.1:1/db ls",
         "--store mem://app:canaryhost:1 ls",
         "--store app:canaryhost:2379 ls",
+        "--store 127.0.0.1:1:canary ls",
+        "--store app:12345/canary ls",
         "--store http://app:canaryhost:2379 ls",
         "--store mem://h?timeout=3s?password=canary ls",
         "--store mem://app:my canary word@h ls",
@@ -103,7 +108,7 @@ fn a_directory_in_place_of_a_key_names_the_way() {
         ("history config", 0, "`kvdb ls config`"),
     ] {
         let err = kvdb.fails(code, &words(line));
-        assert!(err.contains(way), "{line}: {err}");
+        assert!(err.contains(way) && !err.contains("check the key"), "{line}: {err}");
     }
     assert!(!kvdb.fails(3, &["del", "other"]).contains("--tree"));
 }
