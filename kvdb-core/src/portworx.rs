@@ -510,7 +510,7 @@ pub trait Portworx: Kvdb {
         }
     }
 
-    /// Starts a transaction that buffers its writes, see [`Tx`].
+    /// Starts a transaction that buffers its writes, see [`Tx`]. In new code, use [`KvdbExt::run_transaction`].
     ///
     /// # Errors
     /// None. It returns a `Result` because the call of the Go library can fail.

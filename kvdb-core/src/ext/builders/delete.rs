@@ -87,7 +87,7 @@ impl<'a, K: Kvdb + ?Sized> DeleteTree<'a, K> {
         self
     }
 
-    /// The same as `fenced_by(lock)`.
+    /// Use [`Self::fenced_by`], which takes this guard and every other fence.
     pub fn fence(self, lock: &LockGuard) -> Self {
         self.fenced_by(lock)
     }
