@@ -1,6 +1,6 @@
 //! A test that is written as the manual teaches finds the classic bugs of a small service, and passes the correct one.
 //!
-//! `KVDB_SEEDS` sets how many seeds the correct service runs.
+//! `KVDB_SEEDS` sets how many seeds the correct service runs. `./test sim` runs 1,000.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -142,7 +142,7 @@ fn a_blind_retry_after_a_lost_reply_is_found() {
 
 #[test]
 fn the_correct_service_passes() {
-    let count: u64 = std::env::var("KVDB_SEEDS").map_or(1000, |count| count.parse().unwrap());
+    let count: u64 = std::env::var("KVDB_SEEDS").map_or(100, |count| count.parse().unwrap());
     for profile in SERVERS {
         let count = if profile == Profile::Etcd { count } else { count.div_ceil(20) };
         Seeds::new(profile).count(count).run(async |sim| test_service(sim, Bug::None).await);
