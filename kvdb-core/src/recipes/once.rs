@@ -19,8 +19,8 @@ use super::follow::{Follow, Keys, Step, is_temporary};
 use crate::backend::{Backoff, sleep};
 use crate::types::to_json;
 use crate::{
-    Error, ErrorKind, Event, Fence, Handle, KvPair, Kvdb, KvdbExt, LockGuard, LockOptions, Result, Retry, Revision,
-    TxnOp, txn,
+    Capabilities, Error, ErrorKind, Event, Fence, Handle, KvPair, Kvdb, KvdbExt, LockGuard, LockOptions, Result, Retry,
+    Revision, TxnOp, txn,
 };
 
 /// How long a call waits for the lock before it also watches the record.
@@ -152,7 +152,11 @@ impl Once {
     /// # Errors
     /// The errors of a read; `Serialization` if the key `once/<name>` has something else.
     pub async fn last(&self) -> Result<Option<OnceRecord>> {
-        self.kv.get(&self.key).await?.as_ref().map(OnceRecord::read).transpose()
+        // A strict read can cost a write.
+        let is_newest = self.kv.capabilities().contains(Capabilities::LINEARIZABLE_READS);
+        let get = self.kv.get(&self.key);
+        let get = if is_newest { get } else { get.strict() };
+        get.await?.as_ref().map(OnceRecord::read).transpose()
     }
 
     /// Records this number as the last one, or none, so that higher numbers run again. Work that runs now still records its own.
@@ -286,7 +290,8 @@ impl Once {
             let key = &self.key;
             tracing::warn!(
                 job = self.name,
-                "number {number} is skipped, because `{by}` has recorded {recorded}; if that is too high, delete the key `{key}`"
+                "number {number} is skipped, because `{by}` has recorded {recorded}; if that is wrong, write the last \
+                 number that is done into the key `{key}`"
             );
         }
         OnceOutcome::Done(record)
@@ -324,7 +329,7 @@ impl OnceTurn {
 
     /// Writes the results of the work and the record in one step, so that the results are written once. Call it last.
     ///
-    /// It goes on through an outage for as long as the lock is held. After a lost reply it reads the record.
+    /// It goes on through an outage, until `run` drops the work at a loss. After a lost reply it reads the record.
     ///
     /// # Errors
     /// `LockLost`; the errors of a transaction; `Modified` if this number or a higher one was recorded meanwhile. The

@@ -249,6 +249,7 @@ impl Queue {
     ///
     /// So a leader can add jobs under its fence, and in one step with other writes. Pass it to `txn().then(..)`,
     /// [`Tx::write`](crate::Tx::write) or a `finish_with`. The job's place in the queue is that of this moment, so commit it soon.
+    /// The transaction must be of the queue's store and domain: otherwise no worker sees the job.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

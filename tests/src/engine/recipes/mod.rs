@@ -158,6 +158,7 @@ tests! {
         "13.17 the loss of a kept lease is reported", needs(LEASES) => kept_lease::lost;
         "13.22 a runner that is cut off returns LockLost, and a waiter takes over", needs(LEASES) => once::cut_runner;
         "13.22 results whose reply was lost are in doubt if the record was replaced", needs(LEASES|NATIVE_TXN) => once::in_doubt;
+        "13.22 3.3 a job that is done is skipped on a store whose plain reads are old", needs(LEASES) => once::stale_reads;
         "13.22 a number that is skipped for a higher one is logged", needs(LEASES) => once::warns;
         "13.24 work that is cut off is dropped without a drain, and its member joins again", needs(LEASES) => shards::cut;
         "13.24 a clone of a shard shows the loss, also if the call is not polled", needs(LEASES) => shards::lost_while_not_polled;

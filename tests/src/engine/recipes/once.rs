@@ -3,9 +3,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::try_join_all;
+use kvdb_core::backend::decorator::Decorator;
+use kvdb_core::backend::{Fetched, Key, Read};
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Once, OnceOutcome, OnceTurn, Queue};
-use kvdb_core::{LockLayout, Retry};
+use kvdb_core::{Backend, Consistency, LockLayout, Retry};
 use kvdb_testsuite::help::{eventually, expect_error, expect_kind, soon};
 use kvdb_testsuite::tap::{Call, Tap};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq, fail};
@@ -198,6 +200,31 @@ pub(super) async fn declines(ctx: Ctx) -> Proof {
     Ok(())
 }
 
+/// A store whose plain reads of single keys are so old that they find nothing.
+#[derive(Debug)]
+struct Stale(Arc<dyn Backend>);
+
+impl Decorator for Stale {
+    fn inner(&self) -> &dyn Backend {
+        &*self.0
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.0.capabilities() - Capabilities::LINEARIZABLE_READS
+    }
+
+    async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
+        let absent = Key::from("absent");
+        self.0.get(if read.consistency == Consistency::Strict { key } else { &absent }, read).await
+    }
+}
+
+pub(super) async fn stale_reads(ctx: Ctx) -> Proof {
+    ensure!(runs(&report(&ctx.open().await?), 7).await?);
+    ensure!(!runs(&report(&ctx.open_over(Options::new(), Stale).await?), 7).await?, "the job ran again");
+    Ok(())
+}
+
 pub(super) async fn record(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let once = report(&kv).id("host-1");
@@ -352,5 +379,6 @@ pub(super) async fn warns(ctx: Ctx) -> Proof {
     ensure_eq!(text(), "");
     runs(&once, 7).with_subscriber(warnings.clone()).await?;
     ensure!(["9000", "wrong-clock", "once/report"].iter().all(|part| text().contains(part)), "{}", text());
+    ensure!(!text().contains("delete"), "without its record, a migration starts from its first step");
     Ok(())
 }
