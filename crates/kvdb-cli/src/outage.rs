@@ -76,9 +76,9 @@ fn began(store: &str, error: &Error, left: Option<Duration>) -> String {
     let retrying = left.map_or_else(|| "retrying".to_owned(), |left| format!("retrying for {}", seconds(left)));
     let reason = match error.kind() {
         ErrorKind::NoQuorum => "has no quorum",
+        ErrorKind::Timeout => "does not reply",
         // The message contains the text of the operating system.
         _ if error.message().contains("refused") => "refused the connection",
-        ErrorKind::Timeout => "does not reply",
         // It can name a cure, such as TLS, and a command that keeps trying prints no later error.
         _ => return format!("{store} cannot be reached, {retrying}: {}", error.message()),
     };
