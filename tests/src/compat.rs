@@ -121,14 +121,7 @@ impl On {
     }
 
     async fn open_with(&self, options: Options) -> Result<Handle> {
-        // The TTL is short, so that the death of a holder is noticed soon.
-        let ttl = std::time::Duration::from_secs(3).max(self.store.limits().ttl_min);
-        Handle::open(
-            self.store.name(),
-            self.fixture.connect(&Options::new()).await?,
-            &self.domain,
-            &options.lock_ttl(ttl),
-        )
+        Handle::open(self.store.name(), self.fixture.connect(&Options::new()).await?, &self.domain, &options)
     }
 
     async fn kvi(&self) -> Result<Kvi> {

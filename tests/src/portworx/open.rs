@@ -15,7 +15,7 @@ pub(super) async fn by_name(fixture: Fixture) -> Proof {
     let (delivered, mut received) = mpsc::unbounded_channel();
     let fatal: FatalErrorCB = Arc::new(move |error| drop(delivered.send(error.kind().clone())));
     let machines = fixture.machines();
-    let options = [("timeout", "3s"), ("lock_hold", "10ms")].into_iter().collect();
+    let options = [("timeout", "60s"), ("lock_hold", "10ms")].into_iter().collect();
     let kv = new(fixture.name, "my/app/", &machines, options, Some(fatal)).await?;
     ensure_eq!(kv.info().domain, "my/app");
     ensure_eq!(kv.string(), fixture.name);

@@ -63,8 +63,10 @@ pub(super) async fn permanent(ctx: Ctx) -> Proof {
     let lease = kv.lease(ctx.ttl(Duration::from_secs(300))).await?.id;
     kv.put("leased", "1").lease(&lease).await?;
     let short = ctx.ttl(Duration::from_secs(2));
-    kv.put("short", "1").ttl(short).await?;
+    // The key gets its short TTL after the dump, which must have it also on a busy machine.
+    kv.put("short", "1").await?;
     let mut pairs = kv.deserialize(&kv.serialize().await?)?;
+    kv.put("short", "1").ttl(short).await?;
     for pair in &mut pairs {
         pair.ttl = Some(short);
         pair.lease.get_or_insert(lease.clone());

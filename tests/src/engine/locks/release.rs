@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::{CallOptions, Kvdb, Options};
-use kvdb_testsuite::help::{eventually, expect_kind, soon};
+use kvdb_testsuite::help::{SOON, eventually, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
@@ -103,7 +103,7 @@ pub(super) async fn made_up_for(ctx: Ctx) -> Proof {
     let (kv, tap) = Tap::open(&ctx, Options::new().timeout(Duration::from_secs(2))).await?;
     let other = ctx.open().await?;
     let ttl = ctx.ttl(Duration::from_secs(600));
-    let lock = kv.lock("job").ttl(ttl).await?;
+    let lock = kv.lock("job").ttl(ttl).timeout(SOON).await?;
     tap.faults.die();
     expect_kind(lock.release().await, &ErrorKind::Unavailable)?;
     ensure!(!lock.is_held(), "given up and yet held");

@@ -21,8 +21,7 @@ async fn next(queue: &Queue) -> Proof<Job> {
 }
 
 pub(super) async fn in_order(ctx: Ctx) -> Proof {
-    let [producer, one, other] = ctx.racers().await?;
-    let (producer, one, other) = (queue(&ctx, &producer), queue(&ctx, &one), queue(&ctx, &other));
+    let [producer, one, other] = ctx.racers().await?.map(|kv| Queue::new(&kv, "jobs"));
     for value in ["1", "2", "3"] {
         producer.put(value).await?;
     }
@@ -175,7 +174,7 @@ pub(super) async fn dead_worker(ctx: Ctx) -> Proof {
 /// An app does not poll the call while another branch of its `select!` awaits something long.
 pub(super) async fn not_polled(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
-    let (queue, other) = (queue(&ctx, &kv), queue(&ctx, &other));
+    let (queue, other) = (Queue::new(&kv, "jobs"), Queue::new(&other, "jobs"));
     let mut waiting = Box::pin(queue.next());
     let is_first = eventually("it waits", async || Ok(kv.lock_holder("jobs/turn").await?.is_some()));
     tokio::select! {
