@@ -196,9 +196,6 @@ end
 
 local function end_lease(id, kind)
     local keys = keys_of_lease(id)
-    call('HDEL', LEASES, id)
-    call('ZREM', DEADLINES, id)
-    leases[id] = false
     if #keys > 0 then
         for index, old in ipairs(call('HMGET', ENTRIES, unpack(keys))) do
             changes[index] = { key = keys[index], old = old }
@@ -208,6 +205,10 @@ local function end_lease(id, kind)
         call('ZREMRANGEBYLEX', ATTACHED, attached_range(id))
         commit(kind, next_revision())
     end
+    -- Last, because a failed call puts back only the keys.
+    call('ZREM', DEADLINES, id)
+    call('HDEL', LEASES, id)
+    leases[id] = false
 end
 
 -- Ends some of the leases that are due. Returns whether the call has time left, and no lease is due any more.

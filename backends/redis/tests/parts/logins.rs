@@ -131,3 +131,23 @@ async fn a_path_that_is_no_number_leads_to_the_domain() {
     assert_eq!(error, ErrorKind::InvalidConfig);
     assert_says(&error, "?domain=");
 }
+
+/// Rights are checked when a client connects, so only a later change can stop a script half way.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
+async fn a_lease_whose_end_was_refused_half_way_ends_later() {
+    let server = Server::start(&[]);
+    server.add_user("");
+    for command in ["hdel", "zrem", "zremrangebylex", "xadd", "hset"] {
+        let store = open(&server.endpoint, &as_user(plain().set("prefix", format!("kvdb:{command}:")))).await.unwrap();
+        let (lease, _) = store.grant(LONG).await.unwrap();
+        let put = Op::Put { key: "a".into(), value: "1".into(), lease: Some(lease.clone()), previous: false };
+        store.commit(&Batch { guards: Vec::new(), ops: vec![put] }).await.unwrap();
+        server.run(&format!("ACL SETUSER app -{command}"));
+        store.revoke(&lease).await.unwrap_err();
+        server.run(&format!("ACL SETUSER app +{command}"));
+        store.revoke(&lease).await.unwrap_or_else(|error| panic!("{command}: {error}"));
+        assert_eq!(read(&store, "a").await.unwrap(), None, "{command}");
+        write(&store, "a", "2").await.unwrap();
+    }
+}
