@@ -52,6 +52,8 @@ struct Current {
     epoch: String,
     /// How often the epoch has changed.
     epochs: u64,
+    /// The highest revision that came from an earlier epoch.
+    doubted: Revision,
 }
 
 impl Client {
@@ -78,8 +80,17 @@ impl Client {
     }
 
     /// Notes a revision that the server has sent.
-    pub(crate) fn saw(&self, revision: Revision) {
+    pub(crate) fn saw(&self, link: &Link, revision: Revision) {
+        let mut current = locked(&self.current);
         self.seen.fetch_max(revision.get(), Ordering::AcqRel);
+        if link.epoch != current.epoch {
+            current.doubted = current.doubted.max(revision);
+        }
+    }
+
+    /// Returns the highest revision that a server has sent and that the present one may lack.
+    pub(crate) fn doubted(&self) -> Revision {
+        locked(&self.current).doubted
     }
 
     /// Runs a command of the script. It is sent again only if the server has certainly not run it.
@@ -101,7 +112,7 @@ impl Client {
                         .map_err(|error| error.with_retry(kvdb_net::Effect::Unreadable.retry(request.call)))?;
                     match reply.status.as_str() {
                         "ok" => {
-                            self.saw(reply.revision);
+                            self.saw(&link, reply.revision);
                             return Ok(reply);
                         }
                         // More leases are due than one call may end.
@@ -243,6 +254,7 @@ impl Client {
         }
         current.epoch.clone_from(&link.epoch);
         current.epochs += 1;
+        current.doubted = self.seen();
         drop(current);
         let own = self.settings.config.recovery_delay;
         let recorded = link.recorded_delay;
@@ -250,7 +262,7 @@ impl Client {
             tracing::warn!(
                 target: "kvdb::notice",
                 "this handle has `recovery_delay={own:?}`, and the store has recorded {recorded:?}. After a loss of writes, two \
-                 processes can then hold one lock: give all the same value"
+                 processes can then hold one lock: give all the same value. The record changes at the next restart"
             );
         }
         Ok(link)

@@ -10,6 +10,8 @@ use redis::{RedisError, ServerError};
 
 use crate::script::Values;
 
+const FULL: &str = "the server is full: raise `maxmemory`, or delete keys; the history keeps the last 16 MiB of them";
+
 /// Returns the meaning of an error reply. All that are named here come before a script starts, or the script has taken its writes
 /// back.
 pub(crate) fn refused(error: &ServerError, call: Call) -> Error {
@@ -17,7 +19,7 @@ pub(crate) fn refused(error: &ServerError, call: Call) -> Error {
     let details = error.details().unwrap_or_default();
     let unavailable = |cause| Failure::new(ErrorKind::Unavailable, NotDone, cause);
     let mut failure = match code {
-        "OOM" => Failure::new(ErrorKind::StorageFull, Refused, "the server is full: delete keys, or raise `maxmemory`"),
+        "OOM" => Failure::new(ErrorKind::StorageFull, Refused, FULL),
         "BUSY" => unavailable("the server runs a long script of some client; `SCRIPT KILL` ends it"),
         "LOADING" => unavailable("the server is loading its data"),
         "MISCONF" => unavailable("the server cannot write to its disk, and refuses scripts until it can: see its log"),

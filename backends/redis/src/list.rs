@@ -84,7 +84,7 @@ impl Shown {
     async fn follow_log(&mut self, client: &Arc<Client>, range: &KeyRange, until: Revision) -> Result<()> {
         while self.position < until {
             for written in log::after(client, self.position).await? {
-                written.check_follows(self.position)?;
+                written.check_follows(self.position, client.doubted())?;
                 self.position = written.revision;
                 for change in written.changes.iter().filter(|change| range.contains(change.key().as_bytes())) {
                     let (Change::Put { previous, .. } | Change::Delete { previous, .. }) = change;

@@ -61,10 +61,14 @@ impl Written {
     }
 
     /// Checks that a reader at `position` misses nothing before this entry, and has seen nothing that the store has lost.
-    pub(crate) fn check_follows(&self, position: Revision) -> Result<()> {
+    ///
+    /// An old primary can take writes beside the new one, and their revisions fall between those of the log. So up to
+    /// `doubted`, a position must be a revision of the log, or the number before one.
+    pub(crate) fn check_follows(&self, position: Revision, doubted: Revision) -> Result<()> {
+        let is_foreign = position <= doubted && position.next() != self.revision;
         if position < self.previous {
             Err(compacted(self.previous))
-        } else if position > self.previous && self.begins_epoch {
+        } else if position > self.previous && (self.begins_epoch || is_foreign) {
             Err(self.after_loss())
         } else {
             Ok(())
@@ -97,13 +101,14 @@ pub(crate) fn entries(mut values: Values) -> Result<Vec<Arc<Written>>> {
 pub(crate) async fn after(client: &Arc<Client>, position: Revision) -> Result<Vec<Arc<Written>>> {
     let mut command = cmd("XRANGE");
     command.arg(client.settings.log_key()).arg(position.next().get()).arg("+").arg("COUNT").arg(ENTRIES);
-    let found = match client.send(&client.link().await?, &command, Call::Read, 0).await? {
+    let link = client.link().await?;
+    let found = match client.send(&link, &command, Call::Read, 0).await? {
         Value::ServerError(error) => return Err(refused(&error, Call::Read)),
         value => entries(Values::of(value)?)?,
     };
     let Some(last) = found.last() else {
         return Err(Error::new(ErrorKind::Unavailable, "the server has just lost its data"));
     };
-    client.saw(last.revision);
+    client.saw(&link, last.revision);
     Ok(found)
 }

@@ -90,7 +90,7 @@ impl Recent {
 
     fn add(&mut self, entries: &[Arc<Written>]) -> Result<()> {
         for written in entries {
-            written.check_follows(self.end)?;
+            written.check_follows(self.end, Revision::ZERO)?;
             if written.previous != self.end {
                 return Err(written.after_loss());
             }
@@ -183,7 +183,7 @@ impl Tail {
                 let mut stream = streams.array()?;
                 stream.value()?;
                 let entries = log::entries(stream.array()?)?;
-                entries.last().into_iter().for_each(|last| client.saw(last.revision));
+                entries.last().into_iter().for_each(|last| client.saw(&self.link, last.revision));
                 locked(&self.recent).add(&entries)?;
             }
         }

@@ -74,7 +74,7 @@ impl Source for Follower {
                 _ => log::after(&self.client, self.position).await?,
             };
             for written in &entries {
-                match written.check_follows(self.position) {
+                match written.check_follows(self.position, self.client.doubted()) {
                     // The changes before a gap are delivered first.
                     Err(_) if !self.batches.is_empty() => break,
                     checked => checked?,

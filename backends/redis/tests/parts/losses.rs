@@ -221,6 +221,33 @@ async fn a_watch_reports_a_gap_after_lost_writes() {
     }
 }
 
+/// The position of the watch is then between two revisions of the new primary, and far from the start of its epoch.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
+async fn a_watch_reports_a_gap_if_both_primaries_took_writes() {
+    let mut servers = Lossy::start(Loss::LaggingReplica);
+    let kv = try_connect(&servers.endpoints(), &plain()).await.unwrap();
+    let kept = kv.put("a/kept", "1").await.unwrap().modified_index;
+    let mut watch = kv.watch_tree("a").on_gap(OnGap::Fail).await.unwrap();
+    servers.keep();
+    servers.servers[1].run("REPLICAOF NO ONE");
+    let other = connect(&servers.servers[1].endpoint, &plain()).await;
+    other.put("a/early", "1").await.unwrap();
+    kv.put("a/lost", "1").await.unwrap();
+    assert_eq!(next(&mut watch).await.unwrap(), "+a/lost");
+    let late = other.put("a/late", "1").await.unwrap().modified_index;
+    other.put("a/last", "1").await.unwrap();
+    servers.lose();
+    let gap = next(&mut watch).await.unwrap_err();
+    assert!(matches!(gap.kind(), ErrorKind::Compacted { .. }), "{gap:?}");
+
+    let first_after = async |position: u64| {
+        next(&mut kv.watch_tree("a").after(Revision::new(position)).on_gap(OnGap::Fail).await.unwrap()).await.unwrap()
+    };
+    assert_eq!(first_after(kept.get()).await, "+a/early");
+    assert_eq!(first_after(late.get() + 1).await, "+a/last", "any number above the loss is a position");
+}
+
 struct Watched {
     kv: Handle,
     watch: Watch,
