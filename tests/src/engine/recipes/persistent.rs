@@ -19,7 +19,7 @@ pub(super) fn long(ctx: &Ctx) -> PersistentLeaseOptions {
 
 pub(super) async fn ready(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
-    let options = short(&ctx);
+    let options = short(&ctx).ttl(ctx.short_ttl());
     let began = Instant::now();
     let held = PersistentLease::new(&kv, "a/b", "1", options.clone()).await?;
     ensure_eq!(held.key(), "a/b");

@@ -87,7 +87,7 @@ pub(super) async fn local_deadline(ctx: Ctx) -> Proof {
 }
 
 pub(super) async fn restart(ctx: Ctx) -> Proof {
-    let options = short(&ctx);
+    let options = short(&ctx).ttl(ctx.short_ttl());
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
     let held = PersistentLease::new(&kv, "a", "before", options.clone()).await?;
     let before = soon("the key is put", held.ready()).await??;
