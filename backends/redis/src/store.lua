@@ -170,7 +170,7 @@ end
 -- Returns a lease that has not expired, and its remaining time.
 local function living_lease(id)
     local lease = find_lease(id) or fail('no lease')
-    local left = call('ZSCORE', DEADLINES, id) - now
+    local left = (call('ZSCORE', DEADLINES, id) or fail('no lease')) - now
     if is_spared(lease) then
         left = math.max(left, recovery_left())
     end

@@ -150,4 +150,9 @@ async fn a_lease_whose_end_was_refused_half_way_ends_later() {
         assert_eq!(read(&store, "a").await.unwrap(), None, "{command}");
         write(&store, "a", "2").await.unwrap();
     }
+    let store = open(&server.endpoint, &as_user(plain())).await.unwrap();
+    let (empty, _) = store.grant(LONG).await.unwrap();
+    server.run("ACL SETUSER app -hdel");
+    store.revoke(&empty).await.unwrap_err();
+    assert_eq!(*store.keep_alive(&empty).await.unwrap_err().kind(), ErrorKind::LeaseNotFound);
 }
