@@ -310,7 +310,10 @@ fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
 /// Returns whether a host has no port, or a number as its port.
 fn has_port_or_none(host: &str) -> bool {
     let rest = host.strip_prefix('[').and_then(|host| host.split_once(']')).map_or(host, |(_, rest)| rest);
-    rest.split_once(':').is_none_or(|(_, port)| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()))
+    // The directory of a socket can have colons.
+    let parts =
+        if host.starts_with("%2F") || host.starts_with("%2f") { rest.rsplit_once(':') } else { rest.split_once(':') };
+    parts.is_none_or(|(_, port)| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// Returns whether a text may contain `user:password@`.

@@ -109,6 +109,15 @@ fn odd_but_valid_uris_keep_their_meaning() {
     }
 }
 
+/// Cloud SQL names the directory of its socket like this.
+#[test]
+fn a_directory_as_the_host_can_have_colons() {
+    for host in ["%2Fcloudsql%2Fproject:region:instance:5432", "%2frun:a:1"] {
+        let uri = StoreUri::parse(&format!("mem://me@{host}/db")).unwrap();
+        assert_eq!(uri.endpoints(), [host]);
+    }
+}
+
 #[tokio::test]
 async fn a_uri_in_the_place_of_a_name_is_not_repeated() {
     let error =
