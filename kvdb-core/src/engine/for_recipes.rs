@@ -148,6 +148,11 @@ impl Engine {
         self.keep_reporting(lease, ttl, sent, |_| ()).await;
     }
 
+    /// Returns the moment from which the TTL of a new lease counts. Its grant `began` earlier if it was retried.
+    pub(crate) fn grant_sent(&self, lease: &LeaseId, began: Instant) -> Instant {
+        self.leases.grant_sent(lease, began)
+    }
+
     /// As [`Engine::keep_until_lost`]. `on_renewal` gets the earliest moment at which the lease can expire, whenever that moves.
     pub(crate) async fn keep_reporting(
         &self,

@@ -45,8 +45,9 @@ pub struct KeptLease {
 
 impl KeptLease {
     pub(crate) async fn grant(kv: &Handle, ttl: Duration, options: CallOptions) -> Result<Self> {
-        let sent = Instant::now();
+        let began = Instant::now();
         let lease = kv.lease_grant(ttl, options).await?;
+        let sent = kv.engine().grant_sent(&lease, began);
         let (sender, is_lost) = watch::channel(false);
         let validity = kv.engine().lease_validity(lease.ttl);
         let (renewal, expires) = watch::channel(sent.checked_add(validity).unwrap_or(sent));

@@ -198,8 +198,7 @@ impl Leases {
         sent: Instant,
         on_renewal: impl Fn(Instant),
     ) {
-        // The grant may have been retried during an outage.
-        let sent = self.granted.sent(lease).map_or(sent, |last| last.max(sent));
+        let sent = self.grant_sent(lease, sent);
         let validity = self.held_keys.validity(ttl);
         let mut expires = super::deadline::later_than(sent, validity);
         loop {
@@ -209,6 +208,11 @@ impl Leases {
             expires = next;
             self.granted.note(lease.clone(), ttl, sent);
         }
+    }
+
+    /// Returns when the grant that `began` then was last sent. It may have been retried during an outage.
+    pub(crate) fn grant_sent(&self, lease: &LeaseId, began: Instant) -> Instant {
+        self.granted.sent(lease).map_or(began, |last| last.max(began))
     }
 
     pub(crate) fn leave_to_expire(&self, lease: &LeaseId) {

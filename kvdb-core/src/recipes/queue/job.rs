@@ -124,7 +124,8 @@ impl Job {
     /// As [`Job::fail`]. After the last try it waits until the job is put aside, and stores the time and `reason` with it, which
     /// [`Queue::dead_jobs`] returns. Returns whether the job is dead now.
     ///
-    /// After an earlier try it marks the job, so that [`Queue::stats`] counts it as `retrying`. An error of that write is ignored.
+    /// After an earlier try it marks the job, so that [`Queue::stats`] counts it as `retrying`. In an outage it waits for that
+    /// write until the handle's timeout, and ignores its error.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_testsuite::help::{eventually, soon};
-use kvdb_testsuite::tap::Tap;
+use kvdb_testsuite::tap::{Call, Tap};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
 pub(super) async fn stays(ctx: Ctx) -> Proof {
@@ -37,5 +37,18 @@ pub(super) async fn lost(ctx: Ctx) -> Proof {
     let closed = kv.lease(ttl).keep_alive().await?;
     kv.close().await?;
     soon("the loss by a close", closed.lost()).await?;
+    Ok(())
+}
+
+pub(super) async fn granted_after_an_outage(ctx: Ctx) -> Proof {
+    let ttl = ctx.short_ttl();
+    let (kv, tap) = Tap::open(&ctx, Options::new().timeout(ttl * 10)).await?;
+    tap.faults.refuse_from_now(&[Call::Grant]);
+    let outage = async {
+        tokio::time::sleep(ttl * 2).await;
+        tap.faults.heal(&[Call::Grant]);
+    };
+    let (lease, ()) = tokio::join!(kv.lease(ttl).keep_alive(), outage);
+    ensure!(!lease?.is_lost(), "the wait for the grant counts against the lease");
     Ok(())
 }

@@ -156,6 +156,7 @@ tests! {
         "13.16 a worker that waits for long is not reported as a lock that is held for too long", needs(LEASES) => queue::waits_for_long;
         "13.16 a job that nobody finishes is put aside and can be revived", needs(LEASES) => queue::dead_letters;
         "13.17 the loss of a kept lease is reported", needs(LEASES) => kept_lease::lost;
+        "13.17 a lease that was granted after an outage is not lost", needs(LEASES) => kept_lease::granted_after_an_outage;
         "13.22 a runner that is cut off returns LockLost, and a waiter takes over", needs(LEASES) => once::cut_runner;
         "13.22 results whose reply was lost are in doubt if the record was replaced", needs(LEASES|NATIVE_TXN) => once::in_doubt;
         "13.22 3.3 a job that is done is skipped on a store whose plain reads are old", needs(LEASES) => once::stale_reads;
