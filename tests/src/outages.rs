@@ -72,7 +72,8 @@ fn of_a_watch(store: &str) -> Result<(), Failed> {
         proxy.cut()?;
         let noticed = watch.error_line()?;
         expect(&noticed, &format!("kvdb: {named} "))?;
-        if !noticed.ends_with(", retrying") {
+        // A watch names no time at which it gives up. A reason may follow.
+        if !noticed.ends_with(", retrying") && !noticed.contains(" cannot be reached, retrying: ") {
             return Err(format!("the watch says {noticed:?}").into());
         }
         proxy.heal()?;
