@@ -21,7 +21,9 @@ use crate::backend::{Backoff, sleep};
 use crate::recipes::LockInspector;
 use crate::recipes::follow::is_temporary;
 use crate::types::{Cancellation, LockPurpose, Mutex, to_json};
-use crate::{Error, ErrorKind, Kvdb as _, LockGuard, LockLayout, LockMode, LockOptions, Result, Revision};
+use crate::{
+    Capabilities, Error, ErrorKind, Kvdb as _, LockGuard, LockLayout, LockMode, LockOptions, Result, Revision,
+};
 
 /// How many locks a member takes at once. More would only wait for a connection, and could time out there.
 const AT_ONCE: usize = 16;
@@ -35,6 +37,9 @@ const GRACE: Duration = Duration::from_secs(2);
 /// A member that has to join again within this time may be slow, not stuck. It then asks the others for more patience, because
 /// its shards would otherwise move back and forth for ever.
 const SOON: Duration = Duration::from_secs(60);
+
+/// How long the watch may take to show a new lock, before the member reads whether that lock is still there.
+const UNSEEN: Duration = Duration::from_secs(5);
 
 /// A lock that the member holds or is taking.
 struct Claim {
@@ -100,6 +105,8 @@ where
     let mut stop = pin!(stop);
     let mut taking = FuturesUnordered::new();
     let mut holding = FuturesUnordered::new();
+    // At most one.
+    let mut checking = FuturesUnordered::new();
     loop {
         let before = member.roster.revision;
         tokio::select! {
@@ -127,6 +134,7 @@ where
                 }
                 _ => drop(member.claims.remove(&seat)),
             },
+            Some(broken) = checking.next() => member.drop_all(&broken),
             () = poll_fn(|context| {
                 member.suspects.values_mut().for_each(|removal| _ = removal.poll_unpin(context));
                 Poll::Pending
@@ -138,6 +146,12 @@ where
             && let Some(end) = member.end.take()
         {
             return end;
+        }
+        let unseen = member.unseen();
+        if unseen.is_empty() {
+            checking.clear();
+        } else if checking.is_empty() {
+            checking.push(find_broken(set, unseen));
         }
         while taking.len() < AT_ONCE
             && let Some(seat) = member.next_seat()
@@ -188,6 +202,25 @@ impl Member<'_> {
                 claim.give(Order::Drop);
             }
             claim.is_seen |= is_there;
+        }
+    }
+
+    /// The tokens of the locks that the watch may never show. Without ORDERED_UPDATES it leaves out a lock that is taken and
+    /// broken between two snapshots (contract 7.6).
+    fn unseen(&self) -> BTreeMap<Seat, Revision> {
+        if self.set.kv.capabilities().contains(Capabilities::ORDERED_UPDATES) {
+            return BTreeMap::new();
+        }
+        let unseen = self.claims.iter().filter(|(_, claim)| !claim.is_seen && *claim.order.borrow() != Order::Drop);
+        unseen.filter_map(|(seat, claim)| Some((*seat, claim.token?))).collect()
+    }
+
+    /// Drops the locks that have these tokens.
+    fn drop_all(&self, tokens: &BTreeMap<Seat, Revision>) {
+        for (seat, token) in tokens {
+            if let Some(claim) = self.claims.get(seat).filter(|claim| claim.token == Some(*token)) {
+                claim.give(Order::Drop);
+            }
         }
     }
 
@@ -299,6 +332,16 @@ where
     // If the store does not reply, the release goes on in the background.
     let _ = lock.release().await;
     seat
+}
+
+/// Waits for [`UNSEEN`], and returns those of these locks that the store lacks; none if the read fails.
+async fn find_broken(set: &Shards, mut tokens: BTreeMap<Seat, Revision>) -> BTreeMap<Seat, Revision> {
+    sleep(UNSEEN).await;
+    let Ok(locks) = set.kv.engine().locks_below(&set.name).await else { return BTreeMap::new() };
+    let mut roster = Roster::new(set);
+    roster.apply(locks);
+    tokens.retain(|seat, token| !roster.queue_has(*seat, *token));
+    tokens
 }
 
 /// Removes a member from the set if it does not take a shard that the store grants. The shards that it holds stay its own.

@@ -162,6 +162,7 @@ tests! {
         "13.22 3.3 a job that is done is skipped on a store whose plain reads are old", needs(LEASES) => once::stale_reads;
         "13.22 a number that is skipped for a higher one is logged", needs(LEASES) => once::warns;
         "13.24 work that is cut off is dropped without a drain, and its member joins again", needs(LEASES) => shards::cut;
+        "13.24 7.6 a shard that is broken before the watch has shown it is dropped and taken again", needs(LEASES) => shards::broken_unseen;
         "13.24 a clone of a shard shows the loss, also if the call is not polled", needs(LEASES) => shards::lost_while_not_polled;
         "13.26 a drain that is cut short by an error is no graceful stop", needs(LEASES) => shards::closed_in_a_drain;
         "13.24 the locks of a crashed member are listed as shards until they are free", needs(LEASES) => shards::listed_after_a_crash;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{LockInspector, Shard, Shards, shard_of};
 use kvdb_testsuite::help::{eventually, expect_kind, soon};
-use kvdb_testsuite::tap::Tap;
+use kvdb_testsuite::tap::{Call, Tap};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq, fail};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -161,6 +161,38 @@ pub(super) async fn broken(ctx: Ctx) -> Proof {
     let (second, _) = next(&mut begins).await?;
     ensure!(second.fence().token() > first.fence().token(), "{second:?}");
     kv.put("offset", "2").fenced_by(&second).await?;
+    member.call.abort();
+    Ok(())
+}
+
+/// The lock is taken and broken between two snapshots of the watch, which therefore delivers nothing.
+pub(super) async fn broken_unseen(ctx: Ctx) -> Proof {
+    let forgets = kvdb_core::Capabilities::WATCH_RESUME | kvdb_core::Capabilities::ORDERED_UPDATES;
+    let (kv, tap) = Tap::without(ctx.backend().await?, forgets).serve(&ctx, Options::new())?;
+    let other = ctx.open().await?;
+    let inspector = LockInspector::new(&other);
+    let (begun, mut begins) = mpsc::unbounded_channel();
+    let member = Member::start(ingest(&kv, 1), move |shard| {
+        drop(begun.send(shard));
+        pending()
+    });
+    let first = next(&mut begins).await?;
+    sleep(Duration::from_secs(1)).await;
+    tap.faults.stall(&[Call::Commit]);
+    // A feed that waits for a change still delivers that one.
+    tap.faults.hold_feeds(true);
+    ensure!(inspector.break_lock("ingest/0", first.fence().token()).await?, "it is not held");
+    soon("the first loss", first.leaving()).await?;
+    tap.faults.heal(&[Call::Commit]);
+
+    let second = next(&mut begins).await?;
+    sleep(Duration::from_secs(30)).await;
+    ensure!(!second.is_leaving(), "a late watch ends a valid shard");
+    ensure!(inspector.break_lock("ingest/0", second.fence().token()).await?, "it is not held");
+    tap.faults.hold_feeds(false);
+    soon("the second loss", second.leaving()).await?;
+    let third = next(&mut begins).await?;
+    kv.put("offset", "1").fenced_by(&third).await?;
     member.call.abort();
     Ok(())
 }
