@@ -96,17 +96,25 @@ pub(super) async fn calls(on: On) -> Proof {
     let (kvi, other) = (on.kvi().await?.with_end_on_delete(false), on.kvi().await?);
     let (callback, mut puts) = report(|_| true);
     kvi.watch_with_cb("k", KVC_KEYCHANGE_PUT, callback, 7).await?;
-    let (callback, mut deletes) = report(|_| true);
-    kvi.watch_with_cb("k", KVC_KEYCHANGE_DELETE, callback, 7).await?;
+    let mut deletes = None;
+    // Without ordered updates, a watch can leave out a key that is created and soon deleted (7.6).
+    let ordered = on.open().await?.capabilities().contains(kvdb::Capabilities::ORDERED_UPDATES);
     for round in 0..2 {
         for value in ["1", "1", ""] {
             other.store("k", value).await?;
             ensure_eq!(soon("a put", puts.recv()).await?, change(value, KVC_KEYCHANGE_PUT), "round {round}");
+            if deletes.is_none() {
+                let (callback, received) = report(|_| true);
+                kvi.watch_with_cb("k", KVC_KEYCHANGE_DELETE, callback, 7).await?;
+                deletes = Some(received);
+            }
         }
         other.delete("k").await?;
-        ensure_eq!(soon("a deletion", deletes.recv()).await?, change("", KVC_KEYCHANGE_DELETE), "round {round}");
+        let Some(mut received) = deletes.take() else { kvdb_testsuite::fail!("no watch of deletions") };
+        ensure_eq!(soon("a deletion", received.recv()).await?, change("", KVC_KEYCHANGE_DELETE), "round {round}");
+        ensure!(puts.is_empty() && received.is_empty(), "called with what its op is not about");
+        deletes = ordered.then_some(received);
     }
-    ensure!(puts.is_empty() && deletes.is_empty(), "called with what its op is not about");
     for op in [KVC_KEYCHANGE_INVAL, 3, -1] {
         expect_kind(kvi.watch_with_cb("k", op, |_, _, _, _| true, ()).await, &ErrorKind::InvalidArgument)?;
     }
@@ -150,8 +158,9 @@ pub(super) async fn ends_on_delete(on: On) -> Proof {
     // returns false.
     let kvi = on.kvi().await?.with_end_on_delete(false);
     let (callback, mut received) = report(|_| false);
-    kvi.watch_with_cb("k", KVC_KEYCHANGE_DELETE, callback, 7).await?;
+    // Before the watch, which can leave out a key that is created and soon deleted (7.6).
     other.store("k", "1").await?;
+    kvi.watch_with_cb("k", KVC_KEYCHANGE_DELETE, callback, 7).await?;
     other.delete("k").await?;
     ensure_eq!(soon("the deletion", received.recv()).await?, change("", KVC_KEYCHANGE_DELETE));
     ensure_eq!(soon("the end", received.recv()).await?, None);

@@ -102,9 +102,10 @@ pub(super) async fn stops_once(ctx: Ctx) -> Proof {
         kv.put("d/a", n, 0).await?;
         // There is one event for each key, also without ordered updates.
         let Event::Put(_) = next_change(&mut beside).await? else { kvdb_testsuite::fail!("not a put") };
+        if n < 2 {
+            next(&mut delivered).await?.2?;
+        }
     }
-    next(&mut delivered).await?.2?;
-    next(&mut delivered).await?.2?;
     let (prefix, _, last) = next(&mut delivered).await?;
     let Err(last) = last else { kvdb_testsuite::fail!("a change after the callback's error: {last:?}") };
     ensure_eq!((prefix.as_str(), last.kind()), ("d", &ErrorKind::WatchStopped));

@@ -122,13 +122,20 @@ impl Run<'_> {
 
     /// Puts a key with a TTL, and notes its lease.
     async fn put_ttl(&mut self, key: &str, value: u16, ttl: Duration) -> Check<usize> {
+        let began = Instant::now();
         let pair = self.kv.put(key, bytes_of(value)).ttl(ttl).await?;
         let (Some(id), Some(granted)) = (pair.lease.clone(), pair.ttl) else {
             return Err(Stop::Wrong(format!("a put with a TTL returns no lease or no TTL: {pair:?}")));
         };
         let index = self.note(Lease::new(id, granted));
-        self.written(key, value, Some(index), &Asked::default(), Ok(pair)).await?;
+        let written = self.written(key, value, Some(index), &Asked::default(), Ok(pair)).await;
+        written.map_err(|stop| self.unless_expired(stop, began + granted))?;
         Ok(index)
+    }
+
+    /// Without ORDERED_UPDATES, a late watch leaves out the put of a key that has expired already (contract 7.6).
+    fn unless_expired(&self, stop: Stop, deadline: Instant) -> Stop {
+        if Instant::now() < deadline || self.has(Capabilities::ORDERED_UPDATES) { stop } else { Stop::TooSlow }
     }
 
     async fn expire(&mut self, key: &str, value: u16, ttl: Duration) -> Check {
@@ -149,7 +156,8 @@ impl Run<'_> {
             if began.elapsed() >= ttl {
                 return Err(Stop::TooSlow);
             }
-            self.written(key, value, Some(index), &Asked::default(), result).await?;
+            let written = self.written(key, value, Some(index), &Asked::default(), result).await;
+            written.map_err(|stop| self.unless_expired(stop, began + ttl))?;
         }
         self.lease_ends(index, KvAction::Expire).await?;
         same!(began.elapsed() >= ttl, true, "{keys:?} gone after {:?} of {ttl:?}", began.elapsed());
