@@ -1,5 +1,6 @@
 //! The state of a handle: its link to the primary, and what it has seen of the store.
 
+use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::config::{Create, Settings};
 use crate::connection::Connection;
-use crate::error::{failed, refused};
+use crate::error::{broken, failed, refused};
 use crate::link::Link;
 use crate::primary::{Search, hears_majority, is_node, is_primary};
 use crate::script::{Reply, Request};
@@ -170,12 +171,17 @@ impl Client {
             if link.connection.is_silent() {
                 self.attempts.begin(CHECK, Arc::clone(self).replace(Arc::clone(link)));
             }
-            if let Ok(reply) = timeout(CHECK, &mut reply).await {
-                return reply.map_err(|error| match self.gate.check() {
-                    Ok(()) => error,
-                    Err(closed) => closed.with_retry(error.retry()),
-                });
-            }
+            let was_closed = link.connection.is_closed();
+            let reply = match timeout(CHECK, &mut reply).await {
+                Ok(reply) => reply,
+                // A request that is queued just as the connection ends stays in that queue, and gets no error.
+                Err(_) if was_closed => Err(broken(&io::Error::from(io::ErrorKind::BrokenPipe).into(), call)),
+                Err(_) => continue,
+            };
+            return reply.map_err(|error| match self.gate.check() {
+                Ok(()) => error,
+                Err(closed) => closed.with_retry(error.retry()),
+            });
         }
     }
 

@@ -85,6 +85,26 @@ async fn new_connections_start_no_delay() {
     }
 }
 
+/// More threads than cores, so that some are preempted while they queue a request.
+#[tokio::test(flavor = "multi_thread", worker_threads = 32)]
+#[ignore = "needs Redis: ./test redis"]
+async fn a_read_that_meets_the_end_of_its_connection_is_repeated() {
+    let server = Server::start(&[]);
+    let way = server.proxy();
+    let kv = connect(&address(&way), &delayed(Duration::ZERO)).await;
+    kv.put("a", "1").await.unwrap();
+    for _ in 0..100 {
+        way.reset();
+        let reads = (0..64).map(|_| {
+            let kv = kv.clone();
+            tokio::spawn(async move { value(&kv, "a").await })
+        });
+        for read in join_all(reads).await {
+            assert_eq!(read.unwrap().as_deref(), Some(&b"1"[..]));
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Redis: ./test redis"]
 async fn former_clients_that_return_one_by_one_start_one_delay() {
