@@ -5,6 +5,7 @@
 //! with a recovery delay: see [contract 8.18](kvdb_core::contract#8.18).
 
 mod backend;
+mod backlog;
 mod client;
 mod config;
 mod connection;

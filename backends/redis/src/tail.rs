@@ -12,9 +12,10 @@ use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, KeyRange, Result, Revision};
 use kvdb_net::{SharedError, locked, within};
 use redis::cmd;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
+use crate::backlog::{self, Behind};
 use crate::client::Client;
 use crate::connection::{Connection, SILENCE};
 use crate::link::Link;
@@ -64,6 +65,7 @@ pub(crate) struct Tail {
     link: Arc<Link>,
     /// Never locked across an await.
     recent: Mutex<Recent>,
+    behind: mpsc::UnboundedSender<Behind>,
 }
 
 #[derive(Debug, Default)]
@@ -134,9 +136,10 @@ impl Tail {
             }
         }
         let recent = Recent { start: now, end: now, readers: vec![Arc::downgrade(reader)], ..Recent::default() };
-        let tail = Arc::new(Self { link, recent: Mutex::new(recent) });
+        let (behind, waiting) = mpsc::unbounded_channel();
+        let tail = Arc::new(Self { link, recent: Mutex::new(recent), behind });
         *slot = Arc::downgrade(&tail);
-        tokio::spawn(Arc::clone(&tail).run(Arc::clone(client)));
+        tokio::spawn(Arc::clone(&tail).run(Arc::clone(client), waiting));
         tail
     }
 
@@ -150,8 +153,19 @@ impl Tail {
         Ok((position >= recent.start).then(|| recent.entries.range(first..).take(ENTRIES).cloned().collect()))
     }
 
+    /// Reads the next entries above `position` from the server. Returns none if the task has ended, which wakes all readers.
+    pub(crate) async fn read_after(&self, position: Revision) -> Result<Vec<Arc<Written>>> {
+        let (reply, entries) = oneshot::channel();
+        let _ = self.behind.send(Behind { position, reply });
+        tokio::select! {
+            Ok(entries) = entries => entries,
+            // A request that is queued just as the task ends stays in the queue, so its `reply` is not dropped.
+            () = self.behind.closed() => Ok(Vec::new()),
+        }
+    }
+
     /// Ends when the handle is closed, the link fails, or no watch is left.
-    async fn run(self: Arc<Self>, client: Arc<Client>) {
+    async fn run(self: Arc<Self>, client: Arc<Client>, waiting: mpsc::UnboundedReceiver<Behind>) {
         let mut closed = client.gate.subscribe();
         let following = async {
             let mut connection = Connection::open(&client.settings, &self.link.connection.address, is_primary).await?;
@@ -165,6 +179,7 @@ impl Tail {
             biased;
             _ = closed.wait_for(|closed| *closed) => Gate::closed_error(),
             Err(error) = following => error,
+            () = backlog::serve(&client, waiting) => Gate::closed_error(),
         };
         let mut recent = locked(&self.recent);
         recent.ended = Some(SharedError::new(error));

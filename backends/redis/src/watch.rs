@@ -71,7 +71,7 @@ impl Source for Follower {
             }
             let entries = match self.tail.after(self.position)? {
                 Some(entries) if !entries.is_empty() || self.position >= self.opened_at => entries,
-                _ => log::after(&self.client, self.position).await?,
+                _ => self.tail.read_after(self.position).await?,
             };
             for written in &entries {
                 match written.check_follows(self.position, self.client.doubted()) {

@@ -1,5 +1,6 @@
 //! Helpers: a server for each test, and short functions for calls.
 
+mod catching_up;
 mod deployments;
 mod logins;
 mod losses;

@@ -1,0 +1,49 @@
+//! Reads the log for the watches that are behind the tail.
+//!
+//! These reads use the connection of the keep-alives, and a reply can have the whole log. So they are sent one at a time, and
+//! watches that wait together share a reply. The tail's task sends them: a watch that is not polled must not hold up the others.
+
+use std::sync::Arc;
+
+use kvdb_core::{Result, Revision};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::client::Client;
+use crate::log::{self, Written};
+
+/// A watch that waits for the entries above its position.
+#[derive(Debug)]
+pub(crate) struct Behind {
+    pub(crate) position: Revision,
+    pub(crate) reply: oneshot::Sender<Result<Vec<Arc<Written>>>>,
+}
+
+/// The reply to the last read: the next entries above `start`.
+#[derive(Default)]
+struct Page {
+    start: Revision,
+    entries: Vec<Arc<Written>>,
+}
+
+impl Page {
+    async fn after(&mut self, client: &Arc<Client>, position: Revision) -> Result<Vec<Arc<Written>>> {
+        if position < self.start || self.entries.last().is_none_or(|last| last.revision <= position) {
+            *self = Self { start: position, entries: log::after(client, position).await? };
+        }
+        Ok(self.entries.iter().filter(|written| written.revision > position).cloned().collect())
+    }
+}
+
+/// Replies to the watches in their order. Keeps nothing in memory while none waits.
+pub(crate) async fn serve(client: &Arc<Client>, mut waiting: mpsc::UnboundedReceiver<Behind>) {
+    let mut page = Page::default();
+    while let Some(behind) = waiting.recv().await {
+        if !behind.reply.is_closed() {
+            // The watch may be dropped during the read.
+            let _ = behind.reply.send(page.after(client, behind.position).await);
+        }
+        if waiting.is_empty() {
+            page = Page::default();
+        }
+    }
+}
