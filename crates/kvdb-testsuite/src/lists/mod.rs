@@ -15,13 +15,13 @@ tests! {
     "5.3 with another separator the prefix is raw text" => enumerate::other_separators;
     "5.4 nothing there is an empty list" => enumerate::empty;
     "5.4 an error is never an empty list" => enumerate::errors;
-    "5.4 an error in a later page is never a short list" => enumerate::errors_in_later_pages;
-    "5.5 many pages under racing writers show one revision", needs(ATOMIC_LIST) => pages::one_revision;
+    "5.4 an error in a later page is never a short list" => @alone enumerate::errors_in_later_pages;
+    "5.5 many pages under racing writers show one revision", needs(ATOMIC_LIST) => @alone pages::one_revision;
     "5.5 many pages under racing writers hold every key that was there all along" => pages::complete;
     "5.5 without ATOMIC_LIST lists still work", lacks(ATOMIC_LIST) => pages::complete;
-    "5.5 a slow reader's later pages show the first page's revision", needs(ATOMIC_LIST) => pages::slow_reader;
+    "5.5 a slow reader's later pages show the first page's revision", needs(ATOMIC_LIST) => @alone pages::slow_reader;
     "5.5 a limited list beside reserved keys is one read where the past cannot be read" => options::one_read;
-    "5.6 limit and reverse" => options::limit_and_reverse;
+    "5.6 limit and reverse" => @alone options::limit_and_reverse;
     "5.6 names only and count only" => options::names_and_count;
     "5.6 a read at a past revision shows it", needs(REVISION_READS) => options::at_a_past_revision;
     "5.6 pages at a past revision show it under racing writers", needs(REVISION_READS|ATOMIC_LIST) => pages::at_a_past_revision;
