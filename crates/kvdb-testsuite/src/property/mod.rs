@@ -7,7 +7,7 @@ mod step;
 
 use std::time::{Duration, Instant};
 
-use kvdb_core::Capabilities;
+use kvdb_core::{Capabilities, KvdbExt};
 use run::{Run, Shares, Stop};
 use step::{Rng, Step};
 
@@ -113,6 +113,8 @@ async fn run(ctx: &Ctx, program: &[Step]) -> Proof<Ended> {
     };
     for (at, step) in program.iter().enumerate() {
         if let Err(stop) = run.step(*step).await {
+            // A key that expires later would add a revision to the next program. An error here must not hide `stop`.
+            let _ = kv.delete_tree("").await;
             return Ok(Err((at, stop)));
         }
     }
