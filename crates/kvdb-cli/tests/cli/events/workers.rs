@@ -120,11 +120,13 @@ fn row_22_a_busy_worker_that_is_stopped_at_any_moment_leaves_no_job_claimed_or_d
         let stopped = Instant::now();
         worker.signal(Signal::TERM);
         let output = worker.exits_with(0);
-        // The exception of the row: a slow disk can delay a claim for longer than the worker waits.
-        if stopped.elapsed() >= LAST_CLAIM && counts(&kvdb)[1..] == [0, 1] {
-            kvdb.ok(&arguments("queue retry mail --all", ""));
-        }
+        let may_have_dropped_a_claim = stopped.elapsed() >= LAST_CLAIM;
         assert_eq!(counts(&kvdb)[1..], [0, 0], "round {round}: {output}");
+        // The exception of the row. Such a job counts as dead only when the next worker has found it.
+        if may_have_dropped_a_claim {
+            assert!(matches!(counts_after_last_tries(&kvdb), [0, 0, 0 | 1]), "round {round}: {output}");
+            kvdb.ok(&arguments("queue retry mail --all --json", ""));
+        }
     }
     assert_eq!(counts_after_last_tries(&kvdb), [0, 0, 0]);
 }
