@@ -1,8 +1,10 @@
 use std::ffi::OsString;
+use std::future::poll_fn;
 use std::io::{IsTerminal as _, Seek as _, Write as _};
 use std::path::Path;
 use std::pin::pin;
 use std::process::ExitStatus;
+use std::task::Poll;
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
@@ -249,8 +251,8 @@ const DEFAULT_TTL: Duration = Duration::from_secs(16);
 /// How often a worker with `--until-empty` counts the jobs while it waits for one.
 const COUNT_EVERY: Duration = Duration::from_millis(500);
 
-/// How long a worker that ends waits for a claim that is on its way. A claim that is dropped uses up a try.
-const LAST_CLAIM: Duration = Duration::from_millis(250);
+/// How long a worker that ends goes on looking for a job. After that it only waits for a claim that it has sent.
+const LAST_LOOK: Duration = Duration::from_millis(250);
 
 /// How long a worker waits for its own signal after a failure. A command that handles TERM can exit with any code.
 const OWN_SIGNAL: Duration = Duration::from_millis(100);
@@ -298,9 +300,16 @@ impl Work {
             job = &mut next => return Ok(Some(job?)),
             empty = empty, if self.until_empty => empty.map(|()| None)?,
         };
-        match (tokio::time::timeout(LAST_CLAIM, next).await, signal) {
-            (Ok(job), None) => return Ok(Some(job?)),
-            (Ok(Ok(job)), Some(_)) => drop(job.give_back().await),
+        let mut last_look = pin!(tokio::time::sleep(LAST_LOOK));
+        // A claim that is dropped uses up a try. The timeout of a call limits the wait for its reply.
+        let last_job = poll_fn(|context| match next.as_mut().poll(context) {
+            Poll::Ready(job) => Poll::Ready(Some(job)),
+            Poll::Pending if queue.is_claiming() => Poll::Pending,
+            Poll::Pending => last_look.as_mut().poll(context).map(|()| None),
+        });
+        match (last_job.await, signal) {
+            (Some(job), None) => return Ok(Some(job?)),
+            (Some(Ok(job)), Some(_)) => drop(job.give_back().await),
             _ => {}
         }
         signal.filter(|signal| !signals::asks_to_end(*signal)).map_or(Ok(None), |signal| Err(signals::ended_by(signal)))

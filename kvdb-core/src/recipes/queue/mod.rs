@@ -144,6 +144,8 @@ struct Shared {
     has_claims: AtomicBool,
     /// When the claims were last searched for those without a lease.
     searched: Mutex<Option<Instant>>,
+    /// Each claim that waits for the store's reply holds a clone.
+    claiming: Arc<()>,
 }
 
 /// A lease that carries one claim after another.
@@ -304,6 +306,13 @@ impl Queue {
                 result => return result,
             }
         }
+    }
+
+    /// Returns whether a claim waits for the store's reply, so that dropping [`Queue::next`] now may use up a try.
+    #[doc(hidden)] // For the command.
+    #[must_use]
+    pub fn is_claiming(&self) -> bool {
+        Arc::strong_count(&self.shared.claiming) > 1
     }
 
     /// Returns how many jobs are not finished, including those that workers have. Dead ones do not count.
@@ -472,6 +481,7 @@ impl Queue {
             }
         };
         (lease.set_job)(Some(id));
+        let _claiming = Arc::clone(&self.shared.claiming);
         let epoch = self.kv.engine().recovery().map_or(0, |recovery| recovery.epoch);
         let mut tries: Option<KvPair> = None;
         let outcome = loop {

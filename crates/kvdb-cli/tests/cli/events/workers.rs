@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, kill_process};
+use serde_json::Value;
 
 use super::losses::{
     STUBBORN, Started, Terminal, arguments, assert_both_got_term, for_each, runs, serve, start, wait_until_ended,
@@ -12,9 +13,6 @@ use crate::command::{Kvdb, binary, until};
 
 /// A job that runs until the file `end` exists. It prints its try first.
 const UNTIL_END: &str = r#"exec 2>/dev/null; echo "try $KVDB_JOB_ATTEMPT"; echo $$ up; while [ -e store.redb ] && ! [ -e end ]; do sleep 0.02; done"#;
-
-/// How long a stopped worker waits for a claim that is on its way.
-const LAST_CLAIM: Duration = Duration::from_millis(250);
 
 fn with_jobs(count: usize) -> Kvdb {
     let kvdb = Kvdb::new();
@@ -117,18 +115,44 @@ fn row_22_a_busy_worker_that_is_stopped_at_any_moment_leaves_no_job_claimed_or_d
         let mut worker = start(&kvdb, "queue work mail --tries 1 --ttl 1h", "echo try $KVDB_JOB_ATTEMPT");
         worker.wait_for("try 1\n");
         std::thread::park_timeout(Duration::from_micros(rand::random_range(0..40_000)));
-        let stopped = Instant::now();
         worker.signal(Signal::TERM);
         let output = worker.exits_with(0);
-        let may_have_dropped_a_claim = stopped.elapsed() >= LAST_CLAIM;
         assert_eq!(counts(&kvdb)[1..], [0, 0], "round {round}: {output}");
-        // The exception of the row. Such a job counts as dead only when the next worker has found it.
-        if may_have_dropped_a_claim {
-            assert!(matches!(counts_after_last_tries(&kvdb), [0, 0, 0 | 1]), "round {round}: {output}");
-            kvdb.ok(&arguments("queue retry mail --all --json", ""));
-        }
     }
     assert_eq!(counts_after_last_tries(&kvdb), [0, 0, 0]);
+}
+
+#[test]
+#[ignore = "needs a server: ./test command"]
+fn row_22_a_stopped_worker_waits_for_the_slow_reply_to_its_claim_and_gives_the_job_back() {
+    let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default()).unwrap();
+    let port = server.member(0).unwrap().port();
+    let proxy = kvdb_servers::Proxy::start(port).unwrap();
+    let kvdb = Kvdb::new();
+    let queue = |port: u16, words: &str, script: &[&str]| {
+        let store = format!("redis://127.0.0.1:{port}?recovery_delay=0s&timeout=1m");
+        let mut command = kvdb.command(&["--store", &store, "queue"]);
+        Started::new(command.args(words.split_whitespace()).args(script))
+    };
+    let count = |name: &str| {
+        let stats: Value = serde_json::from_str(&queue(port, "stats mail --json", &[]).exits_with(0)).unwrap();
+        stats[name].as_u64().unwrap()
+    };
+    let script = ["sh", "-c", "grep -q first || sleep 600"];
+    let mut worker = queue(proxy.port(), "work mail --tries 1 --ttl 1h --json --", &script);
+    // After a first job the worker has a lease, and the server has the scripts.
+    queue(port, "put mail first", &[]).exits_with(0);
+    worker.wait_for("attempt");
+
+    proxy.delay(Duration::from_millis(600));
+    queue(port, "put mail second", &[]).exits_with(0);
+    until("the store has the claim", || (count("claimed") == 1).then_some(()));
+    worker.signal(Signal::TERM);
+    let output = worker.exits_with(0);
+
+    let script = ["sh", "-c", "echo try $KVDB_JOB_ATTEMPT"];
+    let ran = queue(port, "work mail --tries 1 --until-empty --", &script).exits_with(0);
+    assert_eq!((ran.as_str(), count("dead")), ("try 1\n", 0), "{output}");
 }
 
 #[test]
