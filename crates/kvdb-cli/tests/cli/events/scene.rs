@@ -218,6 +218,15 @@ impl Started {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
+    /// Waits until no signal is pending. The kernel would merge a further one with a pending one of its kind.
+    pub(super) fn wait_until_signals_are_taken(&self) {
+        until("no signal is pending", || {
+            let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+            let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:")).unwrap();
+            pending.trim().bytes().all(|digit| digit == b'0').then_some(())
+        });
+    }
+
     pub(super) fn press(&mut self, keys: &str) {
         self.output.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
     }

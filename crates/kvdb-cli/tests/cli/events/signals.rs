@@ -97,7 +97,8 @@ fn row_10_a_quick_repeat_kills_nothing() {
                 let mut job = scene.start_script("", &script);
                 let first = Instant::now();
                 job.signal(signal);
-                job.wait_for("command got");
+                // Not until the command has it: kvdb searches all processes first, which is slow on a crowded machine.
+                job.wait_until_signals_are_taken();
                 job.signal(signal);
                 // kvdb passes this on after it has handled the repeat.
                 job.signal(Signal::WINCH);
@@ -105,9 +106,11 @@ fn row_10_a_quick_repeat_kills_nothing() {
                 let is_quick = first.elapsed() < Duration::from_millis(500);
                 scene.proceed();
                 let end = job.end();
-                is_quick.then(|| (end, job.shown()))
+                // A KILL is right if the machine has stalled between the two signals. Such a round shows nothing.
+                (is_quick || job.count("sent KILL") == 0).then(|| (end, job.shown()))
             });
-            assert!(end == scene.expected(End::Code(3)) && shown.contains("got WINCH"), "{end:?} {shown}");
+            assert_eq!(end, scene.expected(End::Code(3)), "{shown}");
+            assert!(shown.contains(&format!("got {name}")) && shown.contains("got WINCH"), "{shown}");
         }
     });
 }
