@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
@@ -82,9 +83,24 @@ impl Processes {
         }
     }
 
-    /// Whether all of them have ended.
-    pub(super) fn have_ended(&mut self) -> bool {
-        self.find().is_empty()
+    /// Whether all of them have ended. The search is slow on a crowded and busy machine. If it takes longer than `limit`,
+    /// the known ones get KILL at that time, and count as not ended.
+    pub(super) fn have_ended(&mut self, limit: Duration) -> bool {
+        self.forget_old_ids();
+        let known = self.known.clone();
+        let (searching, search) = mpsc::channel::<()>();
+        let timer = std::thread::Builder::new().spawn(move || {
+            let is_late = limit < REMEMBERED && search.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
+            is_late.then(|| send(&known, Signal::KILL)).is_some()
+        });
+        let found = self.find();
+        drop(searching);
+        !timer.is_ok_and(|timer| timer.join().unwrap_or(false)) && found.is_empty()
+    }
+
+    /// Sends a signal to those of the last search.
+    pub(super) fn signal_known(&self, signal: Signal) {
+        send(&self.known, signal);
     }
 
     /// Sends each of them a signal, once.
@@ -93,9 +109,7 @@ impl Processes {
         self.forget_old_ids();
         if signal == Signal::KILL {
             // At once, because a busy machine takes long to look through all processes.
-            for pid in self.known.iter().filter_map(|pid| Pid::from_raw(*pid)) {
-                let _ = kill_process(pid, signal);
-            }
+            self.signal_known(signal);
         }
         loop {
             let mut more = false;
@@ -148,6 +162,12 @@ impl Processes {
                 return found.into_iter().filter_map(Pid::from_raw).collect();
             }
         }
+    }
+}
+
+fn send(pids: &HashSet<i32>, signal: Signal) {
+    for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid)) {
+        let _ = kill_process(pid, signal);
     }
 }
 
@@ -257,7 +277,7 @@ mod tests {
             let mut processes = Processes::new(None, group, "a-test.1");
             assert!(processes.find().contains(&pid));
             kill_process(pid, Signal::KILL).unwrap();
-            while !processes.have_ended() {
+            while !processes.have_ended(Duration::MAX) {
                 std::thread::yield_now();
             }
         }
@@ -285,9 +305,9 @@ mod tests {
         // They are still known after their parent has ended.
         kill_process(pid, Signal::KILL).unwrap();
         command.wait().unwrap();
-        assert!(!processes.have_ended());
+        assert!(!processes.have_ended(Duration::MAX));
         processes.signal(Signal::KILL);
-        while !processes.have_ended() {
+        while !processes.have_ended(Duration::MAX) {
             std::thread::yield_now();
         }
         leader.kill().unwrap();

@@ -144,9 +144,10 @@ async fn supervise(grace: Duration, mark: &str) -> Result<(), Failure> {
     let mut processes = Processes::new(orders.command, group, mark);
     processes.signal(Signal::TERM);
     // A command that Ctrl-Z has stopped could not clean up.
-    processes.signal(Signal::CONT);
+    processes.signal_known(Signal::CONT);
     let mut has_killed = false;
-    while !processes.have_ended() {
+    // The last search begins at the deadline, and gets a moment: a command that has just ended needs no KILL.
+    while !processes.have_ended(kill.saturating_sub(now()) + POLL) {
         let left = kill.saturating_sub(now());
         if left.is_zero() {
             processes.signal(Signal::KILL);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -135,6 +136,39 @@ fn the_command_of_a_killed_kvdb_is_ended_although_ps_fails() {
     holder.kill().unwrap();
     holder.wait().unwrap();
     until("the command has got TERM", || mac.kvdb.path("ended").exists().then_some(()));
+}
+
+/// A search of all processes is slow on a crowded and busy machine, also on Linux. This `ps` answers the supervisor, which
+/// runs in `/`, only once: when it sends TERM.
+#[test]
+fn a_slow_search_for_processes_does_not_delay_the_kill() {
+    let mac = Mac::new();
+    let ps = r#"#!/bin/sh
+        here=${0%/*}
+        if [ "$(pwd)" = / ] && ! mkdir "$here/searched"; then while [ -e "$here/macos.c" ]; do sleep 0.1; done; fi
+        cat "$here/table""#;
+    fs::write(mac.kvdb.path("ps"), ps).unwrap();
+    fs::set_permissions(mac.kvdb.path("ps"), fs::Permissions::from_mode(0o755)).unwrap();
+    let script = r#"
+        stay() { while [ -e macos.c ]; do sleep 0.1; done; }
+        trap '' TERM; trap 'echo ordered' USR1
+        stay &
+        printf '%s S %s 0\n' $$ 0 $! $$ >table
+        echo up; stay"#;
+    let mut command =
+        mac.command("mem:", &["lock", "job", "--ttl", "1h", "--grace", "500ms", "--", "sh", "-c", script]);
+    let path = format!("{}:{}", mac.kvdb.path("").display(), std::env::var("PATH").unwrap());
+    let mut holder = command.env("PATH", path).spawn().unwrap();
+    let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "up");
+    // When kvdb has passed a signal on, the supervisor has the id of the command.
+    kill_process(Pid::from_child(&holder), Signal::USR1).unwrap();
+    assert_eq!(lines.next().unwrap(), "ordered");
+    holder.kill().unwrap();
+    holder.wait().unwrap();
+    let reader = std::thread::spawn(move || lines.count());
+    until("both processes are killed, which closes their stdout", || reader.is_finished().then_some(()));
+    assert!(mac.kvdb.path("searched").exists());
 }
 
 #[test]
