@@ -53,11 +53,18 @@ impl Relay {
         let open = AtomicUsize::new(1);
         let requests = async {
             let mut kind_bytes = 0;
+            let mut request = Vec::new();
             loop {
-                let request = message(&mut from_client, std::mem::replace(&mut kind_bytes, 1)).await?;
-                open.fetch_add(usize::from(matches!(request[0], b'S' | b'Q')), SeqCst);
+                let part = message(&mut from_client, std::mem::replace(&mut kind_bytes, 1)).await?;
+                request.extend(&part);
+                // A small request is one packet, so it arrives whole or not at all. These messages wait for their Sync.
+                if matches!(part[0], b'P' | b'B' | b'D' | b'E' | b'C') {
+                    continue;
+                }
+                open.fetch_add(usize::from(matches!(part[0], b'S' | b'Q')), SeqCst);
+                let sent = std::mem::take(&mut request);
                 if !is_lost() {
-                    to_server.write_all(&request).await?;
+                    to_server.write_all(&sent).await?;
                 }
             }
         };
