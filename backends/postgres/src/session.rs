@@ -141,6 +141,8 @@ pub(crate) async fn has_slow_call(link: &Link, silent: &Link) -> Result<bool> {
 }
 
 /// Returns whether a call of the store that began [`STALLED`] ago meets a condition. `None` if the role cannot see that.
+///
+/// A hidden session has no `backend_start`. A missing state would not tell: a session also lacks it just after its login.
 async fn has_call(link: &Link, condition: &str) -> Result<Option<bool>> {
     if !link.sees_activity {
         return Ok(None);
@@ -150,7 +152,7 @@ async fn has_call(link: &Link, condition: &str) -> Result<Option<bool>> {
             SELECT FROM pg_stat_activity WHERE datname = current_database() AND query ~ $1
                 AND ({condition}) AND query_start < now() - interval '{} ms'
         ) THEN true WHEN (
-            SELECT every(nullif(state, 'disabled') IS NOT NULL) FROM pg_stat_activity
+            SELECT every(backend_start IS NOT NULL AND state IS DISTINCT FROM 'disabled') FROM pg_stat_activity
             WHERE usename = session_user AND application_name = current_setting('application_name')
         ) THEN false END AS found",
         STALLED.as_millis()

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use kvdb_core::{ErrorKind, Handle, Kvdb as _, KvdbExt as _, Options, Outage};
 
 use super::relay::Relay;
+use super::tenants::neighbour;
 use super::*;
 
 async fn relay(is_pooler: bool) -> Arc<Relay> {
@@ -61,8 +62,9 @@ async fn the_reply_to_another_call_is_never_data() {
 }
 
 /// Every call has the default timeout, so a call that waits for a lost connection fails.
-async fn recovers(is_pooler: bool, host_is_dead: bool) {
-    let (first, second, options) = (relay(is_pooler).await, relay(is_pooler).await, options());
+async fn recovers(is_pooler: bool, host_is_dead: bool, options: Options) {
+    let first = relay(is_pooler).await;
+    let second = relay(is_pooler).await;
     let other = handle(&[&*relay(is_pooler).await], &options.clone().timeout(SOON)).await;
     other.put("a", "1").await.unwrap();
     // The second endpoint would overtake a slow login at the first one.
@@ -109,13 +111,24 @@ async fn recovers(is_pooler: bool, host_is_dead: bool) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL: ./test postgres"]
 async fn calls_watches_and_locks_leave_connections_whose_packets_vanish() {
-    tokio::join!(recovers(false, false), recovers(true, false));
+    tokio::join!(recovers(false, false, options()), recovers(true, false, options()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL: ./test postgres"]
 async fn calls_watches_and_locks_leave_a_host_whose_packets_vanish() {
-    tokio::join!(recovers(false, true), recovers(true, true));
+    tokio::join!(recovers(false, true, options()), recovers(true, true, options()));
+}
+
+/// A session has no state for a moment after its login. The launcher of logical replication stands in for it: it has no state
+/// while it runs, belongs to the owner, and has an empty `application_name`.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn a_session_without_a_state_does_not_make_a_lost_write_wait() {
+    const FIND: &str = "SELECT FROM pg_stat_activity WHERE usename = $1 AND application_name = '' AND state IS NULL";
+    let admin = neighbour(&server().endpoints()[0]).await;
+    until("the launcher runs", async || !admin.query(FIND, &[&Postgres::OWNER.0]).await.unwrap().is_empty()).await;
+    recovers(true, false, options().set("application_name", "")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
