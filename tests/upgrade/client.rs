@@ -69,6 +69,12 @@ impl Client {
         self.says(command, "ok");
     }
 
+    /// Repeats a command until it has this answer.
+    #[track_caller]
+    pub(crate) fn eventually_says(&self, command: &str, wanted: &str) {
+        kvdb_test_helpers::until_blocking(&format!("`{command}` returns {wanted}"), || self.ask(command) == wanted);
+    }
+
     /// Waits until this peer sees `count` clients in the queue of a lock. The last command of `other` must not end.
     #[track_caller]
     pub(crate) fn sees_waiting(&self, other: &Self, lock: &str, count: u64) {

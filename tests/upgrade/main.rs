@@ -37,10 +37,20 @@ const SINCE_0_1_1: &[(&str, Scenario)] = &[
     ("both see the same kinds of locks", scenarios::purposes),
 ];
 
+const SINCE_0_1_2: &[(&str, Scenario)] = &[
+    ("a singleton job runs once, and the other reads its record", scenarios::once),
+    ("shards are rebalanced between both, and have one owner", scenarios::shards),
+    ("a failed job waits for its next attempt, which the other makes", scenarios::retrying_job),
+];
+
 /// Returns the scenarios that the release can take part in.
 fn scenarios() -> impl Iterator<Item = &'static (&'static str, Scenario)> {
-    let is_earlier = matches!(std::env::var("KVDB_RELEASE").as_deref(), Ok("439cbd7" | "75ab508"));
-    SCENARIOS.iter().chain(if is_earlier { &[] } else { SINCE_0_1_1 })
+    let lists = match std::env::var("KVDB_RELEASE").as_deref() {
+        Ok("439cbd7" | "75ab508") => vec![SCENARIOS],
+        Ok("48c1b1e") => vec![SCENARIOS, SINCE_0_1_1],
+        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2],
+    };
+    lists.into_iter().flatten()
 }
 
 fn main() -> ExitCode {

@@ -1,7 +1,7 @@
 //! A client that answers each line of its input with one line: `PROGRAM peer URI DOMAIN ID`.
 //!
 //! This file is compiled against each release from 439cbd7 on and against the present code, so it uses only the API of 439cbd7.
-//! The one exception is a marked block of commands, which `run` leaves out for the releases that lack its calls.
+//! The exceptions are marked blocks of commands, which `run` leaves out for the releases that lack their calls.
 
 use std::time::Duration;
 
@@ -42,6 +42,11 @@ fn show(pair: &KvPair) -> String {
 
 async fn list(kv: &Handle) -> KvResult<String> {
     Ok(kv.list("").await?.iter().map(show).collect::<Vec<_>>().join(" "))
+}
+
+// From 0.1.2 on, up to the next empty line.
+async fn exists(kv: &Handle, key: &str) -> KvResult<()> {
+    kvdb::recipes::wait_for(kv, key, kvdb::recipes::Condition::Exists).await.map(drop)
 }
 
 fn ok<T>(_: T) -> String {
@@ -117,6 +122,43 @@ impl Peer {
             }
             ["revive"] => queue.revive(&queue.dead().await?[0].key).await.map(ok)?,
             ["discard"] => queue.discard(&queue.dead().await?[0].key).await.map(ok)?,
+
+            // From 0.1.2 on, up to the next empty line.
+            ["once", number] => {
+                let once = kvdb::recipes::Once::new(kv, "report").id(id).wait(Duration::ZERO);
+                match once
+                    .run(number.parse()?, |turn| async move { exists(kv, "go").await.map(|()| turn.last()) })
+                    .await?
+                {
+                    kvdb::recipes::OnceOutcome::Ran(last) => format!("ran after {last:?}"),
+                    kvdb::recipes::OnceOutcome::Done(record) => format!("{} done by {}", record.number, record.by),
+                }
+            }
+            ["join-shards"] => {
+                let shards = kvdb::recipes::Shards::new(kv, "set", 4).id(id).address(format!("{id}:80"));
+                let stop = format!("stop/{id}");
+                let kv = kv.clone();
+                ok(tokio::spawn(async move {
+                    let kv = &kv;
+                    // The key exists while the work runs, so a second owner cannot create it.
+                    let work = |shard: kvdb::recipes::Shard| async move {
+                        let key = format!("working/{}", shard.number());
+                        kv.create(&key, "").await?;
+                        shard.leaving().await;
+                        kv.delete(&key).fenced_by(&shard).await.map(drop)
+                    };
+                    let shards = shards.on_failure(|number, error| println!("error: shard {number}: {error}"));
+                    shards.run_until(exists(kv, &stop), work).await.unwrap();
+                }))
+            }
+            ["owners"] => {
+                let owners = kvdb::recipes::Shards::new(kv, "set", 4).owners().await?;
+                let mut addresses: Vec<_> = owners.into_iter().flatten().map(|owner| owner.address).collect();
+                addresses.sort();
+                format!("{}, {} working", addresses.join(" "), kv.count("working").await?)
+            }
+            ["fail-attempt"] => self.job.take().ok_or("no job")?.fail_with("later").await?.to_string(),
+            ["retrying"] => queue.stats().await?.retrying.to_string(),
 
             ["add-job", value] => ok(queue.put(value).await?),
             ["claim"] => {

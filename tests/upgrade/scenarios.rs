@@ -237,3 +237,35 @@ pub(crate) fn mirror(a: Client, b: Client) {
     a.does("put new 3");
     b.says("mirror", "resumed kept=2 new=3");
 }
+
+/// `b` is refused while `a` runs the job, and then finds the record `once/NAME`. The work ends when the key `go` exists.
+pub(crate) fn once(a: Client, b: Client) {
+    a.send("once 7");
+    b.sees_waiting(&a, "report", 1);
+    b.says("once 7", "held by a");
+    b.does("put go 1");
+    assert_eq!(a.answer(), "ran after None");
+    b.says("once 7", "7 done by a");
+    b.says("once 8", "ran after Some(7)");
+    a.says("once 7", "8 done by b");
+}
+
+pub(crate) fn shards(a: Client, b: Client) {
+    a.does("join-shards");
+    b.eventually_says("owners", "a:80 a:80 a:80 a:80, 4 working");
+    b.does("join-shards");
+    a.eventually_says("owners", "a:80 a:80 b:80 b:80, 4 working");
+    b.does("put stop/a 1");
+    a.eventually_says("owners", "b:80 b:80 b:80 b:80, 4 working");
+    b.says("owners", "b:80 b:80 b:80 b:80, 4 working");
+}
+
+/// `a` leaves a claim with the value `failed`.
+pub(crate) fn retrying_job(a: Client, b: Client) {
+    b.does("add-job one");
+    a.says("claim", "one, try 1");
+    b.says("retrying", "0");
+    a.says("fail-attempt", "false");
+    b.says("retrying", "1");
+    b.says("claim", "one, try 2");
+}

@@ -7,6 +7,7 @@ mod files;
 mod fixture;
 mod formats;
 mod postgres;
+mod redis;
 
 use std::process::ExitCode;
 
@@ -24,6 +25,7 @@ fn main() -> ExitCode {
                 tests.extend(each("postgres.sql", "opens whole [postgres]", postgres::opens_whole));
                 tests.push(test("reads of a missing store create nothing [postgres]", postgres::reads_create_nothing));
             }
+            "redis" => tests.extend(each("redis.rdb", "opens whole [redis]", redis::opens_whole)),
             _ => {}
         }
     }
