@@ -78,3 +78,60 @@ async fn a_call_without_a_reply_does_not_take_the_key_of_a_lost_release_for_its_
     }
     Ok(())
 }
+
+/// A candidate cannot lead while a write takes longer than its TTL. It must keep campaigning, whatever the latency was.
+#[tokio::test(start_paused = true)]
+async fn a_candidate_whose_ttl_is_shorter_than_a_write_leads_when_the_store_is_fast_again() -> Result<()> {
+    use kvdb_core::recipes::{Election, ElectionEvent, ElectionOptions};
+
+    for latency in 1..=40 {
+        let sim = Sim::like(Profile::File);
+        let kv = sim.client("a")?;
+        sim.delay("a", Duration::from_millis(latency));
+        let options = ElectionOptions::new().ttl(Duration::from_millis(30));
+        let mut campaign = Election::new(&kv, "job").campaign("a", options).await?;
+        let mut terms_within = async |time| {
+            let end = Instant::now() + time;
+            let mut terms = 0;
+            while let Ok(event) = tokio::time::timeout_at(end, campaign.next()).await {
+                terms += usize::from(matches!(event.unwrap().unwrap(), ElectionEvent::Leader { .. }));
+            }
+            terms
+        };
+        let terms = terms_within(Duration::from_secs(2)).await;
+        assert!(latency < 30 || terms == 0, "{terms} terms at a latency of {latency} ms");
+        sim.heal("a");
+        terms_within(Duration::from_secs(2)).await;
+        assert!(campaign.is_leader(), "nobody leads after a latency of {latency} ms");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_lock_has_the_timeout_of_its_call_on_a_slow_store() -> Result<()> {
+    let timeout = Duration::from_secs(60);
+    for profile in
+        [Profile::File, Profile::Etcd, Profile::Consul, Profile::ZooKeeper, Profile::Postgres, Profile::Redis]
+    {
+        let sim = Sim::like(profile);
+        let _held = sim.client("holder")?.lock("held").id("holder").await?;
+        let options = Options::new().timeout(timeout).set("lock_ttl", "40s");
+        let kv = sim.client_with("slow", "", &options)?;
+        sim.delay("slow", Duration::from_millis(2100));
+        kv.try_lock("free").await?.release().await?;
+        let refused = kv.try_lock("held").await.unwrap_err();
+        assert_eq!(refused, ErrorKind::LockTimeout { holder: Some("holder".to_owned()) }, "{profile:?}");
+
+        // A wait that ends in an outage does not last for the timeout.
+        sim.heal("slow");
+        let began = Instant::now();
+        let cut = async {
+            sleep_until(began + Duration::from_millis(500)).await;
+            sim.cut("slow");
+        };
+        let (waited, ()) = tokio::join!(kv.lock("held").wait(Duration::from_secs(1)), cut);
+        assert_eq!(waited.unwrap_err(), ErrorKind::Unavailable, "{profile:?}");
+        assert!(began.elapsed() < Duration::from_secs(6), "{profile:?}: {:?}", began.elapsed());
+    }
+    Ok(())
+}

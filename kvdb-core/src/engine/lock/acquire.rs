@@ -388,7 +388,11 @@ impl Request {
     /// Reads the queue again when the time to wait is over. The error names the holder, or the reason why the store
     /// cannot be reached.
     async fn last_look(&self, waiter: &Waiter) -> Result<Acquired> {
-        let limit = self.timeout.min(Duration::from_secs(2));
+        let mut limit = self.timeout.min(Duration::from_secs(2));
+        // A call that does not wait is limited only by its timeout. On some stores this is its first read of the queue.
+        if self.wait.is_zero() {
+            limit = limit.max(self.timeout.saturating_sub(self.until.elapsed()));
+        }
         let queue = self.locks.queue(&self.directory, Deadline::new(limit)).await.map_err(|error| {
             if *error.kind() == ErrorKind::Timeout {
                 return Error::new(ErrorKind::Unavailable, "the store did not return the holder of the lock")
