@@ -1,7 +1,5 @@
 //! Every verb that takes a key or a prefix, by name, for tests of all verbs.
 
-use std::time::Duration;
-
 use kvdb_core::recipes::UpdatesCollector;
 use kvdb_core::txn::{delete, get, put};
 use kvdb_core::{Bytes, Handle, KvFlags, KvPair, KvdbExt, Result};
@@ -100,7 +98,7 @@ pub(crate) async fn with_prefix(kv: &Handle, verb: &str, prefix: &str) -> Result
 /// Calls a verb with the name of a lock. If it takes the lock, releases it again.
 pub(crate) async fn with_lock_name(kv: &Handle, verb: &str, name: &str) -> Result<()> {
     match verb {
-        "lock" => kv.lock(name).wait(Duration::from_secs(5)).await?.release().await,
+        "lock" => kv.lock(name).wait(crate::help::SOON).await?.release().await,
         "try_lock" => kv.try_lock(name).await?.release().await,
         "lock_holder" => kv.lock_holder(name).await.map(drop),
         other => unreachable!("{other} takes no lock name"),

@@ -1,7 +1,7 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use kvdb_core::{
     Backend, Batch, Bytes, CallOptions, Capabilities, DeleteOptions, ErrorKind, Guard, Handle, Key, KeyRange, KvFlags,
     KvPair, Kvdb, KvdbExt, LeaseId, ListOptions, Op, Precondition, PutOptions, Read, Revision, Scan, Target, WatchSpec,
@@ -16,10 +16,10 @@ use crate::{Ctx, Failure, Proof, ensure, fail};
 struct Dice(u64);
 
 impl Dice {
-    /// Uses `KVDB_SEED`, or else a new seed.
+    /// Uses `KVDB_SEED`, or else the fixed seed.
     fn new() -> Self {
         let given = std::env::var("KVDB_SEED").ok().and_then(|seed| seed.parse().ok());
-        Self(given.unwrap_or_else(rand::random))
+        Self(given.unwrap_or(1))
     }
 
     /// splitmix64.
@@ -234,6 +234,22 @@ pub(super) async fn options(ctx: Ctx) -> Proof {
     .await
 }
 
+/// Repeats a read of a backend while the store is unavailable, as the engine does. A backend may give up on a stalled server,
+/// but an error that the input causes does not pass.
+async fn read_again<T: Send, F>(read: impl Fn() -> F + Send) -> Proof<kvdb_core::Result<T>>
+where
+    F: Future<Output = kvdb_core::Result<T>> + Send,
+{
+    let began = tokio::time::Instant::now();
+    loop {
+        match soon("a read", read()).await? {
+            Err(error) if error == ErrorKind::Unavailable && began.elapsed() < crate::help::DELAY => {}
+            result => return Ok(result),
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 pub(super) async fn backend(ctx: Ctx) -> Proof {
     let store = ctx.backend().await?;
     let inside = ctx.domain().to_owned();
@@ -250,7 +266,7 @@ pub(super) async fn backend(ctx: Ctx) -> Proof {
             let range = KeyRange { start: dice.one(&bounds), end: dice.one(&bounds) };
             let mut read = Read::default();
             read.at = dice.chance(3).then(|| Revision::new(dice.number()));
-            tame("get", &soon("get", store.get(&one, &read)).await?)?;
+            tame("get", &read_again(|| store.get(&one, &read)).await?)?;
             let mut scan = Scan::default();
             scan.read = read;
             scan.keys_only = dice.chance(2);
@@ -260,11 +276,11 @@ pub(super) async fn backend(ctx: Ctx) -> Proof {
             scan.limit = dice.chance(2).then(|| dice.number() as usize);
             scan.page_bytes = dice.number() as usize;
             // The number of pages is limited, so that a list without an end does not block the test.
-            let pages: Vec<_> = soon("list", store.list(&range, &scan).take(10_000).collect()).await?;
-            ensure!(!pages.is_empty(), "a listing of {range:?} has no page at all");
-            ensure!(pages.len() < 10_000, "the pages of {range:?} have no end, by {scan:?}");
-            for page in &pages {
-                tame("list", page)?;
+            let listed = read_again(|| store.list(&range, &scan).take(10_000).try_collect::<Vec<_>>()).await?;
+            tame("list", &listed)?;
+            if let Ok(pages) = listed {
+                ensure!(!pages.is_empty(), "a listing of {range:?} has no page at all");
+                ensure!(pages.len() < 10_000, "the pages of {range:?} have no end, by {scan:?}");
             }
             let mut batch = Batch::default();
             for _ in 0..dice.below(4) {

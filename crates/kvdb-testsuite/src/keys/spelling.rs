@@ -1,5 +1,4 @@
 use std::sync::PoisonError;
-use std::time::Duration;
 
 use kvdb_core::{Batch, Bytes, ErrorKind, Handle, Key, Kvdb, KvdbExt, Op, Options, Target, key_text};
 
@@ -267,7 +266,7 @@ pub(super) async fn all_text(ctx: Ctx) -> Proof {
         let below = kv.list_opts(Target::Tree(&format!("under/{text}")), kvdb_core::ListOptions::default()).await?;
         ensure_eq!(below.collect().await?.pairs.len(), 1, "what lies under {text:?}");
         if ctx.has(kvdb_core::Capabilities::LEASES) {
-            kv.lock(text).wait(Duration::from_secs(5)).await?.release().await?;
+            kv.lock(text).wait(crate::help::SOON).await?.release().await?;
         }
     }
     for key in &keys {

@@ -59,12 +59,12 @@ pub(super) async fn kept_and_revoked(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let mut watch = kv.watch_tree("").await?;
     kv.put("free", "3").await?;
-    let ttl = ctx.short_ttl();
+    let ttl = ctx.ttl(ctx.short_ttl() * 2);
     let lease = kv.lease(ttl).await?;
     ensure!(lease.ttl >= ttl, "granted {:?} for {ttl:?}", lease.ttl);
-    // The lease is kept alive for three times its TTL. This test is about time, so it sleeps.
+    // The lease is kept alive for over twice its TTL, after which Consul would end it. This test is about time, so it sleeps.
     let (began, mut keys) = (Instant::now(), vec!["a", "b"]);
-    while began.elapsed() < lease.ttl * 3 {
+    while began.elapsed() < lease.ttl * 9 / 4 {
         match keys.pop() {
             Some(key) => drop(kv.put(key, "1").lease(&lease.id).await?),
             None => tokio::time::sleep(lease.ttl / 8).await,

@@ -58,7 +58,7 @@ async fn all_revoked(tap: &Tap) -> Proof {
 }
 
 pub(super) async fn lease_is_revoked(ctx: Ctx) -> Proof {
-    let (kv, tap) = Tap::open(&ctx, Options::new().timeout(Duration::from_secs(3))).await?;
+    let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
     let ttl = at_least(&ctx, Duration::from_secs(60));
     let present = kv.put("present", "1").await?;
     expect_kind(kv.create("present", "2").ttl(ttl).await, &ErrorKind::AlreadyExists)?;
@@ -71,8 +71,14 @@ pub(super) async fn lease_is_revoked(ctx: Ctx) -> Proof {
     // The store cannot be reached for the write itself.
     tap.faults.refuse_from_now(&[Call::Commit]);
     let before = tap.record.grants().len();
-    expect_kind(kv.put("unreached", "1").ttl(ttl).await, &ErrorKind::Unavailable)?;
-    ensure!(tap.record.grants().len() > before, "no lease was granted, so this proves nothing");
+    // The grant must fit into the timeout, and the call then waits for the rest of it.
+    let mut timeout = Duration::from_millis(500);
+    while tap.record.grants().len() == before {
+        ensure!(timeout < crate::help::SOON, "no lease was granted, so this proves nothing");
+        let put = kv.put("unreached", "1").ttl(ttl).timeout(timeout).await;
+        ensure!(put.as_ref().is_err_and(Error::is_transient), "{put:?}");
+        timeout *= 2;
+    }
     tap.faults.heal(&[Call::Commit]);
     all_revoked(&tap).await?;
     // A call that is refused before anything is sent grants no lease.

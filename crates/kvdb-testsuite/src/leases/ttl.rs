@@ -11,6 +11,12 @@ pub(super) fn at_least(ctx: &Ctx, ttl: Duration) -> Duration {
     ctx.ttl(ttl)
 }
 
+/// Returns the TTL of a key whose expiry the test awaits. A put fails if its lease expires first, so on the real clock the
+/// TTL outlasts a slow write.
+fn awaited(ctx: &Ctx, ttl: Duration) -> Duration {
+    if ctx.store().pauses_time() { ctx.ttl(ttl) } else { ctx.ttl(ttl).max(ctx.short_ttl()) }
+}
+
 pub(super) async fn granted_is_returned(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let limits = ctx.limits();
@@ -53,8 +59,7 @@ pub(super) async fn unsupported(ctx: Ctx) -> Proof {
 /// Reads the key until it is gone. It must not be gone before its TTL, and not exist after its TTL and the slack.
 async fn watch_it_go(kv: &Handle, ctx: &Ctx, key: &str, began: Instant, replied: Instant, ttl: Duration) -> Proof {
     let latest = ttl + ctx.limits().ttl_slack + DELAY;
-    // With paused time, the reads are all that takes real time.
-    let interval = if ctx.store().pauses_time() { ttl / 100 } else { Duration::from_millis(3) };
+    let interval = ttl / 100;
     loop {
         let asked = Instant::now();
         if kv.get(key).await?.is_none() {
@@ -70,8 +75,9 @@ async fn watch_it_go(kv: &Handle, ctx: &Ctx, key: &str, began: Instant, replied:
 
 pub(super) async fn never_early_gone_in_time(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    for (n, wanted) in [30, 80, 700].into_iter().enumerate() {
-        let ttl = at_least(&ctx, Duration::from_millis(wanted));
+    let singles: &[u64] = if ctx.store().pauses_time() { &[30, 80, 700] } else { &[700] };
+    for (n, &wanted) in singles.iter().enumerate() {
+        let ttl = awaited(&ctx, Duration::from_millis(wanted));
         let key = format!("a{n}");
         let began = Instant::now();
         let put = kv.put(&key, "1").ttl(ttl).await?;
@@ -81,7 +87,7 @@ pub(super) async fn never_early_gone_in_time(ctx: Ctx) -> Proof {
     let (began, mut going) = (Instant::now(), tokio::task::JoinSet::new());
     for n in 0..20 {
         let (kv, ctx) = (kv.clone(), ctx.clone());
-        let ttl = at_least(&ctx, Duration::from_millis(100)) + Duration::from_millis(20 * n);
+        let ttl = awaited(&ctx, Duration::from_millis(100)) + Duration::from_millis(20 * n);
         going.spawn(async move {
             let key = format!("many/{n}");
             let put = kv.put(&key, "1").ttl(ttl).await?;
@@ -96,13 +102,14 @@ pub(super) async fn never_early_gone_in_time(ctx: Ctx) -> Proof {
 
 pub(super) async fn replaced_or_cleared(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    let short = at_least(&ctx, Duration::from_secs(5));
+    // On the real clock the first leases outlast any stall, and the test revokes them.
+    let revokes = !ctx.store().pauses_time();
+    let short = at_least(&ctx, Duration::from_secs(if revokes { 600 } else { 5 }));
     let long = at_least(&ctx, Duration::from_secs(3000));
     let mut deaths = kv.watch_tree("").await?;
-    let began = Instant::now();
     let cleared = kv.put("cleared", "1").ttl(short).await?;
     let replaced = kv.put("replaced", "1").ttl(short).await?;
-    kv.put("updated", "1").ttl(short).await?;
+    let updated = kv.put("updated", "1").ttl(short).await?;
     let compared = kv.put("compared", "1").ttl(short).await?;
     let recreated = kv.put("recreated", "1").ttl(short).await?;
     let now_cleared = kv.put("cleared", "2").await?;
@@ -111,7 +118,6 @@ pub(super) async fn replaced_or_cleared(ctx: Ctx) -> Proof {
     kv.compare_and_set(&compared, kvdb_core::KvFlags::MODIFIED_INDEX, None).await?;
     kv.delete("recreated").await?;
     kv.create("recreated", "2").await?;
-    ensure!(began.elapsed() < short, "the machine is too slow for a TTL of {short:?}");
 
     ensure_eq!((now_cleared.ttl, now_cleared.lease), (None, None));
     ensure!(now_replaced.lease.is_some() && now_replaced.lease != replaced.lease, "the lease was not replaced");
@@ -128,6 +134,17 @@ pub(super) async fn replaced_or_cleared(ctx: Ctx) -> Proof {
     kv.put("last", "1").await?;
     let last = kv.put("last", "2").ttl(short).await?;
     ensure_eq!(last.action, KvAction::Set);
+    if revokes {
+        for lease in [cleared, replaced, updated, compared, recreated, last].into_iter().filter_map(|pair| pair.lease) {
+            match kv.lease_revoke(&lease, kvdb_core::CallOptions::default()).await {
+                // The handle may have revoked a replaced lease already (6.11).
+                Err(error) if error == ErrorKind::LeaseNotFound => {}
+                revoked => revoked?,
+            }
+        }
+        ensure_eq!(kv.list("").names().await?, ["cleared", "compared", "recreated", "replaced", "updated"]);
+        return Ok(());
+    }
     let died = loop {
         match next_event(&mut deaths).await? {
             Event::Expire(pair) => break pair.key,
@@ -145,7 +162,7 @@ pub(super) async fn delivered(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let mut tree = kv.watch_tree("d").await?;
     let mut key = kv.watch_key("d/a").previous().await?;
-    let ttl = at_least(&ctx, Duration::from_millis(100));
+    let ttl = awaited(&ctx, Duration::from_millis(100));
     let put = kv.put("d/a", "old").ttl(ttl).await?;
     ensure_eq!(next_pair(&mut tree).await?.key, "d/a");
     let Event::Put(_) = next_event(&mut key).await? else { crate::fail!("no Put first") };

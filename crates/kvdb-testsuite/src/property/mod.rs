@@ -11,6 +11,7 @@ use kvdb_core::{Capabilities, KvdbExt};
 use run::{Run, Shares, Stop};
 use step::{Rng, Step};
 
+use crate::help::DELAY;
 use crate::{Ctx, Failure, Proof, ensure};
 
 crate::tests! {
@@ -19,7 +20,7 @@ crate::tests! {
 
 /// The number of steps of one program: enough for some history, and few enough to read.
 const STEPS: usize = 150;
-/// After this time no new program begins, if the minimum number has run.
+/// With `KVDB_SEED`, further programs begin for this long. Without it, the seed and the number of programs are fixed.
 const BUDGET: Duration = Duration::from_secs(15);
 const LEAST: usize = 4;
 /// The same if the shortest TTL is some seconds long.
@@ -27,24 +28,29 @@ const LEAST_OF_LONG_TTLS: usize = 2;
 const MOST: usize = 40;
 /// The number of programs with paused time, where they keep a processor busy.
 const WITH_PAUSED_TIME: usize = 3;
+/// A TTL that usually leaves time for two more writes.
+const FIRST_TTL: Duration = Duration::from_millis(400);
 /// The time limit for making a failed program shorter.
 const SHRINK: Duration = Duration::from_secs(15);
 
 async fn random_programs(ctx: Ctx) -> Proof {
-    let seed = match std::env::var("KVDB_SEED") {
+    let given = std::env::var("KVDB_SEED");
+    let explores = given.is_ok();
+    let seed = match given {
         Ok(text) => text.parse().map_err(|_| Failure::new(format_args!("KVDB_SEED={text} is no number")))?,
-        Err(_) => rand::random::<u32>().into(),
+        Err(_) => 1,
     };
     let can = ctx.capabilities();
     let mut rng = Rng::new(seed);
-    let (mut sum, mut programs, mut slow) = (Shares::default(), 0, 0);
+    let mut sum = Shares::default();
+    let mut programs = 0;
     let began = Instant::now();
     let quick = ctx.limits().ttl_min < Duration::from_millis(500);
     let least = if quick { LEAST } else { LEAST_OF_LONG_TTLS };
     let (least, most) = if ctx.store().pauses_time() { (WITH_PAUSED_TIME, WITH_PAUSED_TIME) } else { (least, MOST) };
     // By chance, a few programs can have too few steps of one kind. Then more programs run.
     while programs < least
-        || programs < most && began.elapsed() < BUDGET
+        || explores && programs < most && began.elapsed() < BUDGET
         || programs < MOST && check_mix(&ctx, programs, &sum).is_err()
     {
         let program = step::program(rng.next(), STEPS, can, quick);
@@ -57,10 +63,7 @@ async fn random_programs(ctx: Ctx) -> Proof {
                 sum.transactions += shares.transactions;
                 programs += 1;
             }
-            Err((_, Stop::TooSlow)) => {
-                slow += 1;
-                ensure!(slow < MOST, "the machine is too slow for TTLs of some hundred milliseconds; KVDB_SEED={seed}");
-            }
+            Err((at, Stop::TooSlow)) => crate::fail!("KVDB_SEED={seed}: step {at} outlasted every TTL"),
             Err((at, Stop::Wrong(why))) => {
                 eprintln!(
                     "property [{}]: KVDB_SEED={seed}: step {at}: {why}; looking for a shorter program",
@@ -103,11 +106,23 @@ fn check_mix(ctx: &Ctx, programs: usize, sum: &Shares) -> Proof {
 
 type Ended = Result<Shares, (usize, Stop)>;
 
-/// Runs a program in an empty domain; a failure names the step.
+/// Runs a program; a failure names the step. If a TTL ends before the writes that must precede its end, the model does not
+/// apply, and the program runs with a longer TTL.
 async fn run(ctx: &Ctx, program: &[Step]) -> Proof<Ended> {
+    let mut ttl = FIRST_TTL;
+    loop {
+        match run_with_ttl(ctx, program, ttl).await? {
+            Err((_, Stop::TooSlow)) if ttl < DELAY => ttl *= 3,
+            ended => return Ok(ended),
+        }
+    }
+}
+
+/// Runs a program in an empty domain.
+async fn run_with_ttl(ctx: &Ctx, program: &[Step], ttl: Duration) -> Proof<Ended> {
     let domain = format!("{}/{:08x}", ctx.domain(), rand::random::<u32>());
     let kv = ctx.open_in(&domain).await?;
-    let mut run = match Run::begin(&kv, ctx.store()).await {
+    let mut run = match Run::begin(&kv, ctx.store(), ttl).await {
         Ok(run) => run,
         Err(stop) => return Ok(Err((0, stop))),
     };

@@ -81,6 +81,8 @@ pub(super) struct Run<'a> {
     kv: &'a Handle,
     can: Capabilities,
     exact: bool,
+    /// The TTL of keys that the program lets expire.
+    ttl: std::time::Duration,
     model: Model,
     base: u64,
     live: Watch,
@@ -94,10 +96,11 @@ pub(super) struct Run<'a> {
 
 impl<'a> Run<'a> {
     /// Begins in an empty domain.
-    pub(super) async fn begin(kv: &'a Handle, store: &dyn Store) -> Check<Self> {
+    pub(super) async fn begin(kv: &'a Handle, store: &dyn Store, ttl: std::time::Duration) -> Check<Self> {
         let live = kv.watch_tree("").previous().await?;
         let base = live.revision().get();
         Ok(Self {
+            ttl: ttl.max(kv.limits().ttl_min),
             kv,
             can: kv.capabilities(),
             exact: store.counts_exactly(),

@@ -11,10 +11,6 @@ use crate::property::step::{Over, Step};
 
 /// The TTL of a lease that does not expire during a program.
 const LONG: Duration = Duration::from_secs(3600);
-/// A TTL that the program waits for.
-const SHORT: Duration = Duration::from_millis(40);
-/// A TTL that leaves time for two more writes.
-const MEDIUM: Duration = Duration::from_millis(400);
 
 impl Run<'_> {
     pub(super) async fn lease(&mut self, step: Step) -> Check {
@@ -40,15 +36,11 @@ impl Run<'_> {
                 self.kv.lease_revoke(&lease.id, CallOptions::default()).await?;
                 self.lease_ends(index, KvAction::Delete).await
             }
-            Step::Expire { key, value } => self.expire(key, value, self.at_least(SHORT)).await,
+            Step::Expire { key, value } => self.expire(key, value, self.ttl).await,
             Step::ExpireLease { keys, value } => self.expire_lease(keys, value).await,
             Step::Overwrite { key, value, over } => self.overwrite(key, value, over).await,
             step => Err(Stop::Wrong(format!("{step:?} is not about leases"))),
         }
-    }
-
-    fn at_least(&self, ttl: Duration) -> Duration {
-        self.kv.limits().ttl_min.max(ttl)
     }
 
     fn in_slot(&self, slot: usize) -> Option<Lease> {
@@ -123,7 +115,10 @@ impl Run<'_> {
     /// Puts a key with a TTL, and notes its lease.
     async fn put_ttl(&mut self, key: &str, value: u16, ttl: Duration) -> Check<usize> {
         let began = Instant::now();
-        let pair = self.kv.put(key, bytes_of(value)).ttl(ttl).await?;
+        let pair = match self.kv.put(key, bytes_of(value)).ttl(ttl).await {
+            Err(error) if error == ErrorKind::LeaseNotFound && began.elapsed() >= ttl => return Err(Stop::TooSlow),
+            put => put?,
+        };
         let (Some(id), Some(granted)) = (pair.lease.clone(), pair.ttl) else {
             return Err(Stop::Wrong(format!("a put with a TTL returns no lease or no TTL: {pair:?}")));
         };
@@ -148,7 +143,7 @@ impl Run<'_> {
     }
 
     async fn expire_lease(&mut self, keys: [&'static str; 2], value: u16) -> Check {
-        let (began, ttl) = (Instant::now(), self.at_least(MEDIUM));
+        let (began, ttl) = (Instant::now(), self.ttl);
         let index = self.granted(ttl).await?;
         let id = self.leases[index].id.clone();
         for key in keys {
@@ -167,7 +162,7 @@ impl Run<'_> {
 
     /// Puts a key with a TTL and overwrites it. The first deadline must not apply any more.
     async fn overwrite(&mut self, key: &str, value: u16, over: Over) -> Check {
-        let (began, ttl) = (Instant::now(), self.at_least(MEDIUM));
+        let (began, ttl) = (Instant::now(), self.ttl);
         self.put_ttl(key, value, ttl).await?;
         let lease = match over {
             Over::Leased => Some(self.granted(self.long()).await?),
@@ -197,7 +192,7 @@ impl Run<'_> {
     pub(super) async fn outlive_old_deadlines(&mut self) -> Check {
         if self.has(Capabilities::TTL | Capabilities::LEASES) {
             self.shares.steps += 1;
-            self.expire("last", 1, self.at_least(MEDIUM)).await?;
+            self.expire("last", 1, self.ttl).await?;
         }
         Ok(())
     }
