@@ -21,7 +21,7 @@ jobs:
         # A change runs `.ci/run`. The weekly run, and one that is started by hand, add the slow checks.
         script: >-
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[".ci/run"]' ||
-          '[".ci/run", "./test builds", "./test faults", "./test deployments", "./test upgrade", "./test mutants", "./test sim 0 10000", ".ci/deny advisories", ".ci/oldest-rust"]') }}
+          '[".ci/run", "./test builds", "./test soak", "./test mutants", "./test sim 0 10000", ".ci/deny advisories", ".ci/oldest-rust"]') }}
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
@@ -31,7 +31,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # `./test upgrade` builds an earlier release.
+          # The soak builds an earlier release.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v4
@@ -47,7 +47,7 @@ jobs:
 
   # kvdb has never run on macOS, so the first run of this job may find faults.
   macos:
-    name: ./test memory redb on macOS
+    name: cargo test on macOS
     runs-on: macos-latest
     timeout-minutes: 60
     steps:
@@ -55,4 +55,4 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup update stable && rustup default stable
-      - run: ./test memory redb
+      - run: cargo test

@@ -121,7 +121,12 @@ impl On {
     }
 
     async fn open_with(&self, options: Options) -> Result<Handle> {
-        Handle::open(self.store.name(), self.fixture.connect(&Options::new()).await?, &self.domain, &options)
+        kvdb_test_helpers::open_handle(
+            self.store.name(),
+            self.fixture.connect(&Options::new()).await?,
+            &self.domain,
+            &options,
+        )
     }
 
     async fn kvi(&self) -> Result<Kvi> {

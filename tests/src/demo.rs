@@ -22,7 +22,7 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
         Trial::test(format!("demo: every promise that it shows holds [{}]", store.label()), move || {
             block_on(async {
                 match Unit::of(store.name()).servers().map(|servers| (servers.stock)()).transpose()? {
-                    Some(server) => show(&*store, async || kvdb::connect(&server.uri()).await).await,
+                    Some(server) => show(&*store, async || crate::connect(&server.uri()).await).await,
                     None => embedded(&*store).await,
                 }
             })
@@ -36,7 +36,7 @@ async fn embedded(store: &dyn Store) -> Proof {
     let (name, options) = (store.name(), Options::new());
     let open = async || {
         let backend = fixture.connect(&options).await?;
-        Handle::open(name, backend, "demo", &options)
+        kvdb_test_helpers::open_handle(name, backend, "demo", &options)
     };
     show(store, open).await
 }

@@ -45,7 +45,7 @@ async fn same_history() -> Proof {
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("kvdb.redb").to_string_lossy().into_owned();
     let memory = kvdb::new("mem", "app", &[], Options::new()).await?;
-    let redb = kvdb::new("redb", "app/deeper", &[&path], Options::new()).await?;
+    let redb = kvdb::new("redb", "app/deeper", &[&path], kvdb_test_helpers::with_long_timeout(Options::new())).await?;
     // The stores have different histories.
     redb.put("past", "1").await?;
     redb.delete_tree("").await?;

@@ -138,13 +138,13 @@ fn by_command(other: &impl Other, uri: &str) -> Proof {
 }
 
 async fn by_api(other: &impl Other, uri: &str) -> Proof {
-    let registry = kvdb::connect(&format!("{uri}//registry")).await?;
+    let registry = crate::connect(&format!("{uri}//registry")).await?;
     ensure_eq!(registry.list("").names().await?, ["pods/default/web", "services/"]);
     registry.put("pods/default/db", OURS.0).await?;
     other.expect("/registry/pods/default/db", Some(OURS))?;
     registry.delete("pods/default/db").await?;
 
-    let kv = kvdb::connect(uri).await?;
+    let kv = crate::connect(uri).await?;
     let mut watch = kv.watch_tree("").await?;
     for name in kv.list("").names().await? {
         ensure!(kv.get(&name).await?.is_some(), "{name:?} is listed and absent");

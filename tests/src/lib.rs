@@ -1,10 +1,11 @@
 //! The stores under test, and what the tests of all stores share.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 // Some helpers are only for stores on servers.
-#![cfg_attr(not(feature = "default"), allow(dead_code))]
+#![cfg_attr(not(feature = "all-stores"), allow(dead_code))]
 
 pub mod command;
 pub mod compat;
+pub mod coverage;
 pub mod demo;
 pub mod dumps;
 mod engine;
@@ -23,8 +24,9 @@ mod run;
 mod simulated;
 pub mod statements;
 mod stores;
+pub mod tiers;
 mod under;
 pub mod wrappers;
 
-pub use run::{is_long, runtime, seed};
+pub use run::{Tier, connect, is_long, is_soak, runtime, seed};
 pub use stores::{Stores, Unit, ignore_without_server, list_test, stores};

@@ -110,7 +110,7 @@ impl There {
 
     async fn handle_in(&self, domain: &str) -> kvdb::Result<Handle> {
         let backend = self.fixture.connect(&Options::new()).await?;
-        Handle::open(self.store.name(), backend, domain, &Options::new())
+        kvdb_test_helpers::open_handle(self.store.name(), backend, domain, &Options::new())
     }
 
     /// Opens a handle whose calls have faults.
@@ -120,7 +120,7 @@ impl There {
     ) -> kvdb::Result<Handle> {
         let backend = self.fixture.connect(&Options::new()).await?;
         let faulty = kvdb_testsuite::decorate::Faulty::new(backend, plan);
-        Handle::open(self.store.name(), Arc::new(faulty), &self.domain, &Options::new())
+        kvdb_test_helpers::open_handle(self.store.name(), Arc::new(faulty), &self.domain, &Options::new())
     }
 }
 

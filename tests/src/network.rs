@@ -12,6 +12,7 @@ use kvdb_servers::{Cluster, Proxy};
 use kvdb_testsuite::{Coverage, Fixture, Store, Test};
 use tokio::sync::OnceCell;
 
+use crate::Tier;
 use crate::engine::RunsOn;
 use crate::stores::{UNITS, Unit, Way};
 
@@ -80,6 +81,8 @@ pub(crate) struct Setup {
     pub(crate) label: &'static str,
     /// The name of its server in `fetch.sh`.
     pub(crate) server: &'static str,
+    /// The first tier that tests this configuration.
+    pub(crate) tier: Tier,
     /// Starts servers. The argument is `true` if a test restarts them.
     pub(crate) start: fn(bool) -> io::Result<Cluster>,
     /// The options that a client needs besides the endpoints.
@@ -261,6 +264,8 @@ impl Fixture for On {
         let login =
             self.servers.login.iter().filter(|(name, _)| *name != "recovery_delay" || options.get(name).is_none());
         let options = login.fold(options.clone(), |options, (name, value)| options.set(name, value));
+        let options =
+            if self.factory.name == "etcdv3" { kvdb_test_helpers::with_long_etcd_timeouts(options) } else { options };
         let mut endpoints = self.servers.cluster.endpoints();
         for (endpoint, proxy) in
             endpoints.iter_mut().zip(self.proxies.get().into_iter().flat_map(|proxies| proxies.iter()))

@@ -136,7 +136,7 @@ async fn short_ttl_after(store: &str) -> Proof {
     let server = network::start(store)?;
     let proxy = Proxy::start(server.member(0)?.port())?;
     proxy.cut()?;
-    let kv = kvdb::connect(&uri(store, proxy.port())).await?;
+    let kv = crate::connect(&uri(store, proxy.port())).await?;
     proxy.heal()?;
     // Shorter than the default settings of Consul and ZooKeeper grant; those of the test servers are 1 s.
     let ttl = Duration::from_millis(3500);

@@ -52,7 +52,7 @@ impl Fixture {
     }
 
     async fn open(&self, options: Options) -> Proof<Handle> {
-        Ok(new(self.name, &self.domain, &self.machines(), options, None).await?)
+        Ok(new(self.name, &self.domain, &self.machines(), kvdb_test_helpers::with_long_timeout(options), None).await?)
     }
 }
 

@@ -26,7 +26,7 @@ pub fn tests(units: &[&'static Unit]) -> Vec<Trial> {
 
 async fn same_ttls(unit: &Unit) -> Proof {
     let server = (unit.servers().expect("it has servers").stock)()?;
-    let real = kvdb::connect_with(&server.uri(), Options::new().timeout(Duration::from_secs(60))).await?;
+    let real = crate::connect(&server.uri()).await?;
     let sim = Sim::like(unit.simulation.profile);
     let simulated = sim.client("a")?;
     drop(sim.into_report());

@@ -47,8 +47,8 @@ pub(crate) fn metered(
         let uri = server.uri();
         let uri = format!("{uri}{}domain={domain}", if uri.contains('?') { '&' } else { '?' });
         let proof = crate::runtime().block_on(async {
-            let kv = kvdb::connect(&uri.replace(&format!(":{port}"), &format!(":{}", proxy.port()))).await?;
-            run(Metered { kv, direct: kvdb::connect(&uri).await?, proxy }).await
+            let kv = crate::connect(&uri.replace(&format!(":{port}"), &format!(":{}", proxy.port()))).await?;
+            run(Metered { kv, direct: crate::connect(&uri).await?, proxy }).await
         });
         proof.map_err(|failure| Failed::from(failure.to_string()))
     })

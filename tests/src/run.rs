@@ -9,10 +9,49 @@ use tokio::runtime::Runtime;
 /// A test that takes longer than this hangs. Its own waits have shorter limits.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// Returns `KVDB_SEED`, or else a new seed.
+/// The kinds of test run. Each one includes the cases of those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tier {
+    /// `cargo test`.
+    Quick,
+    /// `./test`, and `cargo test --workspace`.
+    Gate,
+    /// `./test soak`, which sets `KVDB_TEST_SOAK`.
+    Soak,
+}
+
+impl Tier {
+    /// Returns the tier of this run.
+    #[must_use]
+    pub fn current() -> Self {
+        if std::env::var_os("KVDB_TEST_SOAK").is_some_and(|value| !value.is_empty()) {
+            Self::Soak
+        } else if cfg!(feature = "gate") {
+            Self::Gate
+        } else {
+            Self::Quick
+        }
+    }
+}
+
+/// Whether this run is the soak.
+#[must_use]
+pub fn is_soak() -> bool {
+    Tier::current() == Tier::Soak
+}
+
+/// As [`kvdb::connect`], with the long timeout of tests unless the URI has a timeout.
+///
+/// # Errors
+/// The errors of opening the store.
+pub async fn connect(uri: &str) -> kvdb::Result<kvdb::Handle> {
+    kvdb::connect_with(uri, kvdb_test_helpers::with_long_timeout(kvdb::Options::new())).await
+}
+
+/// Returns `KVDB_SEED`, or else the fixed seed. `./test soak` sets a fresh one.
 #[must_use]
 pub fn seed() -> u64 {
-    std::env::var("KVDB_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().expect("KVDB_SEED is a number"))
+    std::env::var("KVDB_SEED").map_or(1, |seed| seed.parse().expect("KVDB_SEED is a number"))
 }
 
 /// Whether `KVDB_FAULTS=long` asks for the long runs that precede a release.

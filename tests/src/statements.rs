@@ -12,7 +12,7 @@ use crate::engine;
 use crate::stores::UNITS;
 
 /// The number at the beginning of a text, such as `3.10`.
-fn number(text: &str) -> Option<(u32, u32)> {
+pub(crate) fn number(text: &str) -> Option<(u32, u32)> {
     let (chapter, statement) = text.split(' ').next()?.split_once('.')?;
     Some((chapter.parse().ok()?, statement.parse().ok()?))
 }

@@ -31,6 +31,8 @@ const FOR_EACH_KIND: &[(&str, Run)] = &[
     ("12.1 new watches wait until no-quorum is gone", |on| Box::pin(table::watches_wait(on))),
     ("12.3 log: no value and no secret in any line", |on| Box::pin(log::canary(on))),
     ("12.3 log: the file is the owner's alone and appended to", |on| Box::pin(log::file(on))),
+    // It writes to `/dev/full`.
+    #[cfg(target_os = "linux")]
     ("12.3 log: a file that cannot be written fails no call", |on| Box::pin(log::full(on))),
     ("12.4 every clone sees a change at once", |on| Box::pin(traffic::every_clone(on))),
     ("12.4 log is outermost whatever the order of adding", |on| Box::pin(traffic::log_outermost(on))),
@@ -103,13 +105,18 @@ impl On {
     }
 
     async fn open_with(&self, options: Options) -> Result<Handle> {
-        Handle::open(self.store.name(), self.fixture.connect(&Options::new()).await?, &self.domain, &options)
+        kvdb_test_helpers::open_handle(
+            self.store.name(),
+            self.fixture.connect(&Options::new()).await?,
+            &self.domain,
+            &options,
+        )
     }
 
     /// Opens a handle over a store with faults. `plan` returns the fault of each call.
     async fn over(&self, options: Options, plan: impl FnMut(&Call) -> Fault + Send + 'static) -> Result<Handle> {
         let faulty = Faulty::new(self.fixture.connect(&Options::new()).await?, plan);
-        Handle::open(self.store.name(), Arc::new(faulty), &self.domain, &options)
+        kvdb_test_helpers::open_handle(self.store.name(), Arc::new(faulty), &self.domain, &options)
     }
 
     /// A TTL of about this length that the store grants.

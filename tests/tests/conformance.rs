@@ -1,12 +1,12 @@
 //! Every test of the contract, over every store. `--contract` prints its statements with their tests.
 //! `KVDB_TEST_STORES=memory,redb` narrows the stores, `KVDB_TEST_WRAPPERS=log,no-quorum` or `none` selects the wrappers
-//! under which the suite also runs. Each store also runs its profile in the simulator.
+//! under which the suite also runs. Each store also runs its profile in the simulator. `tiers` decides which cases a run has.
 
 use std::process::ExitCode;
 
 use kvdb_tests::{
-    command, compat, demo, dumps, exclusive, facade, guide, mirror, outages, portworx, profiles, queue_costs,
-    statements, stores, wrappers,
+    Tier, command, compat, coverage, demo, dumps, exclusive, facade, guide, mirror, outages, portworx, profiles,
+    queue_costs, statements, stores, tiers, wrappers,
 };
 
 fn main() -> ExitCode {
@@ -28,6 +28,7 @@ fn main() -> ExitCode {
     tests.extend(queue_costs::tests(&plain));
     tests.extend(stores.units.iter().flat_map(|unit| (unit.own_tests)()));
     tests.extend(stores.tests());
+    tests.extend(coverage::tests(&stores.units, &tests));
     drop(stores);
     if std::env::args().any(|argument| argument == "--contract") {
         return statements::print(&tests);
@@ -39,5 +40,7 @@ fn main() -> ExitCode {
     tests.extend(statements::own_tests());
     tests.push(guide::test());
     tests.push(kvdb_tests::list_test());
+    tests.push(tiers::lists_test(&tests));
+    tests.retain(|test| tiers::tier_of(test) <= Tier::current());
     kvdb_testsuite::main(Vec::new(), kvdb_tests::ignore_without_server(tests))
 }

@@ -1,5 +1,6 @@
 //! Servers and connections fail under load. Many clients use keys, watches and
-//! locks. Afterwards the test checks that all results are linearizable.
+//! locks. Afterwards the test checks that all results are linearizable. The gate runs one scenario for each server, and
+//! the soak all of them.
 //!
 //! `KVDB_TEST_STORES` narrows the stores, `KVDB_SEED` repeats a seed that was printed, and `KVDB_FAULTS=long` makes the
 //! runs on servers as long as a release wants them: 50,000 calls and more, 20 kills and 10 pauses instead of 6,000, 4
@@ -14,7 +15,11 @@ use libtest_mimic::Arguments;
 fn main() -> ExitCode {
     let seed = kvdb_tests::seed();
     println!("faults seed: KVDB_SEED={seed}");
-    let tests = kvdb_tests::stores().units.iter().flat_map(|unit| (unit.faults)(seed)).collect();
+    let mut tests = Vec::new();
+    for unit in kvdb_tests::stores().units {
+        let count = if unit.servers().is_some() && !kvdb_tests::is_soak() { 1 } else { usize::MAX };
+        tests.extend((unit.faults)(seed).into_iter().take(count));
+    }
     // Most tests wait for leases and elections. More than two at a time would only compete for the processors.
     let arguments = Arguments { test_threads: Some(2), ..Arguments::from_args() };
     libtest_mimic::run(&arguments, kvdb_tests::ignore_without_server(tests)).exit_code()

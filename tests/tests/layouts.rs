@@ -54,7 +54,7 @@ struct Store {
 impl Store {
     fn new() -> Self {
         let backend: Arc<dyn Backend> = Arc::new(MemoryBackend::new(&MemoryConfig::default()));
-        let kv = Handle::open("mem", Arc::clone(&backend), "app", &Options::new()).unwrap();
+        let kv = kvdb_test_helpers::open_handle("mem", Arc::clone(&backend), "app", &Options::new()).unwrap();
         Self { kv, backend, leases: Vec::new() }
     }
 

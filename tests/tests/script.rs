@@ -9,10 +9,15 @@ const MACHINE: &str = r#"
     stub() { printf '#!/bin/sh\n%s\n' "$2" >"$1"; chmod +x "$1"; }
     for program in tests/conformance backends/consul/consul crates/kvdb-cli/cli; do
         mkdir -p "${program%/*}"
-        stub $program 'echo "${0##*/} [${KVDB_SERVERS_DIR##*/}] $*: test"; [ "${0##*/} $1" != "$FAILS" ]'
+        stub $program '[ "$1" != --bench ] || exec cat "$ROOT_OF_TEST/${0##*/}.ignored"
+            echo "${0##*/} [${KVDB_SERVERS_DIR##*/}] $*: test"; [ "${0##*/} $1" != "$FAILS" ]'
         printf '{"manifest_path":"%s","target":{"name":"%s"},"profile":{"test":true},"executable":"%s"}\n' \
             "$PWD/${program%/*}/Cargo.toml" "${program##*/}" "$PWD/$program"
     done >programs.json
+    export ROOT_OF_TEST=$PWD
+    printf 'test %s ... ignored, why: ./test %s\n' usual consul timed 'soak consul' slow deployments >consul.ignored
+    printf 'test %s ... ignored, why: ./test %s\n' root command mac redb flood 'soak redb' outage soak >cli.ignored
+    mkdir tests/upgrade; stub tests/upgrade/run 'echo "upgrade: $*."'
     stub bin/cargo 'echo "cargo [$KVDB_TEST_STORES] $*"; grep -v "${UNBUILT:-^$}" programs.json'
     stub bin/flock :; stub bin/setpriv :
     stub bin/uname 'echo "${SYSTEM:-Linux}"'
@@ -41,11 +46,63 @@ fn a_whole_run_closes_with_the_versions() {
 #[test]
 fn a_backend_runs_its_ignored_tests_on_servers_and_its_other_tests_without() {
     let said = run("./test", 0, "all green");
-    for line in ["conformance [] :", "consul [only-ignored-tests-have-servers] :", "consul [] --ignored --skip=deploy"]
-    {
+    for line in [
+        "conformance [] --skip=[mem]",
+        "consul [only-ignored-tests-have-servers] :",
+        "consul [] --ignored --exact usual:",
+    ] {
         assert_eq!(said.matches(line).count(), 1, "{line}: {said}");
     }
-    assert!(said.split_once("by test program").unwrap().1.contains("backends/consul consul, on servers"), "{said}");
+    assert!(said.split_once("by test program").unwrap().1.contains("backends/consul consul, ignored tests"), "{said}");
+}
+
+#[test]
+fn the_reason_of_an_ignored_test_selects_its_run() {
+    for (command, lines) in [
+        ("./test", &["--exact usual:", "--exact root mac:", "cargo [] test --no-fail-fast --\n", "--doc"][..]),
+        ("./test command", &["--exact root mac:"]),
+        ("./test redb", &["--exact mac:"]),
+        ("./test soak", &["--exact timed slow:", "--exact flood outage:", "set KVDB_SEED="]),
+        ("./test soak memory redb consul", &["--exact timed slow:", "--exact flood:", "upgrade: redb consul."]),
+    ] {
+        // `./test command` builds only the tests of the CLI.
+        let unbuilt = if command.ends_with("command") { "name.:.con" } else { "" };
+        let said = run(&format!("UNBUILT={unbuilt} {command} && echo passed"), 0, "passed");
+        assert!(lines.iter().all(|line| said.contains(line)), "{command}: {said}");
+    }
+}
+
+/// Runs a shell script in the root of the workspace, and returns its output.
+fn in_workspace(script: &str) -> String {
+    let mut shell = Command::new("sh");
+    let output = shell.args(["-c", script]).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// No run would have a test with another reason.
+#[test]
+fn each_ignored_test_names_a_run() {
+    let stores = in_workspace("grep -o '^[a-z]*' crates/kvdb-servers/stores.txt");
+    let marks = in_workspace(r"grep -rE --include='*.rs' --exclude-dir=target '^ *#\[ignore' .");
+    for mark in marks.lines().filter(|mark| !mark.contains("writes the fixture")) {
+        let run = mark.rsplit_once(" ./test").and_then(|(_, run)| run.strip_suffix("\"]")).expect(mark);
+        let store = run.strip_prefix(" soak").unwrap_or(run).trim();
+        let is_known = store.is_empty() || stores.lines().any(|known| known == store);
+        assert!(is_known || [" command", " deployments"].contains(&run), "{mark}");
+    }
+}
+
+#[test]
+fn only_the_tests_get_test_features_and_cargo_test_builds_no_network_client() {
+    let tree =
+        |selection| in_workspace(&format!("cargo tree --locked --offline --prefix none -f '{{p}} {{f}}' {selection}"));
+    for selection in ["-e normal -p kvdb-cli", "-e normal -p kvdb-client"] {
+        let packages = tree(selection);
+        assert!(!packages.contains("test-util") && !packages.contains("kvdb-sim"), "{packages}");
+    }
+    let packages = tree("");
+    assert!(packages.contains("test-util") && !packages.contains("kvdb-net"), "{packages}");
 }
 
 #[test]
@@ -57,7 +114,7 @@ fn the_time_of_a_program_is_recorded() {
 #[test]
 fn a_failed_or_missing_program_fails_the_run() {
     let said = run("FAILS='consul --ignored' ./test", 1, "FAILED: tests");
-    assert!(said.contains("error: test failed: backends/consul consul, on servers, with exit code 1"), "{said}");
+    assert!(said.contains("error: test failed: backends/consul consul, ignored tests, with exit code 1"), "{said}");
     run("UNBUILT=conformance ./test", 1, "FAILED: tests");
 }
 

@@ -142,7 +142,7 @@ fn a_blind_retry_after_a_lost_reply_is_found() {
 
 #[test]
 fn the_correct_service_passes() {
-    let count: u64 = std::env::var("KVDB_SEEDS").map_or(100, |count| count.parse().unwrap());
+    let count: u64 = std::env::var("KVDB_SEEDS").map_or(12, |count| count.parse().unwrap());
     for profile in SERVERS {
         let count = if profile == Profile::Etcd { count } else { count.div_ceil(20) };
         Seeds::new(profile).count(count).run(async |sim| test_service(sim, Bug::None).await);

@@ -9,7 +9,7 @@ use kvdb_core::{
 };
 
 /// How long a test waits for the next step of a feed.
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 
 /// Commits a batch, and returns its outcome.
 pub async fn commit(store: &dyn Backend, guards: Vec<Guard>, ops: Vec<Op>) -> Outcome {

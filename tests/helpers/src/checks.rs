@@ -11,7 +11,7 @@ use kvdb_core::{
 };
 
 /// How long a condition may take to come true before a check fails.
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(60);
 
 pub fn key(text: &str) -> Key {
     Key::from(text)

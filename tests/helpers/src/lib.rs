@@ -5,7 +5,9 @@ pub mod batching;
 pub mod calls;
 pub mod checks;
 pub mod consistency;
+mod handles;
 pub mod silence;
 mod wait;
 
+pub use handles::{open_handle, with_long_etcd_timeouts, with_long_timeout};
 pub use wait::{until, until_blocking, until_some};

@@ -9,7 +9,7 @@ use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
 tests! {
     EveryStore {
-        "3.14 many keys are split by their number and their size" => many_keys;
+        "3.14 many keys are split by their number and their size" => @alone many_keys;
         "4.7 an error of the app's own type aborts a transaction" => own_error_aborts;
         "8.16 a scoped lock is free after a result, an error and a panic", needs(LEASES) => scoped_lock;
         "10.13 batch=true is accepted" => batch;

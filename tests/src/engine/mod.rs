@@ -26,7 +26,20 @@ mod transactions;
 mod ttl_leases;
 mod watches;
 
-use kvdb_testsuite::Test;
+use std::time::Duration;
+
+use kvdb_testsuite::{Ctx, Test};
+
+/// Whether a test also checks that something happens in time, such as the renewal of a short lease. A stall of the machine
+/// can fail such a check, so it runs only in paused time and in the soak.
+fn checks_timing(ctx: &Ctx) -> bool {
+    ctx.store().pauses_time() || crate::is_soak()
+}
+
+/// Returns the TTL of a lease that must survive. It is short enough to wait for only if the test [`checks_timing`].
+fn surviving_ttl(ctx: &Ctx) -> Duration {
+    if checks_timing(ctx) { ctx.short_ttl() } else { ctx.ttl(Duration::from_secs(30)) }
+}
 
 /// Where a test of the engine runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

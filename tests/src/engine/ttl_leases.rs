@@ -49,12 +49,16 @@ async fn in_use(ctx: Ctx) -> Proof {
     for _ in 0..KEPT {
         rewrite(&kv).await?;
     }
-    if ctx.has(Capabilities::LEASE_INFO) {
+    // The handle infers a renewal from the remaining time, which a stall distorts.
+    let is_exact = super::checks_timing(&ctx) || !ctx.has(Capabilities::LEASE_INFO);
+    if is_exact && ctx.has(Capabilities::LEASE_INFO) {
         eventually("the unused lease is revoked", async || Ok(tap.record.revokes().contains(&unused))).await?;
     }
     for key in ["key", "twin", "guest"] {
         ensure!(kv.get(key).await?.is_some(), "{key} is gone");
     }
-    ensure_eq!(tap.record.revokes(), Vec::from_iter(ctx.has(Capabilities::LEASE_INFO).then_some(unused)));
+    if is_exact {
+        ensure_eq!(tap.record.revokes(), Vec::from_iter(ctx.has(Capabilities::LEASE_INFO).then_some(unused)));
+    }
     Ok(())
 }

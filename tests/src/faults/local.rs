@@ -16,7 +16,6 @@ use super::run::{Ended, Plan, run};
 
 /// Calls of a run: their writes stay inside the history of a memory store.
 const OPERATIONS: usize = 3_000;
-const RUNS: u64 = 5;
 
 /// The error that the client gets for a write whose reply was lost.
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +92,8 @@ fn one(store: &Arc<dyn Store>, lacks: Capabilities, report: Report, seed: u64) -
 
 /// Runs the clients against a store whose connection loses requests and replies.
 pub(crate) fn lost_replies(store: &Arc<dyn Store>, seed: u64) -> Result<(), Failed> {
-    (0..RUNS).try_for_each(|n| one(store, Capabilities::empty(), Report::Unknown, seed.wrapping_add(n))?.report())
+    let runs = if crate::is_soak() { 5 } else { 1 };
+    (0..runs).try_for_each(|n| one(store, Capabilities::empty(), Report::Unknown, seed.wrapping_add(n))?.report())
 }
 
 /// The same run on a store without ORDERED_UPDATES, REVISION_READS and NATIVE_TXN.

@@ -26,7 +26,13 @@ struct Length {
 }
 
 fn length() -> Length {
-    if is_long() { Length { operations: 50_000, times: 10 } } else { Length { operations: 6_000, times: 2 } }
+    if is_long() {
+        Length { operations: 50_000, times: 10 }
+    } else if crate::is_soak() {
+        Length { operations: 6_000, times: 2 }
+    } else {
+        Length { operations: 2_500, times: 1 }
+    }
 }
 
 /// Every test of one kind of cluster.

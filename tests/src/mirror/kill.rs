@@ -8,6 +8,8 @@ use std::time::Duration;
 use kvdb::prelude::*;
 use kvdb_servers::{Etcd, EtcdSetup};
 use kvdb_testsuite::{Failure, Proof, ensure, ensure_eq};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::content;
@@ -57,14 +59,14 @@ fn kills() -> Proof {
     let file = directory.path().join("copy.redb");
     let to = format!("redb:{}", file.display());
     let source = runtime.block_on(async {
-        let kv = kvdb::connect(&from).await?;
+        let kv = crate::connect(&from).await?;
         let pairs: Vec<KvPair> = (0..KEYS).map(|n| KvPair::new(format!("k{n:05}"), format!("value {n}"))).collect();
         kv.import(&pairs).await?;
         Ok::<_, Failure>(kv)
     })?;
     let copied = || {
         runtime.block_on(async {
-            let kv = kvdb::connect(&to).await?;
+            let kv = crate::connect(&to).await?;
             let count = kv.count("").await?;
             kv.close().await?;
             Ok::<_, Failure>(usize::try_from(count)?)
@@ -72,6 +74,7 @@ fn kills() -> Proof {
     };
     let (mut there, mut resumed) = (0, 0);
     // How long a run may take before it is killed. This adapts to the speed of the machine.
+    let mut rng = StdRng::seed_from_u64(crate::seed());
     let mut longest = Duration::from_millis(50);
     for kill in 1.. {
         ensure!(kill < KILLS, "after {KILLS} kills {there} keys are there");
@@ -81,7 +84,7 @@ fn kills() -> Proof {
             there = 0;
             longest /= 2;
         }
-        let moment = longest.mul_f64(rand::random_range(0.0..1.0));
+        let moment = longest.mul_f64(rng.random_range(0.0..1.0));
         let delivered = run(&from, &to, Some(moment))?;
         let now = copied()?;
         eprintln!("kill {kill}: {now} of {KEYS} keys are there");
@@ -115,7 +118,7 @@ fn kills() -> Proof {
     let read_again = run(&from, &to, None)?;
     ensure_eq!(read_again.last().map(|last| last["read"].clone()), Some(Value::from(0)));
     runtime.block_on(async {
-        let copy = kvdb::connect(&to).await?;
+        let copy = crate::connect(&to).await?;
         ensure_eq!(content(&copy).await?, content(&source).await?);
         copy.close().await?;
         Ok(())

@@ -8,7 +8,7 @@ use kvdb_core::{Backend, Capabilities, Limits, Options, Result};
 use kvdb_testsuite::{Coverage, Fixture, Store};
 
 use super::{Place, Unit, WITHOUT_USERS_AND_MEMBERS, Way};
-use crate::engine::{FOR_ITS_KIND, IN_SIMULATED_TIME};
+use crate::engine::{ALL, FOR_ITS_KIND};
 use crate::faults;
 use crate::simulated::Simulation;
 
@@ -16,12 +16,7 @@ pub(super) const UNIT: Unit = Unit {
     name: "memory",
     factory: &kvdb_memory::FACTORY,
     place: Place::InProcess(|| vec![Way { store: Arc::new(Memory), backend: Coverage::Whole, engine: FOR_ITS_KIND }]),
-    simulation: Simulation {
-        profile: Profile::Memory,
-        ttl_min: None,
-        backend: Coverage::Nothing,
-        engine: IN_SIMULATED_TIME,
-    },
+    simulation: Simulation { profile: Profile::Memory, ttl_min: None, backend: Coverage::Whole, engine: ALL },
     faults: |seed| faults::in_process(Arc::new(Memory), seed),
     own_tests: Vec::new,
     go_name: Some("kv-mem"),

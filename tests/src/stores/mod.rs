@@ -49,7 +49,7 @@ pub struct Unit {
     pub(crate) factory: &'static BackendFactory,
     pub(crate) place: Place,
     pub(crate) simulation: Simulation,
-    /// Returns its fault scenarios for a seed.
+    /// Returns its fault scenarios for a seed. On servers, the gate runs only the first.
     pub faults: fn(u64) -> Vec<Trial>,
     /// Returns the tests of the conformance suite that only this store has.
     pub own_tests: fn() -> Vec<Trial>,
@@ -70,7 +70,9 @@ impl Unit {
         UNITS.iter().find(|unit| unit.factory.name == backend).unwrap_or_else(|| panic!("{backend} is not built"))
     }
 
-    pub(crate) fn servers(&self) -> Option<&Servers> {
+    /// Returns its servers, unless it runs in this process.
+    #[must_use]
+    pub fn servers(&self) -> Option<&Servers> {
         match &self.place {
             Place::InProcess(_) => None,
             Place::OnServers(servers) => Some(servers),
@@ -227,8 +229,8 @@ pub fn list_test() -> Trial {
             }
             assert!(!(unit.faults)(0).is_empty(), "{} has no fault scenario", unit.name);
         }
-        for row in rows.iter().filter(|_| cfg!(feature = "default")) {
-            assert!(UNITS.iter().any(|unit| unit.name == row[0]), "the default features build no unit of {}", row[0]);
+        for row in rows.iter().filter(|_| cfg!(feature = "all-stores")) {
+            assert!(UNITS.iter().any(|unit| unit.name == row[0]), "`all-stores` builds no unit of {}", row[0]);
         }
         Ok(())
     })

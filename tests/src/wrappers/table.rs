@@ -137,7 +137,7 @@ fn member(call: &str) -> AdminRequest {
 pub(super) async fn every_call(on: On) -> Proof {
     let faulty = Faulty::recording(on.fixture.connect(&Options::new()).await?);
     let calls = faulty.calls();
-    let kv = Handle::open(on.store.name(), Arc::new(faulty), &on.domain, &Options::new())?;
+    let kv = kvdb_test_helpers::open_handle(on.store.name(), Arc::new(faulty), &on.domain, &Options::new())?;
     kv.put("k", "1").await?;
     let revision = kv.get("k").await?.map(|pair| pair.modified_index);
     kv.add_wrapper("no-quorum", &Options::new())?;

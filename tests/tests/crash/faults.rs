@@ -29,8 +29,9 @@ pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
     let mut rng = StdRng::seed_from_u64(seed ^ 3);
     let (mut acks, mut while_opening) = (0, 0);
     let mut losses = Vec::new();
+    let rounds = if kvdb_tests::is_soak() { ROUNDS } else { ROUNDS / 3 };
     for &(on, kind) in FAULTS {
-        for round in 0..ROUNDS {
+        for round in 0..rounds {
             let mut model = Model::default();
             let disk = Disk::with(Vec::new());
             runtime().block_on(async { open(&disk).await?.kv.close().await })?;
@@ -86,7 +87,7 @@ pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
     }
     println!(
         "faults of the disk: {} faults ({while_opening} while opening), {acks} acknowledged steps; {} losses",
-        FAULTS.len() as u64 * ROUNDS,
+        FAULTS.len() as u64 * rounds,
         losses.len()
     );
     report(&losses)?;

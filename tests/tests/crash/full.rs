@@ -77,7 +77,7 @@ fn take_the_rest(directory: &Path) -> std::io::Result<PathBuf> {
 async fn many_keys(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let path = directory.join("many.redb");
     let uri = format!("redb:{}?timeout=120s", path.display());
-    let kv = kvdb::connect(&uri).await?;
+    let kv = kvdb_tests::connect(&uri).await?;
     let mut written = 0;
     let full = loop {
         match (written..written + 100).fold(kv.txn(), |txn, n| txn.then(kvdb::txn::put(name(n), "1"))).await {
@@ -89,7 +89,7 @@ async fn many_keys(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
     assert!(written > 20_000, "only {written} keys fit");
     // A store that is opened on a full disk has no reserve. It refuses a large deletion, and goes on.
     kv.close().await?;
-    let kv = kvdb::connect(&uri).await?;
+    let kv = kvdb_tests::connect(&uri).await?;
     let other = take_the_rest(directory)?;
     File::options().write(true).open(&other)?.set_len(other.metadata()?.len() - (1 << 20))?;
     let lease = kv.lease(HOUR).await?.id;
@@ -118,7 +118,7 @@ async fn many_keys(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
     kv.compact(kv.list("old").listing().await?.revision).await?;
     kv.put("new", "1").await?;
     kv.close().await?;
-    let kv = kvdb::connect(&uri).await?;
+    let kv = kvdb_tests::connect(&uri).await?;
     assert_eq!((kv.count("kept").await?, kv.count("old").await?), (written / 5, 0));
     Ok(())
 }
@@ -130,7 +130,7 @@ fn name(n: u64) -> String {
 
 /// Another program takes all space that is free between two commits, as a logger does.
 async fn greedy_neighbour(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let kv = kvdb::connect(&format!("redb:{}?timeout=120s", directory.join("app.redb").display())).await?;
+    let kv = kvdb_tests::connect(&format!("redb:{}?timeout=120s", directory.join("app.redb").display())).await?;
     for first in (0..5_000).step_by(100) {
         (first..first + 100).fold(kv.txn(), |txn, n| txn.then(kvdb::txn::put(name(n), "1"))).await?.or_err()?;
     }
@@ -147,7 +147,7 @@ async fn greedy_neighbour(directory: &Path) -> Result<(), Box<dyn std::error::Er
 
 async fn large_values(directory: &Path, durability: &str) -> Result<(), Box<dyn std::error::Error>> {
     let uri = format!("redb:{}?durability={durability}", directory.join("app.redb").display());
-    let kv = kvdb::connect(&uri).await?;
+    let kv = kvdb_tests::connect(&uri).await?;
     let value = vec![7_u8; VALUE];
     let mut keys = Vec::new();
     // Until the store refuses, by its own choice.
@@ -181,7 +181,7 @@ async fn large_values(directory: &Path, durability: &str) -> Result<(), Box<dyn 
         kv.put(key, &value).await?;
     }
     kv.close().await?;
-    let kv = kvdb::connect(&uri).await?;
+    let kv = kvdb_tests::connect(&uri).await?;
     for key in keys.iter().chain(&kept) {
         assert_eq!(kv.get(key).await?.ok_or("a key is gone")?.value, value);
     }

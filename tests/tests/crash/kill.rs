@@ -67,7 +67,7 @@ pub(crate) fn child() -> Option<ExitCode> {
 
 /// Kills the child over and over and compares each time.
 pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
-    let rounds: u64 = std::env::var("KVDB_CRASH_ROUNDS").map_or(60, |rounds| rounds.parse().unwrap());
+    let rounds: u64 = crate::kills(60);
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut acks, mut seen, mut mid_commit, mut in_flight, mut whole) = (0, 0, 0, 0, 0);
     let mut losses = Vec::new();

@@ -1,7 +1,7 @@
 //! What a crash, a power cut and a failing disk leave of the redb store.
 //!
-//! `KVDB_SEED` repeats a seed that was printed; `KVDB_CRASH_ROUNDS` sets the number of kills: 60, and 200 before a
-//! release.
+//! `KVDB_SEED` repeats a seed that was printed; `KVDB_CRASH_ROUNDS` sets the number of kills: 6 in the gate, and up to
+//! 60 in the soak.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 // What a run proved is in its numbers.
 #![allow(clippy::print_stdout)]
@@ -55,4 +55,10 @@ fn main() -> ExitCode {
         on_full_disk("does not lose its reserve to a program that keeps writing", "greedy_neighbour"),
     ];
     libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
+}
+
+/// Returns how often a test kills its process.
+fn kills(in_the_soak: u64) -> u64 {
+    let default = if kvdb_tests::is_soak() { in_the_soak } else { 6 };
+    std::env::var("KVDB_CRASH_ROUNDS").map_or(default, |rounds| rounds.parse().unwrap())
 }

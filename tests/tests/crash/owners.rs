@@ -132,7 +132,7 @@ impl Drop for Children {
 }
 
 pub(crate) fn rounds(seed: u64) -> std::result::Result<(), Failed> {
-    let kills: u64 = std::env::var("KVDB_CRASH_ROUNDS").map_or(20, |rounds| rounds.parse().unwrap());
+    let kills: u64 = crate::kills(20);
     let (directory, mut random) = (tempfile::tempdir()?, StdRng::seed_from_u64(seed));
     let path = directory.path().join("shared.redb");
     let mut children = Children { running: HashMap::new(), lines: mpsc::channel(), acknowledged: Vec::new() };

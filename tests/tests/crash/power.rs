@@ -53,7 +53,8 @@ pub(crate) fn rounds(seed: u64, sector: u64) -> Result<(), Failed> {
     let mut rng = StdRng::seed_from_u64(seed ^ sector);
     let (mut acks, mut steps, mut whole, mut cuts, mut in_recovery, mut unborn) = (0, 0, 0, 0, 0, 0);
     let mut losses = Vec::new();
-    for _ in 0..FILES {
+    let files = if kvdb_tests::is_soak() { FILES } else { FILES / 4 };
+    for file in 0..files {
         let mut model = Model::default();
         let mut image = Vec::new();
         for cut in 0..CUTS_A_FILE {
@@ -61,6 +62,9 @@ pub(crate) fn rounds(seed: u64, sector: u64) -> Result<(), Failed> {
             // Small numbers fall into creation and recovery, larger ones into the writers' commits, and the largest into
             // those of a file whose journal has been full.
             let range = match rng.random_range(0..4) {
+                // Each run has these two, whatever the seed and the timing of the writers.
+                _ if file == 0 && cut == 0 => 2_000..=3_000,
+                _ if file == 0 && cut == 1 => 1..=1,
                 0 => 1..=20,
                 1 => 400..=3_000,
                 _ => 20..=400,

@@ -35,7 +35,7 @@ const FILE: &str = "KVDB_CRASH_TRANSFERS";
 
 async fn open(path: &Path) -> Result<Handle> {
     let config: RedbConfig = Options::new().set("history_revisions", 0).backend_config()?;
-    Handle::open("redb", Arc::new(RedbBackend::open(path, config).await?), "bank", &Options::new())
+    kvdb_test_helpers::open_handle("redb", Arc::new(RedbBackend::open(path, config).await?), "bank", &Options::new())
 }
 
 /// What the child does: transactions until it is killed. `None` in the parent.
@@ -139,7 +139,7 @@ fn judge(pairs: &[KvPair], what: &str, broken: &mut Vec<String>) {
 
 /// Kills the child over and over and judges each time.
 pub(crate) fn rounds(seed: u64) -> Result<(), Failed> {
-    let kills: u64 = std::env::var("KVDB_CRASH_ROUNDS").map_or(60, |rounds| rounds.parse().unwrap());
+    let kills: u64 = crate::kills(60);
     let rounds = (kills / 5).max(4);
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut acks, mut revisions, mut unanswered) = (0, 0, 0);

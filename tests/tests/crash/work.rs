@@ -28,7 +28,7 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn over(backend: Arc<dyn Backend>) -> Result<Self> {
-        let kv = Handle::open("redb", Arc::clone(&backend), DOMAIN, &Options::new())?;
+        let kv = kvdb_test_helpers::open_handle("redb", Arc::clone(&backend), DOMAIN, &Options::new())?;
         Ok(Self { backend, kv })
     }
 }

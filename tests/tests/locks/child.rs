@@ -36,7 +36,7 @@ pub(crate) fn run() -> Option<ExitCode> {
         std::process::exit(1);
     });
     let ended = runtime().block_on(async {
-        let kv = kvdb::connect(&uri).await?;
+        let kv = kvdb_tests::connect(&uri).await?;
         match work.split_once(' ') {
             Some(("worker", worker)) => queue::work(&kv, worker, false).await,
             Some(("victim", worker)) => queue::work(&kv, worker, true).await,

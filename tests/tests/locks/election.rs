@@ -17,10 +17,8 @@ use crate::runtime;
 /// The number of elections that run at the same time, and of rounds in each. A round mostly waits for a TTL.
 const INSIDE: (usize, usize) = (4, 25);
 const ON_SERVERS: (usize, usize) = (10, 3);
-/// The leader's TTL, where the store grants one that short.
+/// The leader's first TTL, where the store grants one that short.
 const TTL: Duration = Duration::from_millis(30);
-/// How often a leader may try again if it loses the lead before its pause, because the machine is busy.
-const TRIES: usize = 20;
 
 /// What a leader could write after its pause.
 struct Woken {
@@ -72,7 +70,7 @@ pub(crate) fn paused(store: &Arc<dyn Store>) -> Result<(), Failed> {
         Ok::<_, Failed>((all, ttl))
     })?;
     println!(
-        "locks {} election: {} rounds, overlap by token {}, unfenced control {}; leaders stood still past a TTL of \
+        "locks {} election: {} rounds, overlap by token {}, unfenced control {}; leaders stood still past a TTL from \
          {ttl:?}, {:.1} s",
         store.name(),
         terms.rounds,
@@ -100,7 +98,7 @@ struct Open {
 impl Open {
     async fn handle(&self) -> Result<Handle> {
         let options = Options::new();
-        Handle::open(self.name, self.fixture.connect(&options).await?, &self.domain, &options)
+        kvdb_test_helpers::open_handle(self.name, self.fixture.connect(&options).await?, &self.domain, &options)
     }
 }
 
@@ -113,8 +111,9 @@ async fn terms(kv: &Handle, open: Open, name: &str, ttl: Duration, rounds: usize
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             let kv = open.handle().await?;
+            let mut ttl = ttl;
             for _ in 0..rounds {
-                lead(&kv, &election, ttl, &meet).await?;
+                lead(&kv, &election, &mut ttl, &meet).await?;
             }
             kv.close().await?;
             Ok::<_, Failed>(())
@@ -153,22 +152,22 @@ async fn terms(kv: &Handle, open: Open, name: &str, ttl: Duration, rounds: usize
 async fn lead(
     kv: &Handle,
     name: &str,
-    ttl: Duration,
+    ttl: &mut Duration,
     meet: &tokio::sync::mpsc::UnboundedSender<StandsStill>,
 ) -> Result<(), Failed> {
-    let options = ElectionOptions::new().id("old").ttl(ttl);
-    let mut campaign = Election::new(kv, name).campaign("old", options).await?;
-    let mut tries = 0;
-    let (token, fence) = loop {
-        let token = leads(&mut campaign).await?;
-        if let Some(fence) = campaign.fence().filter(|fence| fence.token() == token) {
-            break (token, fence);
+    let (mut campaign, fence) = loop {
+        let mut campaign = Election::new(kv, name).campaign("old", ElectionOptions::new().id("old").ttl(*ttl)).await?;
+        if let Ok(led) = tokio::time::timeout(*ttl * 30, leads(&mut campaign)).await {
+            let token = led?;
+            if let Some(fence) = campaign.fence().filter(|fence| fence.token() == token) {
+                break (campaign, fence);
+            }
         }
-        tries += 1;
-        if tries == TRIES {
-            return Err("the machine is too busy: each leader lost the lead before its pause".into());
-        }
+        // A candidate cannot lead while a grant and a write take longer than its TTL.
+        campaign.resign().await?;
+        *ttl *= 2;
     };
+    let token = fence.token();
     let (wake, asleep) = mpsc::channel();
     let (report, woken) = oneshot::channel();
     meet.send(StandsStill { token, wake, woken })?;

@@ -18,11 +18,17 @@ const STATE: &str = "state";
 /// Runs one of two in this process and the other in a child.
 pub(crate) fn passed_on(name: &'static str, _seed: u64) -> Result<(), Failed> {
     // The acquisitions of both together.
-    let rounds = if kvdb_tests::is_long() { 1000 } else { 200 };
+    let rounds = if kvdb_tests::is_long() {
+        1000
+    } else if kvdb_tests::is_soak() {
+        200
+    } else {
+        50
+    };
     let servers = network::start(name)?;
     let began = Instant::now();
     let (passed, acquisitions) = runtime().block_on(async {
-        let kv = kvdb::connect(&servers.uri()).await?;
+        let kv = kvdb_tests::connect(&servers.uri()).await?;
         let mut child = Process::start(&servers.uri(), &Work::HandOver(rounds / 2))?;
         let (ready, mut child) = blocking(move || (child.line(), child)).await?;
         ready?;

@@ -32,7 +32,7 @@ enum Killed {
 pub(crate) fn rounds(name: &'static str, seed: u64) -> Result<(), Failed> {
     let servers = network::start(name)?;
     runtime().block_on(async {
-        let kv = kvdb::connect(&servers.uri()).await?;
+        let kv = kvdb_tests::connect(&servers.uri()).await?;
         let promised = crate::failover(name, &kv, TTL);
         let mut locks = JoinSet::new();
         for n in 0..LOCKS {

@@ -1,5 +1,6 @@
 //! Locks on real servers: two processes that take turns with one, and holders that are killed or cut off;
-//! workers of a queue that are killed. And, on every store, leaders that stand still.
+//! workers of a queue that are killed. And, on every store, leaders that stand still. All but the first have very short TTLs,
+//! and run only in the soak.
 //!
 //! `KVDB_TEST_STORES` narrows the stores, `KVDB_SEED` repeats a seed that was printed.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 use kvdb::prelude::*;
 use kvdb_tests::network;
-use kvdb_tests::{runtime, seed};
+use kvdb_tests::{is_soak, runtime, seed};
 use libtest_mimic::{Arguments, Failed, Trial};
 
 fn main() -> ExitCode {
@@ -35,6 +36,9 @@ fn main() -> ExitCode {
             tests.push(Trial::test(format!("{what} [{name}]"), move || run(name, seed)));
         };
         test("8.1 8.6 two processes pass a lock on and never hold it at once", handover::passed_on);
+        if !is_soak() {
+            continue;
+        }
         test("8.2 a lock whose holder's process is killed goes to the next one in time", killed::rounds);
         test("8.1 8.2 8.5 8.6 a disconnected holder detects the loss before another one holds it", expired::rounds);
         // That test reads every write from a watch.
@@ -45,7 +49,7 @@ fn main() -> ExitCode {
             test("13.16 jobs of killed workers come again, and each job is done once", queue::killed_workers);
         }
     }
-    for store in stores {
+    for store in stores.into_iter().filter(|_| is_soak()) {
         let what =
             format!("13.13 a leader that is paused past its TTL cannot write after the next one [{}]", store.name());
         tests.push(Trial::test(what, move || election::paused(&store)));

@@ -69,7 +69,7 @@ pub(crate) fn killed_workers(name: &'static str, _seed: u64) -> Result<(), Faile
     let servers = network::start(name)?;
     let (began, runtime) = (Instant::now(), runtime());
     let checked: Result<(), Failed> = runtime.block_on(async {
-        let kv = kvdb::connect(&servers.uri()).await?;
+        let kv = kvdb_tests::connect(&servers.uri()).await?;
         let (queue, mut log) = (queue(&kv), kv.watch_tree(LOG).await?);
         let start = |worker: String, is_victim| Process::start(&servers.uri(), &Work::Jobs { worker, is_victim });
         let mut workers = (0..WORKERS).map(|n| start(format!("worker{n}"), false)).collect::<Result<Vec<_>, _>>()?;

@@ -59,7 +59,7 @@ fn queue(release: &str) {
         assert_eq!(stats[field], *value, "{field}");
     }
     kvdb_tests::runtime().block_on(async {
-        let kv = kvdb::connect(&store.uri).await.unwrap();
+        let kv = kvdb_tests::connect(&store.uri).await.unwrap();
         let queue = Queue::new(&kv, "mail");
         let finish = async |value: &str| {
             let job = tokio::time::timeout(Duration::from_secs(30), queue.next()).await.expect(value).unwrap();

@@ -2,7 +2,7 @@ use super::*;
 use kvdb_core::Retry;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "timing: ./test soak consul"]
 async fn an_agent_that_is_gone_or_silent_is_left_for_the_next() {
     let ((one, first), (two, second)) = (proxy(), proxy());
     let began = std::time::Instant::now();

@@ -64,7 +64,7 @@ async fn the_hold_key_of_75ab508_keeps_its_name_and_value_and_has_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "timing: ./test soak consul"]
 async fn no_successor_starts_before_valid_until() {
     let lock = async |options| {
         let (kv, other) = two_handles(options).await;
@@ -121,7 +121,7 @@ async fn a_release_and_a_close_leave_no_delay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "timing: ./test soak consul"]
 async fn a_try_succeeds_after_the_delay_or_without_one() {
     for (options, delay) in [("", SHORT), ("&lock_delay=false", Duration::ZERO)] {
         let (kv, other) = two_handles(options).await;

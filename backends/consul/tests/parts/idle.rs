@@ -95,7 +95,7 @@ async fn own_and_shared(setup: ConsulSetup, watch_wait: Duration, test: impl Asy
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "timing: ./test soak consul"]
 async fn changes_of_a_directory_with_a_longer_name_cost_no_values() {
     own_and_shared(ConsulSetup::default(), LONG_WAIT, async |counted| {
         counted.fill("d/", 100, LARGE / 100).await;
@@ -106,7 +106,7 @@ async fn changes_of_a_directory_with_a_longer_name_cost_no_values() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "timing: ./test soak consul"]
 async fn a_large_key_is_not_read_for_changes_of_other_keys() {
     own_and_shared(ConsulSetup::default(), LONG_WAIT, async |counted| {
         counted.writer.put("big", "v".repeat(LARGE)).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_large_key_is_not_read_for_changes_of_other_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "timing: ./test soak consul"]
 async fn large_watches_notice_the_deletion_of_a_parent_and_a_restore() {
     // One after the other, because a fault blocks this thread.
     for is_shared in [false, true] {
@@ -151,7 +151,7 @@ async fn large_watches_notice_the_deletion_of_a_parent_and_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "timing: ./test soak consul"]
 async fn a_quiet_watch_asks_again_without_reading_its_values() {
     let counted = Counted::start(ConsulSetup::default(), WAIT).await;
     counted.writer.put("d/big", "v".repeat(LARGE)).await.unwrap();

@@ -36,7 +36,7 @@ use kvdb_test_helpers::calls::*;
 use kvdb_test_helpers::until;
 
 /// How long a test waits for something that must happen.
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(60);
 
 /// After this time without a reply, a handle may ask another agent. A busy machine can cause that.
 const LATE: Duration = Duration::from_millis(500);

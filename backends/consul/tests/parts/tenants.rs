@@ -122,7 +122,7 @@ async fn check_and_prepare_work_with_rights_on_part_of_a_domain() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "timing: ./test soak consul"]
 async fn calls_in_the_queue_are_not_ambiguous() {
     let stock = Stock::start(ConsulSetup::default());
     let kv = stock.connect("timeout=2s").await;

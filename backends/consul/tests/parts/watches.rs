@@ -48,7 +48,7 @@ async fn changes_while_the_agent_is_gone_are_delivered_in_one_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "timing: ./test soak consul"]
 async fn a_connection_that_died_unnoticed_is_given_up() {
     let gateway = gateway::Gateway::start();
     let store = gateway.open(&ConsulConfig { watch_wait: Duration::from_secs(1), ..ConsulConfig::default() }).await;

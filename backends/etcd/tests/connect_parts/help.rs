@@ -32,6 +32,21 @@ pub(crate) async fn backend(endpoints: &[String], options: Options) -> Result<Ar
     (FACTORY.connect)(endpoints.to_vec(), options).await
 }
 
+/// The same two functions for a test in which no server is silent. Their timeouts outlast a stall of the machine.
+pub(crate) mod long_timeouts {
+    use kvdb_test_helpers::{with_long_etcd_timeouts, with_long_timeout};
+
+    use super::*;
+
+    pub(crate) async fn open(endpoints: &[String], options: Options) -> Result<Handle> {
+        super::open(endpoints, with_long_etcd_timeouts(with_long_timeout(options))).await
+    }
+
+    pub(crate) async fn backend(endpoints: &[String], options: Options) -> Result<Arc<dyn Backend>> {
+        super::backend(endpoints, with_long_etcd_timeouts(options)).await
+    }
+}
+
 pub(crate) async fn put(store: &dyn Backend, key: &str) -> Result<()> {
     let op = Op::Put { key: Key::from(key), value: Bytes::from_static(b"v"), lease: None, previous: false };
     match store.commit(&Batch { guards: Vec::new(), ops: vec![op] }).await? {

@@ -43,7 +43,7 @@ fn closing() -> (String, Arc<AtomicU64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_dead_endpoint_costs_an_attempt_and_not_each_call() {
     const DEAD_FIRST: u64 = 4;
     const CALLS: u64 = 100;
@@ -112,7 +112,7 @@ async fn calls_go_to_other_endpoints_from_the_moment_they_are_set() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_call_under_way_ends_where_it_is_when_endpoints_are_set() {
     let etcd = start(nodes(3).client_proxy());
     let leader = etcd.leader().unwrap();

@@ -6,7 +6,8 @@ use kvdb_core::{ErrorKind, Kvdb, KvdbExt, Options, Secret};
 use kvdb_servers::{CertFiles, Certs, Etcd, EtcdSetup, ROOT, Tls};
 use tokio::time::timeout;
 
-use crate::help::{LIMIT, backend, ctl, next_value, open, refused, start, text};
+use crate::help::long_timeouts::{backend, open};
+use crate::help::{LIMIT, ctl, next_value, refused, start, text};
 
 fn root() -> Options {
     Options::new().username(ROOT.0).password(&Secret::new(ROOT.1))
@@ -94,21 +95,22 @@ async fn streams_renew_a_token_from_before_users_were_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn with_a_user_a_dead_cluster_is_unavailable_when_the_time_is_over() {
     let port = kvdb_servers::ports::free(1).unwrap()[0];
     let endpoints = [format!("127.0.0.1:{port}")];
-    let connecting = timeout(LIMIT, backend(&endpoints, root().set("timeout", "5s"))).await.unwrap();
+    let connecting = timeout(LIMIT, crate::help::backend(&endpoints, root().set("timeout", "5s"))).await.unwrap();
     refused(connecting, &ErrorKind::Unavailable, "refused");
 
     let etcd = start(EtcdSetup::default().auth());
     etcd.member(0).unwrap().pause().unwrap();
-    let connecting = timeout(LIMIT, backend(&etcd.endpoints(), root().set("timeout", "500ms"))).await.unwrap();
+    let connecting =
+        timeout(LIMIT, crate::help::backend(&etcd.endpoints(), root().set("timeout", "500ms"))).await.unwrap();
     refused(connecting, &ErrorKind::Timeout, "500ms");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_token_that_ran_out_is_renewed_once_for_all_and_watches_live_on() {
     let etcd = start(EtcdSetup::default().auth().token_ttl(Duration::from_secs(1)));
     let kv = open(&etcd.endpoints(), root()).await.unwrap();
@@ -135,7 +137,7 @@ async fn a_token_that_ran_out_is_renewed_once_for_all_and_watches_live_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_token_that_ran_out_is_renewed_with_tls_too() {
     let etcd = start(EtcdSetup::default().auth().tls(Tls::Server).token_ttl(Duration::from_secs(1)));
     let kv = open(&etcd.endpoints(), root().set("ca_file", text(etcd.certs().unwrap().ca()))).await.unwrap();

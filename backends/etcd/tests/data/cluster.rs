@@ -8,7 +8,10 @@ pub(crate) fn start() -> Etcd {
 }
 
 pub(crate) async fn open(cluster: &Etcd) -> EtcdBackend {
-    open_with(cluster, EtcdConfig::default()).await
+    let mut config = EtcdConfig::default();
+    config.dial_timeout = crate::help::LIMIT;
+    config.keep_alive_timeout = crate::help::LIMIT;
+    open_with(cluster, config).await
 }
 
 pub(crate) async fn open_with(cluster: &Etcd, config: EtcdConfig) -> EtcdBackend {
@@ -23,6 +26,7 @@ pub(crate) async fn counted() -> (Etcd, EtcdBackend) {
     config.username = Some(ROOT.0.to_owned());
     config.password = Some(Secret::new(ROOT.1));
     config.dial_timeout = crate::help::LIMIT;
+    config.keep_alive_timeout = crate::help::LIMIT;
     let store = open_with(&cluster, config).await;
     (cluster, store)
 }

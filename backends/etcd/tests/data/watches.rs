@@ -210,7 +210,7 @@ async fn dropping_a_feed_ends_the_servers_watch() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_server_that_falls_silent_ends_the_feed() {
     let cluster = start();
     let store = open_with(&cluster, asking_every(200)).await;
@@ -229,7 +229,7 @@ async fn a_server_that_falls_silent_ends_the_feed() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_feed_that_nobody_read_for_long_is_not_taken_for_silent() {
     let cluster = start();
     let store = open_with(&cluster, asking_every(20)).await;
@@ -240,7 +240,7 @@ async fn a_feed_that_nobody_read_for_long_is_not_taken_for_silent() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_member_that_lags_reports_nothing_from_before_the_watch() {
     // A leader that is paused for a while is not replaced.
     let timing = EtcdSetup::default().timing(Duration::from_millis(100), Duration::from_secs(3));
@@ -266,7 +266,7 @@ async fn a_member_that_lags_reports_nothing_from_before_the_watch() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_watch_outlives_its_token_and_a_forbidden_one_is_refused() {
     let cluster = Etcd::start(EtcdSetup::default().auth().token_ttl(Duration::from_secs(1))).expect("a node");
     for arguments in [

@@ -165,13 +165,13 @@ async fn reads_are_sent_elsewhere(fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn reads_leave_a_member_that_is_cut_from_its_peers() {
     reads_are_sent_elsewhere(Fault::Cut).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn the_first_write_at_a_member_that_has_lost_its_leader_is_done_by_another_one() {
     let cluster = Cluster::steady();
     let handles = cluster.open_each(&Options::new().timeout(LIMIT)).await;
@@ -201,13 +201,13 @@ async fn watches_move(cluster: Cluster, fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_watch_leaves_a_frozen_member() {
     watches_move(Cluster::steady(), Fault::Frozen).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn calls_with_a_short_timeout_leave_a_frozen_member() {
     let cluster = Cluster::steady();
     let patient = Options::new().timeout(LIMIT).set("keep_alive_time", "1h").set("keep_alive_timeout", "1h");
@@ -221,7 +221,7 @@ async fn calls_with_a_short_timeout_leave_a_frozen_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "timing: ./test soak etcd"]
 async fn a_user_without_rights_outside_of_its_domain_leaves_a_frozen_member() {
     let cluster = Cluster::steady();
     for line in [

@@ -7,7 +7,8 @@ use kvdb_core::Secret;
 use kvdb_core::prelude::*;
 use kvdb_servers::{Etcd, EtcdSetup};
 
-use crate::help::{LIMIT, open, start};
+use crate::help::long_timeouts::open;
+use crate::help::{LIMIT, start};
 
 fn etcdctl(etcd: &Etcd, line: &str) -> String {
     let output = etcd.etcdctl(line.split(' ')).unwrap();

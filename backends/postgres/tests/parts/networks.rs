@@ -109,13 +109,13 @@ async fn recovers(is_pooler: bool, host_is_dead: bool, options: Options) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "timing: ./test soak postgres"]
 async fn calls_watches_and_locks_leave_connections_whose_packets_vanish() {
     tokio::join!(recovers(false, false, options()), recovers(true, false, options()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "timing: ./test soak postgres"]
 async fn calls_watches_and_locks_leave_a_host_whose_packets_vanish() {
     tokio::join!(recovers(false, true, options()), recovers(true, true, options()));
 }
@@ -123,7 +123,7 @@ async fn calls_watches_and_locks_leave_a_host_whose_packets_vanish() {
 /// A session has no state for a moment after its login. The launcher of logical replication stands in for it: it has no state
 /// while it runs, belongs to the owner, and has an empty `application_name`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "timing: ./test soak postgres"]
 async fn a_session_without_a_state_does_not_make_a_lost_write_wait() {
     const FIND: &str = "SELECT FROM pg_stat_activity WHERE usename = $1 AND application_name = '' AND state IS NULL";
     let admin = neighbour(&server().endpoints()[0]).await;

@@ -27,7 +27,7 @@ pub(super) async fn neighbour(endpoint: &str) -> tokio_postgres::Client {
 pub(super) async fn handle(server: &Cluster, config: &PostgresConfig, options: Options) -> Handle {
     let options = options.username(config.username.as_ref().unwrap()).set("database", "postgres");
     let backend = kvdb_postgres::FACTORY.open(&server.endpoints(), &options.set("schema", &config.schema)).await;
-    Handle::open("postgres", backend.unwrap(), "", &Options::new()).unwrap()
+    kvdb_test_helpers::open_handle("postgres", backend.unwrap(), "", &Options::new()).unwrap()
 }
 
 #[tokio::test]

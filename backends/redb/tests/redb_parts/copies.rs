@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kvdb_core::{AdminRequest, Backend, Bytes, ErrorKind, Handle, KeyRange, Options, Scan, prelude::*};
+use kvdb_core::{AdminRequest, Backend, Bytes, ErrorKind, KeyRange, Options, Scan, prelude::*};
 use kvdb_redb::{RedbBackend, RedbConfig};
 
 use super::config;
@@ -246,7 +246,7 @@ async fn a_file_that_is_moved_removed_or_replaced_ends_the_store_at_once() {
     for (name, happens) in cases {
         let path = at(&format!("{name}.redb"));
         let backend = Arc::new(open_full(&path).await.unwrap());
-        let kv = Handle::open("redb", backend, "", &Options::new()).unwrap();
+        let kv = kvdb_test_helpers::open_handle("redb", backend, "", &Options::new()).unwrap();
         // With this TTL no keep-alive is sent during the test, so only the check of the file can detect the loss.
         let lock = kv.lock("job").ttl(Duration::from_secs(3_600)).await.unwrap();
         kv.put("a", "1").await.unwrap();
@@ -319,7 +319,7 @@ async fn a_file_opens_right_after_its_last_handle_was_dropped() {
     let path = directory.path().join("a.redb");
     for round in 0..100 {
         let backend = Arc::new(RedbBackend::open(&path, config()).await.unwrap());
-        let kv = Handle::open("redb", backend, "", &Options::new()).unwrap();
+        let kv = kvdb_test_helpers::open_handle("redb", backend, "", &Options::new()).unwrap();
         let lock = kv.lock("job").await.unwrap();
         kv.put("a", round.to_string()).await.unwrap();
         drop((lock, kv));

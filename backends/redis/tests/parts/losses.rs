@@ -133,25 +133,25 @@ async fn holders_do_not_overlap_after_an_empty_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "timing: ./test soak redis"]
 async fn holders_do_not_overlap_after_flushall() {
     holders_do_not_overlap(Loss::Flush).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "timing: ./test soak redis"]
 async fn holders_do_not_overlap_after_an_old_snapshot() {
     holders_do_not_overlap(Loss::OldSnapshot).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "timing: ./test soak redis"]
 async fn holders_do_not_overlap_after_a_cut_log() {
     holders_do_not_overlap(Loss::CutLog).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "timing: ./test soak redis"]
 async fn holders_do_not_overlap_after_the_promotion_of_a_lagging_replica() {
     holders_do_not_overlap(Loss::LaggingReplica).await;
 }

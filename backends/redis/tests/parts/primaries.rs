@@ -89,7 +89,7 @@ impl<'a> Migration<'a> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "timing: ./test soak redis"]
 async fn calls_watches_and_locks_follow_each_step_of_a_migration() {
     let servers = Redis::start(RedisSetup::default().cluster().nodes(3)).unwrap();
     let endpoint = &servers.endpoints()[2];

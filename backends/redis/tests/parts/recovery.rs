@@ -39,7 +39,7 @@ async fn at_the_first_start_only_locks_and_claims_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "timing: ./test soak redis"]
 async fn an_older_lease_does_not_expire_during_the_delay() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &delayed(LONG)).await;

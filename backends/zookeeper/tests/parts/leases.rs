@@ -6,7 +6,7 @@ const TTL: Duration = Duration::from_secs(1);
 const LASTING: Duration = Duration::from_secs(5);
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "timing: ./test soak zookeeper"]
 async fn a_lease_ends_at_its_deadline_though_its_session_lives() {
     let store = open().await;
     let prefix = prefix();
@@ -141,7 +141,7 @@ async fn a_lease_whose_session_expires_is_gone_with_its_keys() {
 
 /// On a busy machine a keep-alive can be late, so that the lease expires just before the handle is closed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "timing: ./test soak zookeeper"]
 async fn the_keys_of_a_lease_are_gone_after_revoke_and_close_though_its_deadline_had_passed() {
     for close in [false, true] {
         let (proxy, address) = proxy();
@@ -171,7 +171,7 @@ async fn the_keys_of_a_lease_are_gone_after_revoke_and_close_though_its_deadline
 
 /// A follower that has lost its leader still replies to reads for some ticks. Meanwhile its leader may expire the session.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "timing: ./test soak zookeeper"]
 async fn a_server_without_a_leader_keeps_no_lease_alive() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3)).unwrap();
     let leader = own.leader().unwrap();

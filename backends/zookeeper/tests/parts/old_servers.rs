@@ -1,7 +1,7 @@
 //! Tests of ZooKeeper 3.8, whose events have no zxid.
 
 use super::*;
-use kvdb_core::{Event, Handle, Kvdb, KvdbExt, Options};
+use kvdb_core::{Event, Kvdb, KvdbExt, Options};
 use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -11,7 +11,7 @@ async fn zookeeper_3_8_serves_both_layouts() {
     for layout in [Layout::Native, Layout::Plain] {
         let config = ZooKeeperConfig { layout, ..ZooKeeperConfig::default() };
         let store = Arc::new(open_at(&own.endpoints(), &config).await);
-        let kv = Handle::open("zookeeper", store, &format!("{layout:?}"), &Options::new()).unwrap();
+        let kv = kvdb_test_helpers::open_handle("zookeeper", store, &format!("{layout:?}"), &Options::new()).unwrap();
         let mut watch = kv.watch_tree("d").await.unwrap();
         let made = kv.create("d/k", "1").await.unwrap();
         let next = async |watch: &mut kvdb_core::Watch| loop {

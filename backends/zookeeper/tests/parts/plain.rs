@@ -16,7 +16,7 @@ async fn open_with(layout: Layout) -> Arc<ZooKeeperBackend> {
 }
 
 async fn handle(layout: Layout, domain: &str) -> Handle {
-    Handle::open("zookeeper", open_with(layout).await, domain, &Options::new()).unwrap()
+    kvdb_test_helpers::open_handle("zookeeper", open_with(layout).await, domain, &Options::new()).unwrap()
 }
 
 /// Returns a domain that no other test uses, and a handle of the plain layout on it.
@@ -242,7 +242,7 @@ async fn the_rights_of_znodes_hold() {
     let own = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
     let config = ZooKeeperConfig { layout: Layout::Plain, ..ZooKeeperConfig::default() };
     let store = Arc::new(open_at(&own.endpoints(), &config).await);
-    let kv = Handle::open("zookeeper", store, "", &Options::new()).unwrap();
+    let kv = kvdb_test_helpers::open_handle("zookeeper", store, "", &Options::new()).unwrap();
     let stranger = Client::connect(&own.endpoints()[0]).await.unwrap();
     let anyone = |permission| [Acl::new(permission, AuthId::anyone())];
     let only_data = anyone(Permission::READ | Permission::WRITE | Permission::ADMIN);

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use zookeeper::{Acls, CreateMode};
 
 fn rounds() -> usize {
@@ -27,11 +29,12 @@ impl Maker {
     async fn start(key: &Key) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let (store, key, done) = (open().await, key.clone(), Arc::clone(&stop));
+        let mut rng = StdRng::seed_from_u64(1);
         let task = tokio::spawn(async move {
             while !done.load(Ordering::Relaxed) {
                 drop(deleted(&store, &key).await);
                 drop(written(&store, vec![], put(&key, "fresh")).await);
-                tokio::time::sleep(Duration::from_micros(rand::random::<u64>() % PAUSE_US)).await;
+                tokio::time::sleep(Duration::from_micros(rng.random_range(0..PAUSE_US))).await;
             }
         });
         Self { stop, task }
@@ -41,12 +44,13 @@ impl Maker {
     async fn start_foreign(path: String) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let (client, done) = (stranger().await, Arc::clone(&stop));
+        let mut rng = StdRng::seed_from_u64(1);
         let task = tokio::spawn(async move {
             let made = CreateMode::Persistent.with_acls(Acls::anyone_all());
             while !done.load(Ordering::Relaxed) {
                 client.delete(&path, None).await.unwrap();
                 client.create(&path, b"fresh", &made).await.unwrap();
-                tokio::time::sleep(Duration::from_micros(rand::random::<u64>() % PAUSE_US)).await;
+                tokio::time::sleep(Duration::from_micros(rng.random_range(0..PAUSE_US))).await;
             }
         });
         Self { stop, task }

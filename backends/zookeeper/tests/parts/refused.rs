@@ -2,7 +2,7 @@
 //! connection that the server has closed.
 
 use super::*;
-use kvdb_core::{Capabilities, Handle, Kvdb, KvdbExt, Options, Retry};
+use kvdb_core::{Capabilities, Kvdb, KvdbExt, Options, Retry};
 use std::sync::Arc;
 
 #[tokio::test]
@@ -10,7 +10,7 @@ use std::sync::Arc;
 async fn a_large_value_and_a_ttl_are_refused_and_nothing_is_sent() {
     let (proxy, address) = proxy();
     let store = Arc::new(open_at(&[address], &ZooKeeperConfig::default()).await);
-    let kv = Handle::open("zookeeper", store, &prefix(), &Options::new()).unwrap();
+    let kv = kvdb_test_helpers::open_handle("zookeeper", store, &prefix(), &Options::new()).unwrap();
     let before = kv.put("k", "1").await.unwrap();
     let sent = proxy.bytes_up();
     let limit = kv.limits().value_bytes;

@@ -12,7 +12,7 @@ pub(super) async fn members(store: &ZooKeeperBackend) -> Vec<kvdb_core::MemberIn
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "timing: ./test soak zookeeper"]
 async fn an_ensemble_loses_its_leader_and_goes_on() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3)).unwrap();
     let store = open_at(&own.endpoints(), &ZooKeeperConfig::default()).await;
@@ -38,7 +38,7 @@ async fn an_ensemble_loses_its_leader_and_goes_on() {
 /// A leader that replies to a read by itself can miss a write that a follower has acknowledged. That is rare, so this
 /// tests the cause: the leader must not reply while its followers are paused.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "timing: ./test soak zookeeper"]
 async fn reads_and_keep_alives_at_the_leader_wait_for_the_quorum() {
     // The leader does not give up its followers during the test.
     let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3).config("syncLimit=240")).unwrap();

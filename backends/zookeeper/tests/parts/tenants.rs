@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use kvdb_core::{Consistency, Handle, KvdbExt, Options};
+use kvdb_core::{Consistency, KvdbExt, Options};
 use zookeeper::{Acl, Acls, AuthId, CreateMode, Permission};
 
 use super::rights::user;
@@ -76,7 +76,8 @@ async fn rights_on_the_own_path_are_enough() {
             let _keeps_the_session = store.grant(SOON).await.unwrap();
             store.revoke(&lease).await.unwrap();
             assert_eq!((get(&*store, &keys[0]).await, get(&*store, &keys[1]).await), (None, None));
-            let kv = Handle::open("zookeeper", store, &format!("{apps}/{name}"), &Options::new()).unwrap();
+            let kv =
+                kvdb_test_helpers::open_handle("zookeeper", store, &format!("{apps}/{name}"), &Options::new()).unwrap();
             kv.check().await.unwrap();
             let tx = kv.tx();
             tx.put("k", "4").unwrap();

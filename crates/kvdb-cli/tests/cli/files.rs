@@ -456,6 +456,7 @@ fn an_import_reads_the_keys_of_the_store_in_pages() {
 }
 
 #[test]
+#[ignore = "slow: ./test redb"]
 fn a_large_dump_is_imported_whole_or_not_at_all() {
     let kvdb = Kvdb::new();
     numbered(&kvdb, "keys", 90, 1, &"v".repeat(100_000));

@@ -40,7 +40,7 @@ fn locks_shows_an_idle_worker_as_one() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "timing: ./test soak"]
 fn a_worker_with_until_empty_and_a_timeout_fails_in_an_outage() {
     let kvdb = Kvdb::new();
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -114,6 +116,7 @@ fn another_mirror_is_named_by_user_host_and_process() {
 
 /// After a kill at a random time, the next run continues after the last copied key and reads nothing twice.
 #[test]
+#[ignore = "timing: ./test soak redb"]
 fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
     const KEYS: usize = 10_000;
     let kvdb = Kvdb::new();
@@ -121,6 +124,7 @@ fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
     let (mut copied, mut resumed, mut counted) = (0, 0, 0);
     // The most milliseconds until a kill. This adapts to the speed of the machine.
     let mut longest = 200;
+    let mut rng = StdRng::seed_from_u64(1);
     for kill in 1.. {
         assert!(kill < 100, "only {resumed} copies were continued, {counted} were checked");
         if resumed >= 3 && counted >= 3 {
@@ -142,7 +146,7 @@ fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
             assert!(first["reason"].as_str().unwrap().contains("an interrupted copy"), "{first}");
             resumed += 1;
         }
-        let end = Instant::now() + Duration::from_millis(rand::random_range(0..longest));
+        let end = Instant::now() + Duration::from_millis(rng.random_range(0..longest));
         until("it is killed", || (Instant::now() >= end).then_some(()));
         mirror.signal(Signal::KILL);
         mirror.end();

@@ -96,7 +96,7 @@ fn a_job_fails_dies_is_retried_and_writes_its_result() {
     let id = kvdb.run_with(&["queue", "put", "mail", "-"], b"$(hello)").out.trim().to_owned();
     kvdb.fails(127, &["queue", "work", "mail", "--", "no-such-command"]);
     assert_eq!(stats(), json!({ "name": "mail", "waiting": 1, "claimed": 0, "dead": 0, "retrying": 0 }));
-    let failing = kvdb.start(&["queue", "work", "mail", "--tries", "1", "--ttl", "1s", "--", "false"]);
+    let failing = kvdb.start(&["queue", "work", "mail", "--tries", "1", "--ttl", "1h", "--", "false"]);
     until("the job is dead", || (stats()["dead"] == 1).then_some(()));
     failing.signal(rustix::process::Signal::TERM);
     assert_eq!(failing.end().code, 0);

@@ -35,6 +35,7 @@ fn the_error_about_an_open_file_names_it() {
 }
 
 #[test]
+#[ignore = "slow: ./test redb"]
 fn two_hundred_puts_by_sixteen_processes_all_succeed() {
     let kvdb = Kvdb::new();
     let mut shell = Command::new("sh");
@@ -76,6 +77,7 @@ fn a_command_under_a_lock_writes_and_other_locks_are_free() {
 }
 
 #[test]
+#[ignore = "timing: ./test soak redb"]
 fn a_stopped_owner_is_named_and_nobody_writes_beside_it() {
     let kvdb = Kvdb::new();
     let mut owner = kvdb.start(&["watch", "--tree", "--current"]);

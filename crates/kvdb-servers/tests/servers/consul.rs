@@ -53,7 +53,7 @@ fn with_default_sessions_a_short_one_is_refused_and_a_durable_server_keeps_its_d
 }
 
 #[test]
-#[ignore = "needs Consul: ./test"]
+#[ignore = "failover: ./test soak"]
 fn three_servers_have_another_leader_when_theirs_is_killed() {
     let consul = Consul::start(ConsulSetup::default().nodes(3)).unwrap();
     let first = consul.leader().unwrap();

@@ -30,7 +30,7 @@ fn one_node_keeps_its_data_over_a_kill() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "failover: ./test soak"]
 fn three_nodes_have_another_leader_when_theirs_is_paused() {
     let etcd = Etcd::start(EtcdSetup::default().nodes(3)).unwrap();
     assert_eq!(etcd.endpoints().len(), 3);
@@ -47,7 +47,7 @@ fn three_nodes_have_another_leader_when_theirs_is_paused() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "failover: ./test soak"]
 fn an_isolated_leader_is_replaced_and_comes_back() {
     let etcd = Etcd::start(EtcdSetup::default().nodes(3).peer_proxy()).unwrap();
     let first = etcd.leader().unwrap();

@@ -36,7 +36,7 @@ fn one_server_grants_sessions_from_two_ticks_to_forty_seconds_and_reports_their_
 }
 
 #[test]
-#[ignore = "needs ZooKeeper: ./test"]
+#[ignore = "failover: ./test soak"]
 fn three_servers_have_another_leader_when_theirs_is_killed() {
     let zookeeper = ZooKeeper::start(ZooKeeperSetup::default().nodes(3)).unwrap();
     let first = zookeeper.leader().unwrap();

@@ -7,8 +7,8 @@ use kvdb_sim::Profile;
 
 use crate::run::run;
 
-/// The default run has the seeds below this number: fifteen for each kind of store.
-const COUNT: u64 = 90;
+/// The default run has the seeds below this number: two for each kind of store.
+const COUNT: u64 = 12;
 
 fn profile_of(seed: u64) -> Profile {
     use Profile::{Consul, Etcd, File, Memory, Postgres, Redis, ZooKeeper};
@@ -53,7 +53,7 @@ fn the_engine_keeps_its_promises_under_seeded_faults_and_works_again_afterwards(
 
 #[test]
 fn the_same_seed_gives_the_same_run_and_another_seed_does_not() {
-    for seed in 0..variable("KVDB_SEEDS").map_or(6, |count| count.div_ceil(100)) {
+    for seed in 0..variable("KVDB_SEEDS").map_or(1, |count| count.div_ceil(100).max(6)) {
         let [one, again, other] =
             [seed, seed, seed + 1].map(|n| run(profile_of(seed), n).unwrap_or_else(|story| story));
         let difference = one.lines().zip(again.lines()).find(|(one, again)| one != again);

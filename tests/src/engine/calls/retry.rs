@@ -22,8 +22,7 @@ async fn refusing(ctx: &Ctx, times: usize, kind: ErrorKind, retry: Retry) -> Pro
             Fault::None
         }
     };
-    let options = Options::new().timeout(Duration::from_secs(5));
-    Ok((ctx.open_over(options, |inner| Faulty::new(inner, plan)).await?, count))
+    Ok((ctx.open_over(Options::new(), |inner| Faulty::new(inner, plan)).await?, count))
 }
 
 pub(super) async fn reads(ctx: Ctx) -> Proof {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kvdb_core::recipes::{Condition, Election, UpdatesCollector, wait_for_within};
 use kvdb_core::{Capabilities, ErrorKind, Kvdb, KvdbExt};
-use kvdb_testsuite::help::{expect_kind, soon};
+use kvdb_testsuite::help::{SOON, expect_kind, soon};
 use kvdb_testsuite::{Ctx, Failure, Proof, ensure, ensure_eq};
 use tokio::runtime::{Builder, Runtime};
 
@@ -132,8 +132,8 @@ pub(super) async fn idle(ctx: Ctx) -> Proof {
         let short = Duration::from_millis(50);
         let (kv, lock, mut watch) = idle.block_on(async {
             let kv = ctx.open_with(kvdb_core::Options::new().timeout(Duration::from_secs(5))).await?;
-            let lock = kv.lock("job").ttl(ctx.short_ttl()).await?;
-            Ok::<_, Failure>((kv.clone(), lock, kv.watch_tree("quiet").await?))
+            let lock = kv.lock("job").ttl(ctx.short_ttl()).timeout(SOON).await?;
+            Ok::<_, Failure>((kv.clone(), lock, kv.watch_tree("quiet").timeout(SOON).await?))
         })?;
         runtime()?.block_on(async {
             names_the_cause(soon("a get", kv.get("a").timeout(short)).await?)?;

@@ -6,6 +6,8 @@ use kvdb_core::{CallOptions, Kvdb, Options};
 use kvdb_testsuite::help::{eventually, expect_error, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
+
+use crate::engine::checks_timing;
 use tokio::sync::mpsc;
 
 type Delivered = mpsc::UnboundedReceiver<(ErrorKind, Option<String>)>;
@@ -31,8 +33,10 @@ pub(super) async fn too_long(ctx: Ctx) -> Proof {
     let kv = ctx.open_with(options).await?;
     let other = ctx.open().await?;
     let hold = Duration::from_millis(150);
-    // The lock is released in time, so the callback is never called for it.
-    kv.lock("in time").hold(hold).await?.release().await?;
+    if checks_timing(&ctx) {
+        // The lock is released in time, so the callback is never called for it.
+        kv.lock("in time").hold(hold).await?.release().await?;
+    }
     let lock = kv.lock("job").hold(hold).await?;
     ensure_eq!(next(&mut delivered).await?, (ErrorKind::LockHoldTimeout, Some("job".to_owned())));
     ensure!(lock.is_held(), "held too long and therefore lost");

@@ -42,9 +42,7 @@ pub(super) async fn apart_from_data(ctx: Ctx) -> Proof {
     let names = ["a", "a/b", "a/b/c", "ab", "lock", "d e/é%=&"];
     let mut locks = Vec::new();
     for name in names {
-        locks.push(
-            soon("a lock beside others", kv.lock(name).id(name).wait(Duration::from_secs(5)).into_future()).await??,
-        );
+        locks.push(soon("a lock beside others", kv.lock(name).id(name).into_future()).await??);
     }
     ensure_eq!((kv.list("").await?.len(), kv.count("").await?, kv.keys("").await?.len()), (0, 0, 0));
     for name in names {

@@ -34,9 +34,11 @@ pub(super) async fn gives_up(ctx: Ctx) -> Proof {
         let other = other.clone();
         let kv = kv.clone();
         let middle = tokio::spawn(async move { kv.lock("job").wait(Duration::from_secs(4)).await.map(drop) });
-        eventually("the middle one is queued", async || Ok(queued(&ctx, "job").await? == 2)).await?;
+        eventually("the middle one is queued", async || Ok(middle.is_finished() || queued(&ctx, "job").await? == 2))
+            .await?;
         let last = tokio::spawn(async move { other.lock("job").await });
-        eventually("the last one is queued", async || Ok(queued(&ctx, "job").await? == 3)).await?;
+        eventually("the last one is queued", async || Ok(middle.is_finished() || queued(&ctx, "job").await? == 3))
+            .await?;
         ensure!(middle.await?.is_err(), "the lock was given twice");
         last
     };

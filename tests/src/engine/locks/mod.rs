@@ -21,7 +21,7 @@ use kvdb_testsuite::{Ctx, Proof};
 
 tests! {
     EveryStore {
-        "8.1 contenders hold one at a time and tokens rise strictly", needs(LEASES) => queue::one_at_a_time;
+        "8.1 contenders hold one at a time and tokens rise strictly", needs(LEASES) => @alone queue::one_at_a_time;
         "8.2 a lock frees itself within TTL and slack after its holder died", needs(LEASES) => keep::frees_itself;
         "8.3 the wait ends with LockTimeout naming the holder", needs(LEASES) => wait::names_the_holder;
         "8.4 a waiter that gives up leaves nothing behind", needs(LEASES) => leave::gives_up;
@@ -30,7 +30,7 @@ tests! {
         "8.7 a second release, or one after loss, is Ok and never touches the next holder", needs(LEASES) => release::only_ours;
         "8.8 held too long: the fatal callback once, and the lock stays", needs(LEASES) => hold::too_long;
         "8.9 lock_holder returns id, since and token", needs(LEASES) => holder::reports;
-        "8.10 lock names and data keys never collide", needs(LEASES) => holder::apart_from_data;
+        "8.10 lock names and data keys never collide", needs(LEASES) => @alone holder::apart_from_data;
         "8.11 locks of a handle share one kept-alive lease per TTL", needs(LEASES) => keep::one_lease;
         "8.12 unsupported: the lock layout of etcd's own clients", lacks(ETCD_LOCKS) => layout::etcd_unsupported;
         "8.13 unsupported: the lock layout of portworx/kvdb", lacks(PORTWORX_LOCKS) => layout::portworx_unsupported;

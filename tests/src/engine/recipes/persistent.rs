@@ -5,6 +5,8 @@ use kvdb_core::recipes::{PersistentLease, PersistentLeaseOptions, PersistentStat
 use kvdb_core::{CallOptions, Kvdb};
 use kvdb_testsuite::help::{eventually, expect_error, expect_kind, soon};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
+
+use crate::engine::{checks_timing, surviving_ttl};
 use tokio::time::Instant;
 
 /// A TTL that is short enough to wait for its end.
@@ -19,7 +21,7 @@ pub(super) fn long(ctx: &Ctx) -> PersistentLeaseOptions {
 
 pub(super) async fn ready(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
-    let options = short(&ctx).ttl(ctx.short_ttl());
+    let options = short(&ctx).ttl(surviving_ttl(&ctx));
     let began = Instant::now();
     let held = PersistentLease::new(&kv, "a/b", "1", options.clone()).await?;
     ensure_eq!(held.key(), "a/b");
@@ -29,8 +31,9 @@ pub(super) async fn ready(ctx: Ctx) -> Proof {
     ensure_eq!(read.as_ref().map(|read| read.modified_index), Some(pair.modified_index));
     ensure!(pair.lease.is_some(), "put without a lease: {pair:?}");
     ensure_eq!(held.state(), PersistentState::Present);
-    // This test is about time, so it waits.
-    eventually("twice its TTL", async || Ok(began.elapsed() > options.ttl * 2)).await?;
+    if checks_timing(&ctx) {
+        eventually("twice its TTL", async || Ok(began.elapsed() > options.ttl * 2)).await?;
+    }
     ensure_eq!(other.get("a/b").await?.map(|read| read.modified_index), Some(pair.modified_index));
     ensure_eq!(soon("it is ready still", held.ready()).await??, pair);
     held.close().await?;

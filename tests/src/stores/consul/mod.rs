@@ -17,6 +17,7 @@ use kvdb_testsuite::Coverage;
 use libtest_mimic::Trial;
 
 use super::{Place, Unit};
+use crate::Tier;
 use crate::engine::{ALL, ON_EVERY_STORE};
 use crate::network::{
     PREFIX, Servers, Setup, depends_on_batches, depends_on_members, depends_on_rights, without_kept_leases,
@@ -44,6 +45,7 @@ pub(super) const UNIT: Unit = Unit {
 const USUAL: Setup = Setup {
     label: "consul",
     server: "consul",
+    tier: Tier::Gate,
     engine: ON_EVERY_STORE,
     start: |restarts| {
         let setup = shared_consul();
@@ -73,6 +75,7 @@ const SETUPS: &[Setup] = &[
     USUAL,
     Setup {
         label: "consul with batch=true",
+        tier: Tier::Soak,
         options: |_| Ok(vec![("batch", "true".to_owned())]),
         backend: Coverage::EachStatement,
         engine: &[],
@@ -81,6 +84,7 @@ const SETUPS: &[Setup] = &[
     },
     Setup {
         label: "consul of three",
+        tier: Tier::Soak,
         // The timeouts are long, so that no leader is replaced because many tests share a small machine.
         start: |_| {
             let patient = serde_json::json!({"limits": {"http_max_conns_per_client": 2000}, "performance": {"raft_multiplier": 4}});

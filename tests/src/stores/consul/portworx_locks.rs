@@ -29,7 +29,8 @@ impl OnConsul {
         let endpoints = server.endpoints();
         let endpoints: Vec<&str> = endpoints.iter().map(String::as_str).collect();
         let options = Options::new().lock_layout(LockLayout::Portworx);
-        let kv = kvdb::new(kvdb_consul::FACTORY.name, "app", &endpoints, options).await?;
+        let kv = kvdb::new(kvdb_consul::FACTORY.name, "app", &endpoints, kvdb_test_helpers::with_long_timeout(options))
+            .await?;
         Ok(Self { server, kv })
     }
 

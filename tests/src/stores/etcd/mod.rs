@@ -17,6 +17,7 @@ use kvdb_testsuite::{Coverage, Test};
 use libtest_mimic::Trial;
 
 use super::{Place, Unit};
+use crate::Tier;
 use crate::engine::{FOR_ITS_KIND, IN_SIMULATED_TIME, ON_EVERY_STORE};
 use crate::foreign;
 use crate::network::{
@@ -50,6 +51,7 @@ pub(super) const UNIT: Unit = Unit {
 const USUAL: Setup = Setup {
     label: "etcdv3",
     server: "etcd",
+    tier: Tier::Gate,
     start: |_| Ok(Etcd::start(EtcdSetup::default())?.cluster),
     options: |_| Ok(Vec::new()),
     unsupported: &[],
@@ -64,6 +66,7 @@ const SETUPS: &[Setup] = &[
     USUAL,
     Setup {
         label: "etcdv3 of three",
+        tier: Tier::Soak,
         start: |_| Ok(Etcd::start(EtcdSetup::default().nodes(3))?.cluster),
         backend: Coverage::EachStatement,
         engine: &[],
@@ -99,6 +102,7 @@ const SETUPS: &[Setup] = &[
     },
     Setup {
         label: "etcdv3 with batch=true",
+        tier: Tier::Soak,
         options: |_| Ok(vec![("batch", "true".to_owned())]),
         backend: Coverage::EachStatement,
         engine: &[],

@@ -10,6 +10,7 @@ use kvdb_servers::{Postgres, PostgresSetup};
 use kvdb_testsuite::Coverage;
 
 use super::{Place, Unit};
+use crate::Tier;
 use crate::engine::ON_EVERY_STORE;
 use crate::network::{Servers, Setup, without_kept_leases};
 use crate::simulated::Simulation;
@@ -34,6 +35,7 @@ pub(super) const UNIT: Unit = Unit {
 const USUAL: Setup = Setup {
     label: "postgres",
     server: "postgres",
+    tier: Tier::Gate,
     engine: ON_EVERY_STORE,
     start: |_| Ok(Postgres::start(PostgresSetup::default())?.cluster),
     options: |_| {

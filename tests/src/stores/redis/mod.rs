@@ -12,6 +12,7 @@ use kvdb_servers::{Cluster, Redis, RedisSetup};
 use kvdb_testsuite::Coverage;
 
 use super::{Place, Unit};
+use crate::Tier;
 use crate::engine::ON_EVERY_STORE;
 use crate::network::{Login, Servers, Setup, depends_on_rights, without_kept_leases};
 use crate::simulated::Simulation;
@@ -36,6 +37,7 @@ pub(super) const UNIT: Unit = Unit {
 const USUAL: Setup = Setup {
     label: "redis",
     server: "redis",
+    tier: Tier::Gate,
     engine: ON_EVERY_STORE,
     // A stock server is empty after a kill.
     start: |restarts| start(if restarts { RedisSetup::default().fsync() } else { RedisSetup::default() }),

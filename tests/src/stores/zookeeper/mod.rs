@@ -15,6 +15,7 @@ use kvdb_testsuite::Coverage;
 use libtest_mimic::Trial;
 
 use super::{Place, Unit};
+use crate::Tier;
 use crate::engine::{FOR_ITS_KIND, IN_SIMULATED_TIME, ON_EVERY_STORE};
 use crate::network::{Servers, Setup, as_user, depends_on_members, depends_on_rights, without_kept_leases};
 use crate::simulated::Simulation;
@@ -44,6 +45,7 @@ pub(super) const UNIT: Unit = Unit {
 const USUAL: Setup = Setup {
     label: "zookeeper",
     server: "zookeeper",
+    tier: Tier::Gate,
     start: |_| Ok(ZooKeeper::start(shared_zookeeper())?.cluster),
     unsupported: &[
         "get at",
@@ -70,6 +72,7 @@ const SETUPS: &[Setup] = &[
     USUAL,
     Setup {
         label: "zookeeper of three",
+        tier: Tier::Soak,
         start: |_| Ok(ZooKeeper::start(shared_zookeeper().nodes(3))?.cluster),
         backend: Coverage::EachStatement,
         engine: &[],
@@ -88,6 +91,7 @@ const SETUPS: &[Setup] = &[
     // The layout for other programs matters for keys, values, transactions, lists and watches.
     Setup {
         label: "zookeeper plain",
+        tier: Tier::Soak,
         options: |_| Ok(vec![("layout", "plain".to_owned())]),
         backend: Coverage::EachStatement,
         engine: ON_EVERY_STORE,
@@ -100,6 +104,7 @@ const SETUPS: &[Setup] = &[
     // Its events have no zxid. That matters for watches and for large lists.
     Setup {
         label: "zookeeper 3.8",
+        tier: Tier::Soak,
         server: "zookeeper-3.8",
         start: |_| Ok(ZooKeeper::start(shared_zookeeper().version_3_8())?.cluster),
         engine: &[],

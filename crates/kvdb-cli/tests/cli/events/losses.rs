@@ -154,7 +154,7 @@ pub(super) fn assert_both_got_term(output: &str) {
 
 #[test]
 fn row_16_an_outage_ends_all_processes_with_term_and_then_kill() {
-    for_each(["lock job --ttl 5s", "elect job --ttl 5s"], |words| {
+    for_each(["lock job --ttl 16s", "elect job --ttl 16s"], |words| {
         let kvdb = Kvdb::new();
         let server = serve(&kvdb);
         let mut holder = start(&kvdb, words, STUBBORN);
@@ -172,7 +172,7 @@ fn row_16_an_outage_ends_all_processes_with_term_and_then_kill() {
 fn row_16_the_command_of_a_stopped_kvdb_has_ended_when_the_next_holder_starts() {
     let kvdb = Kvdb::new();
     let _server = serve(&kvdb);
-    let mut holder = start(&kvdb, "lock job --ttl 5s", STUBBORN);
+    let mut holder = start(&kvdb, "lock job --ttl 16s", STUBBORN);
     let processes = holder.processes();
     holder.signal(Signal::STOP);
     start(&kvdb, "lock job", "true").exits_with(0);
@@ -191,8 +191,8 @@ fn row_17_if_kvdb_is_killed_all_processes_get_term_and_then_kill() {
     flock.signal(Signal::KILL);
     flock.end();
 
-    let verbs = ["lock job --ttl 1h --grace 2s", "elect job --ttl 1h --grace 2s", "temp key", "group join web"];
-    for_each(verbs.into_iter().chain(["queue work mail --ttl 1h --grace 2s"]), |words| {
+    let verbs = ["lock job --ttl 1h --grace 5s", "elect job --ttl 1h --grace 5s", "temp key", "group join web"];
+    for_each(verbs.into_iter().chain(["queue work mail --ttl 1h --grace 5s"]), |words| {
         let kvdb = Kvdb::new();
         kvdb.ok(&arguments("queue put mail hello", ""));
         let holder = start(&kvdb, words, STUBBORN);
@@ -232,7 +232,7 @@ fn row_18_the_prompt_of_locks_break_announces_the_kill() {
 
 /// kvdb runs as one ordinary user. A set-uid copy of `setpriv`, which only that user can reach, stands for `sudo -u`.
 #[test]
-#[ignore = "needs root, to be several users: ./test command"]
+#[ignore = "timing: ./test soak"]
 fn row_19_kvdb_warns_of_a_process_of_another_user_and_reports_that_it_runs_on() {
     const USER: u32 = 60_001;
     assert!(geteuid().is_root(), "only root can be several users");

@@ -105,6 +105,7 @@ fn row_22_a_signal_to_the_job_alone_uses_up_a_try() {
 }
 
 #[test]
+#[ignore = "timing: ./test soak redb"]
 fn row_22_a_busy_worker_that_is_stopped_at_any_moment_leaves_no_job_claimed_or_dead() {
     let kvdb = Kvdb::new();
     let _server = serve(&kvdb);
@@ -114,7 +115,7 @@ fn row_22_a_busy_worker_that_is_stopped_at_any_moment_leaves_no_job_claimed_or_d
         }
         let mut worker = start(&kvdb, "queue work mail --tries 1 --ttl 1h", "echo try $KVDB_JOB_ATTEMPT");
         worker.wait_for("try 1\n");
-        std::thread::park_timeout(Duration::from_micros(rand::random_range(0..40_000)));
+        std::thread::park_timeout(Duration::from_micros(round * 1_600));
         worker.signal(Signal::TERM);
         let output = worker.exits_with(0);
         assert_eq!(counts(&kvdb)[1..], [0, 0], "round {round}: {output}");
@@ -240,7 +241,7 @@ fn row_24_until_empty_ends_after_the_last_job() {
 #[test]
 fn row_24_until_empty_waits_for_another_try_and_not_for_a_dead_job() {
     let kvdb = with_jobs(1);
-    let output = start(&kvdb, "queue work mail --until-empty --tries 2 --ttl 1s", "exit 1").exits_with(0);
+    let output = start(&kvdb, "queue work mail --until-empty --tries 2 --ttl 6s", "exit 1").exits_with(0);
     assert!(output.contains("try 2 of the job") && counts(&kvdb) == [0, 0, 1], "{output}");
 }
 
@@ -262,7 +263,7 @@ fn row_25_an_outage_ends_the_job_with_term_and_then_kill_and_the_worker_goes_on(
     let kvdb = with_jobs(1);
     let server = serve(&kvdb);
     let script = format!(r#"[ "$KVDB_JOB_ATTEMPT" = 1 ] || exec echo again; {STUBBORN}"#);
-    let mut worker = start(&kvdb, "queue work mail --ttl 5s --count 2", &script);
+    let mut worker = start(&kvdb, "queue work mail --ttl 16s --count 2", &script);
     let processes = worker.processes();
     server.signal(Signal::STOP);
     wait_until_ended(&processes);

@@ -88,7 +88,8 @@ impl Fixture {
 
     async fn open_at(&self, endpoints: &[String], domain: &str, options: Options) -> Proof<Handle> {
         let endpoints: Vec<&str> = endpoints.iter().map(String::as_str).collect();
-        Ok(kvdb::new(kvdb_etcd::FACTORY.name, domain, &endpoints, options).await?)
+        Ok(kvdb::new(kvdb_etcd::FACTORY.name, domain, &endpoints, kvdb_test_helpers::with_long_timeout(options))
+            .await?)
     }
 
     /// The domain `app` as this user.
@@ -96,7 +97,7 @@ impl Fixture {
         let endpoints = self.cluster.endpoints();
         let endpoints: Vec<&str> = endpoints.iter().map(String::as_str).collect();
         let options = Options::new().username(user).password(&Secret::new(password));
-        kvdb::new(kvdb_etcd::FACTORY.name, "app", &endpoints, options).await
+        kvdb::new(kvdb_etcd::FACTORY.name, "app", &endpoints, kvdb_test_helpers::with_long_timeout(options)).await
     }
 
     async fn root(&self) -> Proof<Handle> {

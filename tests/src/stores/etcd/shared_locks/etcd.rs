@@ -54,7 +54,7 @@ pub(super) async fn open(server: &Etcd, layout: LockLayout) -> Proof<Handle> {
     let endpoints: Vec<&str> = endpoints.iter().map(String::as_str).collect();
     // Opens the store with a callback for outages, as the command does, because that wraps the backend.
     let options = Options::new().lock_layout(layout).on_outage(|_| {});
-    Ok(kvdb::new(kvdb_etcd::FACTORY.name, "app", &endpoints, options).await?)
+    Ok(kvdb::new(kvdb_etcd::FACTORY.name, "app", &endpoints, kvdb_test_helpers::with_long_timeout(options)).await?)
 }
 
 pub(super) async fn key() -> Proof {
