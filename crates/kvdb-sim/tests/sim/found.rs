@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kvdb_core::prelude::*;
+use kvdb_core::recipes::{Election, ElectionEvent, ElectionOptions};
 use kvdb_sim::{Profile, Sim};
 use tokio::time::{Instant, sleep_until};
 
@@ -82,8 +83,6 @@ async fn a_call_without_a_reply_does_not_take_the_key_of_a_lost_release_for_its_
 /// A candidate cannot lead while a write takes longer than its TTL. It must keep campaigning, whatever the latency was.
 #[tokio::test(start_paused = true)]
 async fn a_candidate_whose_ttl_is_shorter_than_a_write_leads_when_the_store_is_fast_again() -> Result<()> {
-    use kvdb_core::recipes::{Election, ElectionEvent, ElectionOptions};
-
     for latency in 1..=40 {
         let sim = Sim::like(Profile::File);
         let kv = sim.client("a")?;
@@ -132,6 +131,21 @@ async fn try_lock_has_the_timeout_of_its_call_on_a_slow_store() -> Result<()> {
         let (waited, ()) = tokio::join!(kv.lock("held").wait(Duration::from_secs(1)), cut);
         assert_eq!(waited.unwrap_err(), ErrorKind::Unavailable, "{profile:?}");
         assert!(began.elapsed() < Duration::from_secs(6), "{profile:?}: {:?}", began.elapsed());
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_candidate_whose_lease_has_expired_resigns_without_an_error() -> Result<()> {
+    for moment in (0..1000).step_by(20) {
+        let sim = Sim::like(Profile::File);
+        let kv = sim.client("a")?;
+        sim.delay("a", Duration::from_millis(20));
+        let options = ElectionOptions::new().ttl(Duration::from_millis(30));
+        let campaign = Election::new(&kv, "job").campaign("a", options).await?;
+        tokio::time::sleep(Duration::from_millis(moment)).await;
+        campaign.resign().await?;
+        sim.client("b")?.try_lock("job").await?.release().await?;
     }
     Ok(())
 }

@@ -260,8 +260,8 @@ impl Candidate {
                 Ok(lock) => Arc::new(lock),
                 Err(error) if !resigned.is_cancelled() => return send(Err(error)),
                 Err(error) => {
-                    // A wait that ended because of the resignation is not an error.
-                    let ended = matches!(error.kind(), ErrorKind::LockTimeout { .. });
+                    // A wait that ended because of the resignation, or whose lease had expired, is not an error.
+                    let ended = matches!(error.kind(), ErrorKind::LockTimeout { .. } | ErrorKind::LockLost);
                     *self.common.left.lock() = Some(error).filter(|_| !ended);
                     return;
                 }
