@@ -7,7 +7,7 @@ use libtest_mimic::{Failed, Trial};
 use tokio::runtime::Runtime;
 
 /// A test that takes longer than this hangs. Its own waits have shorter limits.
-const LIMIT: Duration = Duration::from_secs(600);
+pub(crate) const LIMIT: Duration = Duration::from_secs(600);
 
 /// The kinds of test run. Each one includes the cases of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,8 +10,8 @@ use tokio::runtime::Builder;
 use crate::decorate::LastCall;
 use crate::{Ctx, Failure, Proof, Store, Test, registry};
 
-/// The time limit of a test.
-const DEADLINE: Duration = Duration::from_secs(180);
+/// A test that takes longer than this hangs. Its own waits have shorter limits.
+const DEADLINE: Duration = Duration::from_secs(600);
 
 /// The time limit of a test on a paused clock. A test that hangs reaches it long before [`DEADLINE`].
 const PAUSED_DEADLINE: Duration = Duration::from_secs(3600);

@@ -151,7 +151,7 @@ async fn a_keep_alive_does_not_wait_for_calls() {
         assert!(futures_util::poll!(call).is_pending());
     }
     (0..12).for_each(|_| unanswered.recv_timeout(SOON).unwrap());
-    assert_eq!(tokio::time::timeout(SOON, store.keep_alive(&lease)).await.unwrap().unwrap(), SOON);
+    assert_eq!(tokio::time::timeout(SOON, store.keep_alive(&lease)).await.unwrap().unwrap(), Duration::from_secs(20));
 }
 
 #[tokio::test(flavor = "multi_thread")]

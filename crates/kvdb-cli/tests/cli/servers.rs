@@ -12,7 +12,7 @@ fn status_checks_the_quorum_if_the_members_may_not_be_listed() {
     let server = Consul::start(ConsulSetup::default().acl()).unwrap();
     let (port, token) = (server.member(0).unwrap().port(), server.token_for_prefix("app/").unwrap());
     let store = format!("consul://127.0.0.1:{port}/app?acl_token={token}");
-    let status: serde_json::Value = Kvdb::new().run(&["--store", &store, "status", "--json"]).json();
+    let status: serde_json::Value = Kvdb::new().run(&["--store", &store, "status", "--json", "--within", "30s"]).json();
     assert_eq!(status, serde_json::json!({"healthy": null, "leader": null, "members": [], "quorum": true}));
 }
 

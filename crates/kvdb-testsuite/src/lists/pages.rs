@@ -68,7 +68,10 @@ impl Writers {
 
     /// Allows the writers a number of further writes while the next pages are read.
     async fn more(&self) {
-        self.permits.add_permits(40);
+        // A store with slow writes must not collect a backlog, because `end` waits for it.
+        if self.permits.available_permits() < 80 {
+            self.permits.add_permits(40);
+        }
         tokio::task::yield_now().await;
     }
 

@@ -123,6 +123,8 @@ fn shared_zookeeper() -> ZooKeeperSetup {
     ZooKeeperSetup::default()
         .max_client_cnxns(0)
         .config("commitLogCount=50")
+        // A killed server still loses no write, because the kernel has it.
+        .property("zookeeper.forceSync", "no")
         .property("zookeeper.nio.numWorkerThreads", "0")
 }
 
