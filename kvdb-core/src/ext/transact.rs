@@ -19,6 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// After this many turns that were taken over, a call gets the time that its own runs need. So quick calls cannot starve it.
 const LOST_TURNS: u32 = 2;
 
+/// A call whose timeout leaves room for fewer runs cannot afford to lose a turn, so it gets that time immediately.
+const LAST_RUNS: u32 = 4;
+
 tokio::task_local! {
     /// Whether a closure around the running code has a turn.
     static HAS_TURN: bool;
@@ -41,7 +44,6 @@ where
     let mut turns: Vec<Turn> = Vec::new();
     let mut is_first = true;
     let mut lost_turns = 0;
-    let mut shortest_run = Duration::MAX;
     loop {
         let began = Instant::now();
         let tx = Tx::new(kv);
@@ -71,7 +73,6 @@ where
             },
         };
         let run = began.elapsed();
-        shortest_run = shortest_run.min(run);
         // The first runs of many calls slow each other down, so they can use up the time before any call has had a turn.
         if std::mem::take(&mut is_first) && timeout.is_none() && !is_nested {
             deadline = Deadline::from_now(TIMEOUT);
@@ -95,7 +96,8 @@ where
                 deadline = Deadline::from_now(left);
             }
         }
-        renew(&turns, if lost_turns < LOST_TURNS { Duration::ZERO } else { shortest_run.saturating_mul(2) });
+        let is_starving = lost_turns >= LOST_TURNS || deadline.left() < run.saturating_mul(LAST_RUNS);
+        renew(&turns, if is_starving { run.saturating_mul(2) } else { Duration::ZERO });
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{Either, try_join_all};
+use futures_util::future::{Either, join_all, try_join_all};
 use futures_util::{StreamExt, stream};
 use kvdb_core::prelude::*;
 use tokio::sync::Mutex;
@@ -104,22 +104,50 @@ async fn a_call_keeps_its_turn_while_it_waits_for_another_key() {
     assert!(runs <= 450, "{runs} runs");
 }
 
+/// A slow call beside four tasks that update its key in a loop. All times are milliseconds.
+#[derive(Debug)]
+struct SlowCall {
+    /// The times of its runs. The last one repeats.
+    runs: &'static [u64],
+    timeout: Option<u64>,
+}
+
+const SLOW_CALLS: &[SlowCall] = &[
+    SlowCall { runs: &[400], timeout: Some(1000) },
+    SlowCall { runs: &[900], timeout: Some(1000) },
+    SlowCall { runs: &[40], timeout: Some(100) },
+    SlowCall { runs: &[60, 400], timeout: Some(1000) },
+    SlowCall { runs: &[60, 400], timeout: None },
+    SlowCall { runs: &[10, 100, 1000, 3000], timeout: None },
+    SlowCall { runs: &[2000], timeout: None },
+    SlowCall { runs: &[4000], timeout: Some(10_000) },
+    SlowCall { runs: &[60, 4000], timeout: None },
+];
+
 #[tokio::test(start_paused = true)]
 async fn quick_calls_in_a_loop_do_not_starve_a_slow_one() {
-    let (_sim, kv) = simulated(&Options::new());
-    let slow = kv.transact(async |tx| {
-        raise(&tx, "count").await?;
-        sleep(Duration::from_secs(2)).await;
-        Ok(())
-    });
-    let quick = async {
-        loop {
-            add_one(&kv).await.unwrap();
+    let mut starved = Vec::new();
+    for case in SLOW_CALLS {
+        let (_sim, kv) = simulated(&Options::new());
+        let raise_in = async |tx: Tx<'_, Handle>, millis: u64| {
+            raise(&tx, "count").await?;
+            sleep(Duration::from_millis(millis)).await;
+            Ok(())
+        };
+        let runs = AtomicUsize::new(0);
+        let next_run = || case.runs[runs.fetch_add(1, Ordering::SeqCst).min(case.runs.len() - 1)];
+        let mut slow = kv.transact(|tx| raise_in(tx, next_run()));
+        if let Some(millis) = case.timeout {
+            slow = slow.timeout(Duration::from_millis(millis));
         }
-    };
-    tokio::select! {
-        biased;
-        done = slow => done.unwrap(),
-        () = quick => {}
+        let quick = async |_| loop {
+            kv.transact(|tx| raise_in(tx, 2)).await.unwrap();
+        };
+        tokio::select! {
+            biased;
+            done = slow => starved.extend(done.is_err().then_some(case)),
+            _ = join_all((0..4).map(quick)) => {}
+        }
     }
+    assert!(starved.is_empty(), "{starved:?}");
 }
