@@ -115,7 +115,10 @@ fn is_socket(host: &str) -> bool {
 /// Returns the host and the port of an endpoint. The directory of a socket is percent-encoded if it comes from a URI.
 fn split(endpoint: &str) -> Result<(String, u16)> {
     if endpoint.contains("://") {
-        return Err(invalid("an endpoint of PostgreSQL is host:port; TLS is chosen with the option `sslmode`"));
+        return Err(invalid(
+            "an endpoint of PostgreSQL is host:port, and a URI begins with `postgres://`: remove a driver's suffix such as \
+             `+asyncpg` from the scheme, and choose TLS with the option `sslmode`",
+        ));
     }
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let (place, number) = endpoint.rsplit_once(':').filter(|(_, port)| is_number(port)).unwrap_or((endpoint, ""));

@@ -121,6 +121,8 @@ fn io_meaning(error: &io::Error) -> (ErrorKind, &'static str) {
         K::Unsupported => {
             (ErrorKind::Unavailable, "the storage cannot do what a store needs, such as locking the file")
         }
+        K::NotADirectory => (ErrorKind::Unavailable, "a part of the path is not a directory: correct the path"),
+        K::InvalidFilename => (ErrorKind::Unavailable, "the name of the file is invalid or too long: correct the path"),
         K::IsADirectory => (ErrorKind::InvalidConfig, "it is a directory: name a file"),
         _ => (ErrorKind::Unavailable, "the disk failed: open the file again"),
     }

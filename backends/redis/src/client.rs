@@ -12,11 +12,11 @@ use kvdb_core::backend::{Gate, Recovery};
 use kvdb_core::{Error, ErrorKind, Operation, Result, Revision};
 use kvdb_net::{Attempts, Call, locked, within};
 use redis::{Cmd, Value};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::config::{Create, Settings};
 use crate::connection::Connection;
-use crate::error::{broken, failed, refused};
+use crate::error::{broken, failed, refused, silent_handshake};
 use crate::link::Link;
 use crate::primary::{Search, hears_majority, is_node, is_primary};
 use crate::script::{Reply, Request};
@@ -198,7 +198,16 @@ impl Client {
         }
         let client = Arc::clone(self);
         let connect = async move { client.install(client.connect().await?) };
-        Box::pin(self.attempts.make(|| self.present(), connect)).await.map_err(|error| match error.kind() {
+        let mut linking = Box::pin(self.attempts.make(|| self.present(), connect));
+        // A write that runs into its timeout would count as ambiguous, and would not name the cause.
+        let linked = match timeout_at(Gate::queue_deadline().unwrap_or_else(Instant::now), &mut linking).await {
+            Ok(linked) => linked,
+            Err(_) if Gate::queue_deadline().is_some() && self.settings.awaits_handshake.load(Ordering::Relaxed) => {
+                Err(silent_handshake())
+            }
+            Err(_) => linking.await,
+        };
+        linked.map_err(|error| match error.kind() {
             // A user has the whole store or nothing of it.
             ErrorKind::PermissionDenied => error.with_operation(Operation::Connect),
             _ => error,

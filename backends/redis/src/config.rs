@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kvdb_core::options::duration;
@@ -156,6 +157,8 @@ pub(crate) struct Settings {
     pub(crate) config: RedisConfig,
     pub(crate) addresses: Vec<Address>,
     pub(crate) connector: Connector,
+    /// Whether the last TLS handshake has had no reply so far. A server without TLS often sends none.
+    pub(crate) awaits_handshake: AtomicBool,
     pub(crate) password: Option<Credential>,
     pub(crate) sentinel_password: Option<Credential>,
     /// The Redis keys, in the order that `store.lua` takes.
@@ -229,6 +232,7 @@ impl Settings {
                 server_name: files.server_name()?,
                 timeout: config.dial_timeout,
             },
+            awaits_handshake: AtomicBool::new(false),
             password: password.map(|password| Credential::new(password, password_file)),
             sentinel_password,
             // The part in braces puts all keys into one slot of a cluster.

@@ -1,6 +1,7 @@
 //! One connection to a server: its login, its calls, and whether it has fallen silent.
 
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
 use crate::config::{Address, Settings};
-use crate::error::{BROKEN, LOGIN, broken, no_tls, refused};
+use crate::error::{BROKEN, LOGIN, broken, no_tls, refused, silent_handshake};
 use crate::script::text;
 
 /// How long a connection may send nothing while a reply is due, before another connection is tried.
@@ -93,7 +94,12 @@ impl Connection {
         let connecting = async {
             match address {
                 Address::Tcp(endpoint) => {
-                    let secure = async |tcp| greet(connector.secure(endpoint, tcp).await.map_err(no_tls)?).await;
+                    let secure = async |tcp| {
+                        settings.awaits_handshake.store(connector.tls.is_some(), Ordering::Relaxed);
+                        let stream = connector.secure(endpoint, tcp).await;
+                        settings.awaits_handshake.store(false, Ordering::Relaxed);
+                        greet(stream.map_err(no_tls)?).await
+                    };
                     connector.reach(endpoint, secure).await
                 }
                 #[cfg(unix)]
@@ -104,7 +110,10 @@ impl Connection {
                 Address::Unix(_) => Err(ConnectError::Protocol("this system has no Unix sockets: name a host").into()),
             }
         };
-        within(connector.timeout, connecting).await
+        within(connector.timeout, connecting).await.map_err(|error| match error.kind() {
+            ErrorKind::Timeout if settings.awaits_handshake.swap(false, Ordering::Relaxed) => silent_handshake(),
+            _ => error,
+        })
     }
 
     async fn start(address: &Address, stream: kvdb_net::Connection) -> Result<Self> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvdb_core::backend::Recovery;
-use kvdb_core::{Error, ErrorKind, Key, Result};
+use kvdb_core::{Error, ErrorKind, Key, Result, Retry};
 use kvdb_net::Effect::{NotDone, Refused, Unreadable};
 use kvdb_net::{Call, ConnectError, Failure, root_cause, tls_problem};
 use redis::{RedisError, ServerError};
@@ -118,6 +118,12 @@ pub(crate) fn no_tls(error: ConnectError) -> Error {
         other => other,
     }
     .into()
+}
+
+pub(crate) fn silent_handshake() -> Error {
+    let message =
+        "the server does not reply to the TLS handshake: if it has no TLS, write redis:// instead of rediss://";
+    Error::new(ErrorKind::Timeout, message).with_retry(Retry::Safe)
 }
 
 pub(crate) fn no_lease() -> Error {

@@ -93,9 +93,11 @@ pub async fn connect(uri: &str) -> Result<Handle> {
 /// # Cancel safety
 /// As [`new`].
 pub async fn connect_with(uri: &str, options: Options) -> Result<Handle> {
-    let (uri, options) = read(uri, options).map_err(|error| error.with_operation(Operation::Connect))?;
+    let (parsed, options) = read(uri, options).map_err(|error| error.with_operation(Operation::Connect))?;
+    let factory = parsed.conventions().factory;
     let domain = options.get("domain").unwrap_or_default().to_owned();
-    open(uri.conventions().factory.name, &domain, uri.endpoints(), options.except(&["domain"])).await
+    let opened = open(factory.name, &domain, parsed.endpoints(), options.except(&["domain"])).await;
+    opened.map_err(|error| named(crate::uri_hints::explain(uri, error), factory))
 }
 
 fn read(uri: &str, options: Options) -> Result<(StoreUri, Options)> {

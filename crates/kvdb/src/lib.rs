@@ -23,6 +23,7 @@ mod password;
 pub mod portworx;
 pub mod prelude;
 mod uri;
+mod uri_hints;
 
 pub use config::StoreConfig;
 pub use connect::{Version, connect, connect_with, new, version, version_at};

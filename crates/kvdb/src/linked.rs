@@ -119,25 +119,16 @@ pub(crate) fn further_scheme(scheme: &str) -> Option<(&'static BackendFactory, U
     all.find(|(_, known)| known.name().eq_ignore_ascii_case(scheme)).filter(|_| find(scheme).is_err())
 }
 
-/// Returns the backend with this scheme, in any case. `hosts` are those of the URI, for a hint.
-pub(crate) fn find_scheme(scheme: &str, hosts: Option<&str>) -> Result<&'static BackendFactory> {
+/// Returns the backend with this scheme, in any case.
+pub(crate) fn find_scheme(scheme: &str) -> Result<&'static BackendFactory> {
     if let Some((factory, _)) = further_scheme(scheme) {
         return Ok(factory);
     }
     let mut names = backends().into_iter().flat_map(|factory| factory.aliases.iter().chain([&factory.name]));
     let lower = scheme.to_ascii_lowercase();
     let name = names.find(|name| name.eq_ignore_ascii_case(scheme)).map_or(lower.as_str(), |name| name);
-    find(scheme).or_else(|_| find(name)).map_err(|error| {
-        let (Some(hosts), Some((_, tls))) = (hosts, CLIENT_URLS.iter().find(|(theirs, _)| *theirs == lower)) else {
-            return error;
-        };
-        let cure = format!("for etcd, write etcd{tls}://{hosts}, and for Consul, consul{tls}://{hosts}");
-        Error::new(error.kind().clone(), format!("{}; {cure}", error.message()))
-    })
+    find(scheme).or_else(|_| find(name))
 }
-
-/// The schemes of client URLs, and the ends of ours. The hint is needed in a build without these stores, too.
-const CLIENT_URLS: &[(&str, &str)] = &[("http", ""), ("https", "+https")];
 
 /// Returns the cargo feature that adds the backend with this name.
 #[doc(hidden)] // For the command `kvdb`, whose features have the same names.
@@ -187,7 +178,7 @@ mod tests {
     fn the_linked_backends_have_the_listed_names() {
         for store in STORES {
             for name in store.names {
-                let found = find_scheme(name, None).ok().map(|factory| factory.name);
+                let found = find_scheme(name).ok().map(|factory| factory.name);
                 assert_eq!(found, store.conventions.first().map(|_| store.names[0]), "{name}");
             }
         }

@@ -8,7 +8,7 @@ use kvdb_core::options::is_secret;
 use kvdb_core::registry::{Conventions, UriPath, UriScheme};
 use kvdb_core::{Error, ErrorKind, Options, Result};
 
-use crate::linked;
+use crate::{linked, uri_hints};
 
 /// The parts of a store's URI. `Debug` and `Display` leave out its options, which may have secrets.
 ///
@@ -44,6 +44,10 @@ impl StoreUri {
     /// `UnknownBackend`, or `InvalidConfig` with an explanation. It never shows a password.
     pub fn parse(text: &str) -> Result<Self> {
         let text = text.trim_start_matches('\u{feff}').trim();
+        Self::read(text).map_err(|error| uri_hints::explain(text, error))
+    }
+
+    fn read(text: &str) -> Result<Self> {
         let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| is_scheme(scheme)) else {
             return Err(invalid(
                 "a store URI begins with its scheme and has no quotes around it: `etcd://HOST:2379`, `redb:app.redb`, \
@@ -55,11 +59,7 @@ impl StoreUri {
             None => (scheme, None),
         };
         let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-        // Any text before an `@` may be a part of a password.
-        let harmless = place.strip_prefix("//").and_then(|hosts| hosts.rsplit('@').next()).filter(|hosts| {
-            !query.contains('@') && !hosts.contains('=') && hosts.split([',', '/']).all(has_port_or_none)
-        });
-        let conventions = linked::conventions(linked::find_scheme(backend, harmless)?);
+        let conventions = linked::conventions(linked::find_scheme(backend)?);
         let scheme = backend.to_ascii_lowercase();
         let mut uri =
             Self { scheme, conventions, transport, hosts: Vec::new(), name: String::new(), options: Vec::new() };
@@ -81,7 +81,9 @@ impl StoreUri {
             place_after_slashes => uri.name = decode(place_after_slashes.unwrap_or(place))?,
         }
         if let Some(transport) = uri.transport.as_ref().filter(|_| uri.hosts.is_empty()) {
-            return Err(invalid(format!("`+{transport}` needs hosts: `{backend}+{transport}://host:port/domain`")));
+            return Err(invalid(format!(
+                "`+{transport}` needs hosts: `{backend}+{transport}://host:port/domain`; for a socket, remove `+{transport}`"
+            )));
         }
         let mut shown = place.rsplit('@').take(1).chain([path]).filter(|_| !uri.is_file());
         if shown.any(has_secret_option) || query.split('&').any(shows_secret) {
