@@ -36,7 +36,8 @@ code.
 
 Outages:
 When the store cannot be reached, a command retries and reports it on stderr. Commands that read or write fail after \
---timeout; `watch`, `wait`, `mirror` and those that run another command go on.
+--timeout; `watch`, `wait`, `mirror` and those that run another command go on. An explicit --timeout ends `watch`, `mirror`, \
+`elect` without a command and `lock` without --wait if the store is down at the start.
 
 Exit codes:
   0 success        3 not found            126 the command to run is not executable

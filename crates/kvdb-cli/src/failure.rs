@@ -3,7 +3,7 @@
 use std::error::Error as _;
 use std::io;
 
-use kvdb::{Capabilities, Error, ErrorKind, Retry};
+use kvdb::{Capabilities, Error, ErrorKind, Operation, Retry};
 use serde_json::{Value, json};
 
 use crate::key;
@@ -147,6 +147,8 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         // The library names the missing capability. A user needs to know which store to use instead.
         let message = match (error.kind(), error.backend()) {
+            // The fault is in an option, not in the command.
+            _ if error.operation() == Some(Operation::Connect) => return Self::Store(error),
             (ErrorKind::Unsupported(Capabilities::MEMBERS), Some("mem" | "redb")) => {
                 "this command needs a cluster; name one with --store, such as etcd://HOST:2379"
             }

@@ -13,8 +13,6 @@ mod write;
 
 use std::path::Path;
 
-use serde_json::json;
-
 pub(crate) use compare::{Extent, compare};
 pub(crate) use exclude::Exclude;
 pub use import::import_directory;
@@ -25,7 +23,7 @@ pub(crate) use scan::{BadName, Scan, Selection, scan};
 pub(crate) use spool::Spool;
 pub(crate) use write::{write_file, write_stdout, write_tree};
 
-use crate::output::{Output, note, print_error};
+use crate::output::note;
 
 /// The name of the file with the value of a key that is also a directory.
 const VALUE_FILE: &str = ".value";
@@ -46,13 +44,8 @@ fn parents(key: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Prints a note if a flag is given in vain. That is no error, because scripts pass the same flags for any file.
-pub(crate) fn remark_if_ignored(out: Output, is_ignored: bool, flag: &str, applies_to: &str) {
+pub(crate) fn remark_if_ignored(is_ignored: bool, flag: &str, applies_to: &str) {
     if is_ignored {
-        remark(out, &format!("{flag} has no effect here; it applies only to {applies_to}"));
+        note(&format!("{flag} has no effect here; it applies only to {applies_to}"));
     }
-}
-
-/// Prints a note to stderr; with `--json` as a document, as everything else there.
-pub(crate) fn remark(out: Output, text: &str) {
-    if out.is_json() { print_error(&json!({ "note": text }).to_string()) } else { note(text) }
 }

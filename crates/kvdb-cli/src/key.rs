@@ -27,9 +27,12 @@ pub(crate) fn directory(name: &str) -> String {
     format!("{name}{slash}")
 }
 
+/// How many keys [`examples`] names.
+pub(crate) const EXAMPLES: usize = 20;
+
 /// Names the first keys for a message, and counts the rest; `None` if there are none.
 pub(crate) fn examples(keys: &[String]) -> Option<String> {
-    (!keys.is_empty()).then(|| first_of(keys, 20, |key| format!("`{}`", short(key))))
+    (!keys.is_empty()).then(|| first_of(keys, EXAMPLES, |key| format!("`{}`", short(key))))
 }
 
 /// Names the first `most` items for a message, and counts the rest: `a, b and 3 more`.

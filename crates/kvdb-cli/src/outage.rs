@@ -1,16 +1,17 @@
 //! Reports on stderr that the store cannot be reached, and that it is back: one line each. Lets a command outlast that.
 
 use std::io::{self, IsTerminal as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use kvdb::{Error, ErrorKind, Handle, Options, Outage};
+use kvdb::{Error, ErrorKind, Handle, Options, Outage, Retry};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::failure::Failure;
-use crate::output::{Output, print_error};
+use crate::output::{Output, note, print_error};
 use crate::store::{Context, close, describe};
 
 /// How long printing a line may take.
@@ -19,10 +20,16 @@ const PRINT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The pause before a call is repeated, in case it has failed at once.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a command retries before it says so.
+const LONGEST_SILENCE: Duration = Duration::from_secs(2);
+
+static HAS_REPORTED: AtomicBool = AtomicBool::new(false);
+
 /// Adds the report to the options with which this URI is opened.
 pub(crate) fn report(context: &Context, uri: &str, options: Options) -> Options {
     let (store, retries_forever, json) = (describe(uri), context.outlasts_outages, context.out.is_json());
     options.on_outage(move |outage| {
+        HAS_REPORTED.store(true, Ordering::Relaxed);
         let (event, text) = match outage {
             Outage::Began { left, error, .. } => ("began", began(&store, error, (!retries_forever).then_some(*left))),
             Outage::Over { lasted, .. } => ("over", format!("{store} is back after {}", seconds(*lasted))),
@@ -50,11 +57,35 @@ pub(crate) fn print_without_blocking(line: String) {
     let _ = done.recv_timeout(PRINT_TIMEOUT);
 }
 
+/// Returns whether waiting can help. A file that cannot be opened is `Unavailable`, too, but stays so.
+pub(crate) fn can_pass(error: &Error) -> bool {
+    error.is_transient() && (error.retry() != Retry::Never || *error == ErrorKind::Timeout)
+}
+
+/// Returns how long the first contact is repeated, for a command that an explicit `--timeout` ends.
+pub(crate) fn start_limit(context: &Context) -> Duration {
+    if context.timeout.is_some() { Duration::ZERO } else { Duration::MAX }
+}
+
+/// Fails if a read got no reply. A refusal is a reply.
+pub(crate) fn require_reply<T>(read: kvdb::Result<T>) -> Result<(), Failure> {
+    match read {
+        Err(error) if error.is_transient() => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
 /// Repeats a call while the store is out of reach, until `limit` has passed. The call itself gives up after `--timeout`.
 pub(crate) async fn outlast<T>(limit: Duration, call: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
     let started = Instant::now();
     let mut outcome = call().await;
-    while matches!(&outcome, Err(Failure::Store(error)) if error.is_transient()) {
+    while let Err(Failure::Store(error)) = &outcome
+        && can_pass(error)
+    {
+        // The library reports neither a file nor a series of short attempts to connect.
+        if (LONGEST_SILENCE..limit).contains(&started.elapsed()) && !HAS_REPORTED.swap(true, Ordering::Relaxed) {
+            note(&format!("{error}; retrying"));
+        }
         let again = sleep(RETRY_PAUSE).then(|()| call());
         let Ok(next) = timeout(limit.saturating_sub(started.elapsed()), again).await else { break };
         outcome = next;

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -14,6 +15,9 @@ use serde_json::{Map, Value, json};
 
 use crate::failure::Failure;
 use crate::key;
+
+/// Whether `--json` was given. It applies to every note of the process.
+pub(crate) static NOTES_ARE_JSON: AtomicBool = AtomicBool::new(false);
 
 /// Stdout, and how to print to it.
 #[derive(Clone, Copy, Debug)]
@@ -115,8 +119,16 @@ pub(crate) fn print_error(line: &str) {
     let _ = writeln!(io::stderr().lock(), "{line}");
 }
 
-/// Prints a message to stderr. Control characters in it are escaped as in keys, so that they cannot reach a terminal.
+/// Prints a message to stderr.
 pub(crate) fn note(text: &str) {
+    print_error(&note_line(text));
+}
+
+/// Formats a message. Control characters in it are escaped as in keys, so that they cannot reach a terminal.
+pub(crate) fn note_line(text: &str) -> String {
+    if NOTES_ARE_JSON.load(Ordering::Relaxed) {
+        return json!({ "note": text }).to_string();
+    }
     let mut line = "kvdb: ".to_owned();
     for char in text.chars() {
         match char {
@@ -125,7 +137,7 @@ pub(crate) fn note(text: &str) {
             _ => line.push_str(&kvdb::key_text::escape(char.encode_utf8(&mut [0; 4]))),
         }
     }
-    print_error(&if io::stderr().is_terminal() { visible(&line) } else { line.as_str().into() });
+    if io::stderr().is_terminal() { visible(&line).into_owned() } else { line }
 }
 
 /// A number of keys: `1 key`, `1,204 keys`.

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use kvdb::Retry;
@@ -10,7 +11,7 @@ use kvdb::Retry;
 use crate::cli::{self, Cli};
 use crate::failure::{Failure, error_json};
 use crate::job::supervisor;
-use crate::output::{Output, cannot_write, note, print_error};
+use crate::output::{NOTES_ARE_JSON, Output, cannot_write, note, print_error};
 use crate::store::Context;
 use crate::{child, signals};
 
@@ -25,6 +26,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return print_usage(&error, arguments.iter().any(|text| text == "--json")),
     };
     let json = cli.json;
+    NOTES_ARE_JSON.store(json, Ordering::Relaxed);
     let hint = Arc::default();
     let failure = execute(cli, Arc::clone(&hint)).err();
     let message = failure.as_ref().and_then(Failure::message);

@@ -6,7 +6,6 @@ use tokio::sync::watch;
 
 use super::Run;
 use crate::failure::Failure;
-use crate::files::remark;
 use crate::key;
 use crate::output::{count_keys, note};
 use crate::signals::Signals;
@@ -70,14 +69,11 @@ impl Keys {
                     signals.interrupt(async { run(transfer).await.map_err(|error| self.explain(error)) }).await;
                 bar.finish_and_clear();
                 if signals.received {
-                    remark(
-                        out,
-                        &format!("interrupted{}; run the same command again to continue", state(*last.borrow())),
-                    );
+                    note(&format!("interrupted{}; run the same command again to continue", state(*last.borrow())));
                 }
                 let result = result?;
                 if let Some(hint) = self.slash_hint() {
-                    remark(out, &format!("wrote the key `{}`; {hint}", key::short(&kv.info().stored_name(&self.to))));
+                    note(&format!("wrote the key `{}`; {hint}", key::short(&kv.info().stored_name(&self.to))));
                 }
                 if !result.is_atomic && !out.is_json() {
                     note("the keys did not fit into one transaction, so they were copied first, in several steps");

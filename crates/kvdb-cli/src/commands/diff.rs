@@ -45,7 +45,7 @@ pub(crate) struct Diff {
 
 impl Run for Diff {
     async fn run(self, context: Context) -> Result<(), Failure> {
-        remark_if_ignored(context.out, context.store_is_argument, "--store", "commands that use one store");
+        remark_if_ignored(context.store_is_argument, "--store", "commands that use one store");
         let mut signals = Signals::listen()?;
         let stores = (self.first.as_str(), self.second.as_str());
         context

@@ -79,9 +79,11 @@ impl Run for Elect {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         if self.command.is_empty() {
-            let observe =
-                async |kv: &Handle, out| Signals::listen()?.end(observe(Election::new(kv, &self.name), out)).await;
-            return outage::with_store(&context, Duration::MAX, observe).await;
+            let limit = outage::start_limit(&context);
+            let observe = async |kv: &Handle, out| {
+                Signals::listen()?.end(observe(Election::new(kv, &self.name), limit, out)).await
+            };
+            return outage::with_store(&context, limit, observe).await;
         }
         let mut signals = Signals::for_job()?;
         // A reload is meant for the command. At a terminal, HUP means that the terminal has closed.
@@ -175,8 +177,8 @@ fn lost(name: &str) -> Failure {
     error.with_operation(Operation::Lock).with_key(name).into()
 }
 
-async fn observe(election: Election, out: Output) -> Result<(), Failure> {
-    let mut leaders = outage::outlast(Duration::MAX, async || Ok(election.observe().await?)).await?;
+async fn observe(election: Election, limit: Duration, out: Output) -> Result<(), Failure> {
+    let mut leaders = outage::outlast(limit, async || Ok(election.observe().await?)).await?;
     while let Some(leader) = leaders.next().await {
         let leader = leader?;
         out.print(|| json!({ "leader": leader.as_ref().map(leader_json) }), || leader_line(leader.as_ref()))?;

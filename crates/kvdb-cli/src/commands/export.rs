@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::Run;
 use crate::failure::Failure;
-use crate::files::{Leased, remark, remark_if_ignored, shown, write_file, write_stdout, write_tree};
+use crate::files::{Leased, remark_if_ignored, shown, write_file, write_stdout, write_tree};
 use crate::formats::{Format, Writer};
 use crate::key;
 use crate::output::{Output, count_keys, note};
@@ -75,7 +75,7 @@ impl Run for Export {
         // The name chooses no format, because scripts rely on getting a dump under any name.
         let named =
             Format::of_name(&self.path).filter(|named| !tree && self.format.is_none() && *named != Format::Json);
-        let (writer, out) = (Writer { format: self.format.unwrap_or(Format::Kvdb), lists: self.lists }, context.out);
+        let writer = Writer { format: self.format.unwrap_or(Format::Kvdb), lists: self.lists };
         let destination = match self.path.to_str() {
             _ if tree => Destination::Directory(self.path),
             Some("-") => Destination::Stdout(writer),
@@ -83,10 +83,10 @@ impl Run for Export {
         };
         let forces_stdout = self.force && matches!(destination, Destination::Stdout(_));
         write(context, &self.prefix, destination, self.force, self.skip_leased).await?;
-        remark_if_ignored(out, self.lists && !writer.format.is_nested(), "--lists", "--format json, yaml and toml");
-        remark_if_ignored(out, forces_stdout, "--force", "a file or a directory");
+        remark_if_ignored(self.lists && !writer.format.is_nested(), "--lists", "--format json, yaml and toml");
+        remark_if_ignored(forces_stdout, "--force", "a file or a directory");
         if let Some(name) = named.map(Format::name) {
-            remark(out, &format!("the file is a dump of kvdb in JSON; add --format {name} to write {name}"));
+            note(&format!("the file is a dump of kvdb in JSON; add --format {name} to write {name}"));
         }
         Ok(())
     }
@@ -118,7 +118,7 @@ pub(super) async fn write(
                 Destination::Stdout(writer) | Destination::File(_, writer) if matches!(writer.format, Format::Kvdb | Format::Ls)
             );
             if skip_leased || !marks {
-                leased.report(out, "after an import", "--skip-leased to this export");
+                leased.report("after an import", "--skip-leased to this export");
             }
             Ok(())
         })
@@ -141,10 +141,10 @@ async fn write_to(
     }
     let (path, (keys, bytes)) = match destination {
         Destination::Stdout(writer) => return write_stdout(&snapshot, *writer, leased, out).await,
-        Destination::File(path, writer) => (path, write_file(&snapshot, path, *writer, force, leased, out).await?),
+        Destination::File(path, writer) => (path, write_file(&snapshot, path, *writer, force, leased).await?),
         Destination::Directory(path) => {
             let progress = progress_bar(None, "keys");
-            let written = write_tree(&snapshot, path, force, leased, &progress, out).await;
+            let written = write_tree(&snapshot, path, force, leased, &progress).await;
             progress.finish_and_clear();
             (path, written?)
         }

@@ -10,8 +10,8 @@ use super::Run;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::{Failure, error_json};
 use crate::files::{
-    BadName, Exclude, Extent, Item, Leased, Scan, Selection, Spool, compare, load, refusal, remark, remark_if_ignored,
-    scan, shown,
+    BadName, Exclude, Extent, Item, Leased, Scan, Selection, Spool, compare, load, refusal, remark_if_ignored, scan,
+    shown,
 };
 use crate::formats::{self, Format};
 use crate::key;
@@ -90,11 +90,7 @@ impl Run for Import {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         // Before the store is opened, so that a damaged file does not create a store.
-        let (items, bad) = if self.path.is_dir() {
-            self.read_directory(context.out)?
-        } else {
-            (self.read_file(context.out)?, Vec::new())
-        };
+        let (items, bad) = if self.path.is_dir() { self.read_directory()? } else { (self.read_file()?, Vec::new()) };
         context
             .with_store(async |kv, out| {
                 let mut plan = self.check_names(items, bad, &kv.limits(), &kv.info(), out)?;
@@ -135,7 +131,7 @@ impl Run for Import {
 }
 
 impl Import {
-    fn read_directory(&self, out: Output) -> Result<(Spool, Vec<BadName>), Failure> {
+    fn read_directory(&self) -> Result<(Spool, Vec<BadName>), Failure> {
         /// How many paths the note names.
         const EXAMPLES: usize = 3;
         if self.format.is_some() {
@@ -143,17 +139,17 @@ impl Import {
         }
         let selection = Selection { follow_links: self.follow_links, all: self.all, exclude: &self.exclude };
         let Scan { items, bad, internal } = scan(&self.path, &selection)?;
-        self.remark_on_flags(None, out);
+        self.remark_on_flags(None);
         if !internal.is_empty() {
             let paths = key::first_of(&internal, EXAMPLES, |path| shown(path));
-            remark(out, &format!("left out {paths}; --all imports the files of Git and Kubernetes, too"));
+            note(&format!("left out {paths}; --all imports the files of Git and Kubernetes, too"));
         }
         let mut spool = Spool::default();
         items.into_iter().for_each(|item| spool.push(item));
         Ok((spool, bad))
     }
 
-    fn read_file(&self, out: Output) -> Result<Spool, Failure> {
+    fn read_file(&self) -> Result<Spool, Failure> {
         let mut items = Spool::default();
         let options = formats::Options {
             format: self.format,
@@ -168,22 +164,22 @@ impl Import {
                 items.push(Item::new(key, value));
             }
         })?;
-        self.remark_on_flags(Some(format), out);
-        notes.iter().for_each(|text| remark(out, text));
-        leased.report(out, "after an import", "--skip-leased");
+        self.remark_on_flags(Some(format));
+        notes.iter().for_each(|text| note(text));
+        leased.report("after an import", "--skip-leased");
         Ok(items)
     }
 
     /// Names the flags that do not apply to this format. `None` stands for a directory.
-    fn remark_on_flags(&self, format: Option<Format>, out: Output) {
+    fn remark_on_flags(&self, format: Option<Format>) {
         let is_nested = format.is_some_and(Format::is_nested);
         let is_dump = format.is_some_and(|format| !format.is_document());
-        remark_if_ignored(out, self.document.is_some() && format != Some(Format::Yaml), "--document", "YAML");
-        remark_if_ignored(out, self.keep_empty.is_some() && !is_nested, "--keep-empty", "JSON, YAML and TOML settings");
-        remark_if_ignored(out, self.skip_leased && !is_dump, "--skip-leased", "dumps");
-        remark_if_ignored(out, self.max_size.is_some() && format.is_none(), "--max-size", "a single file");
-        remark_if_ignored(out, self.all && format.is_some(), "--all", "a directory");
-        remark_if_ignored(out, self.follow_links && format.is_some(), "--follow-links", "a directory");
+        remark_if_ignored(self.document.is_some() && format != Some(Format::Yaml), "--document", "YAML");
+        remark_if_ignored(self.keep_empty.is_some() && !is_nested, "--keep-empty", "JSON, YAML and TOML settings");
+        remark_if_ignored(self.skip_leased && !is_dump, "--skip-leased", "dumps");
+        remark_if_ignored(self.max_size.is_some() && format.is_none(), "--max-size", "a single file");
+        remark_if_ignored(self.all && format.is_some(), "--all", "a directory");
+        remark_if_ignored(self.follow_links && format.is_some(), "--follow-links", "a directory");
     }
 
     /// Sorts the items by their keys in the store, and reports those that cannot be keys.

@@ -36,7 +36,8 @@ Examples:
 
 Exits with the code of the command. Exit code 5 has two meanings: the lock was not free in time, or the store did not reply. \
 --conflict-exit-code replaces 5 only if the store names another holder: not in the recovery delay of Redis, and not for a file that \
-another process has open without sharing it. While the store cannot be reached, kvdb keeps trying until --wait is over.
+another process has open without sharing it. While the store cannot be reached, kvdb keeps trying until --wait is over. Without \
+--wait, an explicit --timeout limits the first contact.
 
 With --min-interval, a run that exits with 0 is recorded in the key last-run/NAME; delete that key to allow the next run at once. \
 A skipped run exits with 0. If the record cannot be written, kvdb exits with 1. Under cron, use half the period as the interval, \
@@ -121,7 +122,14 @@ impl Run for Lock {
         let started = Instant::now();
         let in_uri = store::parse(context.uri())?.option("lock_wait").and_then(|text| arguments::duration(text).ok());
         let left = || self.wait.or(in_uri).unwrap_or(DEFAULT_WAIT).saturating_sub(started.elapsed());
-        let kv = signals.interrupt(outage::outlast(left(), async || self.open(&context).await)).await?;
+        let open = async {
+            if context.timeout.is_none() || self.wait.or(in_uri).is_some() {
+                return outage::outlast(left(), async || self.open(&context).await).await;
+            }
+            let kv = self.open(&context).await?;
+            outage::require_reply(kv.lock_holder(&self.name).await).map(|()| kv)
+        };
+        let kv = signals.interrupt(open).await?;
         let outcome = self.run_command(&kv, &context, left, &mut signals).await;
         store::close(&kv, outcome).await
     }
@@ -207,7 +215,7 @@ impl Lock {
                 lock = lock.ttl(ttl);
             }
             match lock.id(self.id.clone().unwrap_or_else(this_process)).await {
-                Err(error) if (error.is_transient() || error == ErrorKind::LockLost) && !left().is_zero() => {
+                Err(error) if (outage::can_pass(&error) || error == ErrorKind::LockLost) && !left().is_zero() => {
                     tokio::time::sleep(outage::RETRY_PAUSE).await;
                     // A new attempt could outlast the wait by a whole `--timeout`, so a read finds out when the store is back.
                     let back = outage::outlast(Duration::MAX, async || Ok(kv.lock_holder(&self.name).await?));

@@ -11,8 +11,7 @@ use serde_json::{Value, json};
 use super::Run;
 use super::cluster::table;
 use crate::failure::Failure;
-use crate::files::remark;
-use crate::output::{Output, brief, milliseconds, value_json};
+use crate::output::{Output, brief, milliseconds, note, value_json};
 use crate::store::Context;
 use crate::terminal::confirm;
 use crate::{arguments, key};
@@ -77,7 +76,13 @@ impl Run for Locks {
                     None if out.is_json() => {
                         locks.iter().try_for_each(|lock| out.line(&lock_json(lock).to_string()))?
                     }
-                    None if locks.is_empty() => remark(out, &format!("no lock found: {}", inspector.scope())),
+                    None if locks.is_empty() => note(&match self.name.as_deref().map(key::shown) {
+                        Some(name) => format!(
+                            "no lock found that is named `{name}`; `kvdb locks` lists all: {}",
+                            inspector.scope()
+                        ),
+                        None => format!("no lock found: {}", inspector.scope()),
+                    }),
                     None => {
                         let is_folded = |lock: &&LockState| self.name.is_none() && shards::set_of(lock).is_some();
                         let (mut sets, single): (Vec<_>, Vec<_>) = locks.iter().partition(is_folded);
@@ -91,7 +96,7 @@ impl Run for Locks {
                 if (locks.is_empty() || !out.is_json())
                     && let Some(text) = other_domains(&inspector).await
                 {
-                    remark(out, &text);
+                    note(&text);
                 }
                 Ok(())
             })

@@ -63,7 +63,9 @@ impl Run for Ls {
                     count += page.count;
                     self.print(&page, out)?;
                 }
-                if count == 0
+                if count == 0 && self.directory.contains(['*', '?']) {
+                    note("no key found, and `*` and `?` are not wildcards here: use `kvdb ls --prefix TEXT` or `kvdb find`");
+                } else if count == 0
                     && let Some(advice) = foreign.advice(self.target()).await
                 {
                     note(&advice);

@@ -93,8 +93,14 @@ impl Run for Mirror {
         // A login to etcd needs the server.
         for uri in [&self.from, &self.to].into_iter().filter(|uri| !self.once && !self.dry_run && !is_file(uri)) {
             let options = outage::report(&context, uri, context.options(uri)?);
-            let connect = async || Ok(kvdb::connect_with(uri, options.clone()).await?.close().await?);
-            outage::outlast(Duration::MAX, connect).await?;
+            let connect = async || {
+                let kv = kvdb::connect_with(uri, options.clone()).await?;
+                if context.timeout.is_some() {
+                    outage::require_reply(kv.get("ready").await)?;
+                }
+                Ok(kv.close().await?)
+            };
+            outage::outlast(outage::start_limit(&context), connect).await?;
         }
         let stores = (self.from.as_str(), self.to.as_str());
         context.with_two_stores(stores, async |from, to, out| self.mirror(from, to, out).await).await
@@ -130,7 +136,7 @@ impl Mirror {
         if !matches!(ended, Ok(Err(_))) {
             let mut leased = Leased::new(self.skip_leased);
             leased.count = report.last.leased;
-            leased.report(out, "in the target", "--skip-leased --compare");
+            leased.report("in the target", "--skip-leased --compare");
         }
         match ended {
             Ok(Err(Failure::Store(error))) if *error.kind() == ErrorKind::NotEmpty => {

@@ -103,7 +103,7 @@ impl Run for Watch {
             }
             Ok(())
         };
-        outage::with_store(&context, Duration::MAX, watch).await
+        outage::with_store(&context, outage::start_limit(&context), watch).await
     }
 }
 
@@ -124,7 +124,8 @@ impl Watch {
             None => WatchStart::Now,
         };
         let changes =
-            outage::outlast(Duration::MAX, async || Ok(kv.watch_opts(target, options.clone()).await?)).await?;
+            outage::outlast(outage::start_limit(context), async || Ok(kv.watch_opts(target, options.clone()).await?))
+                .await?;
         if !self.tree && !self.prefix {
             note_directory(kv, key, context).await;
         }

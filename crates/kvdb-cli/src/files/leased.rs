@@ -3,9 +3,8 @@
 use kvdb::KvPair;
 use kvdb::recipes::Queue;
 
-use super::remark;
 use crate::key;
-use crate::output::{Output, count_keys};
+use crate::output::{count_keys, note};
 
 /// Counts the leased keys of an import or an export, and decides whether they are left out.
 #[derive(Clone, Debug)]
@@ -38,13 +37,13 @@ impl Leased {
     }
 
     /// Prints a note if there were leased keys. `place` is where they become permanent, and `flags` leave them out.
-    pub(crate) fn report(&self, out: Output, place: &str, flags: &str) {
+    pub(crate) fn report(&self, place: &str, flags: &str) {
         let example = self.first.as_ref().map(|first| format!(", such as `{first}`")).unwrap_or_default();
         let keys = format!("{} with a lease or a TTL{example}", count_keys(self.count));
         match self.count {
             0 => {}
-            _ if self.skips => remark(out, &format!("left out {keys}")),
-            _ => remark(out, &format!("found {keys}. Such keys never expire {place}; add {flags} to leave them out")),
+            _ if self.skips => note(&format!("left out {keys}")),
+            _ => note(&format!("found {keys}. Such keys never expire {place}; add {flags} to leave them out")),
         }
     }
 }

@@ -11,11 +11,11 @@ use super::exclude::looks_internal;
 use super::name::path_of;
 use super::spelling::Spelling;
 use super::staging::{Staging, cannot_write};
-use super::{Leased, parents, remark};
+use super::{Leased, parents};
 use crate::failure::Failure;
 use crate::formats::{Writer, each_page};
 use crate::key;
-use crate::output::{self, Output};
+use crate::output::{self, Output, note};
 
 /// The longest path, including the NUL at its end.
 const MAX_PATH: usize = if cfg!(target_os = "linux") { 4096 } else { 1024 };
@@ -30,13 +30,12 @@ pub(crate) async fn write_file(
     writer: Writer,
     force: bool,
     leased: &mut Leased,
-    out: Output,
 ) -> Result<(u64, u64), Failure> {
     let mut staging = Staging::new(force);
     staging.check(path)?;
     let file = staging.create(path)?;
     let failed = |error| cannot_write(path, error);
-    let keys = writer.write(snapshot, leased, &file, &failed, out).await?;
+    let keys = writer.write(snapshot, leased, &file, &failed).await?;
     let bytes = file.metadata().map_err(failed)?.len();
     staging.publish(|_| Ok(()))?;
     Ok((keys, bytes))
@@ -50,11 +49,11 @@ pub(crate) async fn write_stdout(
     out: Output,
 ) -> Result<(), Failure> {
     if !io::stdout().is_terminal() {
-        return writer.write(snapshot, leased, io::stdout(), &output::cannot_write, out).await.map(drop);
+        return writer.write(snapshot, leased, io::stdout(), &output::cannot_write).await.map(drop);
     }
     // All of it is checked before a terminal gets any.
     let mut content = Vec::new();
-    writer.write(snapshot, leased, &mut content, &output::cannot_write, out).await?;
+    writer.write(snapshot, leased, &mut content, &output::cannot_write).await?;
     out.value(&content)
 }
 
@@ -69,7 +68,6 @@ pub(crate) async fn write_tree(
     force: bool,
     leased: &mut Leased,
     progress: &ProgressBar,
-    out: Output,
 ) -> Result<(u64, u64), Failure> {
     let mut names = Vec::new();
     if leased.skips {
@@ -100,8 +98,10 @@ pub(crate) async fn write_tree(
     if !root.is_dir() {
         staging.directory(root)?;
     }
+    // Checking a directory again after creating it would read its whole parent.
+    let mut checked = BTreeSet::from([root]);
     for directory in &parents {
-        directory.ancestors().take_while(|above| *above != root).try_for_each(|above| spelling.check(above))?;
+        directory.ancestors().take_while(|above| checked.insert(above)).try_for_each(|above| spelling.check(above))?;
         staging.directory(directory)?;
     }
 
@@ -119,7 +119,7 @@ pub(crate) async fn write_tree(
     each_page(snapshot, leased, write).await?;
     staging.publish(|path| spelling.check(path))?;
     if let Some(name) = names.iter().find(|name| looks_internal(name)) {
-        remark(out, &format!("to read keys such as `{}` back, `kvdb import` needs --all", key::short(name)));
+        note(&format!("to read keys such as `{}` back, `kvdb import` needs --all", key::short(name)));
     }
     Ok((keys, bytes))
 }

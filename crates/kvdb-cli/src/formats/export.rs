@@ -8,9 +8,9 @@ use kvdb::{ListOptions, Revision};
 
 use super::{Format, Unfit, consul, env, etcdctl, json, ls, properties, toml, tree, yaml};
 use crate::failure::Failure;
-use crate::files::{Leased, remark};
+use crate::files::Leased;
 use crate::key;
-use crate::output::Output;
+use crate::output::note;
 
 /// How `export` writes a file.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,6 @@ impl Writer {
         leased: &mut Leased,
         to: impl Write,
         failed: &impl Fn(io::Error) -> Failure,
-        out: Output,
     ) -> Result<u64, Failure> {
         let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
         let unfit = |Unfit { key, why }| {
@@ -56,7 +55,7 @@ impl Writer {
             leased.retain(&mut pairs);
             let (text, notes) = self.document(&mut pairs).map_err(unfit)?;
             to.write_all(text.as_bytes()).map_err(failed)?;
-            notes.iter().for_each(|note| remark(out, note));
+            notes.iter().for_each(|text| note(text));
             pairs.len()
         } else {
             if self.format == Format::Consul {

@@ -52,7 +52,7 @@ impl Keys {
         }
         self.path += &key_text::from_bytes(name.as_bytes());
         if name.contains('/') {
-            self.name_in(SLASHES)?;
+            self.name_in(SLASHES);
         }
         self.depth += 1;
         read(self)?;
@@ -74,11 +74,11 @@ impl Keys {
         let digits = text.strip_prefix(b"-").or_else(|| text.strip_prefix(b"+")).unwrap_or(&text);
         let is_decimal = || digits.iter().all(|byte| b"0123456789_.eE+-".contains(byte));
         match digits {
-            b"null" | b"Null" | b"NULL" | b"~" => self.name_in(NULLS)?,
+            b"null" | b"Null" | b"NULL" | b"~" => self.name_in(NULLS),
             [b'0', b'x' | b'o' | b'b', rest @ ..] if rest.iter().all(|it| it.is_ascii_hexdigit() || *it == b'_') => {
-                self.name_in(NUMBERS)?;
+                self.name_in(NUMBERS);
             }
-            [b'0'..=b'9', ..] if digits.contains(&b'_') && is_decimal() => self.name_in(NUMBERS)?,
+            [b'0'..=b'9', ..] if digits.contains(&b'_') && is_decimal() => self.name_in(NUMBERS),
             _ => {}
         }
         self.value(text)
@@ -96,18 +96,25 @@ impl Keys {
         match self.empty_table.clone() {
             _ if self.depth == 0 => Ok(()),
             Some(value) => self.value(value),
-            None => self.name_in(EMPTY_TABLES),
+            None => self.leave_out(EMPTY_TABLES),
         }
     }
 
     /// Records that the list at this place is empty.
     pub(super) fn empty_list(&mut self) -> Result<(), String> {
-        self.name_in(EMPTY_LISTS)
+        self.leave_out(EMPTY_LISTS)
     }
 
-    fn name_in(&mut self, note: &'static str) -> Result<(), String> {
-        self.noted.entry(note).or_default().push(self.path.clone());
+    /// An empty place counts against the limit, because aliases can multiply it.
+    fn leave_out(&mut self, note: &'static str) -> Result<(), String> {
+        self.name_in(note);
         self.count(0)
+    }
+
+    fn name_in(&mut self, note: &'static str) {
+        let keys = self.noted.entry(note).or_default();
+        // The note only counts the later keys.
+        keys.push(if keys.len() < key::EXAMPLES { self.path.clone() } else { String::new() });
     }
 
     fn count(&mut self, value_bytes: usize) -> Result<(), String> {
@@ -128,5 +135,20 @@ impl Keys {
         let notes = self.noted.iter().filter_map(|(note, keys)| Some(format!("{note}: {}", key::examples(keys)?)));
         self.content.notes.extend(notes);
         self.content
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_with_a_note_counts_once_against_the_limit() {
+        let counted = |name, value: &'static str| {
+            let mut keys = Keys::default();
+            keys.below(name, |keys| keys.literal(value.into())).unwrap();
+            keys.bytes
+        };
+        assert_eq!([counted("a/b", "text"), counted("a-b", "null")], [counted("a-b", "text"); 2]);
     }
 }

@@ -356,7 +356,8 @@ fn spawn(job: &Job<'_>, supervisor: &Supervisor, prefix: &[OsString]) -> io::Res
     }
     // At a terminal the command stays in our group. In another group it would miss Ctrl-Z and could not read the keyboard,
     // which `sudo` and `ssh` do even if all their streams are redirected.
-    if !has_terminal() || job.finishes {
+    // The command of a watch stays, too: nothing else would end the processes that it leaves in the background.
+    if (job.holds && !has_terminal()) || job.finishes {
         command.process_group(supervisor.group.as_raw_nonzero().get());
     }
     command.spawn()

@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
@@ -19,10 +20,10 @@ use super::grace::Deadlines;
 use super::processes::Processes;
 use crate::failure::Failure;
 use crate::outage::print_without_blocking;
-use crate::output::Output;
+use crate::output::{NOTES_ARE_JSON, Output, note_line};
 use crate::signals::Signals;
 
-/// The first argument of a supervisor. The grace in milliseconds and the mark of the command follow.
+/// The first argument of a supervisor. The grace in milliseconds, the mark of the command and an optional `--json` follow.
 const ARGUMENT: &str = "__supervise";
 
 /// How often to check whether the command has ended.
@@ -55,6 +56,7 @@ impl Supervisor {
         let started = async {
             let mut command = Command::new(own_binary()?);
             command.arg(ARGUMENT).arg(grace.as_millis().to_string()).arg(&mark);
+            command.args(NOTES_ARE_JSON.load(Ordering::Relaxed).then_some("--json"));
             command.arg0("kvdb").current_dir("/").process_group(0);
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
             let mut process = command.spawn()?;
@@ -110,6 +112,7 @@ pub(crate) fn run(arguments: &[OsString]) -> Option<ExitCode> {
     }
     let grace = Duration::from_millis(arguments.next()?.to_str()?.parse().ok()?);
     let mark = arguments.next()?.to_str()?;
+    NOTES_ARE_JSON.store(arguments.next().is_some(), Ordering::Relaxed);
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
         return Some(ExitCode::FAILURE);
     };
@@ -161,7 +164,7 @@ async fn supervise(grace: Duration, mark: &str) -> Result<(), Failure> {
         }
     }
     if has_killed {
-        print_without_blocking("kvdb: sent KILL to the processes of the command that TERM did not end in time".into());
+        print_without_blocking(note_line("sent KILL to the processes of the command that TERM did not end in time"));
     }
     Ok(())
 }

@@ -505,3 +505,26 @@ fn compact_returns_the_space_of_deleted_keys() {
     assert!(length < 1 << 20, "{length}");
     assert_eq!(kvdb.ok(&["get", "stays"]), "v".repeat(100_000));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn an_export_does_not_read_a_directory_again_for_each_subdirectory() {
+    use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+    let kvdb = Kvdb::new();
+    let users: Vec<String> =
+        (0..30).map(|id| format!(r#""u{id}":{{"prefs":{{"a":1}},"profile":{{"a":1}}}}"#)).collect();
+    std::fs::write(kvdb.path("in.json"), format!("{{{}}}", users.join(","))).unwrap();
+    kvdb.ok(&["import", "in.json"]);
+    std::fs::create_dir(kvdb.path("out")).unwrap();
+    let watcher = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+    // The kernel merges equal events that follow each other, so closing is watched, too.
+    inotify::add_watch(&watcher, kvdb.path("out"), WatchFlags::OPEN | WatchFlags::CLOSE_NOWRITE).unwrap();
+    kvdb.ok(&["export", "out"]);
+    let mut buffer = [std::mem::MaybeUninit::uninit(); 1024];
+    let mut events = inotify::Reader::new(watcher, &mut buffer);
+    let mut on_directory = 0;
+    while let Ok(event) = events.next() {
+        on_directory += usize::from(event.file_name().is_none());
+    }
+    assert!((1..10).contains(&(on_directory / 2)), "it was opened {} times", on_directory / 2);
+}

@@ -4,6 +4,7 @@
 
 mod admin;
 mod bad_input;
+mod behaviour;
 mod bench;
 mod broken;
 mod children;
@@ -29,6 +30,7 @@ mod macos;
 mod many_shards;
 mod min_interval;
 mod mirror;
+mod notes;
 mod operating;
 mod processes;
 mod redis;

@@ -85,3 +85,42 @@ fn keys_are_mirrored_both_ways_and_listed_with_their_revisions() {
     kvdb.ok(&["mirror", &store, "redb:copy.redb", "--once"]);
     assert_eq!(kvdb.ok(&["--store", "redb:copy.redb", "get", "a"]).trim(), "2");
 }
+
+#[test]
+#[ignore = "needs the client of a server: ./test command"]
+fn an_unanswered_tls_handshake_is_named_and_is_no_ambiguous_write() {
+    // Like a Redis without TLS, which waits for the end of the line.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let store = format!("rediss://{}?insecure_skip_verify=true", silent.local_addr().unwrap());
+    let error = Kvdb::new().run(&["--store", &store, "--json", "put", "k", "v"]).err;
+    let last = error.lines().last().unwrap();
+    assert!(last.contains("TLS") && last.contains(r#""retry":"safe""#), "{error}");
+}
+
+#[test]
+#[ignore = "needs the clients of servers: ./test command"]
+fn the_connection_string_of_another_client_gets_a_hint() {
+    for (uri, hint) in [
+        ("sentinel://s1.invalid:26379;sentinel://s2.invalid:26379", "redis+sentinel://HOSTS/NAME"),
+        ("redis-sentinel://:canary@s1.invalid:26379/0#main", "redis+sentinel://HOSTS/NAME"),
+        ("rediss://:canary@h1.invalid:6380/#insecure", "insecure_skip_verify"),
+        ("rediss://:canary@h1.invalid:6380#insecure", "insecure_skip_verify"),
+        ("http://e1.invalid:2379,http://e2.invalid:2379", "etcd://e1.invalid:2379,e2.invalid:2379"),
+        ("https://e1.invalid:2379, https://e2.invalid:2379", "etcd+https://e1.invalid:2379,e2.invalid:2379"),
+        ("https://me:canary@e1.invalid:2379,https://me:canary@e2.invalid:2379", "etcd+https://"),
+        ("etcd://http://e1.invalid:2379", "one scheme"),
+        ("etcd3://e1.invalid:2379", "etcd://"),
+        ("redis://h1.invalid:6379,redis://h2.invalid:6379", "redis://h1.invalid:6379,h2.invalid:6379"),
+        ("redis://:canary@h1.invalid:6379/0,redis://:canary@h2.invalid:6379/0", "one scheme"),
+        ("redis://h1.invalid:6379/0,redis://h2.invalid:6379/0", "one scheme"),
+        ("zk://z1.invalid:2181;z2.invalid:2181", "zk://z1.invalid:2181,z2.invalid:2181"),
+        ("postgresql+asyncpg://app:canary@h1.invalid/shop", "`+asyncpg`"),
+        ("jdbc:postgresql://h1.invalid/shop?password=canary", "remove `jdbc:`"),
+        ("host=h1.invalid password=canary dbname=shop", "postgres://USER"),
+        ("h1.invalid:6380,password=canary,ssl=True", "rediss://"),
+        ("redis://${HOST}:${PORT}", "variable"),
+    ] {
+        let error = Kvdb::new().fails(2, &["--store", uri, "get", "k"]);
+        assert!(error.contains(hint) && !error.contains("canary"), "{uri}: {error}");
+    }
+}

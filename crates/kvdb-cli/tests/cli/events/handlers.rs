@@ -97,3 +97,15 @@ fn a_directory_in_place_of_a_key_gets_a_hint() {
         assert_eq!(watch.count(HINT), 0);
     });
 }
+
+#[test]
+fn row_26_a_signal_to_the_group_of_a_watch_reaches_its_background_processes() {
+    only(&[Bare], |scene| {
+        scene.run("./kvdb put a 1");
+        let mut watch =
+            scene.start("./kvdb watch a --current --exec 'sleep 100 & echo $! >server; echo $PPID >parent'");
+        watch.wait_for("synced");
+        rustix::process::kill_process_group(scene.pid("parent"), Signal::TERM).unwrap();
+        until("the server has ended", || state(scene.pid("server")).is_none().then_some(()));
+    });
+}
