@@ -35,6 +35,8 @@ fn run(shared: &Arc<Shared>, first: TcpListener) {
     loop {
         if let Some(listener) = listener.take() {
             serve(shared, &listener);
+            // Closing is not enough while a child process of another thread has a copy, between its fork and its exec.
+            rustix::net::shutdown(&listener, rustix::net::Shutdown::Both).ok();
         }
         shared.change(|state| state.listening = false);
         let state = lock(&shared.state);
