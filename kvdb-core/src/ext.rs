@@ -562,6 +562,8 @@ pub trait KvdbExt: Kvdb {
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
     /// match kv.try_lock("job").await {
+    ///     // No holder is known, as in the recovery delay after a restart of Redis.
+    ///     Err(error) if error == (ErrorKind::LockTimeout { holder: None }) => println!("try again later: {error}"),
     ///     Err(error) if error.is_lock_busy() => println!("somebody else does the job"),
     ///     lock => lock?.release().await?,
     /// }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use kvdb_core::options::duration;
 use kvdb_core::random::{self, Generator, Seeded};
@@ -18,6 +18,9 @@ use crate::store::{Owner, Store};
 
 /// How many events a failed test shows.
 const SHOWN: usize = 25;
+
+/// The wall clock at the start: 2030-01-01, 00:00 UTC.
+const START: Duration = Duration::from_secs(1_893_456_000);
 
 /// A simulated store with named clients. Each client is an ordinary [`Handle`] with the real engine.
 ///
@@ -73,7 +76,8 @@ impl Sim {
     /// within their slack, and the random numbers of its handles. Another release of kvdb may give a seed another run.
     ///
     /// On a current-thread runtime with paused time the same seed gives the same run, unless the test has chance of its own,
-    /// such as `select!` without `biased`. Time stamps, also those in the ids of jobs, come from the real clock.
+    /// such as `select!` without `biased`. Periodic jobs and the records of locks follow a wall clock that starts at
+    /// 2030-01-01, 00:00 UTC. The ids of queued jobs come from the real clock.
     #[must_use]
     pub fn with_seed(profile: Profile, seed: u64) -> Self {
         let seeded = random::seed_thread(seed);
@@ -107,6 +111,8 @@ impl Sim {
         let backend = self.backend_with(name, options)?;
         let kv = self.store.random.enter(|| Handle::open(self.profile.name(), backend, domain, options))?;
         let timeline = Arc::clone(&self.store.timeline);
+        let began = timeline.began;
+        kv.engine().set_clock(move || UNIX_EPOCH + START + began.elapsed());
         let name = name.to_owned();
         kv.engine().trace_locks(move |change, lock, token| {
             // The idle workers of a queue take this lock for each job.

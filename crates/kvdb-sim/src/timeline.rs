@@ -11,7 +11,7 @@ use crate::inject::Call;
 
 #[derive(Debug)]
 pub(crate) struct Timeline {
-    began: Instant,
+    pub(crate) began: Instant,
     events: Mutex<Vec<Event>>,
 }
 

@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::ops::Bound;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::runtime;
 use tokio::sync::oneshot;
@@ -40,6 +40,8 @@ pub(crate) struct Core {
     seen: AtomicU64,
     turns: Turns,
     pub(crate) random: Generator,
+    /// Replaces the wall clock in a simulation.
+    pub(crate) clock: OnceLock<Box<dyn Fn() -> SystemTime + Send + Sync>>,
 }
 
 /// Whether the handle can be used.
@@ -87,6 +89,7 @@ impl Core {
             _alive: Some(alive),
             seen: AtomicU64::default(),
             turns: Turns::default(),
+            clock: OnceLock::new(),
             random: Generator::of_thread(),
         }
     }
@@ -105,6 +108,7 @@ impl Core {
             _alive: None,
             seen: AtomicU64::default(),
             turns: Turns::default(),
+            clock: OnceLock::new(),
             random: self.random.clone(),
         }
     }
@@ -112,6 +116,10 @@ impl Core {
     pub(crate) fn info(&self) -> Info {
         let info = Info::new(self.name, self.domain.name().to_owned(), self.backend.details(), self.turns.clone());
         Info { slashes: self.domain.slashes, compat: self.compat, ..info }
+    }
+
+    pub(crate) fn now(&self) -> SystemTime {
+        self.clock.get().map_or_else(SystemTime::now, |clock| clock())
     }
 
     pub(crate) fn is_closed(&self) -> bool {

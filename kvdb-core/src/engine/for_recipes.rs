@@ -3,7 +3,7 @@
 //! A recipe gets the engine by `Handle::engine`. Calls on the engine do not pass through wrappers, so they are only for
 //! keep-alives, clean-up and checks of arguments. Reads and writes of a user's keys go through the verbs of the handle.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_core::stream::BoxStream;
 use tokio::runtime;
@@ -47,6 +47,22 @@ impl Engine {
 
     pub(crate) fn random(&self) -> &Generator {
         &self.core.random
+    }
+
+    /// Returns the time of the wall clock.
+    pub(crate) fn now(&self) -> SystemTime {
+        self.core.now()
+    }
+
+    /// Replaces the wall clock of periodic jobs and of the records of locks.
+    #[doc(hidden)] // For the simulator.
+    pub fn set_clock(&self, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
+        let _ = self.core.clock.set(Box::new(clock));
+    }
+
+    /// Returns whether the store is in this process.
+    pub(crate) fn is_embedded(&self) -> bool {
+        self.core.backend.at_once().is_some()
     }
 
     /// Calls `trace` each time a lock of this handle is acquired, released or lost: with that word, its name and its token.

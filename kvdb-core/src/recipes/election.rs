@@ -23,6 +23,7 @@ use futures_core::stream::BoxStream;
 use futures_util::StreamExt;
 
 use super::lock_inspector::locks;
+use super::supervisor::{DEFAULT_DRAIN, OnFailure};
 use crate::backend::Backoff;
 use crate::types::reads_value;
 use crate::{
@@ -31,8 +32,10 @@ use crate::{
 };
 
 mod campaign;
+mod term;
 
 pub use campaign::{Campaign, ElectionEvent};
+pub use term::Term;
 
 /// Elects one leader among any number of candidates. The first candidate leads; the others follow in their order. A
 /// candidate that dies keeps its position until its TTL is over, even if it was only waiting.
@@ -55,6 +58,11 @@ pub use campaign::{Campaign, ElectionEvent};
 pub struct Election {
     kv: Handle,
     name: String,
+    /// What `id` and `ttl` have set.
+    defaults: ElectionOptions,
+    address: String,
+    drain: Duration,
+    on_failure: OnFailure<Revision>,
 }
 
 /// Options of a candidate.
@@ -138,7 +146,21 @@ impl Election {
     /// Returns the election with this name. Sends nothing.
     #[must_use]
     pub fn new(kv: &Handle, name: &str) -> Self {
-        Self { kv: kv.clone(), name: name.to_owned() }
+        Self {
+            kv: kv.clone(),
+            name: name.to_owned(),
+            defaults: ElectionOptions::new(),
+            address: String::new(),
+            drain: DEFAULT_DRAIN,
+            on_failure: OnFailure::default(),
+        }
+    }
+
+    fn lock_options(&self, mut options: ElectionOptions, value: Bytes) -> Result<LockOptions> {
+        options.id = options.id.or_else(|| self.defaults.id.clone());
+        options.ttl = options.ttl.or(self.defaults.ttl);
+        let options = options.lock(value);
+        self.kv.engine().check_lock(&self.name, options.clone()).map(|()| options)
     }
 
     /// Becomes a candidate. It leads after all earlier candidates have left, until it resigns or the campaign is dropped.
@@ -151,8 +173,7 @@ impl Election {
     /// without LEASES; `Closed`.
     #[allow(clippy::unused_async, reason = "all calls that take something at the store are async")]
     pub async fn campaign(&self, value: impl IntoValue, options: ElectionOptions) -> Result<Campaign> {
-        let options = options.lock(value.into_value());
-        self.kv.engine().check_lock(&self.name, options.clone())?;
+        let options = self.lock_options(options, value.into_value())?;
         Ok(Campaign::start(&self.kv, &self.name, options))
     }
 
@@ -170,6 +191,7 @@ impl Election {
         loop {
             let mut campaign = self.campaign(value.clone(), options.clone()).await?;
             let fence = campaign.elected().await?;
+            let Some(lock) = campaign.lock() else { continue };
             let done = tokio::select! {
                 biased;
                 // After it was elected, the next event is the loss, or the error that ended the campaign.
@@ -177,8 +199,9 @@ impl Election {
                     lost.transpose()?;
                     continue;
                 }
-                done = work(fence).into_future() => done,
+                done = lock.while_held(work(fence).into_future()) => done,
             };
+            let Ok(done) = done else { continue };
             // Work that blocks the runtime also blocks the task that reports the loss.
             let is_late = done.is_ok() && !campaign.is_leader();
             // If the store does not reply, the candidate's key is removed in the background.
@@ -195,7 +218,7 @@ impl Election {
     ///
     /// `work` gets the fence for its writes. It is dropped as soon as another process may lead, and called again when this
     /// process leads again. Tasks that it has started are not stopped. When it ends, also with an error, the next candidate
-    /// leads: call this again after a pause to take part again. Its error can be the app's own type.
+    /// leads; a service uses [`Election::run_until`], which campaigns again. Its error can be the app's own type.
     ///
     /// An error of `work` is returned, unless the store shows that this process no longer leads. In that case the loss may
     /// have caused the error, and `work` runs again when this process leads again.

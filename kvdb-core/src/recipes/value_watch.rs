@@ -78,44 +78,69 @@ impl Handle {
     ///
     /// # Errors
     /// The errors of a read. `Serialization` if the present value cannot be decoded; the message names the field. To start anyway, use
-    /// [`Handle::live_value_or`].
+    /// [`Handle::live_value_with_default`].
     pub async fn live_value<T>(&self, key: &str) -> Result<watch::Receiver<T>>
     where
         T: DeserializeOwned + Default + Send + Sync + 'static,
     {
         let mut values = self.values_now(key).await?;
         let first = values.next().await?.unwrap_or_default();
-        Ok(self.keep_up_to_date(key, values, first))
+        Ok(self.keep_up_to_date(key, values, first, T::default))
     }
 
-    /// Like [`Handle::live_value`], but starts with `fallback` if the present value cannot be decoded. So a typo in the
+    /// Like [`Handle::live_value`], but has the value `default` whenever the key is absent.
+    ///
+    /// It also starts with `default` if the present value cannot be decoded. So a typo in the
     /// configuration does not keep a service from starting. The error is logged.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-    /// kv.put("config/workers", "four").await?;
-    /// let workers = kv.live_value_or("config/workers", 2).await?;
+    /// let workers = kv.live_value_with_default("config/workers", 2).await?;
     /// assert_eq!(*workers.borrow(), 2);
     /// # Ok(()) }
     /// ```
     ///
     /// # Errors
     /// The errors of a read.
+    pub async fn live_value_with_default<T>(&self, key: &str, default: T) -> Result<watch::Receiver<T>>
+    where
+        T: DeserializeOwned + Clone + Send + Sync + 'static,
+    {
+        self.live_with_fallback(key, default.clone(), move || default.clone()).await
+    }
+
+    /// Like [`Handle::live_value`], but starts with `fallback` if the present value cannot be decoded.
+    ///
+    /// # Errors
+    /// The errors of a read.
+    #[deprecated(note = "an absent key gives `T::default()`, not the fallback; use `live_value_with_default`")]
     pub async fn live_value_or<T>(&self, key: &str, fallback: T) -> Result<watch::Receiver<T>>
     where
         T: DeserializeOwned + Default + Send + Sync + 'static,
     {
+        self.live_with_fallback(key, fallback, T::default).await
+    }
+
+    async fn live_with_fallback<T>(
+        &self,
+        key: &str,
+        fallback: T,
+        absent: impl Fn() -> T + Send + 'static,
+    ) -> Result<watch::Receiver<T>>
+    where
+        T: DeserializeOwned + Send + Sync + 'static,
+    {
         let mut values = self.values_now(key).await?;
         let first = match values.next().await {
-            Ok(value) => value.unwrap_or_default(),
+            Ok(value) => value.unwrap_or_else(&absent),
             Err(error) if error == ErrorKind::Serialization => {
                 tracing::warn!(%error, key, "the value is not used");
                 fallback
             }
             Err(error) => return Err(error),
         };
-        Ok(self.keep_up_to_date(key, values, first))
+        Ok(self.keep_up_to_date(key, values, first, absent))
     }
 
     /// Watches a key. Fails if the store is out of reach, where the watch alone would wait.
@@ -124,9 +149,15 @@ impl Handle {
         Ok(self.watch_value(key))
     }
 
-    fn keep_up_to_date<T>(&self, key: &str, mut values: ValueWatch<T>, first: T) -> watch::Receiver<T>
+    fn keep_up_to_date<T>(
+        &self,
+        key: &str,
+        mut values: ValueWatch<T>,
+        first: T,
+        absent: impl Fn() -> T + Send + 'static,
+    ) -> watch::Receiver<T>
     where
-        T: DeserializeOwned + Default + Send + Sync + 'static,
+        T: DeserializeOwned + Send + Sync + 'static,
     {
         let (latest, receiver) = watch::channel(first);
         let key = key.to_owned();
@@ -141,7 +172,7 @@ impl Handle {
                 match next {
                     Ok(value) => {
                         reported = None;
-                        latest.send_replace(value.unwrap_or_default());
+                        latest.send_replace(value.unwrap_or_else(&absent));
                     }
                     Err(error) if error == ErrorKind::Closed => return,
                     // The watch goes on after a pause. The same reason is logged once.

@@ -203,4 +203,6 @@ pub struct LockOptions {
     /// Passes the lock on without a lock delay. For recipes in which two holders do no harm.
     pub skips_delay: bool,
     pub(crate) purpose: super::LockPurpose,
+    /// A wait that ends in a recovery delay returns `Recovering` instead of `LockTimeout`.
+    pub(crate) reports_recovery: bool,
 }

@@ -241,7 +241,7 @@ async fn values(client: &Client) -> Result<()> {
 async fn live_value(client: &Client) -> Result<()> {
     let Client { kv, ledger, id, .. } = client;
     let mut order = Order::new(Instant::now());
-    let mut live = kv.live_value_or(KEY, 0_u64).await?;
+    let mut live = kv.live_value_with_default(KEY, 0_u64).await?;
     while let Some(changed) = ledger.before_checks(live.changed()).await {
         changed.expect("the updates have ended");
         let value = *live.borrow_and_update();

@@ -66,6 +66,7 @@ pub(crate) struct Request {
     tail: Option<Tail>,
     record: Bytes,
     cancellation: Cancellation,
+    reports_recovery: bool,
 }
 
 impl Locks {
@@ -98,7 +99,7 @@ impl Locks {
         let request = Request {
             locks: Arc::clone(self),
             name: name.to_owned(),
-            record: directory.record(&id, options.mode, options.purpose, &options.value)?,
+            record: directory.record(&id, options.mode, options.purpose, &options.value, self.core.now())?,
             directory,
             layout,
             id,
@@ -116,6 +117,7 @@ impl Locks {
             purpose: options.purpose,
             tail: Tail::of(options.mode).filter(|_| reads_tail && self.core.has(Capabilities::NATIVE_TXN)),
             cancellation: options.cancellation,
+            reports_recovery: options.reports_recovery,
         };
         let longest = WaiterKeys::new(request.directory.prefix(), &self.core.random.unique_id()).cancel;
         self.core.check_put_size(&longest, &request.record)?;
@@ -221,7 +223,7 @@ impl Request {
         let ErrorKind::Recovering { left } = *error.kind() else { return Err(error) };
         if Instant::now() >= self.until {
             let refused = Error::new(ErrorKind::LockTimeout { holder: None }, error.message().to_owned());
-            return Err(refused.with_retry(Retry::Safe));
+            return Err(if self.reports_recovery { error } else { refused.with_retry(Retry::Safe) });
         }
         tracing::info!(lock = self.name, "{}", error.message());
         tokio::select! {
@@ -238,7 +240,7 @@ impl Request {
         let mut expired = 0;
         // A claim has the released form: no value and no purpose. That of a shard has one, so that lists can group it.
         let purpose = Some(self.purpose).filter(|purpose| *purpose == LockPurpose::Shard).unwrap_or_default();
-        let claim = self.delay.map(|_| self.directory.record(&self.id, self.mode, purpose, &Bytes::new()));
+        let claim = self.delay.map(|_| self.directory.record(&self.id, self.mode, purpose, &Bytes::new(), core.now()));
         let claim = claim.transpose()?;
         loop {
             let mut used = Revision::ZERO;

@@ -459,6 +459,21 @@ impl LockGuard {
         if self.is_held() { Ok(()) } else { Err(self.held.locks.core.explain(Operation::Lock, self.name(), lost())) }
     }
 
+    /// Runs `work` until it ends or the lock is lost.
+    pub(crate) async fn while_held<T>(&self, work: impl Future<Output = T>) -> Result<T> {
+        let mut work = std::pin::pin!(work);
+        // After a freeze of the process, the work can wake before the task that reports the loss.
+        let checked = std::future::poll_fn(|context| {
+            self.ensure_held()?;
+            work.as_mut().poll(context).map(Ok)
+        });
+        tokio::select! {
+            biased;
+            lost = self.lost() => Err(lost),
+            done = checked => done,
+        }
+    }
+
     /// Releases the lock. A second release, or one after a loss, is Ok and never affects the next holder. Passes the
     /// wrappers of the handle through which the lock was taken.
     ///

@@ -47,8 +47,8 @@ struct WaiterRecord {
 
 impl WaiterRecord {
     /// Encodes the record of a waiter that enters the queue now.
-    fn encode(id: &str, mode: LockMode, purpose: LockPurpose, value: &Bytes) -> Result<Bytes> {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    fn encode(id: &str, mode: LockMode, purpose: LockPurpose, value: &Bytes, now: SystemTime) -> Result<Bytes> {
+        let since = now.duration_since(UNIX_EPOCH);
         let since = since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
         let is_shown = mode.is_exclusive() || purpose == LockPurpose::Shard;
         let purpose = (is_shown && purpose != LockPurpose::implied_by(value)).then_some(purpose);
@@ -147,11 +147,18 @@ impl Directory {
     }
 
     /// The value of a new waiter's key.
-    pub(super) fn record(&self, id: &str, mode: LockMode, purpose: LockPurpose, value: &Bytes) -> Result<Bytes> {
+    pub(super) fn record(
+        &self,
+        id: &str,
+        mode: LockMode,
+        purpose: LockPurpose,
+        value: &Bytes,
+        now: SystemTime,
+    ) -> Result<Bytes> {
         if self.is_foreign && !value.is_empty() {
             Ok(value.clone())
         } else {
-            WaiterRecord::encode(id, mode, purpose, value)
+            WaiterRecord::encode(id, mode, purpose, value, now)
         }
     }
 
@@ -228,9 +235,11 @@ impl Queue {
 
     /// The claims before a waiter whose own waiters are gone.
     pub(super) fn orphans_before(&self, waiter: &Entry) -> Vec<Entry> {
-        let is_orphan =
-            |claim: &Entry| self.waiters.binary_search_by_key(&claim.created, |other| other.created).is_err();
-        self.claims.iter().filter(|claim| claim.created < waiter.created && is_orphan(claim)).cloned().collect()
+        self.claims.iter().filter(|claim| claim.created < waiter.created && self.is_orphan(claim)).cloned().collect()
+    }
+
+    pub(super) fn is_orphan(&self, claim: &Entry) -> bool {
+        self.waiters.binary_search_by_key(&claim.created, |other| other.created).is_err()
     }
 
     /// Lets an orphan stand in for its waiter.
@@ -320,7 +329,8 @@ mod tests {
         for mode in [Exclusive, Shared, permits(3)] {
             let waiter = waiter(
                 "k",
-                WaiterRecord::encode("me", mode, LockPurpose::Lock, &Bytes::from_static(b"\xff1")).unwrap(),
+                WaiterRecord::encode("me", mode, LockPurpose::Lock, &Bytes::from_static(b"\xff1"), SystemTime::now())
+                    .unwrap(),
                 None,
                 7,
             );
@@ -332,7 +342,8 @@ mod tests {
 
     #[test]
     fn an_exclusive_record_is_the_same_as_before_there_were_modes() {
-        let record = WaiterRecord::encode("me", Exclusive, LockPurpose::Lock, &Bytes::new()).unwrap();
+        let record =
+            WaiterRecord::encode("me", Exclusive, LockPurpose::Lock, &Bytes::new(), SystemTime::now()).unwrap();
         let value: serde_json::Value = serde_json::from_slice(&record).unwrap();
         assert_eq!(value.as_object().unwrap().keys().collect::<Vec<_>>(), ["id", "since"]);
         let old = waiter("k", r#"{"id":"old","since":1}"#, None, 7);
@@ -370,15 +381,22 @@ mod tests {
 
     #[test]
     fn kvdbs_own_record_is_read_in_the_etcd_layout_and_a_candidates_value_is_stored_as_it_is() {
-        let record = foreign().record("me", Exclusive, LockPurpose::Lock, &Bytes::new()).unwrap();
+        let record = foreign().record("me", Exclusive, LockPurpose::Lock, &Bytes::new(), SystemTime::now()).unwrap();
         assert_eq!(foreign().holder(&waiter("app/job/a", record, Some(1), 7)).unwrap().id, "me");
-        assert_eq!(foreign().record("me", Exclusive, LockPurpose::Lock, &Bytes::from_static(b"addr")).unwrap(), "addr");
+        assert_eq!(
+            foreign()
+                .record("me", Exclusive, LockPurpose::Lock, &Bytes::from_static(b"addr"), SystemTime::now())
+                .unwrap(),
+            "addr"
+        );
     }
 
     /// The blockers of the last of these waiters; `None` if it holds the lock.
     fn blockers(modes: &[LockMode]) -> Result<Option<(Blockers, bool)>> {
         let entry = |(n, mode): (usize, &LockMode)| {
-            let value = WaiterRecord::encode(&format!("w{n}"), *mode, LockPurpose::Lock, &Bytes::new()).unwrap();
+            let value =
+                WaiterRecord::encode(&format!("w{n}"), *mode, LockPurpose::Lock, &Bytes::new(), SystemTime::now())
+                    .unwrap();
             waiter(&format!("q/{n}"), value, None, n as u64 + 1)
         };
         let queue = Queue {

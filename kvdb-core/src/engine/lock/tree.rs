@@ -14,7 +14,7 @@ use crate::engine::feed::{ResumingFeed, Step, revision_of};
 use crate::types::LockState;
 use crate::{Capabilities, Change, Changes, Entry, Key, KeyRange, LockLayout, Operation, Result, Revision};
 
-/// The locks that have changed, in their state at one revision. `holders` has only the first holder, and `delayed` is empty.
+/// The locks that have changed, in their state at one revision. `holders` has only the first holder.
 pub(crate) struct ChangedLocks {
     pub(crate) revision: Revision,
     pub(crate) locks: Vec<LockState>,
@@ -98,6 +98,8 @@ impl Tree {
         let queue = Queue::new(&directory, entries, Revision::ZERO);
         let mut holders: Vec<_> = queue.waiters.iter().map(|waiter| directory.holder_or_unknown(waiter)).collect();
         let waiters = holders.split_off(usize::from(queue.holder(&directory).is_some()));
-        Some(LockState { name: name.to_owned(), holders, waiters, delayed: Vec::new() })
+        let orphans = queue.claims.iter().filter(|claim| queue.is_orphan(claim));
+        let delayed = orphans.map(|claim| directory.holder_or_unknown(claim)).collect();
+        Some(LockState { name: name.to_owned(), holders, waiters, delayed })
     }
 }

@@ -120,11 +120,8 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
         W: IntoFuture<Output = Result<T, E>>,
     {
         let lock = self.await?;
-        let done = tokio::select! {
-            biased;
-            lost = lock.lost() => Ok(Err(lost.into())),
-            done = AssertUnwindSafe(async { work(lock.fence()).await }).catch_unwind() => done,
-        };
+        let working = AssertUnwindSafe(async { work(lock.fence()).await }).catch_unwind();
+        let done = lock.while_held(working).await.unwrap_or_else(|lost| Ok(Err(lost.into())));
         // Work that blocks the runtime also blocks the task that reports the loss.
         let done = done.map(|done| done.and_then(|value| Ok(lock.ensure_held().map(|()| value)?)));
         if let Err(error) = lock.release().await {

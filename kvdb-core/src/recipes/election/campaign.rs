@@ -161,6 +161,10 @@ impl Campaign {
         Err(Error::new(ErrorKind::LockLost, "the candidate has resigned").with_operation(Operation::Lock))
     }
 
+    pub(super) fn lock(&self) -> Option<Arc<LockGuard>> {
+        self.common.leads.lock().clone()
+    }
+
     /// Returns whether it leads, as far as this process knows. The clock stands still while a machine is suspended.
     #[must_use]
     pub fn is_leader(&self) -> bool {

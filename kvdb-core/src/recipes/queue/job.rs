@@ -1,13 +1,18 @@
 //! A job that a worker has, and the ways in which its try ends.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_core::future::BoxFuture;
 
-use super::{ClaimLease, FAILED, Queue};
+use super::{ClaimLease, FAILED, Queue, TRIES};
+use crate::builders::TxnBuilder;
 use crate::engine::for_recipes::HeldKey;
-use crate::types::reads_value;
-use crate::{Fence, KvdbExt, Result, TxnOp, txn};
+use crate::recipes::supervisor::Owned;
+use crate::types::{Mutex, reads_value};
+use crate::{Fence, Handle, KvdbExt, Result, TxnOp, txn};
 
 reads_value!(Job, value, id);
 
@@ -53,6 +58,8 @@ pub struct Job {
     fence: Fence,
     claim: HeldKey,
     last_try: LastTry,
+    /// The claim is no longer on the lease.
+    has_ended: AtomicBool,
 }
 
 impl Job {
@@ -66,18 +73,78 @@ impl Job {
     ) -> Self {
         // If the job is dropped, the claim stays until the lease has expired.
         lease.kept.revoke_on_drop(false);
-        let last_try =
-            LastTry((attempt >= queue.tries).then(|| (queue.clone(), id.clone(), value.clone(), fence.clone())));
-        Self { id, value, attempt, queue: queue.clone(), lease, fence, claim, last_try }
+        let is_last = attempt >= queue.tries.unwrap_or(TRIES);
+        let last_try = LastTry(Mutex::new(is_last.then(|| (queue.clone(), id.clone(), value.clone(), fence.clone()))));
+        Self {
+            id,
+            value,
+            attempt,
+            queue: queue.clone(),
+            lease,
+            fence,
+            claim,
+            last_try,
+            has_ended: AtomicBool::new(false),
+        }
     }
 
-    /// Notes that the job has left the queue, and keeps its lease for the next job.
-    fn leave(mut self) {
-        self.last_try.0 = None;
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Acquire)
+    }
+
+    /// Keeps the lease for the next job, unless the claim is still on it.
+    pub(super) fn keep_lease(mut self) {
+        if self.has_ended() {
+            self.lease.kept.revoke_on_drop(true);
+            (self.lease.set_job)(None);
+            self.queue.shared.leases.lock().push(self.lease);
+        }
+    }
+
+    /// Commits writes that take the claim off the lease.
+    async fn end(&self, writes: TxnBuilder<'_, Handle>) -> Result<()> {
+        writes.fenced_by(self).await?.or_err()?;
+        *self.last_try.0.lock() = None;
+        self.has_ended.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    pub(super) async fn remove(&self, results: Vec<TxnOp>) -> Result<()> {
+        let ended = ["jobs", "tries", "claims"].map(|kind| txn::delete(self.queue.key(kind, &self.id)));
+        self.end(ended.into_iter().chain(results).fold(self.queue.kv.txn(), TxnBuilder::then)).await?;
         self.queue.forget(&self.id);
-        self.lease.kept.revoke_on_drop(true);
-        (self.lease.set_job)(None);
-        self.queue.shared.leases.lock().push(self.lease);
+        Ok(())
+    }
+
+    pub(super) async fn bury(&self, reason: &str) -> Result<()> {
+        self.end(self.queue.burial(&self.id, self.value.clone(), Some(reason))).await?;
+        self.queue.forget(&self.id);
+        Ok(())
+    }
+
+    pub(super) async fn unclaim(&self) -> Result<()> {
+        *self.last_try.0.lock() = None;
+        let key = |kind| self.queue.key(kind, &self.id);
+        let earlier = txn::put(key("tries"), (self.attempt - 1).to_string());
+        self.end(self.queue.kv.txn().then(earlier).then(txn::delete(key("claims")))).await
+    }
+
+    /// Marks the claim as failed, on a lease that nobody renews. Returns whether the job is dead instead.
+    pub(super) async fn retry_after(&self, backoff: Duration, reason: &str) -> Result<bool> {
+        if self.last_try.0.lock().is_some() {
+            return self.bury(reason).await.map(|()| true);
+        }
+        let kv = &self.queue.kv;
+        let mark = txn::put(self.queue.key("claims", &self.id), FAILED);
+        if backoff > self.queue.ttl
+            && let Ok(longer) = kv.lease(backoff).await
+        {
+            kv.engine().leave_to_expire(&longer);
+            let _ = self.end(kv.txn().then(mark.lease(&longer))).await;
+        } else {
+            let _ = kv.txn().fenced_by(self).then(mark.lease(&self.lease.kept)).await;
+        }
+        Ok(false)
     }
 
     /// Removes the job from the queue.
@@ -109,11 +176,7 @@ impl Job {
     /// As [`Job::finish`]. If the outcome is unknown, both are done or neither. `TooLarge` if job and results do not fit into
     /// one transaction, see `kv.limits()`. After any error the job comes again.
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
-        let ended = ["jobs", "tries", "claims"].map(|kind| txn::delete(self.queue.key(kind, &self.id)));
-        let all = ended.into_iter().chain(results).fold(self.queue.kv.txn(), |all, op| all.then(op));
-        all.fenced_by(&self).await?.or_err()?;
-        self.leave();
-        Ok(())
+        self.remove(results.into_iter().collect()).await.map(|()| self.keep_lease())
     }
 
     /// Ends this try, because the work failed; the same as dropping the job. It comes again after the TTL of the queue. After
@@ -140,14 +203,7 @@ impl Job {
     /// # Errors
     /// `LockLost` if the job was lost. After any error, the next worker that claims the job decides by its own `tries`.
     pub async fn fail_with(self, reason: &str) -> Result<bool> {
-        if self.last_try.0.is_none() {
-            let mark = txn::put(self.queue.key("claims", &self.id), FAILED).lease(&self.lease.kept);
-            let _ = self.queue.kv.txn().fenced_by(&self).then(mark).await;
-            return Ok(false);
-        }
-        self.queue.burial(&self.id, self.value.clone(), Some(reason)).fenced_by(&self).await?.or_err()?;
-        self.leave();
-        Ok(true)
+        self.retry_after(self.queue.ttl, reason).await.inspect(|_| self.keep_lease())
     }
 
     /// Gives the job to another worker at once, without counting this try: for a worker that shuts down.
@@ -156,11 +212,8 @@ impl Job {
     /// `LockLost` if the job was lost. If the store cannot be reached, another worker gets the job when it is back, and the
     /// try counts.
     #[doc(alias = "requeue")]
-    pub async fn give_back(mut self) -> Result<()> {
-        self.last_try.0 = None;
-        let key = |kind| self.queue.key(kind, &self.id);
-        let earlier = txn::put(key("tries"), (self.attempt - 1).to_string());
-        self.queue.kv.txn().fenced_by(&self).then(earlier).then(txn::delete(key("claims"))).await?.or_err()?;
+    pub async fn give_back(self) -> Result<()> {
+        self.unclaim().await?;
         self.lease.kept.close().await
     }
 
@@ -188,6 +241,20 @@ impl Job {
     }
 }
 
+impl Owned for Job {
+    fn fence(&self) -> Fence {
+        self.fence()
+    }
+
+    fn valid_until(&self) -> Option<std::time::Instant> {
+        self.valid_until()
+    }
+
+    fn lost(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.lost())
+    }
+}
+
 /// Allows `kv.put(..).fenced_by(&job)`.
 impl From<&Job> for Fence {
     fn from(job: &Job) -> Self {
@@ -202,11 +269,11 @@ impl fmt::Debug for Job {
 }
 
 /// Puts a job aside in the background if it is dropped at its last try. It is no `Drop` of [`Job`], whose fields apps move out.
-struct LastTry(Option<(Queue, String, Bytes, Fence)>);
+struct LastTry(Mutex<Option<(Queue, String, Bytes, Fence)>>);
 
 impl Drop for LastTry {
     fn drop(&mut self) {
-        let Some((queue, id, value, fence)) = self.0.take() else { return };
+        let Some((queue, id, value, fence)) = self.0.lock().take() else { return };
         // If this fails, the next worker that claims the job puts it aside.
         queue.kv.engine().runtime().clone().spawn(async move { queue.burial(&id, value, None).fenced_by(fence).await });
     }

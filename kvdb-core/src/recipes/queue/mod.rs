@@ -17,6 +17,7 @@ mod head;
 mod job;
 mod restored;
 mod stats;
+mod worker;
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,10 +34,12 @@ pub use self::dead::DeadJob;
 use self::head::{Ask, Head};
 pub use self::job::Job;
 pub use self::stats::QueueStats;
+pub use self::worker::RunningJob;
 use super::KeptLease;
+use super::supervisor::{DEFAULT_DRAIN, OnFailure};
 use crate::backend::{Backoff, sleep};
 use crate::random::Generator;
-use crate::types::Mutex;
+use crate::types::{Cancellation, Mutex};
 use crate::{
     Capabilities, Error, ErrorKind, Handle, IntoValue, KvPair, Kvdb, KvdbExt, LockLayout, LockOptions, Result, TxnOp,
     TxnResult, builders::TxnBuilder, txn,
@@ -119,9 +122,14 @@ const CONFLICTS_PER_LOOK: u32 = 3;
 pub struct Queue {
     kv: Handle,
     name: String,
-    tries: u32,
+    tries: Option<u32>,
     ttl: Duration,
     worker_id: Option<String>,
+    concurrency: usize,
+    drain: Duration,
+    on_failure: OnFailure<String>,
+    /// Ends the wait for a job, but not a claim that was sent.
+    cancellation: Cancellation,
     shared: Arc<Shared>,
 }
 
@@ -192,18 +200,22 @@ impl Queue {
         Self {
             kv: kv.clone(),
             name: kv.info().stored_name(name).into_owned(),
-            tries: TRIES,
+            tries: None,
             ttl,
             worker_id: None,
+            concurrency: 1,
+            drain: DEFAULT_DRAIN,
+            on_failure: OnFailure::default(),
+            cancellation: Cancellation::default(),
             shared: Arc::default(),
         }
     }
 
-    /// Sets how often a job is tried before it is put aside as dead. 5 by default; `u32::MAX` never gives up. Only workers need
-    /// this: the worker whose try fails decides, and after a crash the next one.
+    /// Sets how often a job is tried before it is put aside as dead. `u32::MAX` never gives up. The default is 5 for
+    /// [`next`](Self::next), and enough for an hour in [`run_until`](Self::run_until). The worker with the lowest limit decides.
     #[must_use]
     pub fn tries(mut self, tries: u32) -> Self {
-        self.tries = tries.max(1);
+        self.tries = Some(tries.max(1));
         self
     }
 
@@ -374,6 +386,7 @@ impl Queue {
             hold: Some(Duration::ZERO),
             wait: Some(Duration::MAX),
             skips_delay: true,
+            cancellation: self.cancellation.clone(),
             purpose: crate::types::LockPurpose::Worker,
             ..LockOptions::default()
         };
@@ -394,6 +407,7 @@ impl Queue {
         tokio::select! {
             biased;
             lost = lock.lost() => lost,
+            () = self.cancellation.cancelled() => lock.release().await.err().unwrap_or_else(idle),
             () = &mut unpolled => idle(),
         }
     }
@@ -486,7 +500,7 @@ impl Queue {
         let mut tries: Option<KvPair> = None;
         let outcome = loop {
             let tried: u32 = tries.as_ref().and_then(|tries| tries.text()?.parse().ok()).unwrap_or(0);
-            if tried >= self.tries {
+            if tried >= self.tries.unwrap_or(TRIES) {
                 break self.put_aside(id, tries.as_ref()).await?;
             }
             let attempt = tried + 1;

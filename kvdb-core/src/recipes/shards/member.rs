@@ -9,23 +9,25 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
+use futures_util::future::select;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use super::roster::{Record, Roster, Seat, Share};
-use super::work::{Order, Shard, in_turns, until};
-use super::{Failure, Shards};
+use super::{Shard, Shards, admission};
 use crate::backend::{Backoff, sleep};
 use crate::recipes::LockInspector;
-use crate::recipes::follow::is_temporary;
+use crate::recipes::supervisor::{Failure, Order, Ownership, Supervisor, until};
 use crate::types::{Cancellation, LockPurpose, Mutex, to_json};
 use crate::{
     Capabilities, Error, ErrorKind, Kvdb as _, LockGuard, LockLayout, LockMode, LockOptions, Result, Revision,
 };
 
 /// How many locks a member takes at once. More would only wait for a connection, and could time out there.
+/// The locks in a lock delay have a limit of their own, so that they do not hold up the others.
 const AT_ONCE: usize = 16;
 
 /// How long a member may leave a free shard of its share untaken, before others probe whether the store grants it.
@@ -52,7 +54,7 @@ struct Claim {
 
 impl Claim {
     fn give(&self, order: Order) {
-        self.order.send_if_modified(|given| std::mem::replace(given, order.max(*given)) < order);
+        order.give(&self.order);
     }
 }
 
@@ -79,13 +81,33 @@ struct Member<'a> {
     end: Option<Result<()>>,
 }
 
-pub(super) async fn run<W, E>(set: &Shards, stop: impl Future<Output = ()>, work: impl FnMut(Shard) -> W) -> Result<()>
+pub(super) async fn run<W, E>(set: &Shards, supervisor: &Supervisor<'_>, work: impl FnMut(Shard) -> W) -> Result<()>
+where
+    W: Future<Output = Result<(), E>>,
+    E: Into<Failure>,
+{
+    let work = Mutex::new(work);
+    let mut backoff = Backoff::new();
+    let mut is_newcomer = true;
+    while let Err(error) = run_on_one_watch(set, supervisor, &work, std::mem::take(&mut is_newcomer)).await {
+        supervisor.tolerate(error)?;
+        supervisor.pause(backoff.next()).await?;
+    }
+    Ok(())
+}
+
+async fn run_on_one_watch<W, E>(
+    set: &Shards,
+    supervisor: &Supervisor<'_>,
+    work: &Mutex<impl FnMut(Shard) -> W>,
+    is_newcomer: bool,
+) -> Result<()>
 where
     W: Future<Output = Result<(), E>>,
     E: Into<Failure>,
 {
     let id = set.kv.engine().random().unique_id();
-    let mut options = lock_options(set, &id, None)?;
+    let mut options = lock_options(set, &id, None, None)?;
     set.kv.engine().check_lock(&Seat::Members.lock_name(&set.name), options.clone())?;
     let mut member = Member {
         set,
@@ -98,16 +120,34 @@ where
         slow: None,
         end: None,
     };
-    let work = Mutex::new(work);
-    let turn = Semaphore::new(1);
     let mut changes = set.kv.engine().follow_locks_below(&set.name);
+    let admitted = async {
+        member.roster.follow(&mut changes).await?;
+        supervisor.note_reply();
+        member.roster.check_count()?;
+        if is_newcomer { admission::wait(set, &mut member.roster, &mut changes).await } else { Ok(None) }
+    };
+    let mut stop = pin!(supervisor.stopped());
+    let mut peers = tokio::select! {
+        biased;
+        () = &mut stop => return Ok(()),
+        peers = admitted => peers?,
+    };
     let mut is_following = true;
-    let mut stop = pin!(stop);
+    let mut releasing = FuturesUnordered::new();
     let mut taking = FuturesUnordered::new();
     let mut holding = FuturesUnordered::new();
     // At most one.
     let mut checking = FuturesUnordered::new();
     loop {
+        while let Some(seat) = member.next_seat() {
+            if seat == Seat::Members {
+                options = member.join(peers.take())?;
+            }
+            let (order, orders) = watch::channel(Order::Keep);
+            member.claims.insert(seat, Claim { order, token: None, is_seen: false });
+            taking.push(take(set, supervisor, seat, options.clone(), orders));
+        }
         let before = member.roster.revision;
         tokio::select! {
             biased;
@@ -125,7 +165,8 @@ where
             Some((seat, taken)) = taking.next() => match (taken, member.claims.get_mut(&seat)) {
                 (Ok(Some(lock)), Some(claim)) => {
                     claim.token = Some(LockGuard::fencing_token(&lock));
-                    holding.push(in_turns(&turn, hold(set, seat, lock, claim.order.clone(), &work)));
+                    let lock = Ownership { owned: Arc::new(lock), order: claim.order.clone() };
+                    holding.push(hold(set, supervisor, seat, lock, work));
                     if seat == Seat::Members { member.steer(before) } else { member.drop_broken(before) }
                 }
                 (Err(error), _) => {
@@ -134,13 +175,14 @@ where
                 }
                 _ => drop(member.claims.remove(&seat)),
             },
+            Some(seat) = releasing.next() => drop(member.claims.remove(&seat)),
             Some(broken) = checking.next() => member.drop_all(&broken),
             () = poll_fn(|context| {
                 member.suspects.values_mut().for_each(|removal| _ = removal.poll_unpin(context));
                 Poll::Pending
             }) => {}
             // Last, because busy work uses up the task's budget.
-            Some(seat) = holding.next() => drop(member.claims.remove(&seat)),
+            Some((seat, lock)) = holding.next() => releasing.push(Ownership::release(lock).map(move |()| seat)),
         }
         if member.claims.is_empty()
             && let Some(end) = member.end.take()
@@ -152,16 +194,6 @@ where
             checking.clear();
         } else if checking.is_empty() {
             checking.push(find_broken(set, unseen));
-        }
-        while taking.len() < AT_ONCE
-            && let Some(seat) = member.next_seat()
-        {
-            if seat == Seat::Members {
-                options = member.join()?;
-            }
-            let (order, orders) = watch::channel(Order::Keep);
-            member.claims.insert(seat, Claim { order, token: None, is_seen: false });
-            taking.push(take(set, seat, options.clone(), orders));
         }
     }
 }
@@ -181,14 +213,19 @@ impl Member<'_> {
     fn next_seat(&self) -> Option<Seat> {
         let wanted = self.wanted.iter().filter(|_| self.token().is_some()).map(|shard| Seat::Shard(*shard));
         let mut seats = [Seat::Members].into_iter().chain(wanted);
-        seats.find(|seat| !self.claims.contains_key(seat)).filter(|_| self.end.is_none())
+        let is_delayed = |seat: &Seat| self.roster.delayed.contains(seat);
+        let taking = self.claims.iter().filter(|(_, claim)| claim.token.is_none());
+        let delayed = taking.clone().filter(|(seat, _)| is_delayed(seat)).count();
+        let open = taking.count() - delayed;
+        let has_room = |seat: &Seat| AT_ONCE > if is_delayed(seat) { delayed } else { open };
+        seats.find(|seat| has_room(seat) && !self.claims.contains_key(seat)).filter(|_| self.end.is_none())
     }
 
     /// Returns the options of its locks for one membership.
-    fn join(&mut self) -> Result<LockOptions> {
+    fn join(&mut self, peers: Option<usize>) -> Result<LockOptions> {
         let is_soon = self.joined.replace(Instant::now()).is_some_and(|joined| joined.elapsed() < SOON);
         self.slow = is_soon.then(|| self.slow.map_or(5, |slow| (2 * slow).min(20)));
-        lock_options(self.set, &self.id, self.slow)
+        lock_options(self.set, &self.id, self.slow, peers)
     }
 
     /// Drops the locks that the roster lacks. `before` is the roster's revision at the last call.
@@ -252,14 +289,20 @@ impl Member<'_> {
     }
 }
 
-fn lock_options(set: &Shards, member: &str, slow: Option<u8>) -> Result<LockOptions> {
+fn lock_options(set: &Shards, member: &str, slow: Option<u8>, peers: Option<usize>) -> Result<LockOptions> {
     Ok(LockOptions {
         id: Some(set.id.clone()),
         wait: Some(Duration::MAX),
         ttl: set.ttl,
         hold: Some(Duration::ZERO),
         layout: Some(LockLayout::Kvdb),
-        value: to_json(&Record { of: set.count, member: member.to_owned(), address: set.address.clone(), slow })?,
+        value: to_json(&Record {
+            of: set.count,
+            member: member.to_owned(),
+            address: set.address.clone(),
+            slow,
+            peers,
+        })?,
         purpose: LockPurpose::Shard,
         ..LockOptions::default()
     })
@@ -268,6 +311,7 @@ fn lock_options(set: &Shards, member: &str, slow: Option<u8>) -> Result<LockOpti
 /// Takes a lock, through outages. Returns `None` if the member no longer wants it, or has to join again.
 async fn take(
     set: &Shards,
+    supervisor: &Supervisor<'_>,
     seat: Seat,
     options: LockOptions,
     orders: watch::Receiver<Order>,
@@ -283,16 +327,14 @@ async fn take(
                 Err(_) if options.cancellation.is_cancelled() => break,
                 // It was removed while it joined, so it joins again with a new record.
                 Err(error) if error == ErrorKind::LockLost && seat == Seat::Members => _ = cancel.send_replace(true),
-                Err(error) if is_temporary(&error) || error == ErrorKind::LockLost => {
-                    tracing::debug!(%error, set = set.name, "waiting for the store");
-                }
                 Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) && seat != Seat::Members => {
                     let message = "one member cannot hold more shards on this store: use fewer shards";
                     return Err(Error::new(error.kind().clone(), message)
                         .with_key(set.name.as_str())
                         .with_source(error));
                 }
-                taken => return taken.map(Some),
+                Err(error) => supervisor.tolerate(error)?,
+                Ok(lock) => return Ok(Some(lock)),
             }
             backoff.pause().await;
         }
@@ -306,32 +348,25 @@ async fn take(
     (seat, patiently.await)
 }
 
-/// Keeps a lock until it is lost or has drained, and releases it.
+/// Keeps a lock until it is lost or has drained.
 async fn hold<W, E>(
     set: &Shards,
+    supervisor: &Supervisor<'_>,
     seat: Seat,
-    lock: LockGuard,
-    order: watch::Sender<Order>,
+    lock: Ownership<LockGuard>,
     work: &Mutex<impl FnMut(Shard) -> W>,
-) -> Seat
+) -> (Seat, Ownership<LockGuard>)
 where
     W: Future<Output = Result<(), E>>,
     E: Into<Failure>,
 {
-    let lock = Arc::new(lock);
-    let orders = order.subscribe();
+    let orders = lock.order.subscribe();
     match seat {
-        Seat::Shard(number) => Shard::new(number, &lock, orders).work(set, &lock, work).await,
-        Seat::Members => tokio::select! {
-            biased;
-            _ = lock.lost() => {}
-            () = until(&orders, Order::Drain) => {}
-        },
+        Seat::Shard(number) => super::work::run(set, supervisor, number, &lock, work).await,
+        Seat::Members => drop(unconstrained(select(pin!(lock.owned.lost()), pin!(until(&orders, Order::Drain)))).await),
     }
-    order.send_replace(Order::Drop);
-    // If the store does not reply, the release goes on in the background.
-    let _ = lock.release().await;
-    seat
+    Order::Drop.give(&lock.order);
+    (seat, lock)
 }
 
 /// Waits for [`UNSEEN`], and returns those of these locks that the store lacks; none if the read fails.
@@ -365,6 +400,6 @@ async fn remove_if_stuck(set: &Shards, suspect: Suspect, slow: Option<u8>) -> In
 
 /// Takes a shard without waiting, and releases it.
 async fn probe(set: Shards, shard: u32) -> Result<()> {
-    let options = LockOptions { wait: Some(Duration::ZERO), ..lock_options(&set, "", None)? };
+    let options = LockOptions { wait: Some(Duration::ZERO), ..lock_options(&set, "", None, None)? };
     set.kv.lock_opts(&Seat::Shard(shard).lock_name(&set.name), options).await?.release().await
 }

@@ -9,6 +9,7 @@
 //!
 //! Loss: the work is dropped, and the member joins again when the store is back.
 
+mod admission;
 mod member;
 mod roster;
 mod work;
@@ -18,9 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_core::stream::BoxStream;
-use futures_util::FutureExt as _;
 
 use super::once::process_id;
+use super::supervisor::{DEFAULT_DRAIN, Failure, OnFailure, Supervisor};
 use crate::engine::for_recipes::ChangedLocks;
 use crate::{Error, Handle, Kvdb as _, LockLayout, LockOptions, Result, Revision};
 use roster::Roster;
@@ -28,9 +29,6 @@ pub use work::Shard;
 
 /// Each member has the owners of all shards in memory.
 const MOST_SHARDS: u32 = 65_536;
-
-/// The error of a shard's work.
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Shares a fixed number of partitions among the replicas of a service. Every replica makes the same call.
 ///
@@ -61,7 +59,7 @@ pub struct Shards {
     address: String,
     ttl: Option<Duration>,
     drain: Duration,
-    on_failure: Arc<dyn Fn(u32, Failure) + Send + Sync>,
+    on_failure: OnFailure<u32>,
 }
 
 /// The member that holds a shard.
@@ -87,8 +85,8 @@ impl Shards {
             id: process_id(),
             address: String::new(),
             ttl: None,
-            drain: Duration::from_secs(10),
-            on_failure: Arc::new(|_, _| ()),
+            drain: DEFAULT_DRAIN,
+            on_failure: OnFailure::default(),
         }
     }
 
@@ -124,7 +122,7 @@ impl Shards {
     /// Each of these is also logged as a warning. `report` must not block.
     #[must_use]
     pub fn on_failure(mut self, report: impl Fn(u32, Failure) + Send + Sync + 'static) -> Self {
-        self.on_failure = Arc::new(report);
+        self.on_failure = OnFailure(Arc::new(report));
         self
     }
 
@@ -136,7 +134,8 @@ impl Shards {
     /// All work runs inside of this future, like the branches of a `select!`. Move blocking work to another thread.
     ///
     /// # Errors
-    /// `InvalidArgument` if the set has another number of shards. `Closed`, and other errors that waiting does not solve.
+    /// `InvalidArgument` if the set has another number of shards. A wrong configuration, at the start. Later only errors that
+    /// cannot pass, see [contract 13.31](crate::contract#13.31).
     ///
     /// # Cancel safety
     /// If the future is dropped, all work is dropped without a drain, and the shards are released in the background.
@@ -159,7 +158,8 @@ impl Shards {
         E: Into<Failure>,
     {
         self.check()?;
-        member::run(self, stop.map(drop), work).await
+        let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
+        supervisor.run(stop, member::run(self, &supervisor, work)).await
     }
 
     /// Returns the owner of each shard, by its number. A shard has none while it moves, or if no member runs.

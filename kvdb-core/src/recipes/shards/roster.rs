@@ -1,6 +1,7 @@
 //! The members and owners of a set as its watch shows them, and the plan that follows from them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use futures_core::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -43,15 +44,19 @@ pub(super) struct Record {
     /// By how many seconds others wait longer before they remove the member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) slow: Option<u8>,
+    /// How many members were established when this one first joined, see [`super::admission`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) peers: Option<usize>,
 }
 
 /// A holder of a seat, or a waiter for it.
-struct Occupant {
+pub(super) struct Occupant {
     id: String,
     token: Revision,
     holds: bool,
+    pub(super) since: Option<SystemTime>,
     /// `None` if it has taken the lock without this recipe.
-    record: Option<Record>,
+    pub(super) record: Option<Record>,
 }
 
 pub(super) struct Roster {
@@ -60,6 +65,8 @@ pub(super) struct Roster {
     pub(super) revision: Revision,
     /// The queue of each seat that has one, without probes.
     seats: BTreeMap<Seat, Vec<Occupant>>,
+    /// The seats that a lock delay keeps closed.
+    pub(super) delayed: BTreeSet<Seat>,
 }
 
 /// A member, and the shards that it should own.
@@ -75,7 +82,13 @@ pub(super) struct Share<'a> {
 
 impl Roster {
     pub(super) fn new(shards: &Shards) -> Self {
-        Self { name: shards.name.clone(), count: shards.count, revision: Revision::ZERO, seats: BTreeMap::new() }
+        Self {
+            name: shards.name.clone(),
+            count: shards.count,
+            revision: Revision::ZERO,
+            seats: BTreeMap::new(),
+            delayed: BTreeSet::new(),
+        }
     }
 
     /// Waits for a change, and applies all changes that are ready. Cancel safe.
@@ -92,10 +105,15 @@ impl Roster {
         self.revision = changed.revision;
         for lock in changed.locks {
             let Some(seat) = Seat::of(&lock.name, &self.name) else { continue };
+            if lock.delayed.is_empty() {
+                self.delayed.remove(&seat);
+            } else {
+                self.delayed.insert(seat);
+            }
             let held = lock.holders.len();
             let queue = lock.holders.into_iter().chain(lock.waiters).enumerate().map(|(position, waiter)| {
                 let record = serde_json::from_slice(&waiter.value).ok();
-                Occupant { id: waiter.id, token: waiter.token, holds: position < held, record }
+                Occupant { id: waiter.id, token: waiter.token, holds: position < held, since: waiter.since, record }
             });
             let queue = queue.filter(|it| it.record.as_ref().is_none_or(|record| !record.member.is_empty()));
             let queue: Vec<_> = queue.collect();
@@ -113,6 +131,11 @@ impl Roster {
 
     pub(super) fn is_free(&self, shard: u32) -> bool {
         self.queue(Seat::Shard(shard)).is_empty()
+    }
+
+    /// Returns the members, the oldest first.
+    pub(super) fn members(&self) -> &[Occupant] {
+        self.queue(Seat::Members)
     }
 
     fn queue(&self, seat: Seat) -> &[Occupant] {

@@ -3,6 +3,7 @@
 mod election;
 mod election_watch;
 mod kept_lease;
+mod lifecycle;
 mod lock_manager;
 mod membership;
 mod once;
@@ -45,6 +46,8 @@ tests! {
         "13.26 a shard drains under its fence before the next owner starts", needs(LEASES) => shards::drains;
         "13.27 routers see the owners, and another number of shards is refused", needs(LEASES) => shards::routers;
         "13.16 a failure marks a job, and the last one puts it aside with its reason", needs(LEASES) => queue::last_failure;
+        "13.28 13.30 13.33 13.34 at a stop, work drains under its fence, and another replica takes over", needs(LEASES) => lifecycle::drains;
+        "13.29 13.32 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;
     }
     EachKind {
         "13.24 a dropped call drops its work and frees its shards", needs(LEASES) => shards::dropped;
@@ -170,6 +173,10 @@ tests! {
         "13.25 a stuck member keeps no free shard from the others", needs(LEASES) => shards::stuck;
         "13.26 work that ends early is reported and starts again after a pause", needs(LEASES) => shards::failures;
         "13.26 work is dropped at the end of the drain time", needs(LEASES) => shards::overrun;
+        "13.29 lost work is dropped, and starts again", needs(LEASES) => lifecycle::loses;
+        "13.31 a wrong configuration fails at the start", needs(LEASES) => lifecycle::misconfigured;
+        "13.31 a refusal that can pass does not end the call", needs(LEASES) => lifecycle::outlasts_refusals;
+        "13.31 a refusal that passes does not repeat finished work", needs(LEASES) => lifecycle::records_after_a_refusal;
     }
 }
 

@@ -8,6 +8,8 @@
 //!
 //! Loss: the work is dropped, and its record cannot be written any more.
 
+mod periodic;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -16,10 +18,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::follow::{Follow, Keys, Step, is_temporary};
+use super::supervisor::{DEFAULT_DRAIN, OnFailure, Ownership, Tenure, has_tenure};
 use crate::backend::{Backoff, sleep};
 use crate::types::to_json;
 use crate::{
-    Capabilities, Error, ErrorKind, Event, Fence, Handle, KvPair, Kvdb, KvdbExt, LockGuard, LockOptions, Result, Retry,
+    Capabilities, Error, ErrorKind, Event, Handle, KvPair, Kvdb, KvdbExt, LockGuard, LockOptions, Result, Retry,
     Revision, TxnOp, txn,
 };
 
@@ -51,6 +54,10 @@ pub struct Once {
     id: String,
     wait: Duration,
     ttl: Option<Duration>,
+    period: Duration,
+    offset: Duration,
+    drain: Duration,
+    on_failure: OnFailure<u64>,
 }
 
 /// How a call of [`Once::run`] has ended.
@@ -105,16 +112,18 @@ pub struct OnceTurn {
     once: Once,
     number: u64,
     last: Option<OnceRecord>,
-    fence: Fence,
+    tenure: Tenure,
     /// Whether a write of the record was begun.
     may_have_written: Arc<AtomicBool>,
     /// Whether `finish_with` has succeeded.
     is_finished: Arc<AtomicBool>,
 }
 
+has_tenure!(OnceTurn);
+
 /// How the wait of a call has ended.
 enum Waited {
-    Turn { lock: LockGuard, turn: Box<OnceTurn> },
+    Turn { lock: Ownership<LockGuard>, turn: Box<OnceTurn> },
     Done(OnceRecord),
 }
 
@@ -123,10 +132,21 @@ impl Once {
     #[must_use]
     pub fn new(kv: &Handle, name: &str) -> Self {
         let name = kv.info().stored_name(name).into_owned();
-        Self { kv: kv.clone(), key: format!("once/{name}"), name, id: process_id(), wait: Duration::MAX, ttl: None }
+        Self {
+            kv: kv.clone(),
+            key: format!("once/{name}"),
+            name,
+            id: process_id(),
+            wait: Duration::MAX,
+            ttl: None,
+            period: Duration::ZERO,
+            offset: Duration::ZERO,
+            drain: DEFAULT_DRAIN,
+            on_failure: OnFailure::default(),
+        }
     }
 
-    /// Sets how long a call waits for another runner, or for the store. Zero declines to wait. Default: no limit.
+    /// Sets how long [`run`](Self::run) waits for another runner, or for the store. Zero declines to wait. Default: no limit.
     #[must_use]
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
@@ -172,12 +192,12 @@ impl Once {
     /// number. The others wait, and one of them takes over if the work fails or its process dies.
     ///
     /// A call tries `work` at most once, and drops it as soon as the lock is lost. The error of `work` can be the app's own
-    /// type. Lower numbers can be skipped, so a migration applies all steps after [`OnceTurn::last`].
+    /// type. Lower numbers can be skipped, so a migration applies all steps that its database lacks.
     ///
     /// # Errors
     /// The error of `work`. `LockLost` if the lock was lost before the record was written. With a [`wait`](Self::wait),
-    /// `LockTimeout` if the work still runs elsewhere, or the error of an outage. That error is ambiguous if the record may
-    /// have been written.
+    /// `LockTimeout` if the work still runs elsewhere, `Recovering` if nobody runs it and the store grants no lock yet, or the
+    /// error of an outage. That error is ambiguous if the record may have been written.
     ///
     /// # Cancel safety
     /// If the future is dropped, the work is dropped, and the lock is released in the background.
@@ -188,7 +208,7 @@ impl Once {
     {
         let began = Instant::now();
         self.kv.engine().check_lock(&self.name, self.lock_options(began))?;
-        let (lock, turn) = match self.patiently(began, || self.take_turn(number, began)).await? {
+        let (lock, turn) = match self.patiently(began, || self.take_turn(number, self.lock_options(began))).await? {
             Waited::Turn { lock, turn } => (lock, turn),
             Waited::Done(record) => return Ok(self.skip(number, record)),
         };
@@ -197,13 +217,8 @@ impl Once {
             value = Some(work(OnceTurn::clone(&turn)).await?);
             Ok::<_, E>(if turn.is_finished.load(Ordering::Acquire) { Ok(()) } else { turn.write(Vec::new()).await })
         };
-        let recorded = tokio::select! {
-            biased;
-            lost = lock.lost() => Ok(Err(lost)),
-            recorded = working => recorded,
-        };
-        // If the store does not reply, the release goes on in the background.
-        let _ = lock.release().await;
+        let recorded = lock.owned.while_held(working).await.unwrap_or_else(|lost| Ok(Err(lost)));
+        lock.release().await;
         match recorded? {
             Ok(()) => {}
             // A write without a reply may have been applied. After the release, its fence keeps it from arriving later.
@@ -237,20 +252,22 @@ impl Once {
         }
     }
 
-    async fn take_turn(&self, number: u64, began: Instant) -> Result<Waited> {
+    async fn take_turn(&self, number: u64, mut options: LockOptions) -> Result<Waited> {
+        let began = Instant::now();
         let is_done = |record: &OnceRecord| record.number >= number;
         if let Some(record) = self.last().await?.filter(is_done) {
             return Ok(Waited::Done(record));
         }
+        options.wait = options.wait.map(|wait| wait.saturating_sub(began.elapsed()));
         // The lock can pass to the work of a higher number, which this call need not wait for.
         let lock = tokio::select! {
             biased;
-            lock = self.kv.lock_opts(&self.name, self.lock_options(began)) => lock,
+            lock = self.kv.lock_opts(&self.name, options) => lock,
             Ok(record) = self.until_done(number) => return Ok(Waited::Done(record)),
         };
         // Also without the lock: its holder may only be about to find that the number is done.
         let last = match &lock {
-            Err(error) if !matches!(error.kind(), ErrorKind::LockTimeout { .. }) => None,
+            Err(error) if !matches!(error.kind(), ErrorKind::LockTimeout { .. } | ErrorKind::Recovering { .. }) => None,
             _ => self.last().await?,
         };
         if let Some(record) = last.clone().filter(is_done) {
@@ -259,13 +276,20 @@ impl Once {
             }
             return Ok(Waited::Done(record));
         }
-        let lock = lock?;
-        lock.ensure_held()?;
+        // A runner can keep its lock through a restart of the store.
+        if lock.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::Recovering { .. }))
+            && let Some(holder) = self.kv.lock_holder(&self.name).await?
+        {
+            let busy = Error::new(ErrorKind::LockTimeout { holder: Some(holder.id) }, "another process runs the job");
+            return Err(busy.with_key(self.name.as_str()));
+        }
+        let lock = Ownership::new(lock?);
+        lock.owned.ensure_held()?;
         let turn = OnceTurn {
             once: self.clone(),
             number,
             last,
-            fence: lock.fence(),
+            tenure: lock.tenure(),
             may_have_written: Arc::default(),
             is_finished: Arc::default(),
         };
@@ -299,11 +323,11 @@ impl Once {
 
     fn lock_options(&self, began: Instant) -> LockOptions {
         let wait = Some(self.wait.saturating_sub(began.elapsed()));
-        LockOptions { id: Some(self.id.clone()), wait, ttl: self.ttl, ..LockOptions::default() }
+        LockOptions { id: Some(self.id.clone()), wait, ttl: self.ttl, reports_recovery: true, ..LockOptions::default() }
     }
 
     fn record(&self, number: u64, token: u64) -> Result<TxnOp> {
-        let at = humantime::format_rfc3339_seconds(SystemTime::now().max(SystemTime::UNIX_EPOCH)).to_string();
+        let at = humantime::format_rfc3339_seconds(self.kv.engine().now().max(SystemTime::UNIX_EPOCH)).to_string();
         Ok(txn::put(&self.key, to_json(&Stored { number, at, by: self.id.clone(), token })?))
     }
 }
@@ -319,12 +343,6 @@ impl OnceTurn {
     #[must_use]
     pub fn last(&self) -> Option<u64> {
         self.last.as_ref().map(|record| record.number)
-    }
-
-    /// Returns the fence of the job's lock.
-    #[must_use]
-    pub fn fence(&self) -> Fence {
-        self.fence.clone()
     }
 
     /// Writes the results of the work and the record in one step, so that the results are written once. Call it last.
@@ -347,7 +365,7 @@ impl OnceTurn {
         loop {
             // With this condition, only one of several attempts can be applied.
             let unchanged = kv.txn().fenced_by(self).when(txn::modified(key).eq(known));
-            let record = self.once.record(self.number, self.fence.token().get())?;
+            let record = self.once.record(self.number, self.tenure.fence.token().get())?;
             let failed = match results.iter().cloned().chain([record]).fold(unchanged, |all, op| all.then(op)).await {
                 Ok(reply) if reply.succeeded => return Ok(()),
                 reply => reply.err(),
@@ -375,14 +393,7 @@ impl OnceTurn {
     }
 
     fn has_written(&self, record: &OnceRecord) -> bool {
-        record.number == self.number && record.token == self.fence.token().get() && record.by == self.once.id
-    }
-}
-
-/// Allows `kv.put(..).fenced_by(&turn)`.
-impl From<&OnceTurn> for Fence {
-    fn from(turn: &OnceTurn) -> Self {
-        turn.fence()
+        record.number == self.number && record.token == self.tenure.fence.token().get() && record.by == self.once.id
     }
 }
 

@@ -1,0 +1,120 @@
+//! A leader that keeps running (contract 13.32).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Election, ElectionOptions};
+use crate::backend::Backoff;
+use crate::recipes::once::process_id;
+use crate::recipes::supervisor::{
+    Ended, FIRST_RETRY_DELAY, Failure, LONGEST_RETRY_DELAY, OnFailure, Ownership, Supervisor, Tenure, attempt,
+    has_tenure,
+};
+use crate::{Kvdb as _, Result, Revision};
+
+/// The time in which this process leads. It can fence a write: `.fenced_by(&term)`.
+#[derive(Clone, Debug)]
+pub struct Term {
+    tenure: Tenure,
+}
+
+has_tenure!(Term);
+
+impl Election {
+    /// Sets the name that others see. It need not be unique. Default in `run_until`: the host and the process id.
+    #[must_use]
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.defaults.id = Some(id.into());
+        self
+    }
+
+    /// Sets the address that [`run_until`](Self::run_until) announces. Others read it with [`Leader::text`](super::Leader::text).
+    #[must_use]
+    pub fn address(mut self, address: impl Into<String>) -> Self {
+        self.address = address.into();
+        self
+    }
+
+    /// Sets how long the leadership outlives a crash of this process. Default: the option `lock_ttl`.
+    #[must_use]
+    pub const fn ttl(mut self, ttl: Duration) -> Self {
+        self.defaults.ttl = Some(ttl);
+        self
+    }
+
+    /// Sets how long work may go on after [`Term::leaving`]. Default: 10 s.
+    #[must_use]
+    pub const fn drain(mut self, drain: Duration) -> Self {
+        self.drain = drain;
+        self
+    }
+
+    /// Calls `report` with the term's token whenever the work of [`run_until`](Self::run_until) fails, panics or outlasts the
+    /// drain time. Each failure is also logged as a warning. `report` must not block.
+    #[must_use]
+    pub fn on_failure(mut self, report: impl Fn(Revision, Failure) + Send + Sync + 'static) -> Self {
+        self.on_failure = OnFailure(Arc::new(report));
+        self
+    }
+
+    /// Campaigns until `stop` resolves, and runs `work` whenever this process leads.
+    ///
+    /// The work should run until [`Term::leaving`]. If it ends earlier, that is a failure: the leader resigns so that another
+    /// host can try, and campaigns again after a backoff of 1 s to 30 s. At a loss the work is dropped.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::{prelude::*, recipes::*}; use std::time::Duration; let kv = kvdb::connect("mem:").await?;
+    /// # let stop = tokio::time::sleep(Duration::from_millis(50));
+    /// async fn lead(kv: &Handle, term: Term) -> kvdb::Result<()> {
+    ///     kv.put("schedule", "12:00").fenced_by(&term).await?;
+    ///     term.leaving().await;
+    ///     Ok(())
+    /// }
+    /// Election::new(&kv, "boss").address("10.0.0.7:80").run_until(stop, |term| lead(&kv, term)).await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// A wrong configuration, at the start. Later only errors that cannot pass, see [contract 13.31](crate::contract#13.31).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the work is dropped without a drain.
+    pub async fn run_until<W, E>(&self, stop: impl Future, mut work: impl FnMut(Term) -> W) -> Result<()>
+    where
+        W: Future<Output = Result<(), E>>,
+        E: Into<Failure>,
+    {
+        let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
+        let mut options = self.lock_options(ElectionOptions::new(), self.address.clone().into())?;
+        options.id.get_or_insert_with(process_id);
+        options.cancellation = supervisor.cancellation();
+        let campaign = async {
+            supervisor.start(|| self.leader()).await?;
+            let mut backoff = Backoff::between(FIRST_RETRY_DELAY, LONGEST_RETRY_DELAY);
+            while let Some(lock) = supervisor.retry(|| self.kv.lock_opts(&self.name, options.clone())).await? {
+                let token = lock.fencing_token();
+                let ownership = Ownership::new(lock);
+                let tenure = ownership.tenure();
+                let leading = async {
+                    attempt(|| work(Term { tenure: tenure.clone() })).await.and_then(|()| tenure.ensure_leaving())
+                };
+                let ended = if supervisor.is_stopping() {
+                    Ended::Done
+                } else {
+                    supervisor.supervise(&ownership, leading).await
+                };
+                let mut pause = Duration::ZERO;
+                if let Ended::Failed(failure) = ended {
+                    tracing::warn!(election = self.name, error = &*failure, "the work of the leader failed");
+                    (self.on_failure.0)(token, failure);
+                    pause = backoff.next();
+                }
+                ownership.release().await;
+                supervisor.pause(pause).await?;
+            }
+            Ok(())
+        };
+        supervisor.run(stop, campaign).await
+    }
+}

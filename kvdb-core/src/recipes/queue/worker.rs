@@ -1,0 +1,226 @@
+//! Workers that keep running (contract 13.34).
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
+use tokio::sync::Semaphore;
+
+use super::{Job, Queue};
+use crate::recipes::once::process_id;
+use crate::recipes::supervisor::{Ended, Failure, OnFailure, Ownership, Supervisor, Tenure, attempt, has_tenure};
+use crate::types::{Mutex, reads_value};
+use crate::{Bytes, Capabilities, Error, ErrorKind, Kvdb as _, KvdbExt as _, Result, TxnOp};
+
+const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
+
+/// How long the backoffs of a job last together by default: an hour, and a reserve for attempts that a crash uses up.
+const RETRY_PERIOD: Duration = Duration::from_secs(75 * 60);
+
+/// How many workers of one call look for a job concurrently. Each idle one has a key and a watch in the store.
+const MOST_SEEKERS: usize = 8;
+
+const MOST_WORKERS: usize = 65_536;
+
+/// A job that [`Queue::run_until`] has given to the work. It can fence a write: `.fenced_by(&job)`.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct RunningJob {
+    /// Its id, which is the same at every attempt. Use it as an idempotency key.
+    pub id: String,
+    /// Its value.
+    pub value: Bytes,
+    /// 1 for the first attempt, 2 for the second.
+    pub attempt: u32,
+    job: Weak<Job>,
+    tenure: Tenure,
+}
+
+has_tenure!(RunningJob);
+reads_value!(RunningJob, value, id);
+
+impl RunningJob {
+    /// Removes the job and writes its results in one transaction. Call it last.
+    ///
+    /// # Errors
+    /// As [`Job::finish_with`].
+    pub async fn finish_with(&self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
+        self.job()?.remove(results.into_iter().collect()).await
+    }
+
+    /// Moves the job to the [dead jobs](Queue::dead_jobs) without further attempts, for example because it is invalid. Call it last.
+    ///
+    /// # Errors
+    /// As [`Job::finish`].
+    pub async fn dead_letter(&self, reason: &str) -> Result<()> {
+        self.job()?.bury(reason).await
+    }
+
+    fn job(&self) -> Result<Arc<Job>> {
+        self.job.upgrade().ok_or_else(|| Error::new(ErrorKind::LockLost, "this attempt of the job has ended"))
+    }
+}
+
+impl std::fmt::Debug for RunningJob {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RunningJob").field("id", &self.id).field("attempt", &self.attempt).finish_non_exhaustive()
+    }
+}
+
+impl Queue {
+    /// Sets the name that others see. It need not be unique. Default in `run_until`: the host and the process id.
+    #[must_use]
+    pub fn id(self, id: impl Into<String>) -> Self {
+        self.worker_id(id)
+    }
+
+    /// Sets how many jobs [`run_until`](Self::run_until) works on concurrently, from 1 to 65,536. Default: 1.
+    #[must_use]
+    pub const fn concurrency(mut self, jobs: usize) -> Self {
+        self.concurrency = jobs;
+        self
+    }
+
+    /// Sets how long work may go on after [`RunningJob::leaving`]. Default: 10 s.
+    #[must_use]
+    pub const fn drain(mut self, drain: Duration) -> Self {
+        self.drain = drain;
+        self
+    }
+
+    /// Calls `report` with the job's id whenever the work of [`run_until`](Self::run_until) fails, panics or outlasts the
+    /// drain time. Each failure is also logged as a warning. `report` must not block.
+    #[must_use]
+    pub fn on_failure(mut self, report: impl Fn(String, Failure) + Send + Sync + 'static) -> Self {
+        self.on_failure = OnFailure(Arc::new(report));
+        self
+    }
+
+    /// Runs `work` for each job until `stop` resolves. Delivery is at-least-once, so the work must be idempotent.
+    ///
+    /// `Ok` finishes the job. After a failure the job is retried with a backoff that doubles from one [TTL](Self::ttl) to five
+    /// minutes, for more than an hour unless [`tries`](Self::tries) is set. A job that fails or is dropped during the drain is
+    /// given back without a counted attempt. So return an error to abandon a job at [`RunningJob::leaving`].
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::{prelude::*, recipes::*}; use std::time::Duration; let kv = kvdb::connect("mem:").await?;
+    /// # let stop = tokio::time::sleep(Duration::from_millis(50));
+    /// async fn send(job: RunningJob) -> kvdb::Result<()> {
+    ///     match job.json::<String>() {
+    ///         Ok(user) => job.finish_with([txn::put(format!("sent/{user}"), "yes")]).await,
+    ///         Err(error) => job.dead_letter(&error.to_string()).await,
+    ///     }
+    /// }
+    /// Queue::new(&kv, "mail").concurrency(8).run_until(stop, send).await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// A wrong configuration, at the start. Later only errors that cannot pass, see [contract 13.31](crate::contract#13.31).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the work is dropped without a drain.
+    pub async fn run_until<W, E>(&self, stop: impl Future, work: impl FnMut(RunningJob) -> W) -> Result<()>
+    where
+        W: Future<Output = Result<(), E>>,
+        E: Into<Failure>,
+    {
+        if !(1..=MOST_WORKERS).contains(&self.concurrency) {
+            let message = format!("invalid concurrency {}; expected 1 to {MOST_WORKERS}", self.concurrency);
+            return Err(Error::invalid(message).with_key(self.name.as_str()));
+        }
+        let probe = self.key("claims", "0");
+        self.kv.engine().check_leased(&probe, &Bytes::new(), self.ttl)?;
+        let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
+        let mut queue = Self { cancellation: supervisor.cancellation(), ..self.clone() };
+        queue.worker_id.get_or_insert_with(process_id);
+        queue.tries.get_or_insert_with(|| self.default_tries());
+        let seekers = Semaphore::new(MOST_SEEKERS);
+        let work = Mutex::new(work);
+        let workers = async {
+            supervisor.start(|| self.kv.get(&probe).into_future()).await?;
+            let workers: FuturesUnordered<_> =
+                (0..self.concurrency).map(|_| queue.work(&supervisor, &seekers, &work)).collect();
+            workers.try_collect().await
+        };
+        supervisor.run(stop, workers).await
+    }
+
+    /// Works on one job after another.
+    async fn work<W, E>(
+        &self,
+        supervisor: &Supervisor<'_>,
+        seekers: &Semaphore,
+        work: &Mutex<impl FnMut(RunningJob) -> W>,
+    ) -> Result<()>
+    where
+        W: Future<Output = Result<(), E>>,
+        E: Into<Failure>,
+    {
+        loop {
+            let seeking = seekers.acquire().await;
+            let Some(job) = supervisor.retry(|| self.try_next()).await? else { return Ok(()) };
+            drop(seeking);
+            if supervisor.is_stopping() {
+                let _ = job.give_back().await;
+                return Ok(());
+            }
+            let ownership = Ownership::new(job);
+            let job = Arc::clone(&ownership.owned);
+            let running = RunningJob {
+                id: job.id.clone(),
+                value: job.value.clone(),
+                attempt: job.attempt,
+                job: Arc::downgrade(&job),
+                tenure: ownership.tenure(),
+            };
+            let mut ended = supervisor.supervise(&ownership, attempt(|| (work.lock())(running))).await;
+            drop(ownership);
+            if matches!(ended, Ended::Done) && !job.has_ended() {
+                ended = supervisor.record(&*job, || job.remove(Vec::new())).await;
+            }
+            if let Ended::Failed(failure) = ended {
+                self.handle_failure(&job, failure, supervisor).await;
+            }
+            if let Some(job) = Arc::into_inner(job) {
+                job.keep_lease();
+            }
+        }
+    }
+
+    async fn handle_failure(&self, job: &Job, failure: Failure, supervisor: &Supervisor<'_>) {
+        let causes = std::iter::successors(failure.source(), |cause| cause.source());
+        let reason = causes.fold(failure.to_string(), |text, cause| format!("{text}: {cause}"));
+        tracing::warn!(queue = self.name, job = job.id, error = reason, "the work of a job failed");
+        (self.on_failure.0)(job.id.clone(), failure);
+        // After an error, the claim expires with its lease.
+        if job.has_ended() {
+            return;
+        }
+        if supervisor.is_stopping() {
+            let _ = job.unclaim().await;
+        } else {
+            let _ = job.retry_after(self.backoff(job.attempt), &reason).await;
+        }
+    }
+
+    /// Returns the pause after this attempt. A lease that ends with its handle cannot carry a longer one.
+    fn backoff(&self, attempt: u32) -> Duration {
+        if !self.kv.capabilities().contains(Capabilities::SHARED_LEASES) {
+            return self.ttl;
+        }
+        let doubled = self.ttl.saturating_mul(2_u32.saturating_pow(attempt - 1));
+        self.kv.limits().nearest_ttl(doubled.min(LONGEST_BACKOFF)).max(self.ttl)
+    }
+
+    fn default_tries(&self) -> u32 {
+        let mut tries = 1;
+        let mut waited = Duration::ZERO;
+        while waited < RETRY_PERIOD {
+            waited += self.backoff(tries);
+            tries += 1;
+        }
+        tries.max(super::TRIES)
+    }
+}

@@ -1,0 +1,49 @@
+//! Delays a join that follows another one (contract 13.25).
+//!
+//! Each dead process of a crash loop keeps its share for a TTL. With the delay, the next process dies before it joins. A member
+//! is *established* once it is older than such a dead process can be.
+
+use std::time::{Duration, SystemTime};
+
+use futures_core::stream::BoxStream;
+
+use super::Shards;
+use super::roster::Roster;
+use crate::backend::sleep;
+use crate::engine::for_recipes::ChangedLocks;
+use crate::{Kvdb as _, Result};
+
+/// Waits until a new member may join. Returns the number of established members, if there are any.
+pub(super) async fn wait(
+    set: &Shards,
+    roster: &mut Roster,
+    changes: &mut BoxStream<'static, Result<ChangedLocks>>,
+) -> Result<Option<usize>> {
+    let ttl = set.ttl.unwrap_or_else(|| set.kv.lock_ttl());
+    let probation = ttl.saturating_add(ttl.max(set.kv.limits().ttl_slack));
+    let now = || set.kv.engine().now();
+    // Later joins do not prolong the wait.
+    let mut limit = std::pin::pin!(sleep(delay(roster, probation, now()).unwrap_or_default()));
+    while delay(roster, probation, now()).is_some() {
+        tokio::select! {
+            biased;
+            () = &mut limit => break,
+            followed = roster.follow(changes) => followed?,
+        }
+    }
+    Ok(Some(established(roster, probation, now())).filter(|count| *count > 0))
+}
+
+/// Returns the time until the newest member is established. There is no delay at a first start, which has no established
+/// members, and in a rolling deploy, in which one of them has left since the last join.
+fn delay(roster: &Roster, probation: Duration, now: SystemTime) -> Option<Duration> {
+    let newest = roster.members().last()?;
+    let joined = newest.since?;
+    let has_grown = established(roster, probation, joined) >= newest.record.as_ref()?.peers?;
+    probation.checked_sub(now.duration_since(joined).unwrap_or_default()).filter(|_| has_grown)
+}
+
+fn established(roster: &Roster, probation: Duration, at: SystemTime) -> usize {
+    let ages = roster.members().iter().filter_map(|member| at.duration_since(member.since?).ok());
+    ages.filter(|age| *age >= probation).count()
+}

@@ -1,0 +1,279 @@
+//! The lifecycle that every `run_until` shares (contract 13.28 to 13.31).
+//!
+//! A recipe acquires a lock or a job, and passes its work to the [`Supervisor`]. The supervisor drains that work at a stop,
+//! drops it at a loss, and decides which errors of the store end the call.
+
+mod ownership;
+mod turns;
+
+use std::fmt;
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::select;
+use tokio::sync::watch;
+use tokio::task::coop::unconstrained;
+use tokio::time::Instant;
+
+pub(super) use self::ownership::{Order, Owned, Ownership, Tenure, has_tenure, until};
+use self::turns::Turns;
+use super::follow::is_temporary;
+use crate::backend::{Backoff, sleep};
+use crate::types::{Cancellation, Mutex};
+use crate::{Error, ErrorKind, Handle, Result};
+
+/// The error of work.
+pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+pub(super) const DEFAULT_DRAIN: Duration = Duration::from_secs(10);
+
+/// How long a stop waits for the store after the drain time. With the default drain and the 10 s of `close`, that fits the
+/// 30 s that Kubernetes gives a pod.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The bounds of the backoff of failed work.
+pub(super) const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// A user who may read but not write is refused within this time after the first reply.
+const FIRST_WRITE_WINDOW: Duration = Duration::from_secs(2);
+
+/// How often an error of the store is logged while it lasts.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The callback of `on_failure`. `T` identifies the work.
+pub(super) struct OnFailure<T>(pub(super) Arc<dyn Fn(T, Failure) + Send + Sync>);
+
+impl<T> Default for OnFailure<T> {
+    fn default() -> Self {
+        Self(Arc::new(|_, _| ()))
+    }
+}
+
+impl<T> Clone for OnFailure<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> fmt::Debug for OnFailure<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
+}
+
+/// How supervised work has ended.
+pub(super) enum Ended {
+    Done,
+    /// It has returned an error, has panicked, or has outlasted the drain time.
+    Failed(Failure),
+    Lost,
+}
+
+/// How far a call has come with the store.
+#[derive(Clone, Copy)]
+enum Contact {
+    None,
+    Read(Instant),
+    Written,
+}
+
+/// The state of one call of `run_until`.
+pub(super) struct Supervisor<'a> {
+    kv: &'a Handle,
+    name: &'a str,
+    drain: Duration,
+    is_stopping: watch::Sender<bool>,
+    contact: Mutex<Contact>,
+    logged_at: Mutex<Option<Instant>>,
+    turns: Turns,
+}
+
+impl<'a> Supervisor<'a> {
+    pub(super) fn new(kv: &'a Handle, name: &'a str, drain: Duration) -> Self {
+        Self {
+            kv,
+            name,
+            drain,
+            is_stopping: watch::Sender::new(false),
+            contact: Mutex::new(Contact::None),
+            logged_at: Mutex::default(),
+            turns: Turns::new(),
+        }
+    }
+
+    /// Runs the loop of a recipe. After `stop` it has a limited time to return; its releases then go on in the background.
+    pub(super) async fn run(&self, stop: impl Future, recipe: impl Future<Output = Result<()>>) -> Result<()> {
+        let overdue = stop.map(drop).then(|()| {
+            self.is_stopping.send_replace(true);
+            sleep(self.drain.saturating_add(RELEASE_TIMEOUT))
+        });
+        tokio::select! {
+            biased;
+            () = overdue => Ok(()),
+            result = recipe => result,
+        }
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        *self.is_stopping.borrow()
+    }
+
+    /// Cancels the wait for a lock at the stop. A dropped wait would leave the lock's queue only after the call has returned.
+    pub(super) fn cancellation(&self) -> Cancellation {
+        Cancellation::by(self.is_stopping.subscribe())
+    }
+
+    pub(super) async fn stopped(&self) {
+        self.cancellation().cancelled().await;
+    }
+
+    /// Sleeps until the time is over, the call stops, or the handle is closed.
+    pub(super) async fn pause(&self, time: Duration) -> Result<()> {
+        tokio::select! {
+            biased;
+            () = self.stopped() => {}
+            () = self.kv.engine().until_closed() => self.kv.engine().ensure_open(crate::Operation::Lock, self.name)?,
+            () = sleep(time) => {}
+        }
+        Ok(())
+    }
+
+    /// Waits for the store's first good reply, or for the stop.
+    pub(super) async fn start<T, F: Future<Output = Result<T>>>(&self, read: impl FnMut() -> F) -> Result<()> {
+        tokio::select! {
+            biased;
+            () = self.stopped() => Ok(()),
+            read = self.retry(read) => read.map(|_| self.note_reply()),
+        }
+    }
+
+    pub(super) fn note_reply(&self) {
+        let mut contact = self.contact.lock();
+        if matches!(*contact, Contact::None) {
+            *contact = Contact::Read(Instant::now());
+        }
+    }
+
+    /// Logs an error of the store that can pass, and returns any other.
+    pub(super) fn tolerate(&self, error: Error) -> Result<()> {
+        use ErrorKind::{
+            Internal, InvalidConfig, PermissionDenied, Serialization, StorageFull, StoreNotFound, Unauthenticated,
+        };
+        if is_temporary(&error) || matches!(error.kind(), ErrorKind::LockLost | ErrorKind::LeaseNotFound) {
+            tracing::debug!(%error, name = self.name, "waiting for the store");
+            return Ok(());
+        }
+        let can_pass = match (error.kind(), *self.contact.lock()) {
+            (_, Contact::None) => false,
+            (PermissionDenied, Contact::Read(at)) => at.elapsed() > FIRST_WRITE_WINDOW,
+            (Serialization, _) => true,
+            // A store in this process has to be opened again after these.
+            (Internal | InvalidConfig | PermissionDenied | StorageFull | StoreNotFound | Unauthenticated, _) => {
+                !self.kv.engine().is_embedded()
+            }
+            _ => false,
+        };
+        if !can_pass {
+            return Err(error);
+        }
+        let mut logged_at = self.logged_at.lock();
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            tracing::warn!(%error, name = self.name, "the store refused a call; retrying");
+        }
+        Ok(())
+    }
+
+    /// Repeats a step while its errors can pass. Returns `None` at the stop.
+    pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
+        &self,
+        mut step: impl FnMut() -> F,
+    ) -> Result<Option<T>> {
+        let mut backoff = Backoff::new();
+        while !self.is_stopping() {
+            let error = match step().await {
+                Ok(value) => return Ok(Some(value)),
+                Err(_) if self.is_stopping() => break,
+                Err(error) => error,
+            };
+            let pause = backoff.next_after(&error);
+            self.tolerate(error)?;
+            self.pause(pause).await?;
+        }
+        Ok(None)
+    }
+
+    /// Repeats the fenced write that records finished work, so that a passing error does not repeat the work.
+    pub(super) async fn record<F: Future<Output = Result<()>>>(
+        &self,
+        owned: &impl Owned,
+        write: impl Fn() -> F,
+    ) -> Ended {
+        let writing = async {
+            let mut backoff = Backoff::new();
+            loop {
+                match write().await {
+                    Ok(()) => return Ended::Done,
+                    Err(error) if error == ErrorKind::LockLost => return Ended::Lost,
+                    Err(error) => match self.tolerate(error) {
+                        Ok(()) => backoff.pause().await,
+                        Err(error) => return Ended::Failed(error.into()),
+                    },
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = writing => ended,
+            () = owned.lost() => Ended::Lost,
+        }
+    }
+
+    /// Runs work until it ends, its drain time is over, or its ownership is lost.
+    pub(super) async fn supervise(
+        &self,
+        ownership: &Ownership<impl Owned>,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Ended {
+        *self.contact.lock() = Contact::Written;
+        let tenure = ownership.tenure();
+        let mut work = pin!(self.turns.run(&tenure, work));
+        // After a freeze of the process, the work can wake before the task that reports the loss.
+        let checked = poll_fn(|context| match tenure.valid_until() {
+            Some(_) => work.as_mut().poll(context).map(|result| result.map_or_else(Ended::Failed, |()| Ended::Done)),
+            None => Poll::Ready(Ended::Lost),
+        });
+        let drained = async {
+            tokio::select! {
+                biased;
+                () = self.stopped() => ownership.drain(),
+                () = tenure.leaving() => {}
+            }
+            sleep(self.drain).await;
+            Ended::Failed(format!("the work was dropped at the end of the drain time of {:?}", self.drain).into())
+        };
+        // Busy work can have used up the task's budget, which `tokio::select!` and these futures would wait for.
+        let lost = pin!(unconstrained(ownership.lost().map(|()| Ended::Lost)));
+        let drained = pin!(unconstrained(drained));
+        let running = select(checked, drained).map(|either| either.factor_first().0);
+        select(lost, running).await.factor_first().0
+    }
+}
+
+/// Calls the app's work, and turns a panic into a failure.
+pub(super) async fn attempt<W, E>(work: impl FnOnce() -> W) -> Result<(), Failure>
+where
+    W: Future<Output = Result<(), E>>,
+    E: Into<Failure>,
+{
+    AssertUnwindSafe(async { work().await.map_err(Into::into) }).catch_unwind().await.unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+        Err(format!("the work panicked: {}", text.unwrap_or("no message")).into())
+    })
+}

@@ -1,0 +1,160 @@
+//! A lock or a job that work runs under, and the view that the work has of it.
+
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use futures_core::future::BoxFuture;
+use futures_util::FutureExt as _;
+use tokio::sync::watch;
+
+use super::Failure;
+use crate::{Fence, LockGuard};
+
+/// What a recipe wants of running work. It only moves forward.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Order {
+    Keep,
+    Drain,
+    Drop,
+}
+
+impl Order {
+    pub(crate) fn give(self, to: &watch::Sender<Self>) {
+        to.send_if_modified(|given| std::mem::replace(given, self.max(*given)) < self);
+    }
+}
+
+/// Resolves when at least this order is given, or the ownership has ended.
+pub(crate) async fn until(orders: &watch::Receiver<Order>, order: Order) {
+    let _ = orders.clone().wait_for(|given| *given >= order).await;
+}
+
+/// A lock or a job.
+pub(crate) trait Owned: Send + Sync + 'static {
+    fn fence(&self) -> Fence;
+    fn valid_until(&self) -> Option<Instant>;
+    fn lost(&self) -> BoxFuture<'_, ()>;
+}
+
+impl Owned for LockGuard {
+    fn fence(&self) -> Fence {
+        self.fence()
+    }
+
+    fn valid_until(&self) -> Option<Instant> {
+        self.valid_until()
+    }
+
+    fn lost(&self) -> BoxFuture<'_, ()> {
+        self.lost().map(drop).boxed()
+    }
+}
+
+/// The recipe's side.
+pub(crate) struct Ownership<T> {
+    pub(crate) owned: Arc<T>,
+    pub(crate) order: watch::Sender<Order>,
+}
+
+impl<T: Owned> Ownership<T> {
+    pub(crate) fn new(owned: T) -> Self {
+        Self { owned: Arc::new(owned), order: watch::Sender::new(Order::Keep) }
+    }
+
+    pub(crate) fn tenure(&self) -> Tenure {
+        Tenure { fence: self.owned.fence(), owned: Arc::<T>::downgrade(&self.owned), orders: self.order.subscribe() }
+    }
+
+    pub(super) fn drain(&self) {
+        Order::Drain.give(&self.order);
+    }
+
+    pub(super) async fn lost(&self) {
+        let orders = self.order.subscribe();
+        tokio::select! {
+            biased;
+            () = self.owned.lost() => {}
+            () = until(&orders, Order::Drop) => {}
+        }
+    }
+}
+
+impl Ownership<LockGuard> {
+    /// If the store does not reply, the release goes on in the background.
+    pub(crate) async fn release(self) {
+        Order::Drop.give(&self.order);
+        let _ = self.owned.release().await;
+    }
+}
+
+/// The work's side.
+#[derive(Clone, Debug)]
+pub(crate) struct Tenure {
+    pub(crate) fence: Fence,
+    /// Weak, so that a clone in another task does not keep the lock or the job.
+    owned: Weak<dyn Owned>,
+    orders: watch::Receiver<Order>,
+}
+
+impl Tenure {
+    pub(crate) fn valid_until(&self) -> Option<Instant> {
+        self.owned.upgrade()?.valid_until().filter(|_| *self.orders.borrow() != Order::Drop)
+    }
+
+    pub(crate) async fn leaving(&self) {
+        until(&self.orders, Order::Drain).await;
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.valid_until().is_none() || *self.orders.borrow() != Order::Keep
+    }
+
+    /// Fails for work that has returned although it should run until it is leaving.
+    pub(crate) fn ensure_leaving(&self) -> Result<(), Failure> {
+        if self.is_leaving() { Ok(()) } else { Err("the work returned before `leaving()`".into()) }
+    }
+}
+
+/// Adds the methods that the argument of all work has, to a type with the field `tenure`.
+macro_rules! has_tenure {
+    ($type:ty) => {
+        impl $type {
+            /// Returns the fence, which also has the fencing token.
+            #[must_use]
+            pub fn fence(&self) -> crate::Fence {
+                self.tenure.fence.clone()
+            }
+
+            /// Returns the earliest moment at which another process can take over without a drain, see
+            /// [`LockGuard::valid_until`](crate::LockGuard::valid_until). `None` after a loss or a release.
+            #[must_use]
+            pub fn valid_until(&self) -> Option<std::time::Instant> {
+                self.tenure.valid_until()
+            }
+
+            /// Resolves at a graceful shutdown, or when a shard must move. The work then has the drain time to return, and its
+            /// fence stays valid meanwhile. At a loss the work is dropped, and this resolves only for clones in other tasks.
+            ///
+            /// # Cancel safety
+            /// Dropping the future loses nothing.
+            pub async fn leaving(&self) {
+                self.tenure.leaving().await;
+            }
+
+            /// Returns whether the work should end. It also shows a loss while the recipe's future is not polled, which
+            /// [`leaving`](Self::leaving) does not.
+            #[must_use]
+            pub fn is_leaving(&self) -> bool {
+                self.tenure.is_leaving()
+            }
+        }
+
+        /// Allows `.fenced_by(&..)`.
+        impl From<&$type> for crate::Fence {
+            fn from(holder: &$type) -> Self {
+                holder.fence()
+            }
+        }
+    };
+}
+pub(crate) use has_tenure;
