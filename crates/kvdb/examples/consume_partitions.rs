@@ -2,7 +2,9 @@
 //!
 //! Start `cargo run -p kvdb-client --example consume_partitions` in several terminals, and stop some with Ctrl-C or `kill -9`.
 //! They share the file `kvdb.redb`. After `--`, a URI names another store.
-#![allow(clippy::print_stdout, clippy::print_stderr)]
+#![allow(clippy::print_stdout)]
+
+mod signals;
 
 use std::time::Duration;
 
@@ -13,16 +15,16 @@ const PARTITIONS: u32 = 12;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let uri = std::env::args().nth(1).unwrap_or_else(|| "redb:kvdb.redb?domain=examples&shared=true".to_owned());
     let kv = kvdb::connect(&uri).await?;
-    replica(&kv, tokio::signal::ctrl_c()).await?;
+    replica(&kv, signals::shutdown_signal()?).await?;
     Ok(kv.close().await?)
 }
 
 /// Consumes its share of the partitions until `stop` resolves.
 async fn replica(kv: &Handle, stop: impl Future) -> kvdb::Result<()> {
-    let shards = Shards::new(kv, "ingest", PARTITIONS).on_failure(|number, error| eprintln!("{number}: {error}"));
-    shards.run_until(stop, |shard| consume(kv, shard)).await
+    Shards::new(kv, "ingest", PARTITIONS).run_until(stop, |shard| consume(kv, shard)).await
 }
 
 async fn consume(kv: &Handle, shard: Shard) -> anyhow::Result<()> {
@@ -31,6 +33,7 @@ async fn consume(kv: &Handle, shard: Shard) -> anyhow::Result<()> {
     let mut offset: u64 = kv.get_value(&offset_key).await?.unwrap_or(0);
     println!("partition {}: from offset {offset}", shard.number());
     loop {
+        // Only the wait for a record is cancelled. A record that has arrived is counted.
         let record = tokio::select! {
             biased;
             () = shard.leaving() => break,

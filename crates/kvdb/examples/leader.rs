@@ -1,30 +1,32 @@
-//! Two candidates lead one after the other, and the store refuses the write of a former leader.
+//! Leader election: one of several replicas writes a plan.
 //!
-//! `cargo run -p kvdb-client --example leader` uses the file `kvdb.redb`. A URI after `--` names another store.
+//! Start `cargo run -p kvdb-client --example leader` in several terminals, and stop some with Ctrl-C or `kill -9`.
+//! They share the file `kvdb.redb`. After `--`, a URI names another store.
 #![allow(clippy::print_stdout)]
 
-use kvdb::prelude::*;
-use kvdb::recipes::{Election, ElectionOptions};
+mod signals;
 
-/// Waits until `name` leads, does the leader's work, and returns the fence of that term.
-async fn candidate(kv: &Handle, name: &str) -> kvdb::Result<Fence> {
-    // A service loops in here. The work is dropped when the leadership is lost.
-    let work = |fence: Fence| async move {
-        kv.put("report", name).fenced_by(&fence).await?;
-        println!("{name} leads");
-        Ok(fence)
-    };
-    Election::new(kv, "reporter").run(name, ElectionOptions::new().id(name), work).await
-}
+use std::time::Duration;
+
+use kvdb::prelude::*;
+use kvdb::recipes::{Election, Term};
 
 #[tokio::main]
-async fn main() -> kvdb::Result<()> {
-    let uri = std::env::args().nth(1);
-    let kv = kvdb::connect(uri.as_deref().unwrap_or("redb:kvdb.redb?domain=examples")).await?;
-    let (former, _) = tokio::try_join!(candidate(&kv, "a"), candidate(&kv, "b"))?;
-    match kv.put("report", "late").fenced_by(&former).await {
-        Err(error) if error == ErrorKind::LockLost => println!("a late write is refused"),
-        other => println!("a late write returns {:?}", other?),
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let stop = signals::shutdown_signal()?;
+    let uri = std::env::args().nth(1).unwrap_or_else(|| "redb:kvdb.redb?domain=examples&shared=true".to_owned());
+    let kv = kvdb::connect(&uri).await?;
+    Election::new(&kv, "planner").run_until(stop, |term| lead(&kv, term)).await?;
+    Ok(kv.close().await?)
+}
+
+/// After an error, this replica resigns and campaigns again.
+async fn lead(kv: &Handle, term: Term) -> anyhow::Result<()> {
+    while !term.is_leaving() {
+        kv.put("plan", "ready").fenced_by(&term).await?; // refused if another replica leads
+        println!("wrote the plan");
+        let _ = tokio::time::timeout(Duration::from_secs(5), term.leaving()).await;
     }
-    kv.close().await
+    Ok(())
 }

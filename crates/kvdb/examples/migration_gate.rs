@@ -6,6 +6,9 @@
 use kvdb::prelude::*;
 use kvdb::recipes::Once;
 
+/// Stands for the database that is migrated.
+const DATABASE: &str = "schema-version.txt";
+
 /// The version of the schema is the number of steps.
 const STEPS: [&str; 2] = ["create the table", "add an index"];
 
@@ -19,14 +22,24 @@ async fn main() -> anyhow::Result<()> {
 
 async fn replica(kv: &Handle, name: &str) -> anyhow::Result<()> {
     let schema = Once::new(kv, "schema").id(name);
-    let migrated = schema.run(STEPS.len().try_into()?, async |turn| {
-        // Versions can be skipped, so apply all missing steps. After a crash a step runs again, so it must allow that.
-        for step in STEPS.iter().skip(turn.last().unwrap_or(0).try_into()?) {
-            println!("migrating: {step}");
+    let migrated = schema.run(STEPS.len().try_into()?, async |_| {
+        // The database knows its version. The record of `Once` only saves work, and a store such as Redis can lose it.
+        for (done, step) in STEPS.iter().enumerate().skip(database_version()?) {
+            apply(step, done + 1)?;
         }
         anyhow::Ok(())
     });
     migrated.await?;
     println!("{name} serves");
     Ok(())
+}
+
+fn database_version() -> anyhow::Result<usize> {
+    Ok(if std::fs::exists(DATABASE)? { std::fs::read_to_string(DATABASE)?.parse()? } else { 0 })
+}
+
+/// In a real database, apply the step and store its version in one transaction.
+fn apply(step: &str, version: usize) -> anyhow::Result<()> {
+    println!("migrating: {step}");
+    Ok(std::fs::write(DATABASE, version.to_string())?)
 }

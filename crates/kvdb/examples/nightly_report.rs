@@ -1,38 +1,31 @@
-//! A report that one of several replicas sends each night.
+//! A periodic job: one of several replicas sends a report each night at 02:00 UTC.
 //!
-//! `cargo run -p kvdb-client --example nightly_report` uses the file `kvdb.redb`, and ends after today's report: a second start
-//! finds it done. After `--`, a URI names another store, and a number sets the nights.
-#![allow(clippy::print_stdout, clippy::print_stderr)]
+//! Start `cargo run -p kvdb-client --example nightly_report` in several terminals, and stop some with Ctrl-C or `kill -9`.
+//! They share the file `kvdb.redb`. After `--`, a URI names another store.
+#![allow(clippy::print_stdout)]
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+mod signals;
+
+use std::time::Duration;
 
 use kvdb::prelude::*;
-use kvdb::recipes::{Once, OnceOutcome};
+use kvdb::recipes::{Once, OnceTurn};
 
-const DAY: u64 = 24 * 3600;
+const HOUR: Duration = Duration::from_secs(3600);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let uri = std::env::args().nth(1).unwrap_or_else(|| "redb:kvdb.redb?domain=examples".to_owned());
-    let nights: u32 = std::env::args().nth(2).map_or(Ok(1), |text| text.parse())?;
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let stop = signals::shutdown_signal()?;
+    let uri = std::env::args().nth(1).unwrap_or_else(|| "redb:kvdb.redb?domain=examples&shared=true".to_owned());
     let kv = kvdb::connect(&uri).await?;
-    let report = Once::new(&kv, "nightly-report");
-
-    let mut next = Duration::ZERO;
-    for _ in 0..nights {
-        tokio::time::sleep(next.saturating_sub(SystemTime::now().duration_since(UNIX_EPOCH)?)).await;
-        let day = SystemTime::now().duration_since(UNIX_EPOCH)?.max(next).as_secs() / DAY;
-        // Await the call before you compute the next tick: this replica takes over if the runner fails.
-        match report.run(day, async |_| send_report(&kv).await).await {
-            Ok(OnceOutcome::Ran(orders)) => println!("day {day}: sent, with {orders} orders"),
-            Ok(OnceOutcome::Done(_)) => println!("day {day}: done elsewhere"),
-            Err(error) => eprintln!("day {day}: failed here, so another replica tries: {error:#}"),
-        }
-        next = Duration::from_secs((day + 1) * DAY);
-    }
+    let report = Once::new(&kv, "nightly-report").every(24 * HOUR).offset(2 * HOUR);
+    report.run_until(stop, |turn| send_report(&kv, turn)).await?;
     Ok(kv.close().await?)
 }
 
-async fn send_report(kv: &Handle) -> anyhow::Result<u64> {
-    Ok(kv.count("orders").await?)
+/// After an error, the replicas retry until the report is sent or the next one is due.
+async fn send_report(kv: &Handle, turn: OnceTurn) -> anyhow::Result<()> {
+    println!("report {}: sent, with {} orders", turn.number(), kv.count("orders").await?);
+    Ok(())
 }

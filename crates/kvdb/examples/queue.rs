@@ -1,28 +1,29 @@
-//! A work queue whose results are stored once.
+//! A work queue whose results are stored exactly once.
 //!
-//! `cargo run -p kvdb-client --example queue` uses the file `kvdb.redb`. A URI after `--` names another store.
+//! Start `cargo run -p kvdb-client --example queue` in several terminals, and stop some with Ctrl-C or `kill -9`.
+//! They share the file `kvdb.redb`. After `--`, a URI names another store.
 #![allow(clippy::print_stdout)]
 
+mod signals;
+
 use kvdb::prelude::*;
-use kvdb::recipes::Queue;
+use kvdb::recipes::{Queue, RunningJob};
 
 #[tokio::main]
-async fn main() -> kvdb::Result<()> {
-    let uri = std::env::args().nth(1);
-    let kv = kvdb::connect(uri.as_deref().unwrap_or("redb:kvdb.redb?domain=examples")).await?;
-    let emails = Queue::new(&kv, "emails");
-    for user in ["ann", "bob"] {
-        emails.put(user).await?;
-    }
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let stop = signals::shutdown_signal()?;
+    let uri = std::env::args().nth(1).unwrap_or_else(|| "redb:kvdb.redb?domain=examples&shared=true".to_owned());
+    let kv = kvdb::connect(&uri).await?;
+    let emails = Queue::new(&kv, "emails").concurrency(8);
+    emails.put("ann").await?;
+    emails.run_until(stop, send).await?;
+    Ok(kv.close().await?)
+}
 
-    // A service runs this loop for ever, in any number of processes. The job of a worker that dies comes again.
-    while !emails.is_empty().await? {
-        let job = emails.next().await?;
-        let user = job.text().unwrap_or_default();
-        println!("welcome, {user}");
-        let sent = txn::put(format!("sent/{user}"), "yes");
-        job.finish_with([sent]).await?; // writes the result and removes the job in one step
-    }
-    println!("{} sent", kv.count("sent").await?);
-    kv.close().await
+/// After an error, the job is retried for more than an hour.
+async fn send(job: RunningJob) -> kvdb::Result<()> {
+    let Some(user) = job.text() else { return job.dead_letter("the name is not UTF-8").await };
+    println!("welcome, {user}");
+    job.finish_with([txn::put(format!("sent/{user}"), "yes")]).await
 }

@@ -32,8 +32,8 @@ macro_rules! plots {
 
 #[cfg_attr(any(doc, doctest), doc = page!("service.md"))]
 ///
-/// In the reference: [`live_value`](crate::Handle::live_value), [`Membership`], [`Election::run`], [`Queue`], [`Job`],
-/// [`KvdbExt::check`], [`Kvdb::close`].
+/// In the reference: [`live_value`](crate::Handle::live_value), [`Election::run_until`], [`Once::run_until`],
+/// [`Queue::run_until`], [`Shards::run_until`], [`Kvdb::close`].
 pub mod service {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("stores.md"))]

@@ -1,16 +1,12 @@
 //! Runs the examples as programs.
 
 use std::path::Path;
-use std::process::Command;
+
+use crate::process::{Process, example};
 
 /// Returns the sorted lines that an example prints.
 fn run(directory: &Path, name: &str, arguments: &[&str]) -> Vec<String> {
-    let program = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples").join(name);
-    assert!(
-        program.exists(),
-        "{program:?} is not built: add `--example {name}` to `cargo build`, or test without `--test`"
-    );
-    let output = Command::new(program).args(arguments).current_dir(directory).output().unwrap();
+    let output = example(name).args(arguments).current_dir(directory).output().unwrap();
     assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
     let mut lines: Vec<_> = String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect();
     lines.sort();
@@ -22,9 +18,7 @@ fn run_all_twice(endpoint: &[&str], uri: &[&str]) {
     let at = directory.path();
     for count in ["run 1", "run 2"] {
         assert_eq!(run(at, "quick_start", endpoint), [count, r#"snapshot: Some("red")"#, r#"watch: Some("blue")"#]);
-        assert_eq!(run(at, "leader", uri), ["a late write is refused", "a leads", "b leads"]);
         assert_eq!(run(at, "live_config", uri), ["2 workers", "8 workers"]);
-        assert_eq!(run(at, "queue", uri), ["2 sent", "welcome, ann", "welcome, bob"]);
         assert_eq!(
             run(at, "wrappers", uri),
             ["the calls are in calls.log", "with no-quorum: NoQuorum", r#"without it: Some("hello")"#]
@@ -33,11 +27,18 @@ fn run_all_twice(endpoint: &[&str], uri: &[&str]) {
     let first = ["a serves", "b serves", "migrating: add an index", "migrating: create the table"];
     assert_eq!(run(at, "migration_gate", uri), first);
     assert_eq!(run(at, "migration_gate", uri), ["a serves", "b serves"]);
-    let reports = [(); 2].map(|()| run(at, "nightly_report", uri).remove(0));
-    let (day, result) = reports[0].split_once(": ").unwrap();
-    assert_eq!(result, "sent, with 0 orders");
-    // Midnight can pass between the two runs.
-    assert_eq!(reports[1].ends_with("done elsewhere"), reports[1].starts_with(day), "{reports:?}");
+    // A store that has lost the record repeats no step.
+    assert_eq!(run(at, "migration_gate", &["mem:"]), ["a serves", "b serves"]);
+    for (name, line) in [
+        ("leader", "wrote the plan"),
+        ("queue", "welcome, ann"),
+        ("nightly_report", "sent, with 0 orders"),
+        ("consume_partitions", "from offset 0"),
+    ] {
+        let process = Process::start(example(name).args(uri).current_dir(at));
+        process.wait_for(line);
+        process.terminate();
+    }
     assert!(std::fs::read_to_string(at.join("calls.log")).unwrap().contains("greeting"));
     assert_eq!(at.join("kvdb.redb").exists(), uri.is_empty());
 }

@@ -1,16 +1,17 @@
 //! The tests that `docs/testing.md` shows. A doctest would not run them.
 
 use kvdb::prelude::*;
-use kvdb::recipes::{Election, ElectionOptions};
+use kvdb::recipes::{Election, Term};
 use tokio::sync::mpsc;
 
 /// Sends its fence when it is elected, and then keeps leading.
 async fn candidate(kv: Handle, elected: mpsc::Sender<Fence>) -> kvdb::Result<()> {
-    let work = async |fence| {
-        elected.send(fence).await.unwrap();
-        std::future::pending().await
+    let work = async |term: Term| {
+        elected.send(term.fence()).await?;
+        term.leaving().await;
+        anyhow::Ok(())
     };
-    Election::new(&kv, "scheduler").run("", ElectionOptions::new(), work).await
+    Election::new(&kv, "scheduler").run_until(std::future::pending::<()>(), work).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -37,21 +38,23 @@ use std::time::Duration;
 
 /// The service. Its leader writes a plan every two seconds; here the plan is only its token.
 async fn replica(kv: Handle) -> kvdb::Result<()> {
-    let plan = async |fence: Fence| loop {
-        let written = kv.put_value("plan", &fence.token()).fenced_by(&fence).await;
-        if let Err(error) = written {
-            eprintln!("the plan was not written: {error}");
-        }
+    Election::new(&kv, "scheduler").run_until(std::future::pending::<()>(), |term| plan(&kv, term)).await
+}
+
+async fn plan(kv: &Handle, term: Term) -> kvdb::Result<()> {
+    while !term.is_leaving() {
+        kv.put_value("plan", &term.fence().token()).fenced_by(&term).await?;
         tokio::time::sleep(Duration::from_secs(2)).await;
-    };
-    Election::new(&kv, "scheduler").run("", ElectionOptions::new(), plan).await
+    }
+    Ok(())
 }
 
 #[test]
 fn no_old_leader_overwrites_the_plan() {
     Seeds::new(Profile::Etcd).run(async |sim| {
+        let mut replicas = tokio::task::JoinSet::new();
         for name in ["a", "b", "c"] {
-            tokio::spawn(replica(sim.client(name)?));
+            replicas.spawn(replica(sim.client(name)?));
         }
         let observer = sim.client("observer")?;
         sim.spare("observer");
@@ -72,7 +75,10 @@ fn no_old_leader_overwrites_the_plan() {
             () = sim.failover_faults(Duration::from_secs(300)) => {}
             ended = check => ended?,
         }
-        assert!(observer.get("plan").await?.is_some(), "no leader has worked");
+        observer.put("plan", "old").await?;
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert!(observer.get("plan").await?.is_some_and(|plan| plan.value != "old"), "no leader works");
+        assert!(replicas.try_join_next().is_none(), "a replica has ended");
         Ok::<_, kvdb::Error>(())
     });
 }

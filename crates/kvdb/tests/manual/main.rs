@@ -7,3 +7,5 @@ mod examples;
 mod failover;
 mod links;
 mod options;
+mod process;
+mod service;
