@@ -9,6 +9,8 @@ pub mod contract {
 }
 mod engine;
 mod ext;
+#[doc(hidden)]
+pub mod monitor;
 pub mod options;
 mod outage;
 pub mod portworx;

@@ -265,16 +265,15 @@ impl Options {
     }
 
     /// Returns the outage detection of a new handle; `None` if there is no callback.
-    pub(crate) fn detect_outages(&self) -> Option<Arc<Outages>> {
-        let callback = self.outage_callback()?;
+    pub(crate) fn detect_outages(&self, store: &'static str) -> Arc<Outages> {
         // The engine refuses wrong options later.
         let timeout = self.common().unwrap_or_default().timeout;
-        Some(Arc::new(Outages::new(callback, timeout, Arc::clone(&self.outage_goes_on))))
+        Arc::new(Outages::new(store, self.outage_callback(), timeout, Arc::clone(&self.outage_goes_on)))
     }
 
     /// Adds the outage detection of the handle that is being opened, for its backend.
-    pub(crate) fn observed(mut self, outages: Option<Arc<Outages>>) -> Self {
-        self.outages = outages;
+    pub(crate) fn observed(mut self, outages: Arc<Outages>) -> Self {
+        self.outages = Some(outages);
         self
     }
 

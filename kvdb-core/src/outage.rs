@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use crate::monitor::{MonitorSlot, Report};
 use crate::types::Mutex;
 use crate::{Error, ErrorKind, Result};
 
@@ -57,7 +58,9 @@ pub type OutageCallback = Arc<dyn Fn(&Outage<'_>) + Send + Sync>;
 
 /// The outage detection of one handle.
 pub(crate) struct Outages {
-    callback: OutageCallback,
+    store: &'static str,
+    callback: Option<OutageCallback>,
+    pub(crate) monitor: OnceLock<Arc<MonitorSlot>>,
     /// How long a call is retried.
     timeout: Duration,
     /// Locked briefly, and never while the callback runs.
@@ -82,10 +85,23 @@ struct State {
 
 impl Outages {
     /// `timeout`: how long a call is retried. `goes_on`: an earlier connect has reported an outage that is not over.
-    pub(crate) fn new(callback: OutageCallback, timeout: Duration, goes_on: Arc<AtomicBool>) -> Self {
+    pub(crate) fn new(
+        store: &'static str,
+        callback: Option<OutageCallback>,
+        timeout: Duration,
+        goes_on: Arc<AtomicBool>,
+    ) -> Self {
         let (now, reported) = (Instant::now(), goes_on.swap(false, Ordering::AcqRel));
         let state = State { replied: now, since: reported.then_some(now), reported, reporting: false, ended: None };
-        Self { callback, timeout, state: Mutex::new(state), probe: OnceLock::new(), goes_on }
+        Self {
+            store,
+            callback,
+            monitor: OnceLock::new(),
+            timeout,
+            state: Mutex::new(state),
+            probe: OnceLock::new(),
+            goes_on,
+        }
     }
 
     /// Sets how the store is probed during an outage. Otherwise nobody would notice the end if the app makes no calls, for
@@ -197,8 +213,21 @@ impl Outages {
     }
 
     fn report(&self, outage: &Outage<'_>) {
+        let store = self.store;
+        match outage {
+            Outage::Began { error, .. } => {
+                tracing::warn!(event = "outage_began", store, %error, "the store is unreachable")
+            }
+            Outage::Over { lasted } => {
+                tracing::info!(event = "outage_ended", store, ?lasted, "the store is reachable again")
+            }
+        }
+        if let Some(monitor) = self.monitor.get() {
+            monitor.report("", Report::Reachable(matches!(outage, Outage::Over { .. })));
+        }
+        let Some(callback) = &self.callback else { return };
         // A panic in the callback must not fail the call on the store.
-        if catch_unwind(AssertUnwindSafe(|| (self.callback)(outage))).is_err() {
+        if catch_unwind(AssertUnwindSafe(|| callback(outage))).is_err() {
             tracing::error!("the callback for outages panicked");
         }
     }

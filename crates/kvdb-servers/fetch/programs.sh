@@ -21,6 +21,7 @@ provide_program() {
         try sid from_debian sid etcd-{server,client} || try trixie from_debian trixie etcd-{server,client} ||
             try apt from_apt etcd-{server,client}
         ;;
+    promtool) try bookworm from_debian bookworm prometheus || try apt from_apt promtool ;;
     consul) try bullseye from_debian bullseye consul || try apt from_apt consul ;;
     postgres)
         try bookworm wrapped from_debian bookworm postgresql{,-client}-15 "${POSTGRES_LIBRARIES[@]}" ||

@@ -27,3 +27,11 @@ pub(crate) fn find(package: &str, name: &str) -> io::Result<PathBuf> {
     let text = format!("there is no {name} at {}: run crates/kvdb-servers/fetch.sh {package}", path.display());
     Err(io::Error::new(io::ErrorKind::NotFound, text))
 }
+
+/// Returns the path of Prometheus's `promtool`.
+///
+/// # Errors
+/// If `fetch.sh` has not provided it.
+pub fn promtool() -> io::Result<PathBuf> {
+    find("promtool", "promtool")
+}

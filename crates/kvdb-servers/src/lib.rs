@@ -29,7 +29,7 @@ mod uri;
 mod wait;
 mod zookeeper;
 
-pub use binary::is_fetched;
+pub use binary::{is_fetched, promtool};
 pub use certs::{CertFiles, Certs};
 pub use cluster::Cluster;
 pub use consul::{Consul, ConsulSetup};

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::{Profile, Sim};
 
 /// The variable that names the only seed to run.
-const SEED: &str = "KVDB_SEED";
+pub(crate) const SEED: &str = "KVDB_SEED";
 
 thread_local! {
     /// Gets the first panic of the seed that runs on this thread. Tokio would swallow the panic of a spawned task.

@@ -226,7 +226,7 @@ impl Sim {
         });
     }
 
-    /// Ends a client's leases before their TTL, as Consul does when the health check of a node fails.
+    /// Ends a client's leases before their TTL, as Consul does when their node is deregistered.
     #[track_caller]
     pub fn end_leases(&self, client: &str) {
         self.store.end_leases(self.change_link(client, format_args!("end_leases({client:?})"), |_| ()));
@@ -284,7 +284,8 @@ impl Sim {
         if self.is_reported.swap(true, Ordering::Relaxed) {
             return String::new();
         }
-        self.heading() + &self.store.timeline.last(SHOWN)
+        let is_repeated = std::env::var_os(crate::seeds::SEED).is_some_and(|seed| !seed.is_empty());
+        self.heading() + &self.store.timeline.last(if is_repeated { usize::MAX } else { SHOWN })
     }
 
     fn heading(&self) -> String {

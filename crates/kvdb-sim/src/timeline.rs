@@ -49,12 +49,14 @@ impl Timeline {
         lines(self.events().iter().filter(|event| event.is_fault))
     }
 
-    /// Returns one line for each of the last events.
+    /// Returns one line for each of the last events, after as many of the faults before them.
     pub(crate) fn last(&self, count: usize) -> String {
         let events = self.events();
         let earlier = events.len().saturating_sub(count);
-        let note = format!("({earlier} earlier events; `Sim::timeline` returns all)\n");
-        (if earlier > 0 { note } else { String::new() }) + &lines(events.iter().skip(earlier))
+        let note = format!("({earlier} earlier events, of which only faults are shown; with KVDB_SEED, all are)\n");
+        let faults = Vec::from_iter(events.iter().take(earlier).filter(|event| event.is_fault).rev().take(count));
+        (if earlier > 0 { note } else { String::new() })
+            + &lines(faults.into_iter().rev().chain(events.iter().skip(earlier)))
     }
 }
 

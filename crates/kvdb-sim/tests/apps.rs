@@ -160,7 +160,10 @@ fn the_printed_command_repeats_a_failure() {
     let seed = among_all.split_once("KVDB_SEED=").unwrap().1.split_once(&format!(" cargo test {NAME}")).unwrap().0;
     let report =
         |printed: &str| printed.split_once(" failed: ").unwrap().1.split_once("KVDB_SEED=").unwrap().0.to_owned();
-    assert_eq!(report(&in_child(NAME, Some(seed))), report(&among_all));
+    let whole = report(&in_child(NAME, Some(seed)));
+    let short = report(&among_all);
+    assert!(short.contains("earlier events") && !whole.contains("earlier events"), "{short}{whole}");
+    assert!(short.lines().all(|line| whole.contains(line) || line.contains("earlier events")), "{short}{whole}");
     assert!(report(&among_all).contains("its held write of `plan` arrives"), "{among_all}");
     assert!(in_child(NAME, Some("seven")).contains("set it to the number of a seed"));
 }

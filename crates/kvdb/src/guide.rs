@@ -74,6 +74,9 @@ pub mod locks {}
 /// In the reference: [`Error`], [`Retry`], [`OnGap`], [`Options::on_outage`], [`LockGuard::lost`], [`Kvdb::close`].
 pub mod outages {}
 
+#[cfg_attr(any(doc, doctest), doc = page!("monitoring.md"))]
+pub mod monitoring {}
+
 #[cfg_attr(any(doc, doctest), doc = page!("kubernetes.md"))]
 ///
 /// In the reference: [`KvdbExt::check`], [`Kvdb::close`], [`Election::run`].

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::deadline::Deadline;
 use super::domain::Domain;
 use super::latch::Latch;
+use crate::monitor::MonitorSlot;
 use crate::random::Generator;
 use crate::types::{Compat, Turns};
 use crate::{
@@ -40,6 +41,7 @@ pub(crate) struct Core {
     seen: AtomicU64,
     turns: Turns,
     pub(crate) random: Generator,
+    pub(crate) monitor: Arc<MonitorSlot>,
     /// Replaces the wall clock in a simulation.
     pub(crate) clock: OnceLock<Box<dyn Fn() -> SystemTime + Send + Sync>>,
 }
@@ -89,6 +91,7 @@ impl Core {
             _alive: Some(alive),
             seen: AtomicU64::default(),
             turns: Turns::default(),
+            monitor: Arc::default(),
             clock: OnceLock::new(),
             random: Generator::of_thread(),
         }
@@ -108,6 +111,7 @@ impl Core {
             _alive: None,
             seen: AtomicU64::default(),
             turns: Turns::default(),
+            monitor: Arc::default(),
             clock: OnceLock::new(),
             random: self.random.clone(),
         }

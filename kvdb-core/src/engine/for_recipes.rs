@@ -3,6 +3,7 @@
 //! A recipe gets the engine by `Handle::engine`. Calls on the engine do not pass through wrappers, so they are only for
 //! keep-alives, clean-up and checks of arguments. Reads and writes of a user's keys go through the verbs of the handle.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_core::stream::BoxStream;
@@ -18,6 +19,7 @@ pub(crate) use super::keys::Survey;
 pub(crate) use super::lease::HeldKey;
 pub(crate) use super::lock::ChangedLocks;
 use crate::backend::Recovery;
+use crate::monitor::{Monitor, MonitorSlot};
 use crate::random::Generator;
 use crate::{
     Bytes, Capabilities, Fence, Key, KvPair, LeaseId, Limits, LockHolder, LockLayout, LockOptions, Operation, Result,
@@ -58,6 +60,16 @@ impl Engine {
     #[doc(hidden)] // For the simulator.
     pub fn set_clock(&self, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
         let _ = self.core.clock.set(Box::new(clock));
+    }
+
+    /// Sends the reports of recipes to `monitor` until it is dropped, unless the handle has another one.
+    #[doc(hidden)] // For the wrapper `metrics`.
+    pub fn set_monitor(&self, monitor: &Arc<dyn Monitor>) {
+        self.core.monitor.fill(monitor);
+    }
+
+    pub(crate) fn monitor(&self) -> &Arc<MonitorSlot> {
+        &self.core.monitor
     }
 
     /// Returns whether the store is in this process.

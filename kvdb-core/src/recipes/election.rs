@@ -21,10 +21,12 @@ use std::time::{Duration, SystemTime};
 use futures_core::Stream;
 use futures_core::stream::BoxStream;
 use futures_util::StreamExt;
+use tracing::Instrument as _;
 
 use super::lock_inspector::locks;
 use super::supervisor::{DEFAULT_DRAIN, OnFailure};
 use crate::backend::Backoff;
+use crate::monitor::Report;
 use crate::types::reads_value;
 use crate::{
     AdminRequest, Bytes, CallOptions, Error, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockHolder, LockOptions,
@@ -156,10 +158,15 @@ impl Election {
         }
     }
 
+    fn span(&self) -> tracing::Span {
+        tracing::info_span!("leader", election = self.name)
+    }
+
     fn lock_options(&self, mut options: ElectionOptions, value: Bytes) -> Result<LockOptions> {
         options.id = options.id.or_else(|| self.defaults.id.clone());
         options.ttl = options.ttl.or(self.defaults.ttl);
         let options = options.lock(value);
+        self.kv.engine().monitor().report(&self.name, Report::Campaigns);
         self.kv.engine().check_lock(&self.name, options.clone()).map(|()| options)
     }
 
@@ -199,7 +206,7 @@ impl Election {
                     lost.transpose()?;
                     continue;
                 }
-                done = lock.while_held(work(fence).into_future()) => done,
+                done = lock.while_held(work(fence).into_future().instrument(self.span())) => done,
             };
             let Ok(done) = done else { continue };
             // Work that blocks the runtime also blocks the task that reports the loss.

@@ -135,7 +135,7 @@ impl Handle {
         let first = match values.next().await {
             Ok(value) => value.unwrap_or_else(&absent),
             Err(error) if error == ErrorKind::Serialization => {
-                tracing::warn!(%error, key, "the value is not used");
+                tracing::warn!(event = "config_error", %error, key, "the value is not used");
                 fallback
             }
             Err(error) => return Err(error),
@@ -172,6 +172,9 @@ impl Handle {
                 match next {
                     Ok(value) => {
                         reported = None;
+                        if value.is_none() {
+                            tracing::warn!(event = "config_vanished", key, "the key is gone; using the default value");
+                        }
                         latest.send_replace(value.unwrap_or_else(&absent));
                     }
                     Err(error) if error == ErrorKind::Closed => return,
@@ -179,7 +182,7 @@ impl Handle {
                     Err(error) => {
                         let text = error.to_string();
                         if reported.as_ref() != Some(&text) {
-                            tracing::warn!(%error, key, "the last value stays");
+                            tracing::warn!(event = "config_error", %error, key, "the last value stays");
                             reported = Some(text);
                         }
                     }

@@ -92,10 +92,11 @@ impl Handle {
     ) -> Result<Self> {
         // Without a runtime, a client of a network store would panic.
         present_runtime()?;
-        let outages = options.detect_outages();
-        let connecting = (factory.connect)(endpoints, options.clone().observed(outages.clone()));
-        let backend = match &outages {
-            Some(outages) => outages.connecting(connecting).await,
+        let outages = options.detect_outages(factory.name);
+        let connecting = (factory.connect)(endpoints, options.clone().observed(Arc::clone(&outages)));
+        // Reading a large file takes a while, which is no outage for the log.
+        let backend = match options.outage_callback() {
+            Some(_) => outages.connecting(connecting).await,
             None => connecting.await,
         };
         let backend = backend.map_err(|error| error.with_password_hint(options.password_file()))?;
@@ -126,22 +127,20 @@ impl Handle {
     /// `InvalidConfig` for wrong options, or outside of a tokio runtime; `InvalidArgument` for a domain that cannot be
     /// part of a key.
     pub fn open(name: &'static str, backend: Arc<dyn Backend>, domain: &str, options: &Options) -> Result<Self> {
-        Self::observed(name, backend, options.detect_outages(), domain, options)
+        Self::observed(name, backend, options.detect_outages(name), domain, options)
     }
 
     fn observed(
         name: &'static str,
         backend: Arc<dyn Backend>,
-        outages: Option<Arc<Outages>>,
+        outages: Arc<Outages>,
         domain: &str,
         options: &Options,
     ) -> Result<Self> {
-        let backend = match &outages {
-            Some(outages) => observed(backend, Arc::clone(outages)),
-            None => backend,
-        };
+        let backend = observed(backend, Arc::clone(&outages));
         let base = Arc::new(Engine::open(name, backend, domain, options)?);
-        if let Some(outages) = outages {
+        let _ = outages.monitor.set(Arc::clone(base.monitor()));
+        if options.outage_callback().is_some() {
             let (store, runtime) = (Arc::downgrade(&base), present_runtime()?);
             outages.set_probe(move || drop(runtime.spawn(until_reachable(Weak::clone(&store)))));
         }

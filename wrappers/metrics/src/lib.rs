@@ -3,23 +3,23 @@
 //! Switch it on with `kv.add_wrapper("metrics", &Options::new())`, after the program has installed its recorder. The recorder
 //! must be made for `metrics` 0.25, as that of `metrics-exporter-prometheus` 0.19 is.
 //!
-//! | metric | labels | |
-//! |---|---|---|
-//! | `kvdb_calls_total` | `store`, `operation`, `result` | calls that have ended; `result` is `ok` or the kind of the error in words, such as `key not found` |
-//! | `kvdb_call_duration_seconds` | `store`, `operation` | how long they took, retries included; a lock's wait, too |
-//! | `kvdb_retries_total` | `store`, `operation` | how often calls were repeated, because the store was out of reach or others wrote at the same time |
-//! | `kvdb_open_watches` | `store` | watches that the program has open |
-//! | `kvdb_held_locks` | `store` | locks that the program holds, also as a reader, a leader or with a permit of a semaphore |
+//! The page `kvdb::guide::monitoring` lists the metrics.
 
-use std::sync::Arc;
+mod recipes;
+
+use std::any::Any;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use kvdb_core::recipes::Engine;
 use kvdb_core::wrapper::{
     Attachment, Before, Call, End, Interceptor, Placement, Wrapper, WrapperFactory, WrapperRegistration,
 };
 use kvdb_core::{Kvdb, Operation, Options, Result};
 use metrics::{Gauge, counter, gauge, histogram};
 use serde::Deserialize;
+
+use crate::recipes::RecipeMetrics;
 
 /// Registers this wrapper.
 pub static FACTORY: WrapperFactory = WrapperFactory {
@@ -33,7 +33,12 @@ kvdb_core::inventory::submit! { WrapperRegistration(&FACTORY) }
 
 fn make(options: &Options, base: &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>> {
     options.backend_config::<NoOptions>()?;
-    Ok(Arc::new(Metrics { store: base.info().backend }))
+    let store = base.info().backend;
+    let recipes = Arc::new(RecipeMetrics { store });
+    if let Some(engine) = (&**base as &dyn Any).downcast_ref::<Engine>() {
+        engine.set_monitor(&(Arc::clone(&recipes) as _));
+    }
+    Ok(Arc::new(Metrics { store, recipes: Mutex::new(Some(recipes)) }))
 }
 
 /// This wrapper has no options: every name is an error.
@@ -45,6 +50,8 @@ struct NoOptions {}
 #[derive(Debug)]
 struct Metrics {
     store: &'static str,
+    /// The handle reports to it until it is dropped.
+    recipes: Mutex<Option<Arc<RecipeMetrics>>>,
 }
 
 impl Interceptor for Metrics {
@@ -68,6 +75,10 @@ impl Interceptor for Metrics {
         counter!("kvdb_calls_total", "store" => store, "operation" => operation, "result" => result).increment(1);
         counter!("kvdb_retries_total", "store" => store, "operation" => operation).increment(end.retries);
         histogram!("kvdb_call_duration_seconds", "store" => store, "operation" => operation).record(note.elapsed());
+    }
+
+    fn removed(&self) {
+        *self.recipes.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     fn opened(&self, call: &Call<'_>) -> Option<Attachment> {

@@ -56,6 +56,7 @@ fn calls_and_retries_are_counted_and_open_watches_and_locks_too() {
                     ("kvdb_retries_total create".to_owned(), 1.0),
                     ("kvdb_retries_total lock".to_owned(), 0.0),
                     ("kvdb_retries_total watch".to_owned(), 0.0),
+                    ("kvdb_store_reachable".to_owned(), 1.0),
                 ]
             );
             drop((watch, lock));

@@ -11,6 +11,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use kvdb::prelude::*;
 use kvdb::recipes::{Election, Once, OnceTurn, Queue, RunningJob, Shard, Shards, Term, shard_of};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -105,6 +106,19 @@ async fn serve_tenant(State(service): State<Service>, Path(tenant): Path<String>
     Ok(format!("{}, {tenant}", *service.greeting.borrow()))
 }
 
+/// The depth of a queue costs requests, so the app decides how often it is read.
+async fn measure_queue(mail: Queue, prometheus: PrometheusHandle) {
+    loop {
+        if let Ok(stats) = mail.stats().await {
+            for (state, jobs) in [("waiting", stats.waiting), ("claimed", stats.claimed), ("dead", stats.dead)] {
+                metrics::gauge!("kvdb_queue_jobs", "name" => "mail", "state" => state).set(jobs as f64);
+            }
+        }
+        prometheus.run_upkeep();
+        tokio::time::sleep(Duration::from_secs(15)).await;
+    }
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_ansi(false).init();
@@ -118,12 +132,17 @@ async fn main() -> anyhow::Result<()> {
 
     let store = std::env::var("STORE").unwrap_or_else(|_| "redb:kvdb.redb?domain=service&shared=true".to_owned());
     let kv = kvdb::connect(&store).await?;
+    let prometheus = PrometheusBuilder::new().install_recorder()?;
+    kv.add_wrapper("metrics", &Options::new())?;
     let service = Service::new(kv.clone()).await?;
+    tokio::spawn(measure_queue(service.mail.clone(), prometheus.clone()));
 
     let listen = std::env::var("LISTEN").unwrap_or_else(|_| "127.0.0.1:0".to_owned());
     let listener = tokio::net::TcpListener::bind(listen).await?;
     let address = listener.local_addr()?.to_string();
-    let routes = axum::Router::new().route("/tenants/{tenant}", get(serve_tenant));
+    let routes = axum::Router::new()
+        .route("/tenants/{tenant}", get(serve_tenant))
+        .route("/metrics", get(move || std::future::ready(prometheus.render())));
     tokio::spawn(axum::serve(listener, routes.with_state(service.clone())).into_future());
     tracing::info!("listening on {address}");
 

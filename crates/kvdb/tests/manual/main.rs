@@ -6,6 +6,8 @@ mod examples;
 #[cfg(feature = "sim")]
 mod failover;
 mod links;
+#[cfg(all(feature = "sim", feature = "metrics"))]
+mod monitoring;
 mod options;
 mod process;
 mod service;

@@ -70,3 +70,22 @@ fn the_manual_shows_the_program() {
     let (_header, program) = include_str!("../../examples/service/main.rs").split_once("mod tests;\n\n").unwrap();
     assert!(include_str!("../../../../docs/service.md").contains(program));
 }
+
+#[test]
+#[ignore = "needs Redis and promtool: ./test redis"]
+fn the_alert_rules_fire_and_the_service_exports_their_metrics() {
+    let mut promtool = std::process::Command::new(kvdb_servers::promtool().unwrap());
+    let tested = promtool.args(["test", "rules", "examples/service/alerts_test.yml"]).output().unwrap();
+    assert!(tested.status.success(), "{tested:?}");
+
+    let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default().without_recovery_delay()).unwrap();
+    let replica = start(&server.uri());
+    let words = include_str!("../../examples/service/alerts.yml").split(|c: char| !c.is_alphanumeric() && c != '_');
+    for metric in words.filter(|word| word.starts_with("kvdb_")) {
+        until(metric, || get(&replica, "/metrics").contains(&format!("\n{metric}{{")).then_some(()));
+    }
+    for line in get(&replica, "/metrics").lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
+        assert!(include_str!("../../../../docs/monitoring.md").contains(line.split(' ').next().unwrap()), "{line}");
+    }
+    replica.terminate();
+}

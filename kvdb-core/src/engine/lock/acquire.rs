@@ -194,6 +194,9 @@ impl Request {
             () = waiter.session.until_lost() => Err(lease_lost()),
             acquired = self.acquire(&waiter, queue) => acquired,
             () = tokio::time::sleep_until(self.until) => self.last_look(&waiter).await,
+            // Boxed, so that a lock without a wait does not pay for its size.
+            never = async { Box::pin(self.locks.report_long_wait(&self.name, &self.directory)).await },
+                if self.purpose == LockPurpose::Lock => match never {},
         };
         match outcome {
             // If the caller is gone by now, the guard is dropped and releases the lock.
@@ -225,7 +228,7 @@ impl Request {
             let refused = Error::new(ErrorKind::LockTimeout { holder: None }, error.message().to_owned());
             return Err(if self.reports_recovery { error } else { refused.with_retry(Retry::Safe) });
         }
-        tracing::info!(lock = self.name, "{}", error.message());
+        tracing::info!(event = "recovery_delay", lock = self.name, "{}", error.message());
         tokio::select! {
             biased;
             error = self.until_given_up(dropped) => Err(error),
@@ -435,7 +438,7 @@ impl Request {
         pair.ttl = Some(self.ttl);
         let key = (entry.key, entry.modified);
         let mut held = Held::new(self.locks, key, queue_key, waiter.session, pair, self.hold, is_deduced);
-        held.is_watched_by_owner = self.purpose == LockPurpose::Shard;
+        held.purpose = self.purpose;
         LockGuard::new(held, self.id)
     }
 

@@ -12,11 +12,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Locks;
+use super::events::Transition;
 use crate::backend::sleep_outside;
 use crate::engine::deadline::{Deadline, later_than};
 use crate::engine::idle::can_be_idle;
 use crate::engine::lease::{AFTER_LOSS, SessionUse};
-use crate::types::{Attachment, Mutex};
+use crate::types::{Attachment, LockPurpose, Mutex};
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Fence, Key, KvPair, Kvdb, Operation, Result, Revision};
 
 /// How long a lock is held before its key is watched. Many locks are held for a few round trips only, and a watch would
@@ -65,8 +66,7 @@ pub(super) struct Held {
     since: Instant,
     /// The waiter became the holder because others left, but it was not checked whether its own key still exists.
     is_deduced: bool,
-    /// The owner detects a deleted key, so the lock needs no watch of its own.
-    pub(super) is_watched_by_owner: bool,
+    pub(super) purpose: LockPurpose,
     /// A task runs [`Held::detect_loss`].
     is_watched: AtomicBool,
     /// The lock has a claim, and its deletion has not begun. A claim outlasts the loss of the lock.
@@ -110,7 +110,7 @@ impl Held {
             hold,
             since,
             is_deduced,
-            is_watched_by_owner: false,
+            purpose: LockPurpose::Lock,
             is_watched,
             has_claim,
             has_stale_key,
@@ -128,10 +128,8 @@ impl Held {
         self.queue_key.as_ref().map_or(self.key.1, |(_, written)| *written)
     }
 
-    fn trace(&self, change: &str) {
-        if let Some(trace) = self.locks.trace.get() {
-            trace(change, &self.pair.key, self.token());
-        }
+    fn report(&self, transition: Transition) -> Option<Attachment> {
+        self.locks.report(transition, self.purpose, &self.pair.key, self.token())
     }
 
     /// Returns whether the caller has to delete a claim.
@@ -187,7 +185,8 @@ impl Held {
             false
         });
         if was_held {
-            self.trace(if next == State::Lost { "lost" } else { "released" });
+            let has_expired = next == State::Released && !self.session.is_alive() && !self.locks.core.is_closed();
+            self.report(if next == State::Lost || has_expired { Transition::Lost } else { Transition::Released });
         }
         // The guard may exist for long after the release; its lease need not.
         self.session.release();
@@ -235,6 +234,7 @@ impl Held {
                     // A release notifies this task only when the store has replied.
                     if let Some((hold, _)) = too_long.take().filter(|_| *self.state.borrow() == State::Held) {
                         let message = format!("held for longer than {hold:?}; it stays held");
+                        tracing::warn!(event = "lock_held_too_long", lock = name, "a lock is {message}");
                         let error = Error::new(ErrorKind::LockHoldTimeout, message);
                         let (locks, error) = (Arc::clone(&self.locks), core.explain(Operation::Lock, name, error));
                         // The callback may block for long, and the loss must still be detected.
@@ -266,7 +266,8 @@ impl Held {
 
     /// Resolves when a key of the lock was deleted or overwritten.
     async fn until_key_gone(&self) {
-        if self.is_watched_by_owner {
+        // The member of a set watches all its shards together.
+        if self.purpose == LockPurpose::Shard {
             return std::future::pending().await;
         }
         let (key, written) = self.written();
@@ -295,7 +296,7 @@ impl Held {
 fn lost() -> Error {
     Error::new(
         ErrorKind::LockLost,
-        "its lease expired, or its key or the store's file is gone; stop the protected work and take the lock again",
+        "its lease expired, or its key is gone; stop the protected work and take the lock again",
     )
 }
 
@@ -338,7 +339,9 @@ async fn watch_due_locks(locks: Weak<Locks>) {
 impl LockGuard {
     pub(super) fn new(held: Held, id: String) -> Self {
         let held = Arc::new(held);
-        held.trace("acquired");
+        if let Some(gauge) = held.report(Transition::Acquired) {
+            held.attached.lock().push(gauge);
+        }
         let locks = &held.locks;
         let can_wait = locks.core.has(Capabilities::WATCH_RESUME) && !held.is_deduced;
         if can_wait && held.hold.is_none_or(|hold| hold > UNWATCHED) {
@@ -459,12 +462,23 @@ impl LockGuard {
         if self.is_held() { Ok(()) } else { Err(self.held.locks.core.explain(Operation::Lock, self.name(), lost())) }
     }
 
+    /// Reports a loss that the owner has noticed first. A release then deletes the key, in case the store still has it.
+    pub(crate) fn mark_lost(&self) {
+        let core = &self.held.locks.core;
+        if !core.is_closed() && self.held.end(State::Lost) {
+            self.held.has_stale_key.store(true, Ordering::Release);
+            let locks = Arc::clone(&self.held.locks);
+            let error = core.explain(Operation::Lock, self.name(), lost());
+            core.runtime.spawn(async move { locks.fatal(error).await });
+        }
+    }
+
     /// Runs `work` until it ends or the lock is lost.
     pub(crate) async fn while_held<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         let mut work = std::pin::pin!(work);
         // After a freeze of the process, the work can wake before the task that reports the loss.
         let checked = std::future::poll_fn(|context| {
-            self.ensure_held()?;
+            self.ensure_held().inspect_err(|_| self.mark_lost())?;
             work.as_mut().poll(context).map(Ok)
         });
         tokio::select! {

@@ -30,6 +30,7 @@ use crate::{Batch, CallOptions, Error, FatalCallback, Guard, Key, LockHolder, Lo
 mod acquire;
 mod cancel;
 mod delay;
+mod events;
 mod guard;
 mod ids;
 mod inspect;
@@ -144,22 +145,16 @@ impl Locks {
         session.lose();
     }
 
-    /// Reports an error that no call can return: to the fatal callback, or to the log without one.
+    /// Passes an error that no call can return to the fatal callback.
     async fn fatal(&self, error: Error) {
-        let callback = self.settings.lock().on_fatal.clone();
-        match callback {
-            // The callback may end the process, as the Go library's does by default. If it panics, the caller still has
-            // work to do.
-            Some(callback) => {
-                let call = move || {
-                    if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| callback(&error))).is_err() {
-                        tracing::error!(%error, "the fatal callback panicked");
-                    }
-                };
-                aside(call).await;
+        let Some(callback) = self.settings.lock().on_fatal.clone() else { return };
+        // The callback may end the process, as the Go library's does by default. If it panics, the caller still has work to do.
+        let call = move || {
+            if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| callback(&error))).is_err() {
+                tracing::error!(%error, "the fatal callback panicked");
             }
-            None => tracing::warn!(%error, "a lock was lost, or held too long"),
-        }
+        };
+        aside(call).await;
     }
 }
 

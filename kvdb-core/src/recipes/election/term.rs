@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tracing::Instrument as _;
+
 use super::{Election, ElectionOptions};
 use crate::backend::Backoff;
 use crate::recipes::once::process_id;
@@ -102,11 +104,16 @@ impl Election {
                 let ended = if supervisor.is_stopping() {
                     Ended::Done
                 } else {
-                    supervisor.supervise(&ownership, leading).await
+                    supervisor.supervise(&ownership, leading.instrument(self.span())).await
                 };
                 let mut pause = Duration::ZERO;
                 if let Ended::Failed(failure) = ended {
-                    tracing::warn!(election = self.name, error = &*failure, "the work of the leader failed");
+                    tracing::warn!(
+                        event = "work_failed",
+                        election = self.name,
+                        error = &*failure,
+                        "the work of the leader failed"
+                    );
                     (self.on_failure.0)(token, failure);
                     pause = backoff.next();
                 }

@@ -16,10 +16,12 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use super::follow::{Follow, Keys, Step, is_temporary};
-use super::supervisor::{DEFAULT_DRAIN, OnFailure, Ownership, Tenure, has_tenure};
+use super::supervisor::{DEFAULT_DRAIN, Ended, OnFailure, Ownership, Tenure, has_tenure};
 use crate::backend::{Backoff, sleep};
+use crate::monitor::Report;
 use crate::types::to_json;
 use crate::{
     Capabilities, Error, ErrorKind, Event, Handle, KvPair, Kvdb, KvdbExt, LockGuard, LockOptions, Result, Retry,
@@ -113,6 +115,7 @@ pub struct OnceTurn {
     number: u64,
     last: Option<OnceRecord>,
     tenure: Tenure,
+    began: Instant,
     /// Whether a write of the record was begun.
     may_have_written: Arc<AtomicBool>,
     /// Whether `finish_with` has succeeded.
@@ -176,7 +179,19 @@ impl Once {
         let is_newest = self.kv.capabilities().contains(Capabilities::LINEARIZABLE_READS);
         let get = self.kv.get(&self.key);
         let get = if is_newest { get } else { get.strict() };
-        get.await?.as_ref().map(OnceRecord::read).transpose()
+        get.await?.map(|pair| self.read(&pair)).transpose()
+    }
+
+    fn read(&self, pair: &KvPair) -> Result<OnceRecord> {
+        let record = OnceRecord::read(pair)?;
+        if let Some(at) = record.at {
+            self.report(Report::Succeeded(at));
+        }
+        Ok(record)
+    }
+
+    fn report(&self, report: Report) {
+        self.kv.engine().monitor().report(&self.name, report);
     }
 
     /// Records this number as the last one, or none, so that higher numbers run again. Work that runs now still records its own.
@@ -217,7 +232,13 @@ impl Once {
             value = Some(work(OnceTurn::clone(&turn)).await?);
             Ok::<_, E>(if turn.is_finished.load(Ordering::Acquire) { Ok(()) } else { turn.write(Vec::new()).await })
         };
-        let recorded = lock.owned.while_held(working).await.unwrap_or_else(|lost| Ok(Err(lost)));
+        let recorded =
+            lock.owned.while_held(working.instrument(turn.span())).await.unwrap_or_else(|lost| Ok(Err(lost)));
+        match &recorded {
+            Ok(Ok(())) => turn.report(&Ended::Done),
+            Ok(Err(error)) if *error == ErrorKind::LockLost => turn.report(&Ended::Lost),
+            _ => turn.report(&Ended::Failed("`Once::run` returns the cause".into())),
+        }
         lock.release().await;
         match recorded? {
             Ok(()) => {}
@@ -290,6 +311,7 @@ impl Once {
             number,
             last,
             tenure: lock.tenure(),
+            began: Instant::now(),
             may_have_written: Arc::default(),
             is_finished: Arc::default(),
         };
@@ -301,7 +323,7 @@ impl Once {
         let mut follow = Follow::new(&self.kv, Keys::Key(self.key.clone()));
         loop {
             if let Step::Event(Event::Put(pair)) = follow.next().await?
-                && let Some(record) = OnceRecord::read(&pair).ok().filter(|record| record.number >= number)
+                && let Some(record) = self.read(&pair).ok().filter(|record| record.number >= number)
             {
                 return Ok(record);
             }
@@ -313,6 +335,7 @@ impl Once {
             let OnceRecord { number: recorded, by, .. } = &record;
             let key = &self.key;
             tracing::warn!(
+                event = "job_skipped",
                 job = self.name,
                 "number {number} is skipped, because `{by}` has recorded {recorded}; if that is wrong, write the last \
                  number that is done into the key `{key}`"
@@ -390,6 +413,26 @@ impl OnceTurn {
                 _ => backoff.pause().await,
             }
         }
+    }
+
+    fn span(&self) -> tracing::Span {
+        tracing::info_span!("once", job = self.once.name, number = self.number)
+    }
+
+    fn report(&self, ended: &Ended) {
+        let Self { once, number, .. } = self;
+        let outcome = match ended {
+            Ended::Done => {
+                once.report(Report::Succeeded(once.kv.engine().now()));
+                "finished"
+            }
+            Ended::Failed(error) => {
+                tracing::warn!(event = "work_failed", job = once.name, number, error = &**error, "a job failed");
+                "failed"
+            }
+            Ended::Lost => "lost",
+        };
+        once.report(Report::Attempt { recipe: "once", outcome, duration: Some(self.began.elapsed()) });
     }
 
     fn has_written(&self, record: &OnceRecord) -> bool {

@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use super::{Once, OnceTurn, Waited};
+use crate::monitor::Report;
 use crate::random::jitter;
 use crate::recipes::supervisor::{
     Ended, FIRST_RETRY_DELAY, Failure, LONGEST_RETRY_DELAY, OnFailure, Supervisor, attempt,
@@ -79,6 +81,7 @@ impl Once {
             return Err(Error::invalid(message).with_key(self.name.as_str()));
         }
         self.kv.engine().check_lock(&self.name, self.lock_options(Instant::now()))?;
+        self.report(Report::Period(self.period));
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
         let periods = async {
             supervisor.start(|| self.last()).await?;
@@ -127,13 +130,14 @@ impl Once {
                 lock.release().await;
                 break;
             }
-            let mut ended = supervisor.supervise(&lock, attempt(|| work(OnceTurn::clone(&turn)))).await;
+            let mut ended =
+                supervisor.supervise(&lock, attempt(|| work(OnceTurn::clone(&turn))).instrument(turn.span())).await;
             if matches!(ended, Ended::Done) && !turn.is_finished.load(Ordering::Acquire) {
                 ended = supervisor.record(&*lock.owned, || turn.write(Vec::new())).await;
             }
+            turn.report(&ended);
             let is_done = matches!(ended, Ended::Done);
             if let Ended::Failed(failure) = ended {
-                tracing::warn!(job = self.name, number, error = &*failure, "the work of a periodic job failed");
                 (self.on_failure.0)(number, failure);
             }
             lock.release().await;

@@ -98,7 +98,9 @@ impl Queue {
     pub(super) async fn put_aside(&self, id: &str, tries: Option<&KvPair>) -> Result<Claim> {
         let Some(job) = self.kv.get(&self.key("jobs", id)).await? else { return Ok(Claim::Gone) };
         let moved = self.if_free(self.burial(id, job.value, None), id, tries).await?;
-        tracing::debug!(id, moved.succeeded, queue = self.name, "the job was tried too often");
+        if moved.succeeded {
+            self.report_exhausted(id);
+        }
         Ok(if moved.succeeded { Claim::PutAside } else { Claim::Taken })
     }
 

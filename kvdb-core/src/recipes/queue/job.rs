@@ -7,12 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_core::future::BoxFuture;
 
+use super::outcome::{Outcome, OutcomeReporter};
 use super::{ClaimLease, FAILED, Queue, TRIES};
 use crate::builders::TxnBuilder;
 use crate::engine::for_recipes::HeldKey;
 use crate::recipes::supervisor::Owned;
 use crate::types::{Mutex, reads_value};
-use crate::{Fence, Handle, KvdbExt, Result, TxnOp, txn};
+use crate::{ErrorKind, Fence, Handle, KvdbExt, Result, TxnOp, txn};
 
 reads_value!(Job, value, id);
 
@@ -58,6 +59,7 @@ pub struct Job {
     fence: Fence,
     claim: HeldKey,
     last_try: LastTry,
+    outcome: OutcomeReporter,
     /// The claim is no longer on the lease.
     has_ended: AtomicBool,
 }
@@ -76,6 +78,7 @@ impl Job {
         let is_last = attempt >= queue.tries.unwrap_or(TRIES);
         let last_try = LastTry(Mutex::new(is_last.then(|| (queue.clone(), id.clone(), value.clone(), fence.clone()))));
         Self {
+            outcome: OutcomeReporter::new(queue, &id, Some(attempt)),
             id,
             value,
             attempt,
@@ -102,8 +105,13 @@ impl Job {
     }
 
     /// Commits writes that take the claim off the lease.
-    async fn end(&self, writes: TxnBuilder<'_, Handle>) -> Result<()> {
-        writes.fenced_by(self).await?.or_err()?;
+    async fn end(&self, writes: TxnBuilder<'_, Handle>, outcome: Outcome<'_>) -> Result<()> {
+        let written = writes.fenced_by(self).await;
+        if written.as_ref().is_err_and(|error| *error == ErrorKind::LockLost) {
+            self.mark_lost();
+        }
+        written?.or_err()?;
+        self.outcome.report(outcome);
         *self.last_try.0.lock() = None;
         self.has_ended.store(true, Ordering::Release);
         Ok(())
@@ -111,13 +119,14 @@ impl Job {
 
     pub(super) async fn remove(&self, results: Vec<TxnOp>) -> Result<()> {
         let ended = ["jobs", "tries", "claims"].map(|kind| txn::delete(self.queue.key(kind, &self.id)));
-        self.end(ended.into_iter().chain(results).fold(self.queue.kv.txn(), TxnBuilder::then)).await?;
+        self.end(ended.into_iter().chain(results).fold(self.queue.kv.txn(), TxnBuilder::then), Outcome::Finished)
+            .await?;
         self.queue.forget(&self.id);
         Ok(())
     }
 
     pub(super) async fn bury(&self, reason: &str) -> Result<()> {
-        self.end(self.queue.burial(&self.id, self.value.clone(), Some(reason))).await?;
+        self.end(self.queue.burial(&self.id, self.value.clone(), Some(reason)), Outcome::Dead(reason)).await?;
         self.queue.forget(&self.id);
         Ok(())
     }
@@ -126,21 +135,23 @@ impl Job {
         *self.last_try.0.lock() = None;
         let key = |kind| self.queue.key(kind, &self.id);
         let earlier = txn::put(key("tries"), (self.attempt - 1).to_string());
-        self.end(self.queue.kv.txn().then(earlier).then(txn::delete(key("claims")))).await
+        self.end(self.queue.kv.txn().then(earlier).then(txn::delete(key("claims"))), Outcome::GivenBack).await
     }
 
     /// Marks the claim as failed, on a lease that nobody renews. Returns whether the job is dead instead.
     pub(super) async fn retry_after(&self, backoff: Duration, reason: &str) -> Result<bool> {
+        let failed = Outcome::Failed(reason);
         if self.last_try.0.lock().is_some() {
-            return self.bury(reason).await.map(|()| true);
+            return self.bury(reason).await.map(|()| true).inspect_err(|_| self.outcome.report(failed));
         }
+        self.outcome.report(failed);
         let kv = &self.queue.kv;
         let mark = txn::put(self.queue.key("claims", &self.id), FAILED);
         if backoff > self.queue.ttl
             && let Ok(longer) = kv.lease(backoff).await
         {
             kv.engine().leave_to_expire(&longer);
-            let _ = self.end(kv.txn().then(mark.lease(&longer))).await;
+            let _ = self.end(kv.txn().then(mark.lease(&longer)), failed).await;
         } else {
             let _ = kv.txn().fenced_by(self).then(mark.lease(&self.lease.kept)).await;
         }
@@ -224,6 +235,7 @@ impl Job {
             () = self.lease.kept.lost() => {}
             () = self.claim.until_lost() => {}
         }
+        self.mark_lost();
     }
 
     /// Returns the earliest moment at which the claim of the job can expire: one TTL after the last successful keep-alive was
@@ -253,6 +265,10 @@ impl Owned for Job {
     fn lost(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.lost())
     }
+
+    fn mark_lost(&self) {
+        self.outcome.report(Outcome::Lost);
+    }
 }
 
 /// Allows `kv.put(..).fenced_by(&job)`.
@@ -275,6 +291,10 @@ impl Drop for LastTry {
     fn drop(&mut self) {
         let Some((queue, id, value, fence)) = self.0.lock().take() else { return };
         // If this fails, the next worker that claims the job puts it aside.
-        queue.kv.engine().runtime().clone().spawn(async move { queue.burial(&id, value, None).fenced_by(fence).await });
+        queue.kv.engine().runtime().clone().spawn(async move {
+            if queue.burial(&id, value, None).fenced_by(fence).await.is_ok() {
+                queue.report_exhausted(&id);
+            }
+        });
     }
 }

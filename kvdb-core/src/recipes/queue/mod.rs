@@ -15,6 +15,7 @@
 mod dead;
 mod head;
 mod job;
+mod outcome;
 mod restored;
 mod stats;
 mod worker;

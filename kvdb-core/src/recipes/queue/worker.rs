@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
 use tokio::sync::Semaphore;
+use tracing::Instrument as _;
 
 use super::{Job, Queue};
 use crate::recipes::once::process_id;
@@ -175,7 +176,8 @@ impl Queue {
                 job: Arc::downgrade(&job),
                 tenure: ownership.tenure(),
             };
-            let mut ended = supervisor.supervise(&ownership, attempt(|| (work.lock())(running))).await;
+            let span = tracing::info_span!("job", queue = self.name, job_id = job.id, attempt = job.attempt);
+            let mut ended = supervisor.supervise(&ownership, attempt(|| (work.lock())(running)).instrument(span)).await;
             drop(ownership);
             if matches!(ended, Ended::Done) && !job.has_ended() {
                 ended = supervisor.record(&*job, || job.remove(Vec::new())).await;
@@ -192,16 +194,15 @@ impl Queue {
     async fn handle_failure(&self, job: &Job, failure: Failure, supervisor: &Supervisor<'_>) {
         let causes = std::iter::successors(failure.source(), |cause| cause.source());
         let reason = causes.fold(failure.to_string(), |text, cause| format!("{text}: {cause}"));
-        tracing::warn!(queue = self.name, job = job.id, error = reason, "the work of a job failed");
         (self.on_failure.0)(job.id.clone(), failure);
-        // After an error, the claim expires with its lease.
-        if job.has_ended() {
+        // If one of these writes fails, the claim expires with its lease.
+        if !job.has_ended() && !supervisor.is_stopping() {
+            let _ = job.retry_after(self.backoff(job.attempt), &reason).await;
             return;
         }
-        if supervisor.is_stopping() {
+        tracing::warn!(event = "work_failed", queue = self.name, job_id = job.id, error = reason, "a job failed");
+        if !job.has_ended() {
             let _ = job.unclaim().await;
-        } else {
-            let _ = job.retry_after(self.backoff(job.attempt), &reason).await;
         }
     }
 

@@ -22,8 +22,17 @@ pub(super) async fn wait(
     let ttl = set.ttl.unwrap_or_else(|| set.kv.lock_ttl());
     let probation = ttl.saturating_add(ttl.max(set.kv.limits().ttl_slack));
     let now = || set.kv.engine().now();
+    let longest = delay(roster, probation, now());
+    if let Some(delay) = longest {
+        tracing::info!(
+            event = "join_delayed",
+            set = set.name,
+            ?delay,
+            "waiting, because another member has just joined"
+        );
+    }
     // Later joins do not prolong the wait.
-    let mut limit = std::pin::pin!(sleep(delay(roster, probation, now()).unwrap_or_default()));
+    let mut limit = std::pin::pin!(sleep(longest.unwrap_or_default()));
     while delay(roster, probation, now()).is_some() {
         tokio::select! {
             biased;

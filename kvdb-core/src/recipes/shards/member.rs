@@ -17,11 +17,12 @@ use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use super::roster::{Record, Roster, Seat, Share};
+use super::work::Work;
 use super::{Shard, Shards, admission};
 use crate::backend::{Backoff, sleep};
 use crate::recipes::LockInspector;
 use crate::recipes::supervisor::{Failure, Order, Ownership, Supervisor, until};
-use crate::types::{Cancellation, LockPurpose, Mutex, to_json};
+use crate::types::{Cancellation, LockPurpose, to_json};
 use crate::{
     Capabilities, Error, ErrorKind, Kvdb as _, LockGuard, LockLayout, LockMode, LockOptions, Result, Revision,
 };
@@ -81,15 +82,18 @@ struct Member<'a> {
     end: Option<Result<()>>,
 }
 
-pub(super) async fn run<W, E>(set: &Shards, supervisor: &Supervisor<'_>, work: impl FnMut(Shard) -> W) -> Result<()>
+pub(super) async fn run<W, E>(
+    set: &Shards,
+    supervisor: &Supervisor<'_>,
+    work: &Work<'_, impl FnMut(Shard) -> W>,
+) -> Result<()>
 where
     W: Future<Output = Result<(), E>>,
     E: Into<Failure>,
 {
-    let work = Mutex::new(work);
     let mut backoff = Backoff::new();
     let mut is_newcomer = true;
-    while let Err(error) = run_on_one_watch(set, supervisor, &work, std::mem::take(&mut is_newcomer)).await {
+    while let Err(error) = run_on_one_watch(set, supervisor, work, std::mem::take(&mut is_newcomer)).await {
         supervisor.tolerate(error)?;
         supervisor.pause(backoff.next()).await?;
     }
@@ -99,7 +103,7 @@ where
 async fn run_on_one_watch<W, E>(
     set: &Shards,
     supervisor: &Supervisor<'_>,
-    work: &Mutex<impl FnMut(Shard) -> W>,
+    work: &Work<'_, impl FnMut(Shard) -> W>,
     is_newcomer: bool,
 ) -> Result<()>
 where
@@ -354,7 +358,7 @@ async fn hold<W, E>(
     supervisor: &Supervisor<'_>,
     seat: Seat,
     lock: Ownership<LockGuard>,
-    work: &Mutex<impl FnMut(Shard) -> W>,
+    work: &Work<'_, impl FnMut(Shard) -> W>,
 ) -> (Seat, Ownership<LockGuard>)
 where
     W: Future<Output = Result<(), E>>,
@@ -393,7 +397,12 @@ async fn remove_if_stuck(set: &Shards, suspect: Suspect, slow: Option<u8>) -> In
         if let Ok(Ok(())) = probed
             && let Ok(true) = LockInspector::new(&set.kv).break_lock(&members, suspect.token).await
         {
-            tracing::warn!(set = set.name, shard = suspect.shard, "removed a member that did not take its shard");
+            tracing::warn!(
+                event = "member_removed",
+                set = set.name,
+                shard = suspect.shard,
+                "removed a member that did not take its shard"
+            );
         }
     }
 }

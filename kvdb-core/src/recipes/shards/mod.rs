@@ -10,6 +10,7 @@
 //! Loss: the work is dropped, and the member joins again when the store is back.
 
 mod admission;
+mod log;
 mod member;
 mod roster;
 mod work;
@@ -23,6 +24,8 @@ use futures_core::stream::BoxStream;
 use super::once::process_id;
 use super::supervisor::{DEFAULT_DRAIN, Failure, OnFailure, Supervisor};
 use crate::engine::for_recipes::ChangedLocks;
+use crate::monitor::Report;
+use crate::types::Mutex;
 use crate::{Error, Handle, Kvdb as _, LockLayout, LockOptions, Result, Revision};
 use roster::Roster;
 pub use work::Shard;
@@ -119,7 +122,7 @@ impl Shards {
     }
 
     /// Calls `report` with the shard's number whenever its work fails, panics, returns early or outlasts the drain time.
-    /// Each of these is also logged as a warning. `report` must not block.
+    /// These are also logged as warnings, at a limited rate. `report` must not block.
     #[must_use]
     pub fn on_failure(mut self, report: impl Fn(u32, Failure) + Send + Sync + 'static) -> Self {
         self.on_failure = OnFailure(Arc::new(report));
@@ -159,7 +162,13 @@ impl Shards {
     {
         self.check()?;
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
-        supervisor.run(stop, member::run(self, &supervisor, work)).await
+        self.kv.engine().monitor().report(&self.name, Report::Joins(self.count));
+        let work = work::Work { start: Mutex::new(work), log: log::ShardLog::new(&self.name) };
+        tokio::select! {
+            biased;
+            never = work.log.keep_flushing() => match never {},
+            ended = supervisor.run(stop, member::run(self, &supervisor, &work)) => ended,
+        }
     }
 
     /// Returns the owner of each shard, by its number. A shard has none while it moves, or if no member runs.

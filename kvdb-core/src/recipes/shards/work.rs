@@ -1,8 +1,12 @@
 //! The work of one shard, which starts again after a failure.
 
+use tracing::Instrument as _;
+
 use super::Shards;
+use super::log::ShardLog;
 use crate::LockGuard;
 use crate::backend::Backoff;
+use crate::monitor::Report;
 use crate::recipes::supervisor::{
     Ended, FIRST_RETRY_DELAY, Failure, LONGEST_RETRY_DELAY, Ownership, Supervisor, Tenure, attempt, has_tenure,
 };
@@ -25,26 +29,36 @@ impl Shard {
     }
 }
 
+/// The work of a member, for all its shards.
+pub(super) struct Work<'a, F> {
+    pub(super) start: Mutex<F>,
+    pub(super) log: ShardLog<'a>,
+}
+
 /// Runs the work of a shard until it has drained or the shard is lost.
 pub(super) async fn run<W, E>(
     set: &Shards,
     supervisor: &Supervisor<'_>,
     number: u32,
     lock: &Ownership<LockGuard>,
-    work: &Mutex<impl FnMut(Shard) -> W>,
+    work: &Work<'_, impl FnMut(Shard) -> W>,
 ) where
     W: Future<Output = Result<(), E>>,
     E: Into<Failure>,
 {
+    let monitor = set.kv.engine().monitor();
+    let _counted = monitor.report(&set.name, Report::OwnsShard);
+    work.log.note(|moves| moves.acquired.push(number));
+    let span = tracing::info_span!("shard", set = set.name, shard = number);
     let shard = Shard { number, tenure: lock.tenure() };
     let report = |failure: Failure| {
-        tracing::warn!(set = set.name, shard = number, error = &*failure, "the work of a shard has failed");
+        work.log.failed(number, &failure);
         (set.on_failure.0)(number, failure);
     };
     let restarting = async {
         let mut backoff = Backoff::between(FIRST_RETRY_DELAY, LONGEST_RETRY_DELAY);
         while !shard.is_leaving() {
-            let ended = attempt(|| (work.lock())(shard.clone())).await;
+            let ended = attempt(|| (work.start.lock())(shard.clone())).instrument(span.clone()).await;
             let Err(failure) = ended.and_then(|()| shard.tenure.ensure_leaving()) else { break };
             report(failure);
             tokio::select! {
@@ -55,7 +69,13 @@ pub(super) async fn run<W, E>(
         }
         Ok(())
     };
-    if let Ended::Failed(failure) = supervisor.supervise(lock, restarting).await {
-        report(failure);
+    match supervisor.supervise(lock, restarting).await {
+        Ended::Done => {}
+        Ended::Failed(failure) => report(failure),
+        Ended::Lost => {
+            monitor.report(&set.name, Report::Lost("shards"));
+            return work.log.note(|moves| moves.lost.push(number));
+        }
     }
+    work.log.note(|moves| moves.released.push(number));
 }

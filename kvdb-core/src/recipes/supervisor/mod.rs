@@ -185,7 +185,7 @@ impl<'a> Supervisor<'a> {
         let mut logged_at = self.logged_at.lock();
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
-            tracing::warn!(%error, name = self.name, "the store refused a call; retrying");
+            tracing::warn!(event = "call_refused", %error, name = self.name, "the store refused a call; retrying");
         }
         Ok(())
     }
@@ -242,6 +242,9 @@ impl<'a> Supervisor<'a> {
         work: impl Future<Output = Result<(), Failure>>,
     ) -> Ended {
         *self.contact.lock() = Contact::Written;
+        if self.logged_at.lock().take_if(|at| at.elapsed() >= FIRST_RETRY_DELAY).is_some() {
+            tracing::info!(event = "work_resumed", name = self.name, "the store accepts calls again");
+        }
         let tenure = ownership.tenure();
         let mut work = pin!(self.turns.run(&tenure, work));
         // After a freeze of the process, the work can wake before the task that reports the loss.
@@ -262,7 +265,11 @@ impl<'a> Supervisor<'a> {
         let lost = pin!(unconstrained(ownership.lost().map(|()| Ended::Lost)));
         let drained = pin!(unconstrained(drained));
         let running = select(checked, drained).map(|either| either.factor_first().0);
-        select(lost, running).await.factor_first().0
+        let ended = select(lost, running).await.factor_first().0;
+        if matches!(ended, Ended::Lost) {
+            ownership.owned.mark_lost();
+        }
+        ended
     }
 }
 

@@ -34,6 +34,8 @@ pub(crate) trait Owned: Send + Sync + 'static {
     fn fence(&self) -> Fence;
     fn valid_until(&self) -> Option<Instant>;
     fn lost(&self) -> BoxFuture<'_, ()>;
+    /// Reports the loss, unless that was done before.
+    fn mark_lost(&self);
 }
 
 impl Owned for LockGuard {
@@ -47,6 +49,10 @@ impl Owned for LockGuard {
 
     fn lost(&self) -> BoxFuture<'_, ()> {
         self.lost().map(drop).boxed()
+    }
+
+    fn mark_lost(&self) {
+        self.mark_lost();
     }
 }
 

@@ -1,0 +1,253 @@
+//! The events and metrics that `docs/monitoring.md` lists, in simulated time.
+
+use std::cell::RefCell;
+use std::future::{pending, ready};
+use std::time::Duration;
+
+use kvdb::prelude::*;
+use kvdb::recipes::{Election, ElectionOptions, Once, Queue, RunningJob, Shard, Shards};
+use kvdb::sim::{Profile, Sim};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use tokio::time::{sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+thread_local! {
+    static LOG: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+struct ThreadLog;
+
+impl std::io::Write for ThreadLog {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        LOG.with_borrow_mut(|log| log.write(bytes))
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the lines since the last call.
+fn take_log() -> String {
+    let log = String::from_utf8(LOG.take()).unwrap();
+    for event in log.split("event=\"").skip(1).filter_map(|rest| rest.split('"').next()) {
+        assert!(include_str!("../../../../docs/monitoring.md").contains(&format!("`{event}`")), "{event}");
+    }
+    assert!(!log.contains("canary"), "{log}");
+    log
+}
+
+/// Wants exactly one line for each pattern. A line matches if it contains all words of the pattern.
+#[track_caller]
+fn assert_log(patterns: &[&str]) {
+    let log = take_log();
+    let matches = |pattern: &&str| log.lines().any(|line| pattern.split(' ').all(|word| line.contains(word)));
+    assert!(log.lines().count() == patterns.len() && patterns.iter().all(matches), "{log}");
+}
+
+struct Scene {
+    sim: Sim,
+    kv: Handle,
+    prometheus: PrometheusHandle,
+}
+
+impl Scene {
+    #[track_caller]
+    fn assert_metric(&self, pattern: &str, value: &str) {
+        let all = self.prometheus.render();
+        let line =
+            all.lines().find(|line| !line.starts_with('#') && pattern.split(' ').all(|word| line.contains(word)));
+        assert_eq!(line.and_then(|line| line.rsplit(' ').next()), Some(value), "{pattern} in {all}");
+    }
+}
+
+fn observe(profile: Profile, test: impl AsyncFnOnce(&Scene) -> Result<()>) {
+    static SUBSCRIBER: std::sync::Once = std::sync::Once::new();
+    SUBSCRIBER.call_once(|| tracing_subscriber::fmt().with_ansi(false).with_writer(|| ThreadLog).init());
+    LOG.take();
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let run = async {
+        let sim = Sim::like(profile);
+        let kv = sim.client_with("a", "", &Options::new().set("recovery_delay", "0s"))?;
+        kv.add_wrapper("metrics", &Options::new())?;
+        test(&Scene { sim, kv, prometheus: recorder.handle() }).await
+    };
+    metrics::with_local_recorder(&recorder, || runtime.block_on(run)).unwrap();
+}
+
+fn forever<T>(_: T) -> std::future::Pending<Result<()>> {
+    pending()
+}
+
+#[test]
+fn a_leader_through_an_outage_and_a_stop() {
+    observe(Profile::Etcd, async |scene| {
+        let steps = async {
+            sleep(SECOND).await;
+            assert_log(&["INFO leader_elected boss token="]);
+            scene.assert_metric("kvdb_leader{ boss", "1");
+            scene.sim.cut("a");
+            sleep(20 * SECOND).await;
+            assert_log(&["WARN outage_began", "WARN leadership_lost boss"]);
+            scene.assert_metric("kvdb_leader{ boss", "0");
+            scene.assert_metric("kvdb_losses_total boss election", "1");
+            scene.assert_metric("kvdb_store_reachable", "0");
+            scene.sim.heal("a");
+            sleep(20 * SECOND).await;
+            assert_log(&["INFO outage_ended", "INFO leader_elected"]);
+            scene.assert_metric("kvdb_store_reachable", "1");
+        };
+        Election::new(&scene.kv, "boss").run_until(steps, forever).await?;
+        assert_log(&["WARN work_failed drain", "INFO leader_resigned"]);
+        scene.assert_metric("kvdb_leader{ boss", "0");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_dropped_future_resets_its_gauge() {
+    observe(Profile::Etcd, async |scene| {
+        let election = Election::new(&scene.kv, "boss");
+        let shards = Shards::new(&scene.kv, "ingest", 4);
+        let assert_gauges = async |leader, owned| {
+            sleep(SECOND).await;
+            scene.assert_metric("kvdb_leader{", leader);
+            scene.assert_metric("kvdb_owned_shards", owned);
+        };
+        tokio::select! {
+            _ = election.run("", ElectionOptions::new(), forever) => {}
+            _ = shards.run(forever) => {}
+            () = assert_gauges("1", "4") => {}
+        }
+        assert_gauges("0", "0").await;
+        Ok(())
+    });
+}
+
+#[test]
+fn shards_that_the_store_forgets_are_reported_as_lost() {
+    observe(Profile::Redis, async |scene| {
+        let (fatal, mut losses) = tokio::sync::mpsc::unbounded_channel();
+        scene.kv.set_fatal_callback(std::sync::Arc::new(move |error| drop(fatal.send(error.to_string()))));
+        let steps = async {
+            sleep(SECOND).await;
+            assert_log(&["INFO shards_acquired ingest count=12 0-11"]);
+            scene.sim.lose_writes(12);
+            sleep(5 * SECOND).await;
+            assert_log(&["WARN shards_lost count=12", "INFO shards_acquired count=12"]);
+            scene.assert_metric("kvdb_losses_total ingest", "12");
+            assert_eq!(losses.recv_many(&mut Vec::new(), 99).await, 12);
+            assert!(!scene.sim.timeline().contains("released"));
+        };
+        let work = async |shard: Shard| {
+            shard.leaving().await;
+            anyhow::Ok(())
+        };
+        Shards::new(&scene.kv, "ingest", 12).run_until(steps, work).await?;
+        assert_log(&["INFO shards_released count=12"]);
+        scene.assert_metric("kvdb_owned_shards", "0");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_partition_with_1024_shards_takes_a_few_lines() {
+    observe(Profile::Etcd, async |scene| {
+        let steps = async {
+            sleep(3 * SECOND).await;
+            take_log();
+            scene.sim.cut("a");
+            sleep(20 * SECOND).await;
+            assert_log(&["outage_began", "work_failed", "work_failed", "work_failed", "shards_lost count=1024"]);
+        };
+        let work = async |_| {
+            sleep(4 * SECOND).await;
+            scene.kv.get("offset").await.map(drop)
+        };
+        Shards::new(&scene.kv, "ingest", 1024).run_until(steps, &work).await
+    });
+}
+
+#[test]
+fn every_attempt_of_a_job_has_its_reason_and_its_span() {
+    observe(Profile::Etcd, async |scene| {
+        let queue = Queue::new(&scene.kv, "mail").tries(2);
+        let id = queue.put("canary").await?;
+        let work = async |job: RunningJob| {
+            tracing::info!("sending");
+            Err(format!("cause-{}", job.attempt))
+        };
+        queue.run_until(sleep(40 * SECOND), work).await?;
+        let inside = format!("job{{queue=\"mail\" {id} sending");
+        assert_log(&[&inside, "WARN work_failed attempt=1 cause-1", &inside, "WARN job_dead attempt=2 cause-2"]);
+
+        queue.put("canary").await?;
+        let job = queue.next().await?;
+        scene.sim.end_leases("a");
+        job.finish().await.unwrap_err();
+        queue.next().await?.finish().await?;
+        assert_log(&["WARN job_lost mail"]);
+        for outcome in ["failed", "dead", "lost", "finished"] {
+            scene.assert_metric(&format!("kvdb_jobs_total mail {outcome}"), "1");
+            scene.assert_metric(&format!("kvdb_job_duration_seconds_count mail {outcome}"), "1");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_healthy_lock_and_a_periodic_job_log_nothing() {
+    observe(Profile::Etcd, async |scene| {
+        scene.kv.lock("plain").await?.release().await?;
+        let report = Once::new(&scene.kv, "report").every(60 * SECOND);
+        report.run_until(sleep(70 * SECOND), |_| ready(anyhow::Ok(()))).await?;
+        report.last().await?;
+        assert_log(&[]);
+        scene.assert_metric("kvdb_jobs_total report finished", "2");
+        scene.assert_metric("kvdb_job_last_success_timestamp_seconds report", "1893456060");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_vanished_configuration() {
+    observe(Profile::Etcd, async |scene| {
+        scene.kv.put_value("config", "canary").await?;
+        let mut config = scene.kv.live_value::<String>("config").await?;
+        scene.kv.delete("config").await?;
+        config.changed().await.unwrap();
+        assert_log(&["WARN config_vanished key=\"config\""]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_long_wait_names_the_holder_once_and_a_standby_is_silent() {
+    observe(Profile::Etcd, async |scene| {
+        let election = Election::new(&scene.kv, "billing").id("host-7");
+        let mut leader = election.campaign("canary", ElectionOptions::new()).await?;
+        leader.elected().await?;
+        let _standby = election.campaign("", ElectionOptions::new()).await?;
+        assert!(timeout(200 * SECOND, Once::new(&scene.kv, "billing").run(1, forever)).await.is_err());
+        assert_log(&["leader_elected", "WARN lock_wait billing holder=\"host-7\""]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lost_lock_is_logged_but_not_that_of_an_idle_worker() {
+    observe(Profile::Etcd, async |scene| {
+        let lock = scene.kv.lock("deploy").await?;
+        let steps = async {
+            sleep(SECOND).await;
+            scene.sim.end_leases("a");
+            sleep(10 * SECOND).await;
+        };
+        Queue::new(&scene.kv, "mail").run_until(steps, forever).await?;
+        assert_log(&["WARN lock_lost deploy"]);
+        assert!(!lock.lost().await.message().contains("file") && !scene.prometheus.render().contains("deploy"));
+        Ok(())
+    });
+}

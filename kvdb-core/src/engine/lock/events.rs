@@ -1,0 +1,82 @@
+//! Logs and counts what happens to locks and leaders. A set of shards reports its own locks.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures_util::TryStreamExt as _;
+
+use super::Locks;
+use super::queue::{Directory, Queue};
+use crate::monitor::Report;
+use crate::types::{Attachment, LockPurpose};
+use crate::{Revision, Scan};
+
+/// A wait is logged after this time, which is longer than the failover of a lock with the default TTL on most stores.
+const LONG_WAIT: Duration = Duration::from_secs(30);
+
+/// The most keys that are read to name the holder. Otherwise many waiters would cost quadratic time.
+const MOST_KEYS_READ: usize = 64;
+
+#[derive(Clone, Copy)]
+pub(super) enum Transition {
+    Acquired,
+    Released,
+    Lost,
+}
+
+impl Locks {
+    pub(super) fn report(
+        &self,
+        transition: Transition,
+        purpose: LockPurpose,
+        name: &str,
+        token: Revision,
+    ) -> Option<Attachment> {
+        if let Some(trace) = self.trace.get() {
+            let word = match transition {
+                Transition::Acquired => "acquired",
+                Transition::Released => "released",
+                Transition::Lost => "lost",
+            };
+            trace(word, name, token);
+        }
+        let token = token.get();
+        match (purpose, transition) {
+            (LockPurpose::Election, Transition::Acquired) => {
+                tracing::info!(event = "leader_elected", election = name, token, "this process is the leader");
+                self.core.monitor.report(name, Report::Leads)
+            }
+            (LockPurpose::Election, Transition::Released) => {
+                tracing::info!(
+                    event = "leader_resigned",
+                    election = name,
+                    token,
+                    "this process resigned as the leader"
+                );
+                None
+            }
+            (LockPurpose::Election, Transition::Lost) => {
+                tracing::warn!(event = "leadership_lost", election = name, token, "this process lost the leadership");
+                self.core.monitor.report(name, Report::Lost("election"))
+            }
+            (LockPurpose::Lock, Transition::Lost) => {
+                tracing::warn!(event = "lock_lost", lock = name, token, "this process lost a lock");
+                self.core.monitor.report("", Report::Lost("lock"))
+            }
+            _ => None,
+        }
+    }
+
+    /// Logs a long wait once, with the holder.
+    pub(super) async fn report_long_wait(&self, name: &str, directory: &Directory) -> Infallible {
+        tokio::time::sleep(LONG_WAIT).await;
+        let scan = Scan { limit: Some(MOST_KEYS_READ), ..Scan::default() };
+        let pages = self.core.raw_pages(&directory.range(), &scan, self.core.deadline(None));
+        let entries =
+            pages.map_ok(|page| page.entries).try_concat().await.ok().filter(|all| all.len() < MOST_KEYS_READ);
+        let queue = Queue::new(directory, entries.unwrap_or_default(), Revision::ZERO);
+        let (holder, _) = directory.describe(queue.holder(directory));
+        tracing::warn!(event = "lock_wait", lock = name, holder, "still waiting for a lock after {LONG_WAIT:?}");
+        std::future::pending().await
+    }
+}

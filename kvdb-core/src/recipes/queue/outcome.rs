@@ -1,0 +1,82 @@
+//! Logs and counts how each attempt of a job ends.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::time::Instant;
+
+use super::Queue;
+use crate::monitor::{MonitorSlot, Report};
+
+#[derive(Clone, Copy)]
+pub(super) enum Outcome<'a> {
+    Finished,
+    GivenBack,
+    Failed(&'a str),
+    Dead(&'a str),
+    Lost,
+}
+
+/// Reports the first outcome of an attempt. If it is dropped without one, the attempt has failed.
+pub(super) struct OutcomeReporter {
+    monitor: Arc<MonitorSlot>,
+    queue: String,
+    id: String,
+    /// `None` if the attempts ran elsewhere, or are reported already.
+    attempt: Option<u32>,
+    began: Instant,
+    has_reported: AtomicBool,
+}
+
+impl OutcomeReporter {
+    pub(super) fn new(queue: &Queue, id: &str, attempt: Option<u32>) -> Self {
+        Self {
+            monitor: Arc::clone(queue.kv.engine().monitor()),
+            queue: queue.name.clone(),
+            id: id.to_owned(),
+            attempt,
+            began: Instant::now(),
+            has_reported: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn report(&self, outcome: Outcome<'_>) {
+        if self.has_reported.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let Self { queue, id: job_id, attempt, .. } = self;
+        let outcome = match outcome {
+            Outcome::Finished => "finished",
+            Outcome::GivenBack => "given_back",
+            Outcome::Failed(error) => {
+                tracing::warn!(event = "work_failed", queue, job_id, attempt, error, "a job failed");
+                "failed"
+            }
+            Outcome::Dead(error) => {
+                tracing::warn!(event = "job_dead", queue, job_id, attempt, error, "a job was moved to the dead jobs");
+                "dead"
+            }
+            Outcome::Lost => {
+                tracing::warn!(event = "job_lost", queue, job_id, attempt, "this process lost a job");
+                self.monitor.report(queue, Report::Lost("queue"));
+                "lost"
+            }
+        };
+        self.monitor.report(
+            queue,
+            Report::Attempt { recipe: "queue", outcome, duration: attempt.map(|_| self.began.elapsed()) },
+        );
+    }
+}
+
+impl Drop for OutcomeReporter {
+    fn drop(&mut self) {
+        self.report(Outcome::Failed("the job was dropped before it was finished"));
+    }
+}
+
+impl Queue {
+    pub(super) fn report_exhausted(&self, id: &str) {
+        OutcomeReporter::new(self, id, None).report(Outcome::Dead("it has no attempts left"));
+    }
+}
