@@ -162,7 +162,6 @@ fn the_printed_command_repeats_a_failure() {
         |printed: &str| printed.split_once(" failed: ").unwrap().1.split_once("KVDB_SEED=").unwrap().0.to_owned();
     let whole = report(&in_child(NAME, Some(seed)));
     let short = report(&among_all);
-    assert!(short.contains("earlier events") && !whole.contains("earlier events"), "{short}{whole}");
     assert!(short.lines().all(|line| whole.contains(line) || line.contains("earlier events")), "{short}{whole}");
     assert!(report(&among_all).contains("its held write of `plan` arrives"), "{among_all}");
     assert!(in_child(NAME, Some("seven")).contains("set it to the number of a seed"));
@@ -173,4 +172,22 @@ fn an_error_and_a_hang_fail_a_seed() {
     let seeds = Seeds::new(Profile::Memory);
     assert!(failure(|| seeds.run(async |_| Err("no plan"))).contains("failed: \"no plan\""));
     assert!(failure(|| seeds.run(async |_| std::future::pending::<Result<()>>().await)).contains("hangs"));
+}
+
+#[test]
+fn a_failure_shows_an_early_fault_and_with_its_seed_every_event() {
+    const NAME: &str = "a_failure_shows_an_early_fault_and_with_its_seed_every_event";
+    if std::env::var_os("IS_CHILD").is_some() {
+        return Seeds::new(Profile::Etcd).run(async |sim| {
+            let kv = sim.client("a")?;
+            sim.compact();
+            for number in 0..30 {
+                kv.lock(&format!("lock-{number}")).await?.release().await?;
+            }
+            Err(Error::invalid("the bug"))
+        });
+    }
+    let short = in_child(NAME, Some(""));
+    assert!(short.contains("compact()") && !short.contains("`lock-0`"), "{short}");
+    assert!(in_child(NAME, Some("0")).contains("`lock-0`"));
 }

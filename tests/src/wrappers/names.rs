@@ -24,7 +24,7 @@ pub(super) async fn names(on: On) -> Proof {
     ensure_eq!(kv.wrappers(), ["no-quorum", "log"]);
     ensure!(kv.put("k", "1").await.is_ok(), "a wrapper that was refused is on");
     // The error for an unknown wrapper lists the known ones.
-    for name in ["metrics", "", "LOG", "no_quorum", "log\n"] {
+    for name in ["nosuch", "", "LOG", "no_quorum", "log\n"] {
         for error in [
             expect_kind(kv.add_wrapper(name, &none), &ErrorKind::UnknownWrapper)?,
             expect_kind(kv.remove_wrapper(name), &ErrorKind::UnknownWrapper)?,

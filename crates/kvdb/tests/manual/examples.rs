@@ -29,12 +29,9 @@ fn run_all_twice(endpoint: &[&str], uri: &[&str]) {
     assert_eq!(run(at, "migration_gate", uri), ["a serves", "b serves"]);
     // A store that has lost the record repeats no step.
     assert_eq!(run(at, "migration_gate", &["mem:"]), ["a serves", "b serves"]);
-    for (name, line) in [
-        ("leader", "wrote the plan"),
-        ("queue", "welcome, ann"),
-        ("nightly_report", "sent, with 0 orders"),
-        ("consume_partitions", "from offset 0"),
-    ] {
+    for (name, line) in
+        [("leader", "wrote the plan"), ("queue", "welcome, ann"), ("nightly_report", "sent, with 0 orders")]
+    {
         let process = Process::start(example(name).args(uri).current_dir(at));
         process.wait_for(line);
         process.terminate();

@@ -136,7 +136,8 @@ fn shards_that_the_store_forgets_are_reported_as_lost() {
             assert_log(&["INFO shards_acquired ingest count=12 0-11"]);
             scene.sim.lose_writes(12);
             sleep(5 * SECOND).await;
-            assert_log(&["WARN shards_lost count=12", "INFO shards_acquired count=12"]);
+            let log = take_log();
+            assert!(log.contains(r#"event="shards_lost" set="ingest" count=12"#) && log.lines().count() < 5, "{log}");
             scene.assert_metric("kvdb_losses_total ingest", "12");
             assert_eq!(losses.recv_many(&mut Vec::new(), 99).await, 12);
             assert!(!scene.sim.timeline().contains("released"));

@@ -157,6 +157,7 @@ pub(super) async fn loses(ctx: Ctx) -> Proof {
 struct Refusal {
     kind: std::sync::Mutex<Option<ErrorKind>>,
     allows_reads: bool,
+    has_refused: tokio::sync::Notify,
 }
 
 impl Refusal {
@@ -174,7 +175,10 @@ impl Transport for Refusal {
     fn carry(&self, call: Call, request: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<()>> {
         let kind = self.kind.lock().ok().and_then(|kind| kind.clone());
         match kind.filter(|_| !self.allows_reads || matches!(call, Call::Grant { .. })) {
-            Some(kind) => std::future::ready(Err(Error::new(kind, "refused"))).boxed(),
+            Some(kind) => {
+                self.has_refused.notify_one();
+                std::future::ready(Err(Error::new(kind, "refused"))).boxed()
+            }
             None => request.map(Ok).boxed(),
         }
     }
@@ -186,7 +190,9 @@ pub(super) async fn misconfigured(ctx: Ctx) -> Proof {
         let error = soon(recipe, Replica::start(&kv, recipe, Duration::ZERO, LONG).call).await??.err();
         ensure!(matches!(error.as_ref().map(Error::kind), Some(ErrorKind::TtlNotSupported { .. })), "{error:?}");
         for (kind, allows_reads) in [(ErrorKind::Unauthenticated, false), (ErrorKind::PermissionDenied, true)] {
-            let kv = Arc::new(Refusal { kind: Some(kind.clone()).into(), allows_reads }).open(&ctx).await?;
+            let kv = Arc::new(Refusal { kind: Some(kind.clone()).into(), allows_reads, ..Refusal::default() })
+                .open(&ctx)
+                .await?;
             let mut replica = Replica::start(&kv, recipe, ctx.ttl(LONG), LONG);
             expect_kind(soon(recipe, &mut replica.call).await??, &kind)?;
         }
@@ -218,15 +224,19 @@ pub(super) async fn records_after_a_refusal(ctx: Ctx) -> Proof {
     with_a_job(&ctx).await?;
     for recipe in ["periodic", "queue"] {
         let refusal = Arc::new(Refusal::default());
-        let mut replica = Replica::start(&refusal.open(&ctx).await?, recipe, ctx.ttl(Duration::from_secs(16)), LONG);
+        let mut replica = Replica::start(&refusal.open(&ctx).await?, recipe, ctx.ttl(LONG), LONG);
         let run = replica.next_run().await?;
         refusal.set(Some(ErrorKind::StorageFull));
         let _ = run.end.send(|| Ok(()));
-        sleep(Duration::from_secs(3)).await;
+        soon("a refusal", refusal.has_refused.notified()).await?;
         refusal.set(None);
-        sleep(Duration::from_secs(90)).await;
-        ensure_eq!([replica.runs.len(), replica.failures.len()], [0, 0]);
         replica.stop().await?;
+        ensure_eq!([replica.runs.len(), replica.failures.len()], [0, 0]);
     }
+    let kv = ctx.open().await?;
+    ensure!(
+        Queue::new(&kv, "queue").is_empty().await? && Once::new(&kv, "periodic").last().await?.is_some(),
+        "not recorded"
+    );
     Ok(())
 }

@@ -48,6 +48,7 @@ tests! {
         "13.16 a failure marks a job, and the last one puts it aside with its reason", needs(LEASES) => queue::last_failure;
         "13.28 13.30 13.33 13.34 at a stop, work drains under its fence, and another replica takes over", needs(LEASES) => lifecycle::drains;
         "13.29 13.32 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;
+        "13.31 a refusal that passes does not repeat finished work", needs(LEASES) => lifecycle::records_after_a_refusal;
     }
     EachKind {
         "13.24 a dropped call drops its work and frees its shards", needs(LEASES) => shards::dropped;
@@ -176,7 +177,6 @@ tests! {
         "13.29 lost work is dropped, and starts again", needs(LEASES) => lifecycle::loses;
         "13.31 a wrong configuration fails at the start", needs(LEASES) => lifecycle::misconfigured;
         "13.31 a refusal that can pass does not end the call", needs(LEASES) => lifecycle::outlasts_refusals;
-        "13.31 a refusal that passes does not repeat finished work", needs(LEASES) => lifecycle::records_after_a_refusal;
     }
 }
 
