@@ -50,7 +50,7 @@ fn of_a_write(store: &str) -> Result<(), Failed> {
     let named = named(&uri);
     proxy.cut()?;
     let mut put = Running::start(&["--store", &uri, "--timeout", "5m", "put", "a", "1"])?;
-    expect(&put.error_line()?, &format!("kvdb: {named} refused the connection, retrying for 29"))?;
+    expect(&put.error_line()?, &format!("kvdb: {named} cannot be reached, retrying for 29"))?;
     proxy.heal()?;
     expect(&put.error_line()?, &format!("kvdb: {named} is back after "))?;
     let (status, out, err) = put.end()?;

@@ -70,6 +70,14 @@ fn main() -> ExitCode {
                 scenarios::reopening(&start(first, "a"));
                 Ok(())
             }));
+            if store == "redis" {
+                tests.push(Trial::test(name("a lock has one holder through a restart that loses it"), move || {
+                    let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default().config("save \"\""))?;
+                    let start = |version, id| Client::start(version, &server.uri(), "app", id);
+                    scenarios::empty_restart(start(first, "a"), start(second, "b"), || server.restart().unwrap());
+                    Ok(())
+                }));
+            }
             for &(what, scenario) in scenarios() {
                 let domain = format!("test-{}", tests.len());
                 tests.push(Trial::test(name(what), move || {

@@ -269,3 +269,16 @@ pub(crate) fn retrying_job(a: Client, b: Client) {
     b.says("retrying", "1");
     b.says("claim", "one, try 2");
 }
+
+/// The server forgets the lock of `a`, which may rely on it for 16 s. Both then work in the epoch that one of them has begun.
+pub(crate) fn empty_restart(a: Client, b: Client, restart: impl FnOnce()) {
+    a.does("lock");
+    let token = a.number("token");
+    let before = std::time::Instant::now();
+    restart();
+    b.says("holder", "nobody");
+    b.does("lock");
+    assert!(before.elapsed().as_secs() >= 16 && b.number("token") > token);
+    assert_ne!(a.ask("put-fenced"), "ok");
+    hand_over(&b, &a);
+}

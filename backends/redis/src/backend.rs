@@ -192,12 +192,18 @@ impl Backend for RedisBackend {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let Settings { config, addresses, .. } = &*self.client.settings;
-        vec![
+        let mut details = vec![
             ("endpoints", addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
             ("db", config.db.to_string()),
             ("prefix", config.prefix.clone()),
             ("recovery_delay", format!("{:?}", config.recovery_delay)),
-        ]
+        ];
+        if config.master_name.is_some() && addresses.len() == 1 {
+            let advice = "the URI names only one Sentinel, which is less safe in a network partition. Name each one; on \
+                          Kubernetes, use the pods' own names";
+            details.push(("advice", advice.to_owned()));
+        }
+        details
     }
 
     async fn close(&self) -> Result<()> {

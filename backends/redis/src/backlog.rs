@@ -1,6 +1,6 @@
 //! Reads the log for the watches that are behind the tail.
 //!
-//! These reads use the connection of the keep-alives, and a reply can have the whole log. So they are sent one at a time, and
+//! These reads use the connection of the keep-alives, and a reply can have 1 MiB or more. So they are sent one at a time, and
 //! watches that wait together share a reply. The tail's task sends them: a watch that is not polled must not hold up the others.
 
 use std::sync::Arc;
@@ -9,24 +9,24 @@ use kvdb_core::{Result, Revision};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::Client;
-use crate::log::{self, Written};
+use crate::log::{self, LogEntry};
 
 /// A watch that waits for the entries above its position.
 #[derive(Debug)]
-pub(crate) struct Behind {
+pub(crate) struct BacklogRequest {
     pub(crate) position: Revision,
-    pub(crate) reply: oneshot::Sender<Result<Vec<Arc<Written>>>>,
+    pub(crate) reply: oneshot::Sender<Result<Vec<Arc<LogEntry>>>>,
 }
 
 /// The reply to the last read: the next entries above `start`.
 #[derive(Default)]
 struct Page {
     start: Revision,
-    entries: Vec<Arc<Written>>,
+    entries: Vec<Arc<LogEntry>>,
 }
 
 impl Page {
-    async fn after(&mut self, client: &Arc<Client>, position: Revision) -> Result<Vec<Arc<Written>>> {
+    async fn after(&mut self, client: &Arc<Client>, position: Revision) -> Result<Vec<Arc<LogEntry>>> {
         if position < self.start || self.entries.last().is_none_or(|last| last.revision <= position) {
             *self = Self { start: position, entries: log::after(client, position).await? };
         }
@@ -35,7 +35,7 @@ impl Page {
 }
 
 /// Replies to the watches in their order. Keeps nothing in memory while none waits.
-pub(crate) async fn serve(client: &Arc<Client>, mut waiting: mpsc::UnboundedReceiver<Behind>) {
+pub(crate) async fn serve(client: &Arc<Client>, mut waiting: mpsc::UnboundedReceiver<BacklogRequest>) {
     let mut page = Page::default();
     while let Some(behind) = waiting.recv().await {
         if !behind.reply.is_closed() {

@@ -9,14 +9,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::backend::{Gate, Recovery};
-use kvdb_core::{Error, ErrorKind, Operation, Result, Revision};
+use kvdb_core::{Error, ErrorKind, Operation, Result, Retry, Revision};
 use kvdb_net::{Attempts, Call, locked, within};
 use redis::{Cmd, Value};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::config::{Create, Settings};
 use crate::connection::Connection;
-use crate::error::{broken, failed, refused, silent_handshake};
+use crate::error::{broken, failed, refused, unconnected};
 use crate::link::Link;
 use crate::primary::{Search, hears_majority, is_node, is_primary};
 use crate::script::{Reply, Request};
@@ -28,8 +28,11 @@ const CHECK: Duration = Duration::from_millis(500);
 /// How often the Sentinels are asked whether the primary has changed, and how often a slow search for the primary begins again.
 const SEARCH: Duration = Duration::from_secs(2);
 
+/// How often a handle tries to make room on a full server.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The errors of a server that cannot run the script any more. The script has not started.
-const LEFT: &[&str] = &["NOSCRIPT", "READONLY", "MASTERDOWN", "REDIRECT", "MOVED", "ASK", "CLUSTERDOWN"];
+const RECONNECT_CODES: &[&str] = &["NOSCRIPT", "READONLY", "MASTERDOWN", "REDIRECT", "MOVED", "ASK", "CLUSTERDOWN"];
 
 #[derive(Debug)]
 pub(crate) struct Client {
@@ -55,6 +58,8 @@ struct Current {
     epochs: u64,
     /// The highest revision that came from an earlier epoch.
     doubted: Revision,
+    /// When a full server was last asked to shrink the history.
+    shrunk_at: Option<Instant>,
 }
 
 impl Client {
@@ -96,6 +101,27 @@ impl Client {
 
     /// Runs a command of the script. It is sent again only if the server has certainly not run it.
     pub(crate) async fn run(self: &Arc<Self>, request: &Request) -> Result<Reply> {
+        self.run_on_primary(request).await.map_err(|error| self.assume_passing(error))
+    }
+
+    /// Takes an unknown error for an outage once the server has worked, so that watches and workers go on.
+    pub(crate) fn assume_passing(&self, error: Error) -> Error {
+        if error != ErrorKind::Internal || self.seen() == Revision::ZERO {
+            return error;
+        }
+        let retry = if error.retry() == Retry::Ambiguous { Retry::Ambiguous } else { Retry::Safe };
+        Error::new(ErrorKind::Unavailable, error.message().to_owned()).with_retry(retry)
+    }
+
+    fn is_shrink_due(&self) -> bool {
+        let mut current = locked(&self.current);
+        current.shrunk_at.take_if(|at| at.elapsed() >= SHRINK_INTERVAL);
+        let is_due = current.shrunk_at.is_none();
+        current.shrunk_at.get_or_insert_with(Instant::now);
+        is_due
+    }
+
+    async fn run_on_primary(self: &Arc<Self>, request: &Request) -> Result<Reply> {
         if request.grows {
             self.has_grown.store(true, Ordering::Release);
         }
@@ -106,7 +132,12 @@ impl Client {
             let sent = self.send(&link, &command, request.call, request.size());
             let reply = if request.renews { tokio::try_join!(sent, self.confirm(&link))?.0 } else { sent.await? };
             let error = match reply {
-                Value::ServerError(error) if LEFT.contains(&error.code()) => refused(&error, request.call),
+                Value::ServerError(error) if RECONNECT_CODES.contains(&error.code()) => refused(&error, request.call),
+                Value::ServerError(error) if error.code() == "OOM" && self.is_shrink_due() => {
+                    // If this fails, the next refusal is the error of the call.
+                    let _ = Box::pin(timeout(SHRINK_INTERVAL / 5, link.shrink_history(&self.settings))).await;
+                    continue;
+                }
                 Value::ServerError(error) => return Err(refused(&error, request.call)),
                 value => {
                     let reply = Reply::read(value)
@@ -158,13 +189,7 @@ impl Client {
     }
 
     /// Sends a command once, and has the link replaced if it falls silent.
-    pub(crate) async fn send(
-        self: &Arc<Self>,
-        link: &Arc<Link>,
-        command: &Cmd,
-        call: Call,
-        bytes: usize,
-    ) -> Result<Value> {
+    async fn send(self: &Arc<Self>, link: &Arc<Link>, command: &Cmd, call: Call, bytes: usize) -> Result<Value> {
         let mut reply = pin!(link.connection.send(command, call));
         loop {
             link.connection.expect_reply(bytes);
@@ -191,7 +216,7 @@ impl Client {
         locked(&self.current).link.clone().filter(|link| !link.connection.is_closed() && !lacks_store(link))
     }
 
-    pub(crate) async fn link(self: &Arc<Self>) -> Result<Arc<Link>> {
+    async fn link(self: &Arc<Self>) -> Result<Arc<Link>> {
         self.gate.check()?;
         if let Some(link) = self.present() {
             return Ok(link);
@@ -202,10 +227,10 @@ impl Client {
         // A write that runs into its timeout would count as ambiguous, and would not name the cause.
         let linked = match timeout_at(Gate::queue_deadline().unwrap_or_else(Instant::now), &mut linking).await {
             Ok(linked) => linked,
-            Err(_) if Gate::queue_deadline().is_some() && self.settings.awaits_handshake.load(Ordering::Relaxed) => {
-                Err(silent_handshake())
+            Err(_) => {
+                let silence = Gate::queue_deadline().and(locked(&self.settings.silence).clone());
+                if let Some(message) = silence { Err(unconnected(message)) } else { linking.await }
             }
-            Err(_) => linking.await,
         };
         linked.map_err(|error| match error.kind() {
             // A user has the whole store or nothing of it.
@@ -250,7 +275,7 @@ impl Client {
             create => create,
         };
         let connection = match &self.sentinels {
-            Some(sentinels) => Connection::open(settings, &sentinels.primary().await?, is_primary).await?,
+            Some(sentinels) => Connection::to_announced(settings, &sentinels.primary().await?, is_primary).await?,
             None => self.search.primary(settings).await?,
         };
         within(settings.connector.timeout, Link::open(settings, connection, seen, create)).await

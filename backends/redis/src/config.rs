@@ -2,8 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::options::duration;
@@ -52,6 +51,10 @@ pub struct RedisConfig {
     pub sentinel_password: Option<Secret>,
     /// A file with that password.
     pub sentinel_password_file: Option<PathBuf>,
+    /// Whether the only named Sentinel must reach a quorum of the others. Default `true`.
+    pub sentinel_quorum_check: bool,
+    /// The bound of the history, at least 1 MiB. The store records it. Default: an eighth of `maxmemory`, from 4 to 16 MiB.
+    pub history_bytes: Option<u64>,
     /// Only the registry's factory reads it.
     pub(crate) batch: bool,
 }
@@ -92,6 +95,8 @@ impl Default for RedisConfig {
             sentinel_username: None,
             sentinel_password: None,
             sentinel_password_file: None,
+            sentinel_quorum_check: true,
+            history_bytes: None,
             batch: false,
         }
     }
@@ -157,11 +162,11 @@ pub(crate) struct Settings {
     pub(crate) config: RedisConfig,
     pub(crate) addresses: Vec<Address>,
     pub(crate) connector: Connector,
-    /// Whether the last TLS handshake has had no reply so far. A server without TLS often sends none.
-    pub(crate) awaits_handshake: AtomicBool,
+    /// The message for a timeout of the running attempt to connect, if it has a likely cause.
+    pub(crate) silence: Mutex<Option<String>>,
     pub(crate) password: Option<Credential>,
     pub(crate) sentinel_password: Option<Credential>,
-    /// The Redis keys, in the order that `store.lua` takes.
+    /// The Redis keys, in the order that the script takes.
     pub(crate) keys: [String; 7],
 }
 
@@ -175,6 +180,9 @@ impl Settings {
         }
         if (Duration::from_nanos(1)..Duration::from_millis(100)).contains(&config.recovery_delay) {
             return Err(invalid("no holder can renew its lock within this `recovery_delay`: use 100ms or more, or 0s"));
+        }
+        if config.history_bytes.is_some_and(|bytes| !(1 << 20..=1 << 30).contains(&bytes)) {
+            return Err(invalid("invalid `history_bytes`; expected 1048576 (1 MiB) to 1073741824 (1 GiB)"));
         }
         if config.prefix.contains("{}") {
             return Err(invalid("`prefix` contains `{}`, with which a cluster would split the store: remove it"));
@@ -232,7 +240,7 @@ impl Settings {
                 server_name: files.server_name()?,
                 timeout: config.dial_timeout,
             },
-            awaits_handshake: AtomicBool::new(false),
+            silence: Mutex::default(),
             password: password.map(|password| Credential::new(password, password_file)),
             sentinel_password,
             // The part in braces puts all keys into one slot of a cluster.
@@ -251,7 +259,7 @@ impl Settings {
 pub(crate) const TTL_MIN: Duration = Duration::from_millis(1);
 pub(crate) const TTL_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// The sizes keep each script below 20 ms of the server's time. `store.lua` has further limits.
+/// The sizes keep each script below 20 ms of the server's time. The script has further limits.
 pub(crate) const fn limits() -> Limits {
     Limits {
         key_bytes: 2048,

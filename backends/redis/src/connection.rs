@@ -1,24 +1,29 @@
 //! One connection to a server: its login, its calls, and whether it has fallen silent.
 
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Result, Secret};
 use kvdb_net::{Call, ConnectError, invalid, locked, within};
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Cmd, RedisConnectionInfo, Value, cmd};
+use redis::{AsyncConnectionConfig, Cmd, RedisConnectionInfo, ServerError, Value, cmd};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
 use crate::config::{Address, Settings};
-use crate::error::{BROKEN, LOGIN, broken, no_tls, refused, silent_handshake};
+use crate::error::{SILENT_HANDSHAKE, broken, no_tls, refused, refused_by_sentinel, unconnected};
 use crate::script::text;
 
 /// How long a connection may send nothing while a reply is due, before another connection is tried.
 pub(crate) const SILENCE: Duration = Duration::from_secs(2);
+
+/// Balancers forget a connection that is idle for a minute or so, and the next write would be ambiguous.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 
 /// A large request has more time: a second for this many bytes.
 const SLOWEST_RATE: usize = 16 << 10;
@@ -37,6 +42,9 @@ pub(crate) struct Connection {
     pub(crate) address: Address,
     /// Whether each command needs ASKING: the server has the store's keys, but the migration of their slot has not ended.
     pub(crate) is_asking: bool,
+    /// The one of the host's addresses that it leads to.
+    pub(crate) peer: Option<SocketAddr>,
+    is_sentinel: bool,
     calls: MultiplexedConnection,
     driver: JoinHandle<()>,
     /// Each byte from the server clears it.
@@ -51,26 +59,42 @@ impl Connection {
         let config = &settings.config;
         let connection = Self::connect(settings, address, false, accept).await?;
         if config.db != 0 {
-            let selected = within(settings.connector.timeout, connection.ask(cmd("SELECT").arg(config.db))).await;
-            selected.map_err(|error| match error.kind() {
-                ErrorKind::Internal => invalid(format!("database {} cannot be used; {}", config.db, error.message())),
-                _ => error,
-            })?;
+            let reply =
+                within(settings.connector.timeout, connection.send(cmd("SELECT").arg(config.db), Call::Read)).await?;
+            if let Value::ServerError(error) = reply {
+                let details = error.details().unwrap_or_default();
+                let is_lasting = error.code() == "ERR"
+                    && ["DB", "SELECT", "DATABASE"].iter().any(|word| details.to_uppercase().contains(word));
+                return Err(if is_lasting {
+                    invalid(format!("database {} cannot be used: {details}", config.db))
+                } else {
+                    connection.refusal(&error)
+                });
+            }
         }
         Ok(connection)
+    }
+
+    /// As [`Connection::open`], for an address that the user has not typed. So its errors name that address.
+    pub(crate) async fn to_announced(
+        settings: &Settings,
+        address: &Address,
+        accept: fn(&Self) -> Result<()>,
+    ) -> Result<Self> {
+        let context = format!("the primary is announced at {address}, which this host must be able to reach");
+        *locked(&settings.silence) = Some(context.clone());
+        Self::open(settings, address, accept).await.map_err(|error| match error.kind() {
+            ErrorKind::Unavailable => Error::new(ErrorKind::Unavailable, format!("{context}; {}", error.message())),
+            _ => error,
+        })
     }
 
     pub(crate) async fn to_sentinel(settings: &Settings, address: &Address) -> Result<Self> {
         let accept = |server: &Self| match server.field("mode") {
             "sentinel" => Ok(()),
-            _ => Err(invalid(format!("{} is no Sentinel: name the Sentinels, or write redis://", server.address))),
+            _ => Err(invalid(format!("{} is not a Sentinel: name the Sentinels, or write redis://", server.address))),
         };
-        Self::connect(settings, address, true, accept).await.map_err(|error| match error.kind() {
-            ErrorKind::Unauthenticated if error.message().starts_with(LOGIN) => {
-                Error::new(ErrorKind::Unauthenticated, "a Sentinel wants another login: set `sentinel_password`")
-            }
-            _ => error,
-        })
+        Self::connect(settings, address, true, accept).await
     }
 
     async fn connect(
@@ -79,39 +103,41 @@ impl Connection {
         is_sentinel: bool,
         accept: fn(&Self) -> Result<()>,
     ) -> Result<Self> {
-        let greet = async |stream| {
+        let greet = async |stream, peer| {
             let mut connection = Self::start(address, stream).await?;
-            connection.log_in(settings, is_sentinel).await.map_err(|error| match settings.connector.tls {
-                None if error.message().starts_with(BROKEN) => Error::new(
-                    ErrorKind::Unavailable,
-                    format!("{}; if the server needs TLS, write rediss://", error.message()),
-                ),
-                _ => error,
-            })?;
+            connection.peer = peer;
+            connection.is_sentinel = is_sentinel;
+            connection.log_in(settings).await?;
             accept(&connection).map(|()| connection)
         };
         let connector = &settings.connector;
         let connecting = async {
             match address {
                 Address::Tcp(endpoint) => {
-                    let secure = async |tcp| {
-                        settings.awaits_handshake.store(connector.tls.is_some(), Ordering::Relaxed);
+                    let secure = async |tcp: TcpStream| {
+                        // A system without this option still works.
+                        let _ = SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE));
+                        let peer = tcp.peer_addr().ok();
+                        *locked(&settings.silence) = connector.tls.as_ref().map(|_| SILENT_HANDSHAKE.to_owned());
                         let stream = connector.secure(endpoint, tcp).await;
-                        settings.awaits_handshake.store(false, Ordering::Relaxed);
-                        greet(stream.map_err(no_tls)?).await
+                        *locked(&settings.silence) = None;
+                        greet(stream.map_err(no_tls)?, peer).await
                     };
                     connector.reach(endpoint, secure).await
                 }
                 #[cfg(unix)]
                 Address::Unix(path) => {
-                    greet(Box::new(tokio::net::UnixStream::connect(path).await.map_err(ConnectError::from)?)).await
+                    greet(Box::new(tokio::net::UnixStream::connect(path).await.map_err(ConnectError::from)?), None)
+                        .await
                 }
                 #[cfg(not(unix))]
                 Address::Unix(_) => Err(ConnectError::Protocol("this system has no Unix sockets: name a host").into()),
             }
         };
-        within(connector.timeout, connecting).await.map_err(|error| match error.kind() {
-            ErrorKind::Timeout if settings.awaits_handshake.swap(false, Ordering::Relaxed) => silent_handshake(),
+        let connected = within(connector.timeout, connecting).await;
+        let silence = locked(&settings.silence).take();
+        connected.map_err(|error| match error.kind() {
+            ErrorKind::Timeout => silence.map_or(error, unconnected),
             _ => error,
         })
     }
@@ -128,6 +154,8 @@ impl Connection {
         Ok(Self {
             address: address.clone(),
             is_asking: false,
+            peer: None,
+            is_sentinel: false,
             calls,
             driver: tokio::spawn(driver),
             awaited,
@@ -135,26 +163,26 @@ impl Connection {
         })
     }
 
-    async fn log_in(&mut self, settings: &Settings, is_sentinel: bool) -> Result<()> {
+    async fn log_in(&mut self, settings: &Settings) -> Result<()> {
         let config = &settings.config;
-        let own = settings.sentinel_password.as_ref().filter(|_| is_sentinel);
+        let own = settings.sentinel_password.as_ref().filter(|_| self.is_sentinel);
         if let Some(credential) = own.or(settings.password.as_ref()) {
             let user = if own.is_some() { &config.sentinel_username } else { &config.username };
             let user = user.as_deref().filter(|name| !name.is_empty()).unwrap_or("default");
+            let authenticate = async |password: &Secret| {
+                self.greet(settings, cmd("AUTH").arg(user).arg(password.reveal())).await.map(drop)
+            };
             let password = credential.current();
-            match self.authenticate(user, &password).await {
+            match authenticate(&password).await {
                 Err(error) if error == ErrorKind::Unauthenticated && credential.reload(&password) => {
-                    self.authenticate(user, &credential.current()).await?;
+                    authenticate(&credential.current()).await?;
                 }
                 // A Sentinel may need no login.
-                Err(error) if error == ErrorKind::Unauthenticated && is_sentinel && own.is_none() => {}
+                Err(error) if error == ErrorKind::Unauthenticated && self.is_sentinel && own.is_none() => {}
                 result => result?,
             }
         }
-        let hello = match self.ask(cmd("HELLO").arg(2).arg("SETNAME").arg("kvdb")).await {
-            Err(error) if error == ErrorKind::Internal => return Err(too_old("does not know HELLO")),
-            hello => hello?,
-        };
+        let hello = self.greet(settings, cmd("HELLO").arg(2).arg("SETNAME").arg("kvdb")).await?;
         let fields = hello.into_map_iter().into_iter().flatten();
         self.hello = fields.filter_map(|(name, value)| text(name).ok().zip(text(value).ok())).collect();
         let version = self.field("version");
@@ -164,12 +192,29 @@ impl Connection {
         Ok(())
     }
 
-    async fn authenticate(&self, user: &str, password: &Secret) -> Result<()> {
-        match self.ask(cmd("AUTH").arg(user).arg(password.reveal())).await {
-            // The text of an unknown error can repeat the arguments.
-            Err(error) if error == ErrorKind::Internal => Err(too_old("does not take a user with a password")),
-            result => result.map(drop),
-        }
+    /// Sends a command of the login.
+    async fn greet(&self, settings: &Settings, command: &Cmd) -> Result<Value> {
+        let reply = self.send(command, Call::Read).await.map_err(|error| match settings.connector.tls {
+            None => Error::new(
+                ErrorKind::Unavailable,
+                format!("{}; if the server needs TLS, write rediss://", error.message()),
+            ),
+            Some(_) => error,
+        })?;
+        let Value::ServerError(error) = reply else { return Ok(reply) };
+        let details = error.details().unwrap_or_default();
+        Err(match self.refusal(&error) {
+            known if known != ErrorKind::Internal => known,
+            _ if details.starts_with("unknown command") || details.starts_with("wrong number of arguments") => {
+                too_old("does not know HELLO, or AUTH with a user")
+            }
+            // The text of an unknown error can repeat the password.
+            _ => Error::new(ErrorKind::Internal, "the login failed with an unknown error: see the log of the server"),
+        })
+    }
+
+    fn refusal(&self, error: &ServerError) -> Error {
+        if self.is_sentinel { refused_by_sentinel(error) } else { refused(error, Call::Read) }
     }
 
     /// Returns a field of the reply to HELLO, such as `role`.
@@ -193,7 +238,7 @@ impl Connection {
     /// Sends a command that is safe to repeat.
     pub(crate) async fn ask(&self, command: &Cmd) -> Result<Value> {
         match self.send(command, Call::Read).await? {
-            Value::ServerError(error) => Err(refused(&error, Call::Read)),
+            Value::ServerError(error) => Err(self.refusal(&error)),
             value => Ok(value),
         }
     }

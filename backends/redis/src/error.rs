@@ -10,7 +10,7 @@ use redis::{RedisError, ServerError};
 
 use crate::script::Values;
 
-const FULL: &str = "the server is full: raise `maxmemory`, or delete keys; the history keeps the last 16 MiB of them";
+const FULL: &str = "the server is full: raise `maxmemory`, delete keys, or lower `history_bytes`";
 
 /// Returns the meaning of an error reply. All that are named here come before a script starts, or the script has taken its writes
 /// back.
@@ -34,7 +34,7 @@ pub(crate) fn refused(error: &ServerError, call: Call) -> Error {
         "NOAUTH" | "WRONGPASS" => Failure::new(
             ErrorKind::Unauthenticated,
             Refused,
-            format!("{LOGIN}: write `redis://user:password@host`, or set `password_file`"),
+            "the server refused the user or the password: write `redis://user:password@host`, or set `password_file`",
         ),
         "DENIED" => {
             Failure::new(ErrorKind::PermissionDenied, Refused, "the server is in `protected-mode`: give it a password")
@@ -51,7 +51,7 @@ pub(crate) fn refused(error: &ServerError, call: Call) -> Error {
 
 const RIGHTS: &str = "give the user `~kvdb:* +@all -@dangerous`, with the store's `prefix` in place of `kvdb:`";
 
-/// Returns the meaning of a status of `store.lua`. The call has written nothing.
+/// Returns the meaning of a status of the script. The call has written nothing.
 pub(crate) fn failed(status: &str, mut details: Values) -> Result<Error> {
     let too_large = |limit: u64, before: &str, after: &str| {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
@@ -90,20 +90,18 @@ pub(crate) fn failed(status: &str, mut details: Values) -> Result<Error> {
             "some of the store's seven Redis keys (`kvdb:{store}:*`, or with your `prefix`) were deleted or evicted: restore a \
              backup, or delete the remaining keys to start with an empty store",
         ),
+        "32 bits" => narrow_server(),
         "stale" => Error::new(ErrorKind::Unavailable, "the server keeps losing its data or its scripts"),
         _ => unexpected(),
     })
 }
-
-pub(crate) const LOGIN: &str = "the server wants another user or password";
-pub(crate) const BROKEN: &str = "the connection to the server broke";
 
 /// Returns the error of a call that got no reply.
 pub(crate) fn broken(error: &RedisError, call: Call) -> Error {
     match tls_problem(error) {
         Some((kind, advice)) => Error::new(kind, advice),
         None => {
-            let message = format!("{BROKEN}: {}", root_cause(error));
+            let message = format!("the connection to the server broke: {}", root_cause(error));
             Failure::new(ErrorKind::Unavailable, kvdb_net::Effect::Unknown, message).error(call)
         }
     }
@@ -113,17 +111,45 @@ pub(crate) fn broken(error: &RedisError, call: Call) -> Error {
 pub(crate) fn no_tls(error: ConnectError) -> Error {
     const ADVICE: &str = "the server did not accept TLS: if it has none, write redis:// instead of rediss://";
     match error {
-        ConnectError::Closed(_) => ConnectError::Closed(ADVICE),
+        ConnectError::Closed(_) => ConnectError::Closed("the server closed the connection in the TLS handshake: it has reached `maxclients`, or this port has no TLS"),
         ConnectError::Protocol(_) => ConnectError::Protocol(ADVICE),
         other => other,
     }
     .into()
 }
 
-pub(crate) fn silent_handshake() -> Error {
-    let message =
-        "the server does not reply to the TLS handshake: if it has no TLS, write redis:// instead of rediss://";
+pub(crate) const SILENT_HANDSHAKE: &str =
+    "the server does not reply to the TLS handshake: if it has no TLS, write redis:// instead of rediss://";
+
+/// Returns the timeout of a call that was not sent.
+pub(crate) fn unconnected(message: String) -> Error {
     Error::new(ErrorKind::Timeout, message).with_retry(Retry::Safe)
+}
+
+pub(crate) fn narrow_server() -> Error {
+    Error::new(
+        ErrorKind::InvalidConfig,
+        "the server is a 32-bit build, whose scripts cannot count revisions: use a 64-bit build",
+    )
+}
+
+/// As [`refused`], with advice that fits a Sentinel.
+pub(crate) fn refused_by_sentinel(error: &ServerError) -> Error {
+    match error.code() {
+        "NOAUTH" | "WRONGPASS" => {
+            Error::new(ErrorKind::Unauthenticated, "a Sentinel refused the login: set `sentinel_password`")
+        }
+        "NOPERM" => Error::new(
+            ErrorKind::PermissionDenied,
+            "a Sentinel refused the command: give its user `+sentinel|get-master-addr-by-name +sentinel|ckquorum`",
+        ),
+        "NOQUORUM" => Error::new(
+            ErrorKind::NoQuorum,
+            "the only named Sentinel cannot reach a quorum, so its primary may have been replaced. Name each Sentinel in the URI. \
+             If it only remembers dead peers, run `SENTINEL RESET`; `sentinel_quorum_check=false` turns this check off",
+        ),
+        _ => refused(error, Call::Read),
+    }
 }
 
 pub(crate) fn no_lease() -> Error {

@@ -1,6 +1,6 @@
 //! The Redis and Valkey backend of kvdb.
 //!
-//! The store is seven Redis keys and one script, `store.lua`, which also describes their layout. Each write is an entry of a log in
+//! The store is seven Redis keys and one script. Its first file, `lua/header.lua`, describes their layout. Each write is an entry of a log in
 //! the order of revisions; a watch is a position in it. Redis can lose acknowledged writes, so each possible loss begins an *epoch*
 //! with a recovery delay: see [contract 8.18](kvdb_core::contract#8.18).
 
@@ -11,6 +11,7 @@ mod config;
 mod connection;
 mod conventions;
 mod error;
+mod info;
 mod lease;
 mod link;
 mod list;

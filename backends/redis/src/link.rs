@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Result, Revision};
-use kvdb_net::invalid;
 use redis::{Cmd, cmd};
 
 use crate::config::{Create, Settings};
 use crate::connection::Connection;
 use crate::error::failed;
+use crate::info::{HISTORY_BYTES, ServerInfo};
 use crate::script::{Reply, Request, Values, argument, source, text};
 
 #[derive(Debug)]
@@ -42,10 +42,13 @@ impl Link {
         seen: Revision,
         create: Create,
     ) -> Result<Self> {
-        let (server, growing, other) =
-            tokio::try_join!(inspect(&connection), load(&connection, source(true)), load(&connection, source(false)))?;
+        let (server, growing, other) = tokio::try_join!(
+            ServerInfo::read(&connection),
+            load(&connection, source(true)),
+            load(&connection, source(false))
+        )?;
         let mut link = Self { connection, epoch: String::new(), recorded_delay: Duration::ZERO, growing, other };
-        let mut request = Request::new("open", Vec::new());
+        let mut request = open_request(settings, server.history_bytes());
         // Another client can begin an epoch in between, which may also lack the writes that this one has seen.
         for _ in 0..4 {
             let found = link.read_epoch(settings, &request, seen).await?;
@@ -56,14 +59,22 @@ impl Link {
                         "the database has no store, or the server has lost it; remove `create=false` to create it";
                     return Err(Error::new(ErrorKind::StoreNotFound, message));
                 }
-                _ if found.revision >= seen && link.is_same_process(&found, &server).await? => return Ok(link),
+                _ if found.revision >= seen && link.is_same_process(&found, &server.run_id).await? => return Ok(link),
                 _ => {}
             }
             let epoch = format!("{:016x}", rand::random::<u64>());
             let marker = load(&link.connection, marker(&epoch)).await?;
-            request.arguments = vec![argument(&server), argument(epoch), argument(marker)];
+            request = open_request(settings, server.history_bytes());
+            request.arguments.extend([argument(&server.run_id), argument(epoch), argument(marker)]);
         }
         Err(Error::new(ErrorKind::Unavailable, "the server keeps losing its data or its scripts"))
+    }
+
+    /// Bounds the history of a server that is full: its limit may have changed, or is hidden.
+    pub(crate) async fn shrink_history(&self, settings: &Settings) -> Result<()> {
+        let share = ServerInfo::read(&self.connection).await?.history_bytes().unwrap_or(*HISTORY_BYTES.start());
+        let request = open_request(settings, Some(share));
+        self.connection.ask(&self.command(settings, &request, Revision::ZERO)).await.map(drop)
     }
 
     async fn read_epoch(&mut self, settings: &Settings, request: &Request, seen: Revision) -> Result<Epoch> {
@@ -95,7 +106,7 @@ impl Link {
 
     pub(crate) fn command(&self, settings: &Settings, request: &Request, seen: Revision) -> Cmd {
         let mut command = Cmd::with_capacity(14 + request.arguments.len(), 320 + request.size());
-        command.arg("EVALSHA").arg(if request.grows { &self.growing } else { &self.other });
+        command.arg("EVALSHA").arg(if request.needs_room { &self.growing } else { &self.other });
         command.arg(settings.keys.len()).arg(&settings.keys).arg(request.command).arg(&self.epoch).arg(seen.get());
         command.arg(settings.config.recovery_delay.as_nanos().div_ceil(1_000_000));
         for argument in &request.arguments {
@@ -113,20 +124,7 @@ async fn load(connection: &Connection, script: String) -> Result<String> {
     text(connection.ask(cmd("SCRIPT").arg("LOAD").arg(script)).await?)
 }
 
-/// Refuses a server that may evict the store. Returns the id of its process, which is empty for a user without INFO.
-async fn inspect(connection: &Connection) -> Result<String> {
-    let info = match connection.ask(&cmd("INFO")).await {
-        Err(error) if !error.is_transient() => return Ok(String::new()),
-        info => text(info?)?,
-    };
-    let field =
-        |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default();
-    let policy = field("maxmemory_policy");
-    if policy.starts_with("allkeys") && field("maxmemory") != "0" {
-        return Err(invalid(format!(
-            "the server has `maxmemory-policy {policy}`, with which it may delete the store and its locks: set it to \
-             `volatile-lru` or `noeviction`, or use another server"
-        )));
-    }
-    Ok(field("run_id").to_owned())
+fn open_request(settings: &Settings, history_share: Option<u64>) -> Request {
+    let bounds = [settings.config.history_bytes, history_share];
+    Request::new("open", bounds.map(|bytes| bytes.map(argument).unwrap_or_default()).into())
 }

@@ -17,7 +17,7 @@ const KEYS: usize = 1000;
 const BYTES: usize = 1 << 20;
 
 pub(crate) fn list(client: &Arc<Client>, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-    let list = List { client: Arc::clone(client), rest: Some(range.clone()), scan: scan.clone(), shown: None };
+    let list = List { client: Arc::clone(client), rest: Some(range.clone()), scan: scan.clone(), snapshot: None };
     Box::pin(stream::try_unfold(list, |mut list| async { Ok(list.next().await?.map(|page| (page, list))) }))
 }
 
@@ -28,11 +28,11 @@ struct List {
     /// Its limit is what is left.
     scan: Scan,
     /// `None` before the first page.
-    shown: Option<Shown>,
+    snapshot: Option<ListSnapshot>,
 }
 
 /// The state that all pages show.
-struct Shown {
+struct ListSnapshot {
     revision: Revision,
     count: Option<u64>,
     /// The log was read up to this revision.
@@ -67,10 +67,10 @@ impl List {
         let has_more = is_cut || page.names.len() + page.entries.len() == most;
         let rest = last.filter(|_| has_more).map(|last| range.beyond(last.clone(), scan.reverse));
         let revision = page.revision;
-        let first = || Shown { revision, count: page.count, position: revision, earlier: BTreeMap::new() };
-        let shown = self.shown.get_or_insert_with(first);
-        shown.follow_log(&self.client, &range, revision).await?;
-        shown.restore(&mut page, rest.as_ref(), &scan);
+        let first = || ListSnapshot { revision, count: page.count, position: revision, earlier: BTreeMap::new() };
+        let snapshot = self.snapshot.get_or_insert_with(first);
+        snapshot.follow_log(&self.client, &range, revision).await?;
+        snapshot.restore(&mut page, rest.as_ref(), &scan);
         page.entries.truncate(left);
         page.names.truncate(left);
         let left = left - page.entries.len() - page.names.len();
@@ -80,7 +80,7 @@ impl List {
     }
 }
 
-impl Shown {
+impl ListSnapshot {
     async fn follow_log(&mut self, client: &Arc<Client>, range: &KeyRange, until: Revision) -> Result<()> {
         while self.position < until {
             for written in log::after(client, self.position).await? {

@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use kvdb_core::{Change, Error, ErrorKind, Key, Result, Revision};
-use kvdb_net::{Call, compacted};
-use redis::{Value, cmd};
+use kvdb_net::compacted;
 
 use crate::client::Client;
-use crate::error::{refused, unexpected};
+use crate::error::unexpected;
 use crate::record::entry;
-use crate::script::Values;
+use crate::script::{Request, Values, argument};
 
-/// The most entries of one read. The whole log has 16 MiB.
+/// The most entries of one read.
 pub(crate) const ENTRIES: usize = 256;
 
 const EXPIRED: u8 = 1;
@@ -20,7 +19,7 @@ const NEW_EPOCH: u8 = 2;
 
 /// One revision.
 #[derive(Debug)]
-pub(crate) struct Written {
+pub(crate) struct LogEntry {
     pub(crate) revision: Revision,
     /// The revision of the entry before this one.
     pub(crate) previous: Revision,
@@ -31,7 +30,7 @@ pub(crate) struct Written {
     pub(crate) bytes: usize,
 }
 
-impl Written {
+impl LogEntry {
     fn read(mut values: Values) -> Result<Self> {
         let id = values.text()?;
         let revision =
@@ -89,26 +88,20 @@ fn take(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
 }
 
 /// Reads the entries in a reply to XRANGE or XREAD.
-pub(crate) fn entries(mut values: Values) -> Result<Vec<Arc<Written>>> {
+pub(crate) fn entries(mut values: Values) -> Result<Vec<Arc<LogEntry>>> {
     let mut entries = Vec::new();
     while !values.is_empty() {
-        entries.push(Arc::new(Written::read(values.array()?)?));
+        entries.push(Arc::new(LogEntry::read(values.array()?)?));
     }
     Ok(entries)
 }
 
 /// Reads the next entries behind `position`. The store must have shown a higher revision, so there is at least one.
-pub(crate) async fn after(client: &Arc<Client>, position: Revision) -> Result<Vec<Arc<Written>>> {
-    let mut command = cmd("XRANGE");
-    command.arg(client.settings.log_key()).arg(position.next().get()).arg("+").arg("COUNT").arg(ENTRIES);
-    let link = client.link().await?;
-    let found = match client.send(&link, &command, Call::Read, 0).await? {
-        Value::ServerError(error) => return Err(refused(&error, Call::Read)),
-        value => entries(Values::of(value)?)?,
-    };
-    let Some(last) = found.last() else {
+pub(crate) async fn after(client: &Arc<Client>, position: Revision) -> Result<Vec<Arc<LogEntry>>> {
+    let request = Request::new("log", vec![argument(position.next().get()), argument(ENTRIES)]);
+    let found = entries(client.run(&request).await?.values)?;
+    if found.is_empty() {
         return Err(Error::new(ErrorKind::Unavailable, "the server has just lost its data"));
-    };
-    client.saw(&link, last.revision);
+    }
     Ok(found)
 }

@@ -18,13 +18,19 @@ use crate::script::{Values, text};
 /// How long the other hosts may take to claim that they are a primary, too.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// How many nodes of a cluster are remembered. Each node knows where the store is.
+/// How many nodes of a cluster are asked. Each node knows where the store is.
 const NODES: usize = 6;
 
 /// The search for the primary, with the nodes that a cluster has named.
 #[derive(Debug, Default)]
 pub(crate) struct Search {
-    nodes: Mutex<Vec<Address>>,
+    nodes: Mutex<Vec<Node>>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Node {
+    address: Address,
+    id: String,
 }
 
 impl Search {
@@ -36,18 +42,13 @@ impl Search {
     /// Asks all known servers at once.
     pub(crate) async fn primary(&self, settings: &Settings) -> Result<Connection> {
         let mut addresses = settings.addresses.clone();
-        addresses.extend(locked(&self.nodes).iter().filter(|node| !settings.addresses.contains(node)).cloned());
-        let mut replies: FuturesUnordered<_> = addresses.iter().map(|address| ask(settings, address)).collect();
+        let remembered = Vec::from_iter(locked(&self.nodes).iter().take(NODES).map(|node| node.address.clone()));
+        addresses.extend(remembered.into_iter().filter(|node| !settings.addresses.contains(node)));
+        let mut replies: FuturesUnordered<_> = addresses.iter().map(|address| self.ask(settings, address)).collect();
         let mut failure: Option<Error> = None;
         while let Some(reply) = replies.next().await {
             match reply {
-                Ok(node) if is_node(&node) => {
-                    // Without them, the named nodes must do.
-                    if let Ok(nodes) = within(settings.connector.timeout, nodes(&node)).await {
-                        *locked(&self.nodes) = nodes;
-                    }
-                    return Ok(node);
-                }
+                Ok(node) if is_node(&node) => return Ok(node),
                 Ok(first) => {
                     let end = Instant::now() + GRACE;
                     while let Ok(Some(reply)) = timeout_at(end, replies.next()).await {
@@ -60,6 +61,26 @@ impl Search {
             }
         }
         Err(failure.unwrap_or_else(unexpected))
+    }
+
+    /// An address that the URI does not name can pass to another cluster, as that of a pod does.
+    async fn ask(&self, settings: &Settings, address: &Address) -> Result<Connection> {
+        let is_named = settings.addresses.contains(address);
+        let stranger =
+            |cause: &str| Error::new(ErrorKind::Unavailable, format!("the remembered node {address}: {cause}"));
+        let connection =
+            ask(settings, address).await.map_err(|error| if is_named { error } else { stranger(error.message()) })?;
+        let found =
+            if is_node(&connection) { within(settings.connector.timeout, nodes(&connection)).await.ok() } else { None };
+        let mut known = locked(&self.nodes);
+        if !is_named && !found.iter().flatten().any(|node| known.iter().any(|other| other.id == node.id)) {
+            return Err(stranger("it does not belong to the cluster any more"));
+        }
+        // Without them, the named nodes must do.
+        if let Some(found) = found {
+            *known = found;
+        }
+        Ok(connection)
     }
 }
 
@@ -82,9 +103,10 @@ pub(crate) fn is_primary(connection: &Connection) -> Result<()> {
             Err(invalid("the server is a Sentinel: write `redis+sentinel://host1,host2,host3/NAME`"))
         }
         "master" | "primary" => Ok(()),
-        _ => {
-            Err(Error::new(ErrorKind::Unavailable, "the server is no primary (READONLY): name the primary in the URI"))
-        }
+        _ => Err(Error::new(
+            ErrorKind::Unavailable,
+            "the server is not the primary (READONLY): name the primary in the URI",
+        )),
     }
 }
 
@@ -103,25 +125,26 @@ async fn ask(settings: &Settings, address: &Address) -> Result<Connection> {
         let target = error.details().and_then(|details| details.split_once(' ')?.1.rsplit_once(':'));
         let target = target.filter(|_| ["MOVED", "ASK"].contains(&error.code()) && redirections < 3);
         let (host, port) = target.ok_or_else(|| refused(&error, Call::Read))?;
-        connection = Connection::open(settings, &connection.address.announced(host, port)?, |_| Ok(())).await?;
+        connection = Connection::to_announced(settings, &connection.address.announced(host, port)?, |_| Ok(())).await?;
         connection.is_asking = error.code() == "ASK";
         redirections += 1;
     }
     Ok(connection)
 }
 
-async fn nodes(node: &Connection) -> Result<Vec<Address>> {
+async fn nodes(node: &Connection) -> Result<Vec<Node>> {
     let mut ranges = Values::of(node.ask(cmd("CLUSTER").arg("SLOTS")).await?)?;
     let mut nodes = Vec::new();
-    while !ranges.is_empty() && nodes.len() < NODES {
+    while !ranges.is_empty() {
         let mut range = ranges.array()?;
         // The first and the last slot.
         range.number().and(range.number())?;
         while !range.is_empty() {
             let mut fields = range.array()?;
             let address = node.address.announced(&text(fields.value()?).unwrap_or_default(), &fields.text()?)?;
-            if !nodes.contains(&address) {
-                nodes.push(address);
+            let node = Node { address, id: fields.text().unwrap_or_default() };
+            if !nodes.contains(&node) {
+                nodes.push(node);
             }
         }
     }

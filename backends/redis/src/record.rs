@@ -1,4 +1,4 @@
-//! Entries, lease ids and ranges in the form that `store.lua` has.
+//! Entries, lease ids and ranges in the form that the script has.
 
 use std::ops::Bound;
 

@@ -1,4 +1,4 @@
-//! Requests to `store.lua`, and the values of its replies.
+//! Requests to the script, and the values of its replies.
 
 use bytes::Bytes;
 use kvdb_core::{Result, Revision};
@@ -7,11 +7,22 @@ use redis::Value;
 
 use crate::error::unexpected;
 
-const SOURCE: &str = include_str!("store.lua");
+/// `.ci/luacheck` reads this order, too.
+const SOURCE: &str = concat!(
+    include_str!("lua/header.lua"),
+    include_str!("lua/log.lua"),
+    include_str!("lua/writes.lua"),
+    include_str!("lua/open.lua"),
+    include_str!("lua/leases.lua"),
+    include_str!("lua/expiry.lua"),
+    include_str!("lua/lease_commands.lua"),
+    include_str!("lua/reads.lua"),
+    include_str!("lua/transactions.lua"),
+);
 
 /// Returns the script in the variant that a full server refuses, or in the one that it runs.
-pub(crate) fn source(grows: bool) -> String {
-    format!("#!lua{}\n{SOURCE}", if grows { "" } else { " flags=allow-oom" })
+pub(crate) fn source(needs_room: bool) -> String {
+    format!("#!lua{}\n{SOURCE}", if needs_room { "" } else { " flags=allow-oom" })
 }
 
 /// A command of the script with its arguments.
@@ -20,8 +31,10 @@ pub(crate) struct Request {
     pub(crate) command: &'static str,
     pub(crate) arguments: Vec<Bytes>,
     pub(crate) call: Call,
-    /// Whether it can add data. It then needs a store that exists, and a server with room.
+    /// Whether it can add data. It then needs a store that exists.
     pub(crate) grows: bool,
+    /// Whether a full server refuses it.
+    pub(crate) needs_room: bool,
     /// Whether a holder relies on its reply for some time.
     pub(crate) renews: bool,
 }
@@ -29,7 +42,7 @@ pub(crate) struct Request {
 impl Request {
     /// Returns a request that is safe to repeat, and adds no data.
     pub(crate) const fn new(command: &'static str, arguments: Vec<Bytes>) -> Self {
-        Self { command, arguments, call: Call::Read, grows: false, renews: false }
+        Self { command, arguments, call: Call::Read, grows: false, needs_room: false, renews: false }
     }
 
     pub(crate) fn size(&self) -> usize {

@@ -2,6 +2,9 @@
 //!
 //! After a failover the old primary can take writes for many seconds. So a keep-alive counts only if a majority of the Sentinels
 //! still names its server. A new primary is used only if a majority names it, and two majorities always share a Sentinel.
+//!
+//! One name can stand for all Sentinels, and lead to one that is partitioned together with the old primary. So the only named
+//! Sentinel counts only while it reaches a majority of its peers.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -82,6 +85,24 @@ impl Sentinels {
         self.all.iter().for_each(|sentinel| *locked(&sentinel.connection) = None);
     }
 
+    async fn check_quorum(&self, sentinel: &Sentinel, connection: &Arc<Connection>) -> Result<()> {
+        if self.all.len() > 1 || !self.settings.config.sentinel_quorum_check {
+            return Ok(());
+        }
+        match connection.ask(cmd("SENTINEL").arg("CKQUORUM").arg(&self.name)).await {
+            Err(error) if error.is_transient() => {
+                // The next connection goes to another address of the name, or through its balancer again.
+                if let Some(peer) = connection.peer {
+                    kvdb_net::avoid(peer);
+                }
+                locked(&sentinel.connection).take_if(|open| Arc::ptr_eq(open, connection));
+                Err(error)
+            }
+            // The user may lack the permission for this command.
+            _ => Ok(()),
+        }
+    }
+
     async fn ask(&self, sentinel: &Sentinel) -> Result<Address> {
         let present = || locked(&sentinel.connection).clone().filter(|open| !open.is_closed() && !open.is_silent());
         let settings = Arc::clone(&self.settings);
@@ -96,7 +117,9 @@ impl Sentinels {
         connection.expect_reply(0);
         let mut command = cmd("SENTINEL");
         command.arg("GET-MASTER-ADDR-BY-NAME").arg(&self.name);
-        let mut reply = Values::of(within(self.settings.connector.timeout, connection.ask(&command)).await?)?;
+        let both = async { tokio::try_join!(connection.ask(&command), self.check_quorum(sentinel, &connection)) };
+        let (reply, ()) = within(self.settings.connector.timeout, both).await?;
+        let mut reply = Values::of(reply)?;
         if reply.is_empty() {
             return Err(invalid(format!(
                 "the Sentinel {} has no primary called `{}`: `SENTINEL MASTERS` lists the names",

@@ -15,11 +15,11 @@ use redis::cmd;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use crate::backlog::{self, Behind};
+use crate::backlog::{self, BacklogRequest};
 use crate::client::Client;
 use crate::connection::{Connection, SILENCE};
 use crate::link::Link;
-use crate::log::{self, ENTRIES, Written};
+use crate::log::{self, ENTRIES, LogEntry};
 use crate::primary::is_primary;
 use crate::script::{Request, Values};
 
@@ -65,13 +65,13 @@ pub(crate) struct Tail {
     link: Arc<Link>,
     /// Never locked across an await.
     recent: Mutex<Recent>,
-    behind: mpsc::UnboundedSender<Behind>,
+    behind: mpsc::UnboundedSender<BacklogRequest>,
 }
 
 #[derive(Debug, Default)]
 struct Recent {
     /// All revisions above `start`, up to `end`.
-    entries: VecDeque<Arc<Written>>,
+    entries: VecDeque<Arc<LogEntry>>,
     start: Revision,
     end: Revision,
     bytes: usize,
@@ -90,7 +90,7 @@ impl Recent {
         });
     }
 
-    fn add(&mut self, entries: &[Arc<Written>]) -> Result<()> {
+    fn add(&mut self, entries: &[Arc<LogEntry>]) -> Result<()> {
         for written in entries {
             written.check_follows(self.end, Revision::ZERO)?;
             if written.previous != self.end {
@@ -144,7 +144,7 @@ impl Tail {
     }
 
     /// Returns the next entries above `position`; `None` if they are no longer in memory.
-    pub(crate) fn after(&self, position: Revision) -> Result<Option<Vec<Arc<Written>>>> {
+    pub(crate) fn after(&self, position: Revision) -> Result<Option<Vec<Arc<LogEntry>>>> {
         let recent = locked(&self.recent);
         if let Some(ended) = &recent.ended {
             return Err(ended.error());
@@ -154,9 +154,9 @@ impl Tail {
     }
 
     /// Reads the next entries above `position` from the server. Returns none if the task has ended, which wakes all readers.
-    pub(crate) async fn read_after(&self, position: Revision) -> Result<Vec<Arc<Written>>> {
+    pub(crate) async fn read_after(&self, position: Revision) -> Result<Vec<Arc<LogEntry>>> {
         let (reply, entries) = oneshot::channel();
-        let _ = self.behind.send(Behind { position, reply });
+        let _ = self.behind.send(BacklogRequest { position, reply });
         tokio::select! {
             Ok(entries) = entries => entries,
             // A request that is queued just as the task ends stays in the queue, so its `reply` is not dropped.
@@ -165,7 +165,7 @@ impl Tail {
     }
 
     /// Ends when the handle is closed, the link fails, or no watch is left.
-    async fn run(self: Arc<Self>, client: Arc<Client>, waiting: mpsc::UnboundedReceiver<Behind>) {
+    async fn run(self: Arc<Self>, client: Arc<Client>, waiting: mpsc::UnboundedReceiver<BacklogRequest>) {
         let mut closed = client.gate.subscribe();
         let following = async {
             let mut connection = Connection::open(&client.settings, &self.link.connection.address, is_primary).await?;
@@ -178,7 +178,7 @@ impl Tail {
         let error = tokio::select! {
             biased;
             _ = closed.wait_for(|closed| *closed) => Gate::closed_error(),
-            Err(error) = following => error,
+            Err(error) = following => client.assume_passing(error),
             () = backlog::serve(&client, waiting) => Gate::closed_error(),
         };
         let mut recent = locked(&self.recent);

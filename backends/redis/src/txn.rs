@@ -1,6 +1,7 @@
-//! Transactions as arguments of `store.lua`, and their results. Gets and batches are transactions, too.
+//! Transactions as arguments of the script, and their results. Gets and batches are transactions, too.
 
 use bytes::Bytes;
+use kvdb_core::recipes::Queue;
 use kvdb_core::{
     Error, Key, KeyRange, LeaseChange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn,
     Op, OpResult, Page, Result, Revision, Scan,
@@ -12,8 +13,16 @@ use crate::record::{self, bounds, entry};
 use crate::script::{Request, Values, argument};
 
 pub(crate) fn request(txn: &NativeTxn) -> Result<Request> {
-    let mut request = Request::new("txn", Vec::new());
+    let command = match txn.then.as_slice() {
+        _ if !txn.compares.is_empty() => "txn",
+        [NativeOp::Get { .. }] => "get",
+        [NativeOp::Write(Op::Put { lease: None, .. })] => "put",
+        _ => "txn",
+    };
+    let mut request = Request::new(command, Vec::new());
     add_txn(&mut request, txn, false)?;
+    // A queue that has filled the server must be able to drain.
+    request.needs_room = request.grows && !Queue::is_worker_step(txn);
     Ok(request)
 }
 

@@ -93,7 +93,7 @@ impl Source for Follower {
 }
 
 impl Follower {
-    fn add(&mut self, written: &log::Written) -> Result<()> {
+    fn add(&mut self, written: &log::LogEntry) -> Result<()> {
         self.position = written.revision;
         for change in written.changes.iter().filter(|change| self.reader.range.contains(change.key().as_bytes())) {
             let change = match change {

@@ -108,8 +108,6 @@ fn began(store: &str, error: &Error, left: Option<Duration>) -> String {
     let reason = match error.kind() {
         ErrorKind::NoQuorum => "has no quorum",
         ErrorKind::Timeout => "does not reply",
-        // The message contains the text of the operating system.
-        _ if error.message().contains("refused") => "refused the connection",
         // It can name a cure, such as TLS, and a command that keeps trying prints no later error.
         _ => return format!("{store} cannot be reached, {retrying}: {}", error.message()),
     };
@@ -129,7 +127,10 @@ mod tests {
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         let error = Error::new(ErrorKind::Unavailable, format!("no endpoint can be reached: {refused}"));
         let left = Some(Duration::from_millis(8_990));
-        assert_eq!(began("etcd h", &error, left), "etcd h refused the connection, retrying for 9 s");
+        assert_eq!(
+            began("etcd h", &error, left),
+            format!("etcd h cannot be reached, retrying for 9 s: {}", error.message())
+        );
         assert_eq!(began("etcd h", &Error::new(ErrorKind::NoQuorum, ""), None), "etcd h has no quorum, retrying");
         let error = Error::new(ErrorKind::Unavailable, "it wants TLS");
         assert_eq!(began("etcd h", &error, None), "etcd h cannot be reached, retrying: it wants TLS");

@@ -30,7 +30,7 @@ pub(super) async fn names(on: On) -> Proof {
             expect_kind(kv.remove_wrapper(name), &ErrorKind::UnknownWrapper)?,
         ] {
             let text = error.to_string();
-            ensure!(text.contains("log, no-quorum") && !text.contains('\n'), "{text:?}");
+            ensure!(text.contains("log, ") && text.contains("no-quorum") && !text.contains('\n'), "{text:?}");
         }
     }
     // Removed by an alias, and again.

@@ -83,3 +83,12 @@ async fn a_call_does_not_wait_for_each_watch_that_is_behind() {
         expect_last(feed).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
+async fn one_read_of_the_log_has_a_limited_size() {
+    let busy = Busy::start().await;
+    let spec = WatchSpec::new(KeyRange::prefix(b"app/"), Some(busy.early[0]), false);
+    busy.store.watch(&spec).await.unwrap().changes.next().await.unwrap().unwrap();
+    assert!(busy.way.bytes_down() < LOG_BYTES * 2 / 3, "{} bytes", busy.way.bytes_down());
+}

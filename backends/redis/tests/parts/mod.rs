@@ -2,13 +2,16 @@
 
 mod catching_up;
 mod deployments;
+mod hosted;
 mod logins;
 mod losses;
+mod memory;
 mod neighbours;
 mod networks;
 mod primaries;
 mod recovery;
 mod released;
+mod sentinels;
 mod server;
 mod slowlog;
 

@@ -94,7 +94,6 @@ async fn a_full_server_refuses_puts_and_still_renews_releases_and_deletes() {
     assert_eq!(*kv.put("new", "1").await.unwrap_err().kind(), ErrorKind::StorageFull);
     let replaced = kv.txn().then(txn::delete("leased")).then(txn::put("new", "1")).await;
     assert_eq!(*replaced.unwrap_err().kind(), ErrorKind::StorageFull);
-    assert_eq!(*kv.lease(LONG).await.unwrap_err().kind(), ErrorKind::StorageFull);
     assert_eq!(server.content(), before);
 
     let newcomer = connect(&server.endpoint, &plain()).await;

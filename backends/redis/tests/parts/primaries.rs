@@ -120,3 +120,19 @@ async fn calls_watches_and_locks_follow_each_step_of_a_migration() {
     assert!(lock.is_held());
     assert_says(&refused(endpoint, &plain().set("db", 2)).await, "database 2");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "timing: ./test soak redis"]
+async fn a_remembered_address_that_leads_to_another_cluster_is_not_used() {
+    let [ours, theirs] = [(); 2].map(|()| Redis::start(RedisSetup::default().cluster().nodes(3)).unwrap());
+    let store = open(&ours.endpoints()[0], &plain()).await.unwrap();
+    write(&store, "a", "1").await.unwrap();
+    let remembered = ours.member(1).unwrap().port();
+    redirect("127.0.0.1", remembered, theirs.member(1).unwrap().port());
+    ours.members().iter().for_each(|member| member.kill().unwrap());
+    for _ in 0..3 {
+        assert!(read(&store, "a").await.unwrap_err().is_transient());
+    }
+    redirect("127.0.0.1", remembered, remembered);
+    assert_eq!(theirs.redis(0, &["DBSIZE"]).unwrap(), "0");
+}

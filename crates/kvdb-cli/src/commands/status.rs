@@ -50,6 +50,9 @@ impl Run for Status {
             .with_store(async |kv, out| {
                 if !kv.capabilities().contains(Capabilities::MEMBERS) {
                     kv.get("ready").timeout(self.within).await?;
+                    if let Some((_, advice)) = kv.info().details.iter().find(|(name, _)| *name == "advice") {
+                        note(advice);
+                    }
                     return out.print(
                         || json!({ "healthy": true, "quorum": null, "leader": null, "members": [] }),
                         || "healthy: the store replies to a read".to_owned(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{FAILED, Queue};
-use crate::{Handle, Kvdb, KvdbExt, ListOptions, Result, Target};
+use crate::{Handle, Kvdb, KvdbExt, ListOptions, NativeOp, NativeTxn, Op, Result, Target};
 
 /// The numbers of a queue's jobs. They are counted one after the other, so a job that moves meanwhile can count twice or not at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,33 @@ impl Queue {
         let is_hex = |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let id = key.rsplit_once("claims/").and_then(|(_, id)| id.split_once('-'));
         id.is_some_and(|(time, random)| is_hex(time, 16) && is_hex(random, 8))
+    }
+
+    /// Returns whether a worker needs this transaction to wait for a job, to claim it, or to end it with a small result.
+    #[doc(hidden)] // For a store that is full.
+    #[must_use]
+    pub fn is_worker_step(txn: &NativeTxn) -> bool {
+        const MOST_NEW_BYTES: usize = 4096;
+        let mut is_step = false;
+        let mut new_bytes = 0;
+        // A fence wraps its transaction in another one.
+        let ops = match txn.then.as_slice() {
+            _ if txn.compares.is_empty() => return false,
+            [NativeOp::Txn(fenced)] if fenced.compares.is_empty() => &fenced.then,
+            _ => &txn.then,
+        };
+        for op in ops {
+            let NativeOp::Write(write @ (Op::Put { key, .. } | Op::Delete { key, .. })) = op else { continue };
+            let key = String::from_utf8_lossy(key.as_bytes());
+            is_step |= Self::is_claim(&key) || key.contains("/turn/_kvdb/");
+            // A dead job only moves.
+            if let Op::Put { value, .. } = write
+                && !(key.contains("/dead/") && queue_of(&key).is_some())
+            {
+                new_bytes += key.len() + value.len();
+            }
+        }
+        is_step && new_bytes <= MOST_NEW_BYTES
     }
 
     /// Counts the jobs. This reads all their names.

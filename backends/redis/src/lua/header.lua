@@ -1,0 +1,68 @@
+-- The store. Each call of a client is one run of the script, so it is atomic.
+--
+-- `script.rs` joins the files of this directory into that script. Lua defines each function again in every run, which costs more than
+-- a read. So the files are in the order of their dependencies, and a command returns as soon as it has what it needs.
+--
+-- ARGV has the command, the epoch of the caller's connection, the highest revision that the caller has seen, its recovery delay in
+-- milliseconds, and then the arguments of the command. The reply has a status, the store's revision, and then the results.
+--
+-- Layout 1. Numbers in binary records are big-endian.
+--   header     hash: the fields that this file, log.lua, open.lua and leases.lua read
+--   entries    hash: key -> created, modified, version, lease (8 bytes each), value
+--   names      sorted set of the keys, all with the score 0, so that they are in the order of their bytes
+--   log        stream: an entry for each revision, with the id `REVISION-0` (see `commit`)
+--   leases     hash: lease id -> TTL, the first revision of the epoch of its last renewal (8 bytes each), keys, bytes (4 each)
+--   deadlines  sorted set of the lease ids, by their ends in milliseconds
+--   attached   sorted set of lease id and key, joined
+-- Redis deletes an empty collection, so each has the empty text as a permanent member. A missing key therefore means damage.
+
+local HEADER = KEYS[1]
+local ENTRIES = KEYS[2]
+local NAMES = KEYS[3]
+local LOG = KEYS[4]
+local LEASES = KEYS[5]
+local DEADLINES = KEYS[6]
+local ATTACHED = KEYS[7]
+
+local LAYOUT = 1
+-- The most keys and bytes of a lease, and of the entries that one call reads. They keep a script below 20 ms.
+local MOST_KEYS = 2000
+local MOST_BYTES = 2 * 1024 * 1024
+local HEAD_BYTES = 32
+local NO_LEASE = '\0\0\0\0\0\0\0\0'
+local WRITTEN = 0
+local EXPIRED = 1
+local NEW_EPOCH = 2
+
+local call = redis.call
+local command = ARGV[1]
+local own_epoch = ARGV[2]
+local seen = tonumber(ARGV[3])
+
+local header = call('HMGET', HEADER, 'layout', 'epoch', 'revision', 'logged')
+local layout = tonumber(header[1]) or LAYOUT
+-- A random name. It changes after each possible loss of writes.
+local epoch = header[2] or ''
+local store_revision = tonumber(header[3]) or 1
+
+if layout > LAYOUT then
+    return { 'layout', store_revision, { layout } }
+elseif call('EXISTS', unpack(KEYS)) ~= (epoch == '' and 0 or #KEYS) then
+    return { 'damaged', store_revision, {} }
+elseif command ~= 'open' and (epoch ~= own_epoch or store_revision < seen) then
+    return { 'stale', store_revision, {} }
+end
+
+local function lease_of(record)
+    return record and string.sub(record, 25, HEAD_BYTES) or NO_LEASE
+end
+
+-- `get` and `put` are transactions of that one operation, without a condition or a new lease. If the key has no lease either, no expiry
+-- can change their result. Otherwise they run as any transaction.
+local is_plain = command == 'get' or command == 'put'
+local plain_record = is_plain and ARGV[9] ~= '' and call('HGET', ENTRIES, ARGV[9])
+is_plain = is_plain and lease_of(plain_record) == NO_LEASE
+
+if is_plain and command == 'get' then
+    return { 'ok', store_revision, { { 1 }, { plain_record or '' } } }
+end

@@ -1,0 +1,72 @@
+-- Leases, and the recovery delay.
+
+local times = call('HMGET', HEADER, 'first', 'began', 'wait', 'clock')
+-- The first revision of the epoch, and its time.
+local first_revision = tonumber(times[1]) or 0
+local began = tonumber(times[2]) or 0
+-- The time of a recent grant or renewal. It shows a clock that has stepped back by more than the tolerance.
+local last_clock = tonumber(times[4]) or store_revision / 1000
+local CLOCK_TOLERANCE = 1000
+-- The leases that this call has read, in their present state. `false` is an absent one.
+local leases = {}
+
+-- After a step back, the delay runs once more instead of for the length of the step.
+if began > now then
+    began = now
+    call('HSET', HEADER, 'began', digits(now))
+end
+
+-- The margin covers clocks that run at different rates, and an old primary that replies for a moment longer.
+local recovery_left = began + math.ceil(math.max(tonumber(times[3]) or 0, own_delay) * 17 / 16) - now
+
+local function find_lease(id)
+    if leases[id] == nil then
+        local stored = call('HGET', LEASES, id)
+        leases[id] = false
+        if stored and stored ~= '' then
+            local ttl, renewed, keys, bytes = struct.unpack('>I8I8I4I4', stored)
+            leases[id] = { ttl = ttl, renewed = renewed, keys = keys, bytes = bytes }
+        end
+    end
+    return leases[id]
+end
+
+local function save_lease(id, lease)
+    call('HSET', LEASES, id, struct.pack('>I8I8I4I4', lease.ttl, lease.renewed, lease.keys, lease.bytes))
+end
+
+-- The store may have lost keep-alives of an older lease, so that lease lives at least until the recovery delay ends.
+local function is_spared(lease)
+    return lease.renewed < first_revision and recovery_left > 0
+end
+
+-- Ids are positive numbers that never end with the byte 255, so the next id is the end of the range.
+local function attached_range(id)
+    return '[' .. id, '(' .. string.sub(id, 1, 7) .. string.char(string.byte(id, 8) + 1)
+end
+
+local function keys_of_lease(id)
+    local first, last = attached_range(id)
+    local keys = call('ZRANGE', ATTACHED, first, last, 'BYLEX')
+    for index, member in ipairs(keys) do
+        keys[index] = string.sub(member, 9)
+    end
+    return keys
+end
+
+local function end_lease(id, kind)
+    local keys = keys_of_lease(id)
+    if #keys > 0 then
+        for index, old in ipairs(call('HMGET', ENTRIES, unpack(keys))) do
+            changes[index] = { key = keys[index], old = old }
+        end
+        call('HDEL', ENTRIES, unpack(keys))
+        call('ZREM', NAMES, unpack(keys))
+        call('ZREMRANGEBYLEX', ATTACHED, attached_range(id))
+        commit(kind, next_revision())
+    end
+    -- Last, because a failed call puts back only the keys.
+    call('ZREM', DEADLINES, id)
+    call('HDEL', LEASES, id)
+    leases[id] = false
+end

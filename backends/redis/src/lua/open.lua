@@ -1,0 +1,68 @@
+-- The first call of a connection: permissions, the epoch, and the bound of the history.
+
+local now = math.floor(microseconds / 1000)
+local own_delay = tonumber(ARGV[4])
+
+if command == 'open' then
+    -- A command that is refused half way would leave a damaged store.
+    local function check_rights()
+        local needed = {
+            'EXISTS', 'HGET f', 'HMGET f', 'HSET f v', 'HDEL f', 'ZADD 0 m', 'ZREM m', 'ZSCORE m', 'ZRANGE 0 0',
+            'ZLEXCOUNT - +', 'ZREMRANGEBYLEX - +', 'XADD * f v', 'XTRIM MINID 0', 'XRANGE - +',
+        }
+        for _, line in ipairs(needed) do
+            local words = {}
+            for word in string.gmatch(line, '%S+') do
+                words[#words + 1] = word
+            end
+            if not redis.acl_check_cmd(words[1], HEADER, unpack(words, 2)) then
+                fail('no right', words[1])
+            end
+        end
+    end
+
+    local function begin_epoch(server, name, marker)
+        if epoch == '' then
+            for _, hash in ipairs({ ENTRIES, LEASES }) do
+                call('HSET', hash, '', '')
+            end
+            for _, set in ipairs({ NAMES, DEADLINES, ATTACHED }) do
+                call('ZADD', set, '0', '')
+            end
+        end
+        -- Holders may still rely on the delay that was recorded before.
+        local wait = math.max(tonumber(call('HGET', HEADER, 'delay')) or 0, own_delay)
+        local first = math.max(next_revision(), seen + 1)
+        commit(NEW_EPOCH, first)
+        call('HSET', HEADER, 'layout', digits(LAYOUT), 'epoch', name, 'server', server, 'marker', marker,
+            'first', digits(first), 'began', digits(now), 'wait', digits(wait), 'delay', digits(own_delay))
+        epoch = name
+    end
+
+    -- An empty bound leaves the recorded one.
+    local function bound_history(field, bytes)
+        if epoch ~= '' and bytes ~= '' and call('HGET', HEADER, field) ~= bytes then
+            call('HSET', HEADER, field, bytes)
+        end
+    end
+
+    -- Returns the epoch; the server's process, the marker script and the recovery delay that it was begun with. With three arguments
+    -- after the two bounds it first begins a new epoch, unless another client has replaced the caller's epoch meanwhile.
+    return reply(function()
+        if tonumber(digits(microseconds)) ~= microseconds then
+            fail('32 bits')
+        end
+        check_rights()
+        if ARGV[7] and epoch == own_epoch then
+            begin_epoch(ARGV[7], ARGV[8], ARGV[9])
+        end
+        bound_history('history_option', ARGV[5])
+        bound_history('history_share', ARGV[6])
+        -- A process of 0.1.2 ignores the bounds, so the history can also be too large if they have not changed.
+        if epoch ~= '' then
+            trim(false)
+        end
+        local fields = call('HMGET', HEADER, 'server', 'marker', 'delay')
+        return { epoch, fields[1] or '', fields[2] or '', tonumber(fields[3]) or own_delay }
+    end)
+end

@@ -1,0 +1,67 @@
+-- Reads of keys and ranges, within the limits of one call.
+
+-- The records that this call has read, in their present state. `false` is an absent one.
+local records = {}
+local bytes_read = 0
+local names_read = 0
+
+local function read(key)
+    if records[key] == nil then
+        local record = key ~= '' and call('HGET', ENTRIES, key)
+        records[key] = record
+        bytes_read = bytes_read + (record and #key + #record - HEAD_BYTES or 0)
+        if bytes_read > MOST_BYTES then
+            fail('call bytes', MOST_BYTES)
+        end
+    end
+    return records[key]
+end
+
+local function count_names(found)
+    names_read = names_read + #found
+    if names_read > MOST_KEYS then
+        fail('range keys', MOST_KEYS)
+    end
+end
+
+-- `first` and `last` are bounds as ZRANGE takes them.
+local function names(first, last, limit, is_reversed)
+    local most = digits(math.min(limit, MOST_KEYS + 1 - names_read))
+    local found
+    if is_reversed then
+        found = call('ZRANGE', NAMES, last, first, 'BYLEX', 'REV', 'LIMIT', '0', most)
+    else
+        found = call('ZRANGE', NAMES, first, last, 'BYLEX', 'LIMIT', '0', most)
+    end
+    count_names(found)
+    return found
+end
+
+local function has(flags, flag)
+    return string.find(flags, flag, 1, true) ~= nil
+end
+
+-- Returns the count, whether the page was cut at `page_bytes`, and each key with its record. Flags: `c` counts the whole range, `k`
+-- leaves out the records, `r` reverses the order.
+local function list(first, last, limit, page_bytes, flags)
+    local page = { has(flags, 'c') and call('ZLEXCOUNT', NAMES, first, last) or 0, 0 }
+    local is_keys_only = has(flags, 'k')
+    local room = tonumber(page_bytes)
+    for _, key in ipairs(names(first, last, tonumber(limit), has(flags, 'r'))) do
+        if room <= 0 then
+            page[2] = 1
+            break
+        end
+        local record = not is_keys_only and read(key) or ''
+        page[#page + 1] = key
+        page[#page + 1] = record
+        room = room - #key - math.max(#record - HEAD_BYTES, 0)
+    end
+    return page
+end
+
+if command == 'page' then
+    return reply(function()
+        return list(unpack(ARGV, 5, 9))
+    end)
+end

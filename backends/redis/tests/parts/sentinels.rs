@@ -1,0 +1,76 @@
+//! One name for all Sentinels, and the errors that concern a Sentinel.
+
+use std::net::SocketAddr;
+
+use kvdb_servers::{Redis, RedisSetup};
+
+use super::*;
+
+const NAME: &str = Redis::MASTER_NAME;
+
+fn options() -> Options {
+    plain().set("master_name", NAME)
+}
+
+fn with_sentinels(count: usize) -> Redis {
+    Redis::start(RedisSetup::default().nodes(2).sentinels(count)).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
+async fn a_lone_sentinel_without_a_quorum_confirms_no_lease() {
+    let servers = with_sentinels(1);
+    let endpoint = &servers.sentinels.endpoints()[0];
+    let store = open(endpoint, &options()).await.unwrap();
+    let (lease, _) = store.grant(LONG).await.unwrap();
+    servers.sentinels.redis(0, &["SENTINEL", "SET", NAME, "quorum", "2"]).unwrap();
+    assert_says(&store.keep_alive(&lease).await.unwrap_err(), "SENTINEL RESET");
+    assert_says(&store.grant(LONG).await.unwrap_err(), "sentinel_quorum_check=false");
+    assert!(store.details().iter().any(|(_, text)| text.contains("pods' own names")));
+
+    open(endpoint, &options().set("sentinel_quorum_check", false)).await.unwrap().keep_alive(&lease).await.unwrap();
+    servers.sentinels.redis(0, &["ACL", "SETUSER", "default", "-sentinel|ckquorum"]).unwrap();
+    store.keep_alive(&lease).await.unwrap();
+}
+
+/// Prints how long a partitioned Sentinel still confirms its primary. A second deployment stands for the majority.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "timing: ./test soak redis"]
+async fn a_handle_leaves_a_partitioned_sentinel_for_another_address_of_its_name() {
+    let sides = [with_sentinels(3), with_sentinels(1)];
+    let ports = sides.each_ref().map(|side| side.sentinels.member(0).unwrap().port());
+    kvdb_net::set_addresses("localhost", ports[0], ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port))).into());
+    let store = open(&format!("localhost:{}", ports[0]), &options()).await.unwrap();
+    let (lease, _) = store.grant(LONG).await.unwrap();
+    for peer in [1, 2] {
+        sides[0].sentinels.member(peer).unwrap().pause().unwrap();
+    }
+    let cut = Instant::now();
+    until("no keep-alive counts", async || store.keep_alive(&lease).await.is_err()).await;
+    println!("keep-alives counted for {:.1?} with down-after-milliseconds 3000", cut.elapsed());
+    until("a grant counts again", async || store.grant(LONG).await.is_ok()).await;
+    assert_eq!(sides[1].redis(0, &["DBSIZE"]).unwrap(), "7");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
+async fn the_advised_permissions_work_at_a_sentinel() {
+    let servers = with_sentinels(1);
+    let endpoint = &servers.sentinels.endpoints()[0];
+    let options = options().set("sentinel_username", "app").set("sentinel_password", "word");
+    servers.sentinels.redis(0, &["ACL", "SETUSER", "app", "on", ">word", "+@all", "-@dangerous"]).unwrap();
+    let error = refused(endpoint, &options).await;
+    let advised = error.message().split('`').nth(1).unwrap().split(' ');
+    servers.sentinels.redis(0, &Vec::from_iter(["ACL", "SETUSER", "app", "-@all"].into_iter().chain(advised))).unwrap();
+    open(endpoint, &options).await.unwrap().grant(LONG).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
+async fn an_announced_primary_that_cannot_be_reached_is_named() {
+    let servers = with_sentinels(1);
+    let primary = servers.member(0).unwrap();
+    let announced = primary.peer_proxy().unwrap();
+    announced.cut().unwrap();
+    assert_says(&refused(&servers.sentinels.endpoints()[0], &options()).await, &address(announced));
+}
