@@ -1,4 +1,4 @@
-//! Contract 13.28 to 13.31: one rule for all four calls of `run_until`.
+//! Contract 13.28 to 13.34: the four calls of `run_until`.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -54,9 +54,9 @@ impl Replica {
             }};
         }
         let call = match recipe {
-            "leader" => spawn!(Election::new(kv, recipe)),
+            "leader" => spawn!(Election::new(kv, recipe).address("here")),
             // The period does not end during a test.
-            "periodic" => spawn!(Once::new(kv, recipe).every(Duration::from_secs(1 << 40))),
+            "periodic" => spawn!(Once::new(kv, recipe).every(Duration::from_secs(1 << 40)).offset(LONG)),
             "queue" => spawn!(Queue::new(kv, recipe)),
             _ => spawn!(Shards::new(kv, recipe, 1)),
         };
@@ -83,6 +83,52 @@ impl Replica {
 async fn with_a_job(ctx: &Ctx) -> Result<Handle> {
     let kv = ctx.open().await?;
     Queue::new(&kv, "queue").put("job").await.map(|_| kv)
+}
+
+pub(super) async fn holds_a_lock(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    for recipe in ["leader", "periodic", "shards"] {
+        let mut replica = Replica::start(&kv, recipe, ctx.ttl(LONG), Duration::ZERO);
+        let run = replica.next_run().await?;
+        let holder = kv.lock_holder(if recipe == "shards" { "shards/0" } else { recipe }).await?;
+        ensure_eq!(holder.map(|holder| holder.id), Some("me".to_owned()));
+        kv.put("result", recipe).fenced_by(&run.fence).await?;
+        replica.stop().await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn leads_again(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    let mut replica = Replica::start(&kv, "leader", ctx.ttl(LONG), Duration::ZERO);
+    let first = replica.next_run().await?;
+    let leader = Election::new(&kv, "leader").leader().await?;
+    ensure!(leader.as_ref().is_some_and(|leader| leader.value == "here"), "{leader:?}");
+    let _ = first.end.send(|| Ok(()));
+    replica.next_failure().await?;
+    ensure!(replica.next_run().await?.fence.token() > first.fence.token(), "it has not resigned");
+    replica.stop().await
+}
+
+pub(super) async fn numbers_periods(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    let mut replica = Replica::start(&kv, "periodic", ctx.ttl(LONG), LONG);
+    let _ = replica.next_run().await?.end.send(|| Ok(()));
+    replica.stop().await?;
+    ensure_eq!(Once::new(&kv, "periodic").last().await?.map(|record| record.number), Some(LONG.as_secs()));
+    Ok(())
+}
+
+pub(super) async fn gives_back(ctx: Ctx) -> Proof {
+    let kv = with_a_job(&ctx).await?;
+    let mut replica = Replica::start(&kv, "queue", ctx.ttl(LONG), LONG);
+    let run = replica.next_run().await?;
+    replica.stop = None;
+    soon("leaving", run.leaving).await?;
+    let _ = run.end.send(|| Err(Error::invalid("interrupted")));
+    replica.stop().await?;
+    ensure_eq!(soon("the job", Queue::new(&kv, "queue").next()).await??.attempt, 1);
+    Ok(())
 }
 
 pub(super) async fn drains(ctx: Ctx) -> Proof {

@@ -46,8 +46,12 @@ tests! {
         "13.26 a shard drains under its fence before the next owner starts", needs(LEASES) => shards::drains;
         "13.27 routers see the owners, and another number of shards is refused", needs(LEASES) => shards::routers;
         "13.16 a failure marks a job, and the last one puts it aside with its reason", needs(LEASES) => queue::last_failure;
-        "13.28 13.30 13.33 13.34 at a stop, work drains under its fence, and another replica takes over", needs(LEASES) => lifecycle::drains;
-        "13.29 13.32 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;
+        "13.28 work holds a lock under the id of its replica", needs(LEASES) => lifecycle::holds_a_lock;
+        "13.32 a leader announces its address, and campaigns again if its work returns early", needs(LEASES) => lifecycle::leads_again;
+        "13.33 the number of a periodic job is the start of its period", needs(LEASES) => lifecycle::numbers_periods;
+        "13.34 a job that fails after the stop keeps its attempt", needs(LEASES) => lifecycle::gives_back;
+        "13.30 at a stop, work drains under its fence, and another replica takes over", needs(LEASES) => lifecycle::drains;
+        "13.29 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;
         "13.31 a refusal that passes does not repeat finished work", needs(LEASES) => lifecycle::records_after_a_refusal;
     }
     EachKind {
