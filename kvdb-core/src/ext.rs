@@ -291,7 +291,7 @@ pub trait KvdbExt: Kvdb {
         List::new(self, Target::Range(start, end))
     }
 
-    /// Returns the number of keys below a prefix.
+    /// Returns the number of keys below a prefix. It downloads the name of each key.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -368,7 +368,8 @@ pub trait KvdbExt: Kvdb {
         Tx::new(self)
     }
 
-    /// Use [`KvdbExt::run_transaction`]. This is the same call for a closure that returns only `kvdb::Result`.
+    /// Like [`KvdbExt::run_transaction`], but only for a closure that returns `kvdb::Result`.
+    #[deprecated(since = "0.1.3", note = "use `run_transaction`; its closure may need `Ok::<_, kvdb::Error>(..)`")]
     fn transact<'a, T, F, R>(&'a self, closure: F) -> Transact<'a, Self, F>
     where
         T: Send + 'a,

@@ -92,7 +92,7 @@ impl Peer {
             ["try-read"] => ok(self.lock.insert(RwLock::new(kv, "lock").try_read().id(id).await?)),
             ["unlock"] => self.lock.take().ok_or("no lock")?.release().await.map(ok)?,
             ["token"] => self.lock.as_ref().ok_or("no lock")?.fencing_token().get().to_string(),
-            ["put-fenced"] => ok(kv.put("fenced", id).fence(self.lock.as_ref().ok_or("no lock")?).await?),
+            ["put-fenced"] => ok(kv.put("fenced", id).fenced_by(self.lock.as_ref().ok_or("no lock")?.fence()).await?),
             ["holder"] => kv.lock_holder("lock").await?.map_or("nobody".to_owned(), |holder| holder.id),
             ["queued", name] => kv.engine().lock_queue(name, LockLayout::Kvdb).await?.to_string(),
             ["take-turns", rounds] => self.take_turns(rounds.parse()?).await?,

@@ -192,7 +192,7 @@ async fn take_overs_keep_a_living_lease_and_do_not_renew_a_dead_one() {
     let remaining = holder.lease_info(&aged, Default::default()).await.unwrap().remaining;
     assert!(remaining < ttl - age / 2, "the take-over has renewed the lease to {remaining:?}");
     assert!(holder.get("aged").await.unwrap().is_some());
-    holder.put("done", "").fence(&lock).await.unwrap();
+    holder.put("done", "").fenced_by(&lock).await.unwrap();
     lock.release().await.unwrap();
 
     let mut owner = holder;
@@ -220,7 +220,7 @@ async fn an_owner_that_hands_over_goes_on_as_a_peer_with_all_that_it_had() {
         assert_eq!(changes.next().await.unwrap().unwrap().pair().unwrap().text(), Some(round));
         owner.hand_over().await.unwrap();
         peer.hand_over().await.unwrap();
-        owner.put("done", round).fence(&lock).await.unwrap();
+        owner.put("done", round).fenced_by(&lock).await.unwrap();
     }
     assert_eq!(snapshot.get("d/a").await.unwrap().unwrap().text(), Some("old"));
 }

@@ -23,7 +23,7 @@ pub trait LegacyKvdbExt: Kvdb {
     }
 
     /// Runs a transaction, and repeats it after conflicts until `time` is over.
-    #[deprecated = "use `transact(closure).timeout(time)`"]
+    #[deprecated = "use `run_transaction(closure).timeout(time)`"]
     fn transact_within<'a, T, F, R>(&'a self, time: Duration, closure: F) -> impl Future<Output = Result<T>> + Send + 'a
     where
         T: Send + 'a,

@@ -1,6 +1,7 @@
 //! A test that is written as the manual teaches finds the classic bugs of a small service, and passes the correct one.
 //!
 //! `KVDB_SEEDS` sets how many seeds the correct service runs. `./test sim` runs 1,000.
+#![expect(deprecated, reason = "`transact` must keep working")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -172,7 +172,7 @@ impl Election {
 
     /// Becomes a candidate. It leads after all earlier candidates have left, until it resigns or the campaign is dropped.
     ///
-    /// Use [`Election::run`] unless the process must see each step, for example to work while it does not lead.
+    /// Use [`Election::run_until`] unless the process must see each step, for example to work while it does not lead.
     /// This call does not wait until it leads; [`Campaign::elected`] does. Others see `value`, such as the address of the leader.
     ///
     /// # Errors
@@ -184,10 +184,11 @@ impl Election {
         Ok(Campaign::start(&self.kv, &self.name, options))
     }
 
-    /// Use [`Election::run`]. This call takes only work that returns `kvdb::Result`, and repeats it after each `LockLost`.
+    /// Like [`Election::run`], but only for work that returns `kvdb::Result`. It repeats the work after each `LockLost`.
     ///
     /// # Errors
     /// The errors of `work`, except `LockLost`; those of [`Election::campaign`]. `Closed` after the handle was closed.
+    #[deprecated(since = "0.1.3", note = "use `run`, or `run_until` in a service")]
     pub async fn lead<T, W: IntoFuture<Output = Result<T>>>(
         &self,
         value: impl IntoValue,
@@ -255,6 +256,7 @@ impl Election {
         options: ElectionOptions,
         mut work: impl FnMut(Fence) -> W,
     ) -> Result<T, E> {
+        #[expect(deprecated, reason = "both calls share this loop")]
         let led = self.lead(value, options, |fence: Fence| {
             let done = work(fence.clone()).into_future();
             async move {

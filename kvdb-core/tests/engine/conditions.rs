@@ -31,7 +31,7 @@ async fn a_condition_of_any_kind_takes_one_call_and_so_does_its_refusal() {
     let set = kv.put("a", "2").if_value("1").previous().await.unwrap();
     assert_eq!((set.version, set.previous.unwrap().text()), (Some(2), Some("1")));
     one(&plan);
-    let set = kv.put("a", "3").if_created(created).if_value("2").fence(&lock).await.unwrap();
+    let set = kv.put("a", "3").if_created(created).if_value("2").fenced_by(&lock).await.unwrap();
     assert_eq!((set.created_index, set.version), (created, Some(3)));
     one(&plan);
     let set = kv.put("a", "4").if_unchanged(&set).if_created(created).if_present().await.unwrap();
@@ -42,9 +42,9 @@ async fn a_condition_of_any_kind_takes_one_call_and_so_does_its_refusal() {
         (kv.put("none", "x").if_value("1").await, ErrorKind::NotFound),
         (kv.put("a", "x").if_created(set.modified_index).await, ErrorKind::Modified),
         (kv.put("a", "x").if_unchanged(&first).if_value("4").await, ErrorKind::Modified),
-        (kv.put("a", "x").if_value("4").fence(&gone).await, ErrorKind::LockLost),
+        (kv.put("a", "x").if_value("4").fenced_by(&gone).await, ErrorKind::LockLost),
         // If both a condition and the fence fail, the call returns the error of the condition.
-        (kv.put("a", "x").if_value("other").fence(&gone).await, ErrorKind::ValueMismatch),
+        (kv.put("a", "x").if_value("other").fenced_by(&gone).await, ErrorKind::ValueMismatch),
         // No write is at revision 0: it is no way to ask for an absent key.
         (kv.put("a", "x").if_created(Revision::ZERO).await, ErrorKind::Modified),
         (kv.put("none", "x").if_created(Revision::ZERO).await, ErrorKind::NotFound),

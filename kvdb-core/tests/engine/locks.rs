@@ -30,11 +30,11 @@ async fn a_lock_taken_again_and_again_leaves_one_key_in_the_stores_history() {
         let again = kv.lock("job").await.unwrap();
         assert_eq!(waiters(&store).await, key);
         assert!(again.fencing_token() > first.fencing_token());
-        let stale = kv.put("x", "1").fence(&first).await.unwrap_err();
+        let stale = kv.put("x", "1").fenced_by(&first).await.unwrap_err();
         assert_eq!(*stale.kind(), ErrorKind::LockLost, "the key is the same, the holder is not");
         first.release().await.unwrap();
         assert!(again.is_held(), "a release of the one before touches nobody");
-        kv.put("x", "1").fence(&again).await.unwrap();
+        kv.put("x", "1").fenced_by(&again).await.unwrap();
         again.release().await.unwrap();
     }
 }
@@ -97,7 +97,7 @@ async fn a_waiter_with_one_blocker_gets_the_lock_without_listing_the_queue_again
     let next = soon("the next one holds", waiting).await.unwrap().unwrap();
     let calls = plan.take_calls();
     assert!(!calls.contains(&"list"), "{calls:?}");
-    kv.put("x", "1").fence(&next).await.unwrap();
+    kv.put("x", "1").fenced_by(&next).await.unwrap();
     assert!(next.is_held());
 }
 
@@ -110,7 +110,7 @@ async fn a_waiter_whose_key_was_deleted_loses_the_lock_and_its_fenced_writes_are
     delete(&plan, &queue[1]).await;
     held.release().await.unwrap();
     let next = soon("the next one gets the lock", waiting).await.unwrap().unwrap();
-    assert_eq!(*kv.put("x", "1").fence(&next).await.unwrap_err().kind(), ErrorKind::LockLost);
+    assert_eq!(*kv.put("x", "1").fenced_by(&next).await.unwrap_err().kind(), ErrorKind::LockLost);
     assert_eq!(*soon("the loss", next.lost()).await.kind(), ErrorKind::LockLost);
     assert!(!next.is_held());
     assert_eq!(kv.get("x").await.unwrap(), None);
@@ -129,7 +129,7 @@ async fn a_waiter_behind_two_does_not_hold_when_the_nearer_one_leaves() {
     assert!(!waiting.is_finished(), "two hold the lock");
     held.release().await.unwrap();
     let next = soon("the next one holds", waiting).await.unwrap().unwrap();
-    kv.put("x", "1").fence(&next).await.unwrap();
+    kv.put("x", "1").fenced_by(&next).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,4 +1,5 @@
 //! What follows the loss of a lock: its holder gets the error, and its key blocks nobody.
+#![expect(deprecated, reason = "`lead` must keep working")]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

@@ -1,3 +1,4 @@
+#![expect(deprecated, reason = "`transact` must keep working")]
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
 //! Contract 4.11 in simulated time: a turn saves runs, and never holds up other calls for long.
+#![expect(deprecated, reason = "`transact` must keep working")]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,7 +21,7 @@ async fn raise(tx: &Tx<'_, Handle>, key: &str) -> Result<()> {
 }
 
 async fn add_one(kv: &Handle) -> Result<()> {
-    kv.transact(async |tx| raise(&tx, "count").await).await
+    kv.run_transaction(async |tx| raise(&tx, "count").await).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -136,12 +137,12 @@ async fn quick_calls_in_a_loop_do_not_starve_a_slow_one() {
         };
         let runs = AtomicUsize::new(0);
         let next_run = || case.runs[runs.fetch_add(1, Ordering::SeqCst).min(case.runs.len() - 1)];
-        let mut slow = kv.transact(|tx| raise_in(tx, next_run()));
+        let mut slow = kv.run_transaction(|tx| raise_in(tx, next_run()));
         if let Some(millis) = case.timeout {
             slow = slow.timeout(Duration::from_millis(millis));
         }
         let quick = async |_| loop {
-            kv.transact(|tx| raise_in(tx, 2)).await.unwrap();
+            kv.run_transaction(|tx| raise_in(tx, 2)).await.unwrap();
         };
         tokio::select! {
             biased;

@@ -1,4 +1,5 @@
 //! Tests of the option `trim_slashes`.
+#![expect(deprecated, reason = "`transact` must keep working")]
 
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Diff, Queue};

@@ -41,7 +41,7 @@ async fn hold(kv: &Handle) -> Result<LockGuard> {
     loop {
         let held = async {
             let lock = settled(|| kv.lock("job").id("old").ttl(TTL).wait(COMES)).await?;
-            settled(|| kv.put("fenced", "old").fence(&lock)).await?;
+            settled(|| kv.put("fenced", "old").fenced_by(&lock)).await?;
             Ok::<_, Error>(lock)
         };
         match held.await {
@@ -76,12 +76,12 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
                 return Err(format!("token {} after {}", next.fencing_token(), lock.fencing_token()).into());
             }
             for key in ["fenced", "unfenced"] {
-                new.put(key, "new").fence(&next).await?;
+                new.put(key, "new").fenced_by(&next).await?;
             }
             proxies.iter().try_for_each(Proxy::heal)?;
             // The old holder wakes up and believes that the lock is its own.
             settled(|| old.put("unfenced", "old")).await?;
-            match settled(|| old.put("fenced", "old").fence(&lock)).await {
+            match settled(|| old.put("fenced", "old").fenced_by(&lock)).await {
                 Err(error) if *error.kind() == ErrorKind::LockLost => {}
                 other => return Err(format!("the old holder's fenced write returns {other:?}").into()),
             }

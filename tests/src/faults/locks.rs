@@ -166,7 +166,7 @@ impl Locker {
             if self.load.is_stopped() {
                 break;
             }
-            match self.kv.put(self.name, token.to_string()).fence(guard).await {
+            match self.kv.put(self.name, token.to_string()).fenced_by(guard).await {
                 Ok(pair) => lock(&self.shared).written.push((self.name, token, pair.modified_index)),
                 Err(error) if *error.kind() == ErrorKind::LockLost => {
                     if tokio::time::timeout(REPORT_WITHIN, guard.lost()).await.is_err() {

@@ -1,3 +1,4 @@
+#![expect(deprecated, reason = "`transact` must keep working")]
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

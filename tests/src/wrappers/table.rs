@@ -90,7 +90,7 @@ async fn make(kv: &Handle, call: &str) -> Result<()> {
             tx.put("k", "2")?;
             tx.commit().await?;
         }
-        "transact" => drop(kv.transact(|tx| async move { tx.put("k", "2") }).await?),
+        "transact" => drop(kv.run_transaction(|tx| async move { tx.put("k", "2") }).await?),
         "snapshot" => drop(kv.snapshot(&["k"]).await?),
         "serialize" => drop(kv.serialize().await?),
         "import" => drop(kv.import(std::slice::from_ref(&pair)).await?),

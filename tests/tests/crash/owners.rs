@@ -49,7 +49,7 @@ async fn raise(kv: &Handle) -> Result<()> {
         let round = async {
             let lock = kv.lock("counter").ttl(TTL).await?;
             let next = kv.get_value::<u64>("counter").await?.unwrap_or(0) + 1;
-            let written = kv.put("counter", next.to_string()).fence(&lock).await?;
+            let written = kv.put("counter", next.to_string()).fenced_by(&lock).await?;
             say(&format!("{next} {}", written.modified_index));
             lock.release().await
         };

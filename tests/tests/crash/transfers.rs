@@ -1,6 +1,7 @@
 //! The process is killed while it moves money between accounts and changes who is on a shift.
 //! After each restart, also at past revisions, the sum of the accounts must be unchanged, and each shift must have
 //! somebody on it. Every acknowledged transfer must be counted.
+#![expect(deprecated, reason = "`transact` must keep working")]
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

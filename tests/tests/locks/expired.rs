@@ -60,7 +60,7 @@ async fn one(kv: &Handle, uri: &str, name: &str, within: Duration) -> Result<Dur
     let lock = loop {
         let taken = async {
             let lock = cut_off.lock(name).id("cut off").ttl(TTL).wait(COMES).await?;
-            cut_off.put(&key, "held").fence(&lock).await?;
+            cut_off.put(&key, "held").fenced_by(&lock).await?;
             Ok::<_, Error>(lock)
         };
         match taken.await {
@@ -83,7 +83,7 @@ async fn one(kv: &Handle, uri: &str, name: &str, within: Duration) -> Result<Dur
     if both || after <= before || *lost.kind() != ErrorKind::LockLost {
         return Err(format!("{name}: token {after} after {before}, both hold: {both}, {lost:?}").into());
     }
-    kv.put(&key, "next").fence(&next).await?;
+    kv.put(&key, "next").fenced_by(&next).await?;
     proxy.heal()?;
     let healed = Instant::now();
     loop {

@@ -87,7 +87,7 @@ pub(crate) async fn take(kv: &Handle, who: &str, rounds: usize) -> Result<usize,
             }
         }
         passed += usize::from(!last.is_empty() && last != who);
-        kv.put(STATE, format!("{} {token} {who}", acquisitions + 1)).fence(&lock).await?;
+        kv.put(STATE, format!("{} {token} {who}", acquisitions + 1)).fenced_by(&lock).await?;
         stale = Some(lock.fence());
         lock.release().await?;
     }

@@ -101,7 +101,7 @@ mod deployments {
         // The puts need longer than the TTL.
         etcd.member(0).unwrap().client_proxy().unwrap().limit(160_000);
         try_join_all((0..10_000).map(|_| kv.put("k", vec![0; 50]).into_future())).await.unwrap();
-        kv.put("k", "done").fence(&lock).await.unwrap();
+        kv.put("k", "done").fenced_by(&lock).await.unwrap();
         assert!(lock.is_held());
     }
 }

@@ -244,5 +244,5 @@ async fn nothing_stays_blocked_after_a_failover_to_a_lagging_replica() {
     assert_eq!(timeout(SOON, waiter).await.unwrap().unwrap().unwrap_err(), ErrorKind::LockLost);
     other.lock("job").wait(SOON).await.unwrap().release().await.unwrap();
     assert_eq!(timeout(SOON, Queue::new(&other, "q").next()).await.unwrap().unwrap().id, id);
-    kv.put("k", "fenced").fence(&beside).await.expect("the shared lease has outlasted the failover");
+    kv.put("k", "fenced").fenced_by(&beside).await.expect("the shared lease has outlasted the failover");
 }

@@ -52,7 +52,7 @@ async fn a_lock_and_a_watch_move_from_a_frozen_primary_to_the_new_one() {
         servers.psql(1, "postgres", sql).unwrap();
     }
     assert!(kv.get("a").await.unwrap().is_none());
-    kv.put("a", "1").fence(&lock).await.unwrap();
+    kv.put("a", "1").fenced_by(&lock).await.unwrap();
     while tokio::time::timeout(SOON, watch.next()).await.unwrap().unwrap().unwrap().pair().is_none() {}
 }
 

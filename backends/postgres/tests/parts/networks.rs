@@ -93,7 +93,7 @@ async fn recovers(is_pooler: bool, host_is_dead: bool, options: Options) {
         if let Err(sent) = kv.put("b", "1").await {
             assert_eq!((sent.kind(), sent.retry()), (&ErrorKind::Unavailable, kvdb_core::Retry::Ambiguous));
         }
-        kv.put("b", "2").fence(&lock).await.unwrap();
+        kv.put("b", "2").fenced_by(&lock).await.unwrap();
         began.elapsed()
     };
     let watched = async {

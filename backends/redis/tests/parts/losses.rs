@@ -186,7 +186,7 @@ async fn a_holder_goes_on_only_if_its_own_key_survived() {
     }
     let is_renewed = |end: Option<Instant>| end.expect("the holder goes on") > restarted + 2 * DELAY;
     until("both are renewed", async || is_renewed(kept_lock.valid_until()) && is_renewed(kept_job.valid_until())).await;
-    kv.put("result", "1").fence(&kept_lock).await.unwrap();
+    kv.put("result", "1").fenced_by(&kept_lock).await.unwrap();
     kept_job.finish().await.unwrap();
     kept_lock.release().await.unwrap();
 }

@@ -97,7 +97,7 @@ async fn calls_watches_and_locks_follow_each_step_of_a_migration() {
     let lock = kv.lock("job").ttl(LONG).await.unwrap();
     let mut watch = kv.watch_tree("steps").on_gap(OnGap::Fail).await.unwrap();
     let step = async |kv: &Handle, name: &str| {
-        let put = kv.put(&format!("steps/{name}"), "1").fence(&lock).await;
+        let put = kv.put(&format!("steps/{name}"), "1").fenced_by(&lock).await;
         assert_eq!(put.unwrap().version, Some(1));
     };
 

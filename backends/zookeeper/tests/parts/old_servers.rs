@@ -34,7 +34,7 @@ async fn zookeeper_3_8_serves_both_layouts() {
         // The server may already have removed the empty directory, in a later transaction.
         assert!(revision >= gone.modified_index, "{revision} for {gone:?}");
         let lock = kv.lock("job").await.unwrap();
-        kv.put("d/k", "4").fence(&lock).await.unwrap();
+        kv.put("d/k", "4").fenced_by(&lock).await.unwrap();
         lock.release().await.unwrap();
         kv.close().await.unwrap();
     }

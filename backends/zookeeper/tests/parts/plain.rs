@@ -226,11 +226,11 @@ async fn locks_are_shared_with_the_native_layout_and_hidden() {
     let held = kv.lock("job").await.unwrap();
     let refused = native.try_lock("job").await.unwrap_err();
     assert!(matches!(refused.kind(), ErrorKind::LockTimeout { .. }), "{refused:?}");
-    kv.put("k", "2").fence(&held).await.unwrap();
+    kv.put("k", "2").fenced_by(&held).await.unwrap();
     held.release().await.unwrap();
     let next = native.try_lock("job").await.unwrap();
     assert!(next.fencing_token() > held.fencing_token());
-    assert_eq!(*kv.put("k", "3").fence(&held).await.unwrap_err().kind(), ErrorKind::LockLost);
+    assert_eq!(*kv.put("k", "3").fenced_by(&held).await.unwrap_err().kind(), ErrorKind::LockLost);
     assert_eq!(kv.list("").names().await.unwrap(), ["k"]);
     next.release().await.unwrap();
 }

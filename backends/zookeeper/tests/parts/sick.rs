@@ -69,7 +69,7 @@ pub(super) async fn calls_watches_and_locks_go_on(naming: Naming, sickness: Sick
             let began = Instant::now();
             assert!(kv.get(&key).await.unwrap().is_none());
             println!("{naming:?}, {sickness:?}: a read took {:.1?}", began.elapsed());
-            kv.put(&key, "1").fence(&lock).await.unwrap();
+            kv.put(&key, "1").fenced_by(&lock).await.unwrap();
             while tokio::time::timeout(SOON, watch.next()).await.unwrap().unwrap().unwrap().pair().is_none() {}
             // The first keep-alive may have been sent before the server fell sick.
             for _ in 0..2 {

@@ -11,7 +11,7 @@ pub(super) async fn check(kv: &Handle, base: &str) -> Checked {
     kv.put(&key, "by the first").fenced_by(old.clone()).await?;
     first.release().await?;
     let second = kv.lock(&name).id("second").await?;
-    let kept = kv.put(&key, "by the second").fence(&second).await?;
+    let kept = kv.put(&key, "by the second").fenced_by(&second).await?;
     let late = kv.put(&key, "by the first, too late").fenced_by(old.clone()).await;
     let read = kv.get(&key).await?;
     let token = second.fencing_token();

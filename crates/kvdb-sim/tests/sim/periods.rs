@@ -1,4 +1,5 @@
 //! Three ways to run a job in each of 100 periods on one of three processes, and how often each repeats or loses it.
+#![expect(deprecated, reason = "`transact` must keep working")]
 
 use std::cell::RefCell;
 use std::io::Write as _;

@@ -1,4 +1,5 @@
 //! Transactions in code (contract 4.5, 4.7, 4.8), and their way through a mirror.
+#![expect(deprecated, reason = "`transact` must keep working")]
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

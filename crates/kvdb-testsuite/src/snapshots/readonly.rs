@@ -117,7 +117,7 @@ async fn make(snapshot: &Snapshot, verb: &str, lease: &LeaseId) -> kvdb_core::Re
             tx.put("d/a", "2")?;
             tx.commit().await?;
         }
-        "transact" => drop(snapshot.transact(|tx| async move { tx.put("d/a", "2") }).await?),
+        "transact" => drop(snapshot.run_transaction(|tx| async move { tx.put("d/a", "2") }).await?),
         "import" => drop(snapshot.import(std::slice::from_ref(&changed)).await?),
         "watch_key" => drop(snapshot.watch_key("d/a").await?),
         "watch_tree" => drop(snapshot.watch_tree("").current().await?),

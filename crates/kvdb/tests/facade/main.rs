@@ -112,7 +112,7 @@ async fn the_largest_value_of_an_option_is_no_panic() {
         for uri in [Some(file.as_str()), Some("mem:").filter(|_| common.contains(option))].into_iter().flatten() {
             let kv = kvdb::connect_with(uri, kvdb::Options::new().set(option, u64::MAX)).await.unwrap();
             let lock = kv.lock("job").await.unwrap();
-            kv.put("a", "1").ttl(std::time::Duration::from_secs(60)).fence(&lock).await.unwrap();
+            kv.put("a", "1").ttl(std::time::Duration::from_secs(60)).fenced_by(&lock).await.unwrap();
             assert_eq!(kv.list("").await.unwrap().len(), 1, "{option}");
             lock.release().await.unwrap();
             kv.close().await.unwrap();

@@ -42,7 +42,8 @@ impl<'a, K: Kvdb + ?Sized> TxnBuilder<'a, K> {
         self
     }
 
-    /// Use [`Self::fenced_by`], which takes this guard and every other fence.
+    /// Like [`Self::fenced_by`], but only for the guard of a lock.
+    #[deprecated(since = "0.1.3", note = "use `fenced_by`")]
     pub fn fence(self, lock: &LockGuard) -> Self {
         self.fenced_by(lock)
     }

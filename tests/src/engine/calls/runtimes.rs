@@ -1,4 +1,5 @@
 //! Calls on threads and in runtimes that are not the handle's.
+#![expect(deprecated, reason = "`lead` and `transact` must keep working")]
 
 use std::future::Future;
 use std::sync::Arc;

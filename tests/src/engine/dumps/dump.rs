@@ -1,3 +1,4 @@
+#![expect(deprecated, reason = "`transact` must keep working")]
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -10,18 +10,18 @@ use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 async fn refused(kv: &Handle, stale: &LockGuard) -> Proof {
     let before = whenever_read(kv.list("").await?);
     let lost = ErrorKind::LockLost;
-    expect_kind(kv.put("data/a", "stale").fence(stale).await, &lost)?;
+    expect_kind(kv.put("data/a", "stale").fenced_by(stale).await, &lost)?;
     expect_kind(kv.put("data/a", "stale").fenced_by(stale.fence()).await, &lost)?;
-    expect_kind(kv.update("data/a", "stale").fence(stale).await, &lost)?;
-    expect_kind(kv.create("data/new", "stale").fence(stale).await, &lost)?;
-    expect_kind(kv.put("data/a", "stale").if_unchanged(&before[0]).fence(stale).await, &lost)?;
-    expect_kind(kv.put("data/a", "stale").if_value("now").fence(stale).await, &lost)?;
-    expect_kind(kv.delete("data/a").fence(stale).await, &lost)?;
-    expect_kind(kv.delete("data/a").if_value("now").fence(stale).await, &lost)?;
-    expect_kind(kv.delete_tree("data").fence(stale).await, &lost)?;
+    expect_kind(kv.update("data/a", "stale").fenced_by(stale).await, &lost)?;
+    expect_kind(kv.create("data/new", "stale").fenced_by(stale).await, &lost)?;
+    expect_kind(kv.put("data/a", "stale").if_unchanged(&before[0]).fenced_by(stale).await, &lost)?;
+    expect_kind(kv.put("data/a", "stale").if_value("now").fenced_by(stale).await, &lost)?;
+    expect_kind(kv.delete("data/a").fenced_by(stale).await, &lost)?;
+    expect_kind(kv.delete("data/a").if_value("now").fenced_by(stale).await, &lost)?;
+    expect_kind(kv.delete_tree("data").fenced_by(stale).await, &lost)?;
     if kv.capabilities().contains(Capabilities::TTL) {
         let ttl = kv.limits().ttl_min.max(Duration::from_secs(60));
-        expect_kind(kv.put("data/a", "stale").ttl(ttl).fence(stale).await, &lost)?;
+        expect_kind(kv.put("data/a", "stale").ttl(ttl).fenced_by(stale).await, &lost)?;
     }
     ensure_eq!(whenever_read(kv.list("").await?), before, "the data after refused writes");
     Ok(())
@@ -42,13 +42,13 @@ pub(super) async fn stale(ctx: Ctx) -> Proof {
             refused(&other, old).await?;
         }
         // The present holder may write, also through another handle.
-        let put = owner.put("data/a", "now").fence(&lock).await?;
+        let put = owner.put("data/a", "now").fenced_by(&lock).await?;
         ensure_eq!(put.action, KvAction::Set);
         kv.create("data/b", "1").fenced_by(lock.fence()).await?;
         other.put("data/b", "2").if_value("1").fenced_by(lock.fence()).await?;
-        kv.delete("data/b").fence(&lock).await?;
+        kv.delete("data/b").fenced_by(&lock).await?;
         owner.put("data/sub/c", "1").await?;
-        ensure_eq!(owner.delete_tree("data/sub").fence(&lock).await?, 1);
+        ensure_eq!(owner.delete_tree("data/sub").fenced_by(&lock).await?, 1);
         lock.release().await?;
         // The lock is released, and nobody has taken it yet.
         refused(&kv, &lock).await?;
@@ -70,11 +70,11 @@ pub(super) async fn lost(ctx: Ctx) -> Proof {
     ensure!(next.fencing_token() > fence.token(), "token {}", next.fencing_token());
     refused(&kv, &lock).await?;
     refused(&other, &lock).await?;
-    other.put("data/a", "now").fence(&next).await?;
+    other.put("data/a", "now").fenced_by(&next).await?;
     // A lock with another name does not allow it.
     let beside = kv.lock("beside").await?;
     beside.release().await?;
-    expect_kind(kv.put("data/a", "x").fence(&beside).await, &ErrorKind::LockLost)?;
+    expect_kind(kv.put("data/a", "x").fenced_by(&beside).await, &ErrorKind::LockLost)?;
     Ok(())
 }
 
@@ -82,12 +82,12 @@ pub(super) async fn with_conditions(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let present = kv.put("data/a", "now").await?;
     let lock = kv.lock("job").await?;
-    expect_kind(kv.create("data/a", "x").fence(&lock).await, &ErrorKind::AlreadyExists)?;
-    expect_kind(kv.update("data/b", "x").fence(&lock).await, &ErrorKind::NotFound)?;
-    expect_kind(kv.put("data/a", "x").if_value("other").fence(&lock).await, &ErrorKind::ValueMismatch)?;
-    expect_kind(kv.delete("data/b").fence(&lock).await, &ErrorKind::NotFound)?;
-    let newer = kv.put("data/a", "newer").if_unchanged(&present).fence(&lock).await?;
-    expect_kind(kv.put("data/a", "x").if_unchanged(&present).fence(&lock).await, &ErrorKind::Modified)?;
+    expect_kind(kv.create("data/a", "x").fenced_by(&lock).await, &ErrorKind::AlreadyExists)?;
+    expect_kind(kv.update("data/b", "x").fenced_by(&lock).await, &ErrorKind::NotFound)?;
+    expect_kind(kv.put("data/a", "x").if_value("other").fenced_by(&lock).await, &ErrorKind::ValueMismatch)?;
+    expect_kind(kv.delete("data/b").fenced_by(&lock).await, &ErrorKind::NotFound)?;
+    let newer = kv.put("data/a", "newer").if_unchanged(&present).fenced_by(&lock).await?;
+    expect_kind(kv.put("data/a", "x").if_unchanged(&present).fenced_by(&lock).await, &ErrorKind::Modified)?;
     ensure_eq!(kv.get("data/a").await?.map(|pair| pair.modified_index), Some(newer.modified_index));
     ensure!(lock.is_held(), "a refused write has cost the lock");
     Ok(())

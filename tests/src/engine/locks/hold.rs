@@ -41,7 +41,7 @@ pub(super) async fn too_long(ctx: Ctx) -> Proof {
     ensure_eq!(next(&mut delivered).await?, (ErrorKind::LockHoldTimeout, Some("job".to_owned())));
     ensure!(lock.is_held(), "held too long and therefore lost");
     expect_error(other.try_lock("job").await, "LockTimeout", |kind| matches!(kind, ErrorKind::LockTimeout { .. }))?;
-    kv.put("data", "1").fence(&lock).await?;
+    kv.put("data", "1").fenced_by(&lock).await?;
     // The handle's setting works too, and only for the new lock: a second call for the first lock would come before it.
     kv.set_lock_hold_duration(Some(hold * 2));
     ensure_eq!(kv.lock_hold_duration(), Some(hold * 2));

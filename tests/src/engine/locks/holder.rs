@@ -73,7 +73,7 @@ pub(super) async fn apart_from_data(ctx: Ctx) -> Proof {
         names.map(str::to_owned).into_iter().collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>()
     );
     for lock in &locks {
-        kv.put("proof", "1").fence(lock).await?;
+        kv.put("proof", "1").fenced_by(lock).await?;
         lock.release().await?;
         expect_next_key(&mut watch, "proof").await?;
     }

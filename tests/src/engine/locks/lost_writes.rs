@@ -73,7 +73,7 @@ async fn release_among(ctx: Ctx, others: usize) -> Proof {
     eventually("the keys are deleted", async || Ok(lock_entries(&ctx, &*store, "job").await?.is_empty())).await?;
     ctx.open().await?.try_lock("job").layout(LockLayout::Kvdb).await?.release().await?;
     ensure!(kv.get("data").await?.is_some(), "a user's key on the same lease was deleted");
-    kv.put("fenced", "1").fence(&beside).await?;
+    kv.put("fenced", "1").fenced_by(&beside).await?;
     Ok(())
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn reused_id(ctx: Ctx) -> Proof {
     let keys = released(&ctx, (&kv, &*store), "job", ttl).await?;
     put_back(&*store, keys).await?;
     let lock = kv.try_lock("job").layout(LockLayout::Kvdb).ttl(ttl).await?;
-    kv.put("fenced", "1").fence(&lock).await?;
+    kv.put("fenced", "1").fenced_by(&lock).await?;
     lock.release().await?;
     ensure_eq!(lock_entries(&ctx, &*store, "job").await?.len(), 0, "keys that are left");
     Ok(())

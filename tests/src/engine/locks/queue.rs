@@ -32,7 +32,7 @@ pub(super) async fn one_at_a_time(ctx: Ctx) -> Proof {
                 ensure!(lock.is_held(), "a fresh lock is not held");
                 // Only the lock protects the counter, so a lost increment would prove two holders.
                 let count: u64 = kv.get_value("data").await?.unwrap_or(0);
-                kv.put_value("data", &(count + 1)).fence(&lock).await?;
+                kv.put_value("data", &(count + 1)).fenced_by(&lock).await?;
                 inside.fetch_sub(1, Ordering::SeqCst);
                 lock.release().await?;
             }

@@ -13,7 +13,7 @@ async fn still_holds(kv: &Handle, lock: &LockGuard) -> Proof {
     let holder = kv.lock_holder("job").await?;
     ensure_eq!(holder.map(|holder| (holder.id, holder.token)), Some((lock.id().to_owned(), lock.fencing_token())));
     ensure!(lock.is_held(), "not held any more");
-    kv.put("data", "1").fence(lock).await?;
+    kv.put("data", "1").fenced_by(lock).await?;
     Ok(())
 }
 

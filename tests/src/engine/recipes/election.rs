@@ -1,3 +1,4 @@
+#![expect(deprecated, reason = "`lead` must keep working")]
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

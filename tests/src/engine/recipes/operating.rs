@@ -33,10 +33,10 @@ pub(super) async fn locks_are_listed_and_broken(ctx: Ctx) -> Proof {
 
     ensure!(!inspector.break_lock("a/job", all[0].waiters[0].token).await?, "a waiter was removed");
     ensure!(inspector.break_lock("a/job", first.fencing_token()).await?);
-    expect_kind(kv.put("result", "late").fence(&first).await, &ErrorKind::LockLost)?;
+    expect_kind(kv.put("result", "late").fenced_by(&first).await, &ErrorKind::LockLost)?;
     let (second, other) = soon("the next holder", second).await?.expect("no panic")?;
     ensure!(!inspector.break_lock("a/job", first.fencing_token()).await?, "the old token broke the next holder");
-    other.put("result", "1").fence(&second).await?;
+    other.put("result", "1").fenced_by(&second).await?;
     Ok(())
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn wrappers_see_the_inspector(ctx: Ctx) -> Proof {
     let refused = expect_kind(inspector.break_lock("job", lock.fencing_token()).await, &ErrorKind::NoQuorum)?;
     ensure_eq!(refused.key(), Some("job"));
     kv.remove_wrapper("no-quorum")?;
-    kv.put("result", "1").fence(&lock).await?;
+    kv.put("result", "1").fenced_by(&lock).await?;
     Ok(())
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn the_key_of_the_go_library_is_broken_too(ctx: Ctx) -> Proof {
     let (kv, operator) = (ctx.open().await?, ctx.open_with(Options::new().lock_layout(LockLayout::Kvdb)).await?);
     let lock = kv.lock("job").layout(LockLayout::Portworx).await?;
     ensure!(LockInspector::new(&operator).break_lock("job", lock.fencing_token()).await?);
-    expect_kind(operator.put("result", "late").fence(&lock).await, &ErrorKind::LockLost)?;
+    expect_kind(operator.put("result", "late").fenced_by(&lock).await, &ErrorKind::LockLost)?;
     Ok(())
 }
 

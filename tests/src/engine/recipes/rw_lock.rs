@@ -72,7 +72,7 @@ pub(super) async fn together_or_alone(ctx: Ctx) -> Proof {
                     let before = std::mem::replace(&mut *last_writer.lock().expect("a lock"), token);
                     ensure!(token > before, "token {token} after {before}");
                     let count: u64 = kv.get_value("data").await?.unwrap_or(0);
-                    kv.put_value("data", &(count + 1)).fence(&guard).await?;
+                    kv.put_value("data", &(count + 1)).fenced_by(&guard).await?;
                     ensure_eq!(readers.load(Ordering::SeqCst), 0, "readers beside a writer");
                     writers.fetch_sub(1, Ordering::SeqCst);
                 } else {
@@ -285,18 +285,18 @@ pub(super) async fn fences(ctx: Ctx) -> Proof {
     let lock = RwLock::new(&kv, "job");
     let stays = RwLock::new(&other, "job").read().await?;
     let reader = lock.read().await?;
-    kv.put("data", "reader").fence(&reader).await?;
+    kv.put("data", "reader").fenced_by(&reader).await?;
     kv.lease_revoke(&tap.record.grants()[0].0, CallOptions::default()).await?;
     ensure_eq!(*soon("the loss is reported", reader.lost()).await?.kind(), ErrorKind::LockLost);
     // Other readers still hold the lock, but the fence of the lost one is refused.
     expect_kind(other.put("data", "stale").fenced_by(reader.fence()).await, &ErrorKind::LockLost)?;
-    other.put("data", "stays").fence(&stays).await?;
+    other.put("data", "stays").fenced_by(&stays).await?;
     stays.release().await?;
     let writer = lock.write().await?;
-    expect_kind(kv.put("data", "stale").fence(&stays).await, &ErrorKind::LockLost)?;
-    kv.put("data", "writer").fence(&writer).await?;
+    expect_kind(kv.put("data", "stale").fenced_by(&stays).await, &ErrorKind::LockLost)?;
+    kv.put("data", "writer").fenced_by(&writer).await?;
     writer.release().await?;
-    expect_kind(kv.put("data", "stale").fence(&writer).await, &ErrorKind::LockLost)?;
+    expect_kind(kv.put("data", "stale").fenced_by(&writer).await, &ErrorKind::LockLost)?;
     ensure_eq!(kv.get("data").await?.map(|pair| pair.value), Some(Bytes::from_static(b"writer")));
     Ok(())
 }

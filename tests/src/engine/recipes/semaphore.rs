@@ -24,7 +24,7 @@ async fn add(kv: &Handle, permit: &LockGuard, by: i64) -> Proof<i64> {
     loop {
         let before = kv.get("inside").await?.ok_or_else(|| kvdb_testsuite::Failure::new("the count is gone"))?;
         let count = before.json::<i64>()? + by;
-        match kv.put_value("inside", &count).if_unchanged(&before).fence(permit).await {
+        match kv.put_value("inside", &count).if_unchanged(&before).fenced_by(permit).await {
             Ok(_) => return Ok(count),
             Err(error) if *error.kind() == ErrorKind::Modified => {}
             Err(error) => return Err(error.into()),
@@ -267,15 +267,15 @@ pub(super) async fn fences(ctx: Ctx) -> Proof {
     let other = ctx.open().await?;
     let stays = Semaphore::new(&other, "job", 2)?.acquire().await?;
     let lost = Semaphore::new(&kv, "job", 2)?.acquire().await?;
-    kv.put("data", "lost").fence(&lost).await?;
-    other.put("data", "stays").fence(&stays).await?;
+    kv.put("data", "lost").fenced_by(&lost).await?;
+    other.put("data", "stays").fenced_by(&stays).await?;
     kv.lease_revoke(&tap.record.grants()[0].0, CallOptions::default()).await?;
     ensure_eq!(*soon("the loss is reported", lost.lost()).await?.kind(), ErrorKind::LockLost);
     expect_kind(other.put("data", "stale").fenced_by(lost.fence()).await, &ErrorKind::LockLost)?;
     let next = soon("the next one", Semaphore::new(&kv, "job", 2)?.acquire()).await??;
-    expect_kind(kv.put("data", "stale").fence(&lost).await, &ErrorKind::LockLost)?;
-    kv.put("data", "next").fence(&next).await?;
-    other.put("data", "stays").fence(&stays).await?;
+    expect_kind(kv.put("data", "stale").fenced_by(&lost).await, &ErrorKind::LockLost)?;
+    kv.put("data", "next").fenced_by(&next).await?;
+    other.put("data", "stays").fenced_by(&stays).await?;
     // A release after the loss affects no other holder.
     lost.release().await?;
     ensure!(next.is_held() && stays.is_held(), "a lost permit took another one with it");

@@ -1,3 +1,4 @@
+#![expect(deprecated, reason = "`transact` must keep working")]
 use kvdb_core::prelude::*;
 use kvdb_core::txn::{delete, get, present, put};
 use kvdb_core::{CallOptions, Fence};

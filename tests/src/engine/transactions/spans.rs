@@ -41,7 +41,7 @@ pub(super) async fn spare_locks(ctx: Ctx) -> Proof {
     let (own, nested) = (kv.lock("job").await?, inner.lock("job").await?);
     kv.put("a", "1").await?;
     inner.put("a", "1").await?;
-    let reply = kv.txn().fence(&own).then(list(prefix(""))).then(delete_all(prefix(""))).await?;
+    let reply = kv.txn().fenced_by(&own).then(list(prefix(""))).then(delete_all(prefix(""))).await?;
     ensure_eq!(names(&reply.results[0]), ["a", "inner/a"]);
     ensure_eq!(reply.results[1], TxnResult::DeletedAll(2));
     ensure!(kv.txn().when(own.fence()).when(nested.fence()).await?.succeeded, "a lock was deleted");

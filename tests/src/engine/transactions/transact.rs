@@ -1,3 +1,4 @@
+#![expect(deprecated, reason = "`transact` must keep working")]
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -87,7 +88,7 @@ pub(super) async fn always_conflicts(ctx: Ctx) -> Proof {
     }
     ensure_eq!(kv.get("left").await?, None, "what a transaction in contention left");
     // Even with a timeout of 0 it runs once.
-    let once = kv.transact(|tx| async move { tx.put("once", "1") }).timeout(Duration::ZERO).await;
+    let once = kv.run_transaction(|tx| async move { tx.put("once", "1") }).timeout(Duration::ZERO).await;
     ensure!(once.is_ok(), "{once:?}");
     ensure!(kv.get("once").await?.is_some());
     Ok(())
@@ -206,7 +207,7 @@ async fn raise(tx: &Tx<'_, Handle>, key: &str) -> Result<()> {
 
 pub(super) async fn not_polled(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    let add_one = async || kv.transact(async |tx| raise(&tx, "count").await).await;
+    let add_one = async || kv.run_transaction(async |tx| raise(&tx, "count").await).await;
     let mut added = stream::iter(0..8).map(|_| add_one()).buffer_unordered(4);
     while added.next().await.transpose()?.is_some() {
         add_one().await?;
@@ -286,7 +287,7 @@ pub(super) async fn nested(ctx: Ctx) -> Proof {
     // The outer one cannot be known in another task, so the inner one stops waiting after a while.
     let spawned = async || {
         let kv = kv.clone();
-        tokio::spawn(async move { kv.transact(async |tx| raise(&tx, "b").await).await }).await.expect("no panic")
+        tokio::spawn(async move { kv.run_transaction(async |tx| raise(&tx, "b").await).await }).await.expect("no panic")
     };
     after_a_conflict(&kv, "b", spawned).await?;
     ensure_eq!(kv.get_value("b").await?, Some(2));

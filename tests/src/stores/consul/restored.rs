@@ -69,7 +69,7 @@ pub(crate) fn gone_back(name: &str, _start: Start, _seed: u64) -> Result<(), Fai
         // Its session is not in the snapshot.
         let lost = tokio::time::timeout(COMES, lock.lost()).await.map_err(|_| "the lock's loss is not reported")?;
         let next = kv.lock("job").wait(COMES).await?;
-        match kv.put("d/fenced", "stale").fence(&lock).await {
+        match kv.put("d/fenced", "stale").fenced_by(&lock).await {
             Err(error) if *error.kind() == ErrorKind::LockLost => {}
             other => return Err(format!("a fence from before the restore returns {other:?}").into()),
         }

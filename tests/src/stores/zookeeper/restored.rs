@@ -76,7 +76,7 @@ pub(crate) fn nothing_stays_blocked() -> Result<(), Failed> {
         let gone = wait_for(&other, "member", Condition::Absent);
         timeout(TTL, gone).await.map_err(|_| "the key of the revoked lease stays")??;
         // The session has survived, and its keys that are in use are still there.
-        kv.put("fenced", "1").fence(&beside).await?;
+        kv.put("fenced", "1").fenced_by(&beside).await?;
         Ok(())
     })
 }

@@ -164,7 +164,7 @@ async fn everything_moves(form: Form, fault: Fault) {
 
     if fault == Fault::Planned {
         assert!(is_kept);
-        holder.put("fenced", "1").fence(&old).await.unwrap();
+        holder.put("fenced", "1").fenced_by(&old).await.unwrap();
         assert!(value(&direct, "fenced").await.is_some());
     }
     if form == Form::Sentinel && fault == Fault::Partition {
@@ -216,7 +216,7 @@ async fn holders_do_not_overlap(form: Form, fault: Fault) {
     let new = next.lock("job").wait(SOON).await.unwrap();
     assert!(old.valid_until().is_none_or(|end| end <= Instant::now()));
     assert!(new.fencing_token() > old.fencing_token());
-    holder.put("fenced", "1").fence(&old).await.unwrap_err();
+    holder.put("fenced", "1").fenced_by(&old).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -263,7 +263,7 @@ async fn one_bad_sentinel_does_no_harm_and_a_lost_majority_ends_locks() {
     let lock = kv.lock("job").ttl(LONG).wait(SOON).await.unwrap();
     let is_harmless = async || {
         sleep(DELAY).await;
-        deployment.connect(delayed(DELAY)).await.put("a", "1").fence(&lock).await.unwrap();
+        deployment.connect(delayed(DELAY)).await.put("a", "1").fenced_by(&lock).await.unwrap();
         assert!(lock.is_held());
     };
     let first = sentinels.member(0).unwrap();
@@ -316,7 +316,7 @@ async fn passwords_and_tls_work_on_announced_addresses() {
         let mut watch = kv.watch_key("b").await.unwrap();
         deployment.replicate().await;
         deployment.fail(Fault::Kill).await;
-        kv.put("b", "1").fence(&lock).await.unwrap();
+        kv.put("b", "1").fenced_by(&lock).await.unwrap();
         assert_eq!(next(&mut watch).await.unwrap(), "+b");
     }
 }
@@ -364,6 +364,6 @@ async fn a_lock_is_renewed_while_a_migration_stands_still() {
     assert!(lock.is_held());
     migration.end();
     sleep(delay).await;
-    kv.put("a", "1").fence(&lock).await.unwrap();
+    kv.put("a", "1").fenced_by(&lock).await.unwrap();
     assert!(lock.is_held());
 }

@@ -79,7 +79,7 @@ pub(super) async fn locks(on: Fixture) -> Proof {
         let lock = me.lock(name).id("me").await?;
         let holder = me.lock_holder(name).await?;
         ensure_eq!(holder.map(|holder| holder.id).as_deref(), Some("me"), "the holder of {name}");
-        me.put("a/fenced", "1").fence(&lock).await?;
+        me.put("a/fenced", "1").fenced_by(&lock).await?;
         let taken = root.try_lock(name).await;
         ensure!(
             matches!(taken.as_ref().map_err(|error| error.kind()), Err(ErrorKind::LockTimeout { .. })),

@@ -65,7 +65,7 @@ pub(super) async fn key() -> Proof {
     ensure_eq!(keys[0].key_str()?, format!("app/job/{:x}", keys[0].lease()));
     ensure!(keys[0].lease() != 0, "the key has no lease");
     ensure_eq!(Revision::new(keys[0].create_revision().cast_unsigned()), lock.fencing_token());
-    there.kv.put("data", "1").fence(&lock).await?;
+    there.kv.put("data", "1").fenced_by(&lock).await?;
     lock.release().await?;
     ensure_eq!(there.keys("app/job/").await?.len(), 0, "keys after the release");
     expect_kind(there.kv.put("data", "2").fenced_by(lock.fence()).await, &ErrorKind::LockLost)?;

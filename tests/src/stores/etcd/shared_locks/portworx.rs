@@ -55,7 +55,7 @@ pub(super) async fn on_etcd() -> Proof {
     let keys = there.keys(ON_ETCD).await?;
     ensure_eq!(keys[0].value_str()?, r#"{"LockerID":"ours"}"#);
     ensure_eq!(there.kv.lock_holder("volume").await?.map(|holder| holder.token), Some(lock.fencing_token()));
-    there.kv.put("data", "1").fence(&lock).await?;
+    there.kv.put("data", "1").fenced_by(&lock).await?;
     lock.release().await?;
     ensure!(create(&there, "go").await?, "the key is left behind");
     while leader(&mut leaders).await? != Some("go".to_owned()) {}
@@ -102,7 +102,7 @@ pub(super) async fn upgraded() -> Proof {
     there.client.clone().delete(ON_ETCD, None).await?;
     let first = soon("the first lock", first).await???;
     let (token, fence) = (first.fencing_token(), first.fence());
-    there.kv.put("data", "1").fence(&first).await?;
+    there.kv.put("data", "1").fenced_by(&first).await?;
     first.release().await?;
     let second = soon("the second lock", second).await???;
     ensure!(second.fencing_token() > token, "token {} after {token}", second.fencing_token());
