@@ -38,16 +38,18 @@ impl Subscriber for Notices {
     }
 
     fn event(&self, event: &Event<'_>) {
-        event.record(&mut |field: &Field, text: &dyn Debug| {
-            let text = format!("{text:?}");
-            match field.name() {
-                "message" if event.metadata().target() == NOTICE => self.print("warning", &text),
-                "message" | "error" if text.contains("`recovery_delay`") => {
-                    self.recovery.call_once(|| self.print("waiting", &text));
-                }
-                _ => {}
-            }
+        let mut message = String::new();
+        let mut is_recovery = false;
+        event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
+            "message" => message = format!("{value:?}"),
+            "event" => is_recovery = format!("{value:?}").trim_matches('"') == "recovery_delay",
+            _ => {}
         });
+        if event.metadata().target() == NOTICE {
+            self.print("warning", &message);
+        } else if is_recovery {
+            self.recovery.call_once(|| self.print("waiting", &message));
+        }
     }
 
     // No span is enabled.

@@ -309,7 +309,8 @@ impl Queue {
                     if super::follow::is_temporary(&error)
                         || matches!(error.kind(), ErrorKind::LockLost | ErrorKind::LeaseNotFound) =>
                 {
-                    tracing::debug!(%error, queue = self.name, "looking for a job again");
+                    let event = matches!(error.kind(), ErrorKind::Recovering { .. }).then_some("recovery_delay");
+                    tracing::debug!(event, queue = self.name, "{error}");
                     tokio::select! {
                         biased;
                         () = self.kv.engine().until_closed() => {}
