@@ -98,3 +98,36 @@ impl From<Refusal> for io::Error {
         Self::new(io::ErrorKind::InvalidData, refusal)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The header is no part of redb's API. If this fails after an update of redb, adapt this module and `journal.rs`.
+    #[test]
+    fn redb_writes_the_header_that_we_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let database = redb::Database::create(file.path()).unwrap();
+        let commit = |has_two_phases| {
+            let mut write = database.begin_write().unwrap();
+            write.set_two_phase_commit(has_two_phases);
+            write.open_table(redb::TableDefinition::<u8, u8>::new("rows")).unwrap().insert(1, 1).unwrap();
+            write.commit().unwrap();
+            std::fs::read(file.path()).unwrap()
+        };
+        let settled = commit(true);
+        let open = commit(false);
+        assert!(Header(&settled).is_settled() && !Header(&open).is_settled());
+        assert!(Header(&open).last_transaction() > Header(&settled).last_transaction());
+        assert!(Header(&open).last_transaction() < Some(100));
+        assert!(!Header(&open).has_overtaken(std::slice::from_ref(&settled)).unwrap());
+        assert!(Header(&commit(false)).has_overtaken(&[settled]).unwrap());
+        drop(database);
+
+        let closed = std::fs::read(file.path()).unwrap();
+        assert!(closed.starts_with(b"redb") && Header(&closed).is_settled());
+        assert_eq!(Header(&closed).length(), Some(closed.len() as u64));
+        assert!(Header(&closed).commits().all(|commit| commit[0] == 3), "the version of the file format");
+        assert!(closed[320..4096].iter().all(|byte| *byte == 0), "the journal's header needs the rest of the page");
+    }
+}
