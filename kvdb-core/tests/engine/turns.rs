@@ -137,12 +137,12 @@ async fn quick_calls_in_a_loop_do_not_starve_a_slow_one() {
         };
         let runs = AtomicUsize::new(0);
         let next_run = || case.runs[runs.fetch_add(1, Ordering::SeqCst).min(case.runs.len() - 1)];
-        let mut slow = kv.run_transaction(|tx| raise_in(tx, next_run()));
+        let mut slow = kv.transact(|tx| raise_in(tx, next_run()));
         if let Some(millis) = case.timeout {
             slow = slow.timeout(Duration::from_millis(millis));
         }
         let quick = async |_| loop {
-            kv.run_transaction(|tx| raise_in(tx, 2)).await.unwrap();
+            kv.transact(|tx| raise_in(tx, 2)).await.unwrap();
         };
         tokio::select! {
             biased;
