@@ -16,6 +16,10 @@ pub(super) fn field<'n>(options: &Options, name: &'n str, value: &str, fields: O
             options.get("ca_file").is_none_or(str::is_empty).then_some("ca_file")
         }
         "transport_scheme" if value.eq_ignore_ascii_case("http") => None,
+        "client_cert_auth" | "ca_auth_address" if !value.eq_ignore_ascii_case("false") => {
+            tracing::warn!(target: "kvdb::notice", "this store ignores the option `{name}`, so it does not turn TLS on");
+            None
+        }
         "retry_count"
         | "log_path"
         | "KvUseInterface"

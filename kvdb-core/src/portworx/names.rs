@@ -87,15 +87,15 @@ names! {
     CertFileKey: &str = "CertFile";
     /// The option for the path of the client's private key.
     CertKeyFileKey: &str = "CertKeyFile";
-    /// The option for the path of the trusted CA certificate. It is preferred to [`CAFileKey`].
+    /// The option for the path of the trusted CA certificate. etcd prefers it to [`CAFileKey`]; the other stores do not.
     TrustedCAFileKey: &str = "TrustedCAFile";
-    /// The option that makes a server ask for certificates. A client accepts and ignores it.
+    /// The option that requires a client certificate: on etcd, it is an error without one. The other stores ignore it.
     ClientCertAuthKey: &str = "ClientCertAuth";
-    /// The option for the number of retries.
+    /// Accepted and ignored: calls are retried until their `timeout`.
     RetryCountKey: &str = "RetryCount";
     /// The option for the token of stores with access control lists.
     ACLTokenKey: &str = "ACLToken";
-    /// The option for the TLS server name.
+    /// The option for the TLS server name on Consul. The other stores ignore it.
     CAAuthAddress: &str = "CAAuthAddress";
     /// The option that accepts any server certificate.
     InsecureSkipVerify: &str = "InsecureSkipVerify";

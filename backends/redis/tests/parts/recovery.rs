@@ -159,10 +159,25 @@ impl tracing::Subscriber for Warnings {
     fn exit(&self, _: &span::Id) {}
 }
 
+fn keep_warnings() {
+    static INSTALL: std::sync::Once = std::sync::Once::new();
+    INSTALL.call_once(|| tracing::subscriber::set_global_default(Warnings).unwrap());
+}
+
+#[test]
+fn ignored_tls_options_of_go_get_a_warning() {
+    keep_warnings();
+    let options = kvdb_core::Options::new().set("CAAuthAddress", "redis.example").set("ClientCertAuth", true);
+    options.backend_config::<kvdb_redis::RedisConfig>().unwrap();
+    for name in ["ca_auth_address", "client_cert_auth"] {
+        assert!(WARNINGS.lock().unwrap().iter().any(|text| text.contains(name)), "{name}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Redis: ./test redis"]
 async fn a_handle_with_another_delay_warns_and_keeps_the_longer_one() {
-    tracing::subscriber::set_global_default(Warnings).unwrap();
+    keep_warnings();
     let warnings = || {
         let all = WARNINGS.lock().unwrap();
         all.iter().filter(|text| text.contains("recovery_delay") && text.contains("777")).count()
