@@ -17,7 +17,7 @@ use kvdb_memory::{MemoryBackend, MemoryConfig};
 use serde::{Deserialize, Serialize};
 
 /// The releases that have a fixture, oldest first.
-const RELEASES: [&str; 3] = ["439cbd7", "48c1b1e", "0.1.2"];
+const RELEASES: [&str; 4] = ["439cbd7", "48c1b1e", "0.1.2", "0.1.3"];
 
 /// A key as the backend has it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -190,6 +190,17 @@ async fn write_shards() -> Result<Vec<Row>> {
     Ok(store.rows_during(set.run(until_leaving), 2).await)
 }
 
+/// A member that joins an established one records `peers`.
+async fn write_second_member() -> Result<Vec<Row>> {
+    let mut rows = write_shards().await?;
+    for row in &mut rows {
+        let since = serde_json::from_str::<serde_json::Value>(&row.value).unwrap()["since"].to_string();
+        row.value = row.value.replace(&since, "1000000000000");
+    }
+    let store = Store::load(&rows).await?;
+    Ok(store.rows_during(Shards::new(&store.kv, "ingest", 1).id("second").run(until_leaving), 3).await)
+}
+
 async fn mirror_source() -> Result<Handle> {
     let source = Store::new().kv;
     for key in ["conf/a", "conf/b", "conf/c"] {
@@ -217,6 +228,7 @@ async fn written() -> Result<Layouts> {
         ("retrying job".into(), write_retrying_job().await?),
         ("once".into(), write_once().await?),
         ("shards".into(), write_shards().await?),
+        ("second member".into(), write_second_member().await?),
     ]))
 }
 

@@ -55,6 +55,11 @@ fn scripts_of_0_1_2_work() {
 }
 
 #[test]
+fn scripts_of_0_1_3_work() {
+    replay(include_str!("0.1.3.txt"), &FILE);
+}
+
+#[test]
 #[ignore = "needs servers: ./test command"]
 fn scripts_of_75ab508_and_48c1b1e_work_on_servers() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
