@@ -30,6 +30,9 @@ macro_rules! plots {
     };
 }
 
+#[cfg_attr(any(doc, doctest), doc = page!("concepts.md"))]
+pub mod concepts {}
+
 #[cfg_attr(any(doc, doctest), doc = page!("service.md"))]
 ///
 /// In the reference: [`live_value`](crate::Handle::live_value), [`Election::run_until`], [`Once::run_until`],
@@ -79,7 +82,7 @@ pub mod monitoring {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("kubernetes.md"))]
 ///
-/// In the reference: [`KvdbExt::check`], [`Kvdb::close`], [`Election::run`].
+/// In the reference: [`KvdbExt::check`], [`Kvdb::close`], [`Election::run_until`].
 pub mod kubernetes {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("security.md"))]

@@ -1,4 +1,4 @@
-//! `--report`: measures everything, and writes the page and its plots.
+//! `--report`: measures everything, and writes the README of this crate and the plots of the manual.
 
 mod child;
 mod plot;
@@ -59,7 +59,7 @@ pub(crate) fn write(
     for (plot, curves) in &run.plots {
         fs::write(plots.join(plot.name).with_extension("svg"), plot::svg(plot, curves)?)?;
     }
-    Ok(fs::write(docs.join("performance.md"), text::page(&run)?)?)
+    Ok(fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md"), text::page(&run)?)?)
 }
 
 impl Run {

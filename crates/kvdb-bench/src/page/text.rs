@@ -29,7 +29,7 @@ const STORES: [(&str, &str, &str); 6] = [
     (
         "redis",
         "Redis",
-        "**kvdb is no cache.** Each call runs a script that keeps revisions, history and leases, so it costs the server many times\n\
+        "**kvdb is not a cache.** Each call runs a script that keeps revisions, history and leases, so it costs the server many times\n\
          as much as a plain SET or GET. Use a Redis client for data that needs none of these.\n\n\
          The server has its default settings, so it does not sync writes to disk. Each side has one connection. The raw client\n\
          repeats the commands that kvdb has sent, and a row fails unless a put or get was one command, and a lock with its release\n\
@@ -56,7 +56,7 @@ const HEADLINES: [&str; 5] = [
 ];
 
 pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
-    let mut page = "# Performance\n\n".to_owned();
+    let mut page = "# Benchmark results\n\n".to_owned();
     if cfg!(debug_assertions) || run.rounds < 20 {
         page.push_str("**This was a trial with a debug build or few rounds. Do not rely on its times.**\n\n");
     }
@@ -98,7 +98,7 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
     page.push_str(include_str!("apart.md"));
     page.push_str(
         "\nOther pages have the [load of an idle handle][shared_servers] and the [build times][crates#what-a-feature-costs].\n\n\
-         [crates#what-a-feature-costs]: crates.md#what-a-feature-costs\n[shared_servers]: shared_servers.md\n",
+         [crates#what-a-feature-costs]: ../../docs/crates.md#what-a-feature-costs\n[shared_servers]: ../../docs/shared_servers.md\n",
     );
     Ok(page)
 }
@@ -108,7 +108,7 @@ fn method(page: &mut String, run: &Run) -> fmt::Result {
     writeln!(
         page,
         "\n## Method\n\n\
-         This command writes the page and its plots:\n\n```sh\n{command}\n```\n\n\
+         This command writes this page and the plots. Copy the headlines into `docs/performance.md` and the README afterwards.\n\n```sh\n{command}\n```\n\n\
          The machine had {machine}.\nIt also ran the servers, each with one node.\n\n\
          Each of {rounds} rounds runs the other side, kvdb and the other side again, for some tens of milliseconds each. The **ratio** is\n\
          the median of the rounds, with the quartiles in brackets. Compare ratios only, because the speed of a machine varies.\n\
@@ -208,12 +208,11 @@ fn misses(page: &mut String, run: &Run) -> fmt::Result {
     Ok(())
 }
 
-/// The table repeats the plot, because rustdoc has no files beside its pages.
 fn growth(page: &mut String, plot: &Plot, curves: &[Curve]) -> fmt::Result {
     let Plot { name, what, unit, size, sizes: [small, medium, large], .. } = plot;
     writeln!(
         page,
-        "\n{what}\n\n<img src=\"plots/{name}.svg\" alt=\"A plot of the next table: the cost of a {unit}\">\n\n\
+        "\n{what}\n\n<img src=\"../../docs/plots/{name}.svg\" alt=\"A plot of the next table: the cost of a {unit}\">\n\n\
          | {size} | {small} | {medium} | {large} | largest rise |\n|---|---|---|---|---|"
     )?;
     for curve in curves {

@@ -52,48 +52,39 @@ fn on_etcd() {
     let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
     let endpoint = server.endpoints().remove(0);
     run_all_twice(&[&endpoint], &[&server.uri()]);
+    assert_eq!(run(Path::new("."), "fenced_lock", &[&endpoint]), ["wrote version"]);
     let version = kvdb::portworx::version("etcd-kv", &endpoint, kvdb::Options::new());
     assert_eq!(tokio::runtime::Runtime::new().unwrap().block_on(version).unwrap().api, "etcdv3");
 }
 
 #[test]
-fn the_readme_shows_the_quick_start() {
-    let (_header, program) = include_str!("../../examples/quick_start.rs").split_once("\n\n").unwrap();
+fn the_readme_shows_an_example() {
+    let (_header, program) = include_str!("../../examples/fenced_lock.rs").split_once("\n\n").unwrap();
     assert!(include_str!("../../../../README.md").contains(&format!("```rust\n{program}```\n")));
 }
 
-/// The calls in the README's table of jobs.
-#[cfg(feature = "sim")]
-#[expect(dead_code, unused_variables, reason = "it only has to compile")]
-async fn jobs() -> kvdb::Result<()> {
-    use kvdb::{prelude::*, recipes::*};
-    let kv = kvdb::connect("mem:").await?;
-    let work = async |held| kv.put("done", "yes").fenced_by(&held).await.map(drop);
-    kv.lock("deploy").run(work).await?;
-    let work = async |held| kv.put("done", "yes").fenced_by(&held).await.map(drop);
-    Election::new(&kv, "boss").run("my address", ElectionOptions::new(), work).await?;
-    let work = async |held| kv.put("done", "yes").fenced_by(&held).await.map(drop);
-    Once::new(&kv, "report").run(20_261_231, work).await?;
-    let work = async |held| kv.put("done", "yes").fenced_by(&held).await.map(drop);
-    Shards::new(&kv, "ingest", 64).run(work).await?;
-    let jobs = Queue::new(&kv, "jobs");
-    jobs.put("hello").await?;
-    let job = jobs.next().await?;
-    job.finish().await?;
-    let workers = kv.live_value::<u32>("workers").await?;
-    let now = *workers.borrow();
-    let sim = kvdb::sim::Sim::new();
-    let kv = sim.client("a")?;
-    sim.cut("a");
+/// The README's second block.
+#[expect(dead_code, reason = "it only has to compile")]
+async fn jobs(kv: kvdb::Handle, stop: tokio_util::sync::CancellationToken) -> kvdb::Result<()> {
+    use kvdb::recipes::*;
+    const DAY: std::time::Duration = std::time::Duration::from_secs(86_400);
+    let write = async |kv: kvdb::Handle, fence| kvdb::KvdbExt::put(&kv, "done", "yes").fenced_by(fence).await.map(drop);
+    let lead = |term: Term| write(kv.clone(), term.fence());
+    let report = |turn: OnceTurn| write(kv.clone(), turn.fence());
+    let send = |job: RunningJob| write(kv.clone(), job.fence());
+    let consume = |shard: Shard| write(kv.clone(), shard.fence());
+    Election::new(&kv, "boss").run_until(stop.cancelled(), lead).await?;
+    Once::new(&kv, "report").every(DAY).run_until(stop.cancelled(), report).await?;
+    Queue::new(&kv, "mail").concurrency(8).run_until(stop.cancelled(), send).await?;
+    Shards::new(&kv, "ingest", 64).run_until(stop.cancelled(), consume).await?;
     Ok(())
 }
 
 #[test]
 fn the_calls_in_the_readme_compile_as_typed() {
-    let (_, jobs) = include_str!("../../../../README.md").split_once("Each job below").unwrap();
-    let (jobs, _) = jobs.split_once("|\n\n").unwrap();
-    let calls: Vec<_> = jobs.split('`').skip(1).step_by(2).collect();
-    assert!(calls.len() > 7, "{calls:?}");
+    let calls =
+        Vec::from_iter(include_str!("../../../../README.md").lines().filter(|line| line.contains(".run_until(")));
+    assert_eq!(calls.len(), 4, "{calls:?}");
     for call in calls {
         assert!(include_str!("examples.rs").contains(call), "`jobs` lacks {call}");
     }
