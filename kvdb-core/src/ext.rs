@@ -41,7 +41,7 @@ pub use tx::{Tx, TxPut};
 /// # Ok(()) }
 /// ```
 ///
-/// A builder is no `Future`. Where one is needed, as in `try_join_all` or `FuturesUnordered`, add `.into_future()`:
+/// A builder is not a `Future`. Where one is needed, as in `try_join_all` or `FuturesUnordered`, add `.into_future()`:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -130,7 +130,7 @@ pub trait KvdbExt: Kvdb {
 
     /// Checks that the store replies within a second: for a readiness probe.
     ///
-    /// It is a read, which a cluster serves only with its quorum. It needs no right on any key, so it does not show whether
+    /// It is a read, which a cluster serves only with its quorum. It needs no permission on any key, so it does not show whether
     /// the user may use the keys of the app.
     ///
     /// ```
@@ -460,7 +460,7 @@ pub trait KvdbExt: Kvdb {
     /// [`KvdbExt::import`].
     ///
     /// # Errors
-    /// `Serialization` if the dump is damaged, cut short or of a newer format.
+    /// `Serialization` if the dump is corrupt, truncated or of a newer format.
     fn deserialize(&self, dump: &[u8]) -> Result<Vec<KvPair>> {
         deserialize(dump)
     }

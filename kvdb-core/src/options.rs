@@ -124,7 +124,7 @@ impl Options {
         self.set("timeout", humantime::format_duration(timeout))
     }
 
-    /// Sets how long `connect` waits until the server replies. By default it returns at once, and the first call waits.
+    /// Sets how long `connect` waits until the server replies. By default it returns immediately, and the first call waits.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

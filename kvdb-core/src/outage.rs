@@ -47,7 +47,7 @@ pub enum Outage<'a> {
 impl fmt::Display for Outage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Began { lasted, error, .. } => write!(f, "the store is out of reach for {lasted:.1?}: {error}"),
+            Self::Began { lasted, error, .. } => write!(f, "the store has been unreachable for {lasted:.1?}: {error}"),
             Self::Over { lasted } => write!(f, "the store is back after {lasted:.1?}"),
         }
     }

@@ -267,7 +267,8 @@ fn was_closed(error: &(dyn StdError + 'static)) -> bool {
 
 /// Returns the error of a request that left the queue unsent.
 pub(crate) fn queued() -> Error {
-    let message = "earlier calls kept all connections to the agent busy; make fewer calls at once, or raise `timeout`";
+    let message =
+        "earlier calls kept all connections to the agent busy; make fewer concurrent calls, or raise `timeout`";
     Error::new(ErrorKind::Timeout, message).with_retry(Retry::Safe)
 }
 

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! The Consul backend of kvdb, on the HTTP API of its agents.
 
 mod admin;

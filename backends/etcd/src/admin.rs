@@ -61,7 +61,7 @@ fn done((): ()) -> AdminReply {
 
 fn set_endpoints(client: &Client, endpoints: &[String]) -> Result<()> {
     if endpoints.is_empty() {
-        return Err(Error::invalid("no endpoint is left to talk to; name at least one"));
+        return Err(Error::invalid("the list of endpoints is empty; name at least one"));
     }
     endpoints.iter().try_for_each(|endpoint| address::check_endpoint(endpoint))?;
     client.set_endpoints(endpoints)

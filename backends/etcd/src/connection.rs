@@ -82,7 +82,7 @@ async fn greet(
     match start_http2(io, options, calls, received).await {
         // A server that wants TLS does not understand plain HTTP/2.
         Err(error) if !endpoint.tls && error.is_closed() => Err(ConnectError::Closed(
-            "the server closed the connection at once: if it wants TLS, write https:// in front of the endpoint",
+            "the server closed the connection immediately: if it wants TLS, write https:// in front of the endpoint",
         )),
         Err(error) => Err(error),
         Ok((sender, driver)) => Ok(Opened { sender, driver, address: address? }),
@@ -132,7 +132,7 @@ async fn start_http2(
     };
     match preface {
         Some(Ok(Preface::Http2)) if is_open => Ok((sender, driver)),
-        Some(Ok(Preface::Http2)) => Err(ConnectError::Closed("the server closed the connection at once")),
+        Some(Ok(Preface::Http2)) => Err(ConnectError::Closed("the server closed the connection immediately")),
         Some(Ok(Preface::Http1)) => {
             Err(ConnectError::Protocol("the server speaks HTTP/1 only: is it etcd's client port?"))
         }

@@ -39,7 +39,9 @@ fn with_tls(own: &EtcdConfig, mut options: Options, environment: &Environment) -
         if let (None, Some(path)) = (options.get(option), environment.get(variable)) {
             // The error leaves out the path, which may be the text of a private key.
             std::fs::metadata(path).map_err(|error| {
-                invalid(format!("cannot read the file in the variable {variable}: {error}; correct or unset it"))
+                invalid(format!(
+                    "cannot read the file in the environment variable {variable}: {error}; correct or unset it"
+                ))
             })?;
             options = options.set(option, path);
         }
@@ -76,6 +78,6 @@ fn flag(environment: &Environment, variable: &str) -> Result<Option<bool>> {
         None => Ok(None),
         Some("true" | "t" | "1") => Ok(Some(true)),
         Some("false" | "f" | "0") => Ok(Some(false)),
-        Some(_) => Err(invalid(format!("the variable {variable} must be true or false"))),
+        Some(_) => Err(invalid(format!("the environment variable {variable} must be true or false"))),
     }
 }

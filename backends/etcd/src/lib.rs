@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! The etcd v3 backend of kvdb.
 
 mod admin;

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! The memory store of kvdb: private to a handle, or shared in the process by name.
 
 mod backend;

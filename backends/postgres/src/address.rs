@@ -201,7 +201,7 @@ mod tests {
             ("", ["run/a", "", ""], "`host`"),
             ("a", ["", "b", ""], "`hostaddr`"),
             ("a b", ["", "::1", ""], "`hostaddr`"),
-            ("%2F%ff", ["", "", ""], "characters"),
+            ("%2F%ff", ["", "", ""], "not a valid host"),
             ("::1", ["", "", ""], "brackets"),
             ("https://a", ["", "", ""], "`sslmode`"),
         ] {

@@ -125,7 +125,7 @@ fn by_state(refused: &DbError) -> Failure {
         "42501" => (
             ErrorKind::PermissionDenied,
             Refused,
-            ": the owner of the store grants the rights with the script grant.sql of the package kvdb-postgres",
+            ": the owner of the store grants the permissions with the script grant.sql of the package kvdb-postgres",
         ),
         "53300" => (
             ErrorKind::Unavailable,

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! The PostgreSQL backend of kvdb.
 //!
 //! The store is a schema with a few tables, and functions that clients call: see `sql/`. Each write is a row of a log in the

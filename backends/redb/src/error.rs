@@ -77,7 +77,7 @@ fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
              `copy=true`",
         ),
         E::Corrupted(_) | E::RepairAborted => {
-            (ErrorKind::Corrupt, "the file is damaged: move it away and keep it, then restore the store from a copy")
+            (ErrorKind::Corrupt, "the file is corrupt: move it away and keep it, then restore the store from a copy")
         }
         E::UpgradeRequired(_) => (
             ErrorKind::Corrupt,
@@ -115,7 +115,7 @@ fn io_meaning(error: &io::Error) -> (ErrorKind, &'static str) {
         }
         K::InvalidData | K::UnexpectedEof => (
             ErrorKind::Corrupt,
-            "the file is damaged or not a kvdb store: name another one, or move it away to start with an empty store",
+            "the file is corrupt or not a kvdb store: name another one, or move it away to start with an empty store",
         ),
         K::NotFound => (ErrorKind::InvalidConfig, "the directory of the file does not exist: create it first"),
         K::Unsupported => {

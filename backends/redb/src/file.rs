@@ -67,7 +67,8 @@ pub(crate) fn open_once(
 ) -> Result<Opened, Failure> {
     let name = |failure: Failure| failure.at(&path.display().to_string());
     if let Some(found) = path.metadata().ok().filter(|found| !found.is_file()) {
-        let what = if found.is_dir() { "it is a directory: name a file" } else { "it is no regular file: name a file" };
+        let what =
+            if found.is_dir() { "it is a directory: name a file" } else { "it is not a regular file: name a file" };
         return Err(name(Failure::new(ErrorKind::InvalidConfig, what)));
     }
     let file = open_file(path, create).map_err(|source| match source.kind() {

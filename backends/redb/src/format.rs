@@ -88,7 +88,7 @@ pub(crate) struct Decoded<'a> {
 pub(crate) fn decode(at: (u64, u32), bytes: &[u8]) -> Result<Decoded<'_>, Failure> {
     read(at, bytes).ok_or_else(|| {
         Failure::corrupt(format!(
-            "row {}.{} of the log is damaged: restore the file from a copy, or move it away to start with an empty store",
+            "row {}.{} of the log is corrupt: restore the file from a copy, or move it away to start with an empty store",
             at.0, at.1
         ))
     })

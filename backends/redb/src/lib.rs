@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! The embedded file store of kvdb, on redb: one file, every acknowledged write on disk.
 
 mod backend;

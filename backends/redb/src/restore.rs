@@ -52,7 +52,7 @@ fn meta(transaction: &WriteTransaction, fresh: bool) -> Result<(Facts, Revision,
         match meta.get(name).map_err(Failure::of)? {
             Some(number) => Ok(number.value()),
             None => Err(Failure::corrupt(format!(
-                "`{name}` is missing: it is not a kvdb store, or damaged; restore it from a copy, or move it away"
+                "`{name}` is missing: it is not a kvdb store, or is corrupt; restore it from a copy, or move it away"
             ))),
         }
     };
@@ -65,7 +65,7 @@ fn meta(transaction: &WriteTransaction, fresh: bool) -> Result<(Facts, Revision,
     let revision = |name: &str| -> Result<Revision, Failure> {
         u64::try_from(number(name)?)
             .map(Revision::new)
-            .map_err(|_| Failure::corrupt(format!("`{name}` is no revision: restore the file from a copy")))
+            .map_err(|_| Failure::corrupt(format!("`{name}` is not a revision: restore the file from a copy")))
     };
     let (last, compacted) = (revision(META_REVISION)?, revision(META_COMPACTED)?);
     let facts = Facts { path: None, store: number(META_STORE)?, epoch: number(META_EPOCH)?.saturating_add(1) };

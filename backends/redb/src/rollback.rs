@@ -76,7 +76,7 @@ impl Refusal {
                 "an older release opened the file after a power cut and missed its newest writes: keep it; export the \
                  remaining keys with that release, or restore a backup"
             }
-            Self::DamagedRecord => "the newest writes in the file are damaged: keep it, and restore a backup",
+            Self::DamagedRecord => "the newest writes in the file are corrupt: keep it, and restore a backup",
         }
     }
 }
@@ -86,7 +86,7 @@ impl fmt::Display for Refusal {
         f.write_str(match self {
             Self::WrongLength => "the file does not end where its journal or its database ends",
             Self::Diverged => "the journal and the database have different commits",
-            Self::DamagedRecord => "a record in the journal is damaged",
+            Self::DamagedRecord => "a record in the journal is corrupt",
         })
     }
 }
@@ -103,7 +103,7 @@ impl From<Refusal> for io::Error {
 mod tests {
     use super::*;
 
-    /// The header is no part of redb's API. If this fails after an update of redb, adapt this module and `journal.rs`.
+    /// The header is not part of redb's API. If this fails after an update of redb, adapt this module and `journal.rs`.
     #[test]
     fn redb_writes_the_header_that_we_read() {
         let file = tempfile::NamedTempFile::new().unwrap();

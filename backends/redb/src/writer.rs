@@ -49,7 +49,7 @@ pub(crate) async fn start(
         let writer = writer.unwrap_or_else(|_| {
             let place = name.as_deref().unwrap_or("the storage");
             Err(Failure::corrupt(format!(
-                "{place}: it is so damaged that reading it broke off: restore it from a copy, or move it away"
+                "{place}: it is corrupt and cannot be read: restore it from a copy, or move it away"
             )))
         });
         match writer {

@@ -26,7 +26,7 @@ pub(crate) fn refused(error: &ServerError, call: Call) -> Error {
         "READONLY" | "UNBLOCKED" | "MASTERDOWN" | "REDIRECT" => unavailable("the server is a replica now"),
         "NOREPLICAS" => unavailable("the server has fewer replicas than `min-replicas-to-write`"),
         "NOSCRIPT" => unavailable("the server has dropped its scripts"),
-        "CLUSTERDOWN" => unavailable("the cluster is down, or the node is cut off from it"),
+        "CLUSTERDOWN" => unavailable("the cluster is down, or the node is partitioned from it"),
         "MOVED" | "ASK" | "TRYAGAIN" => {
             unavailable("the store's slot is migrating; `redis-cli --cluster fix` ends a stopped migration")
         }

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! The Redis and Valkey backend of kvdb.
 //!
 //! The store is seven Redis keys and one script. Its first file, `lua/header.lua`, describes their layout. Each write is an entry of a log in

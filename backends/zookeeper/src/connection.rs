@@ -40,7 +40,7 @@ impl Probe {
         }
         if granted == 0 {
             // The session has expired before a busy server replied.
-            return Err(ConnectError::Closed("the server ended the new session at once"));
+            return Err(ConnectError::Closed("the server ended the new session immediately"));
         }
         let id = stream.read_u64().await?;
         stream.read_exact(&mut vec![0; length as usize - 16]).await?;

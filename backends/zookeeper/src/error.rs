@@ -66,7 +66,7 @@ pub(crate) fn login_refused(scheme: AuthScheme) -> Error {
     let message = match scheme {
         AuthScheme::Digest => {
             "the servers require a login that was not made, usually SASL: set `auth_scheme=sasl`, `username` and a \
-             password. kvdb has the mechanism DIGEST-MD5, and no Kerberos"
+             password. kvdb supports DIGEST-MD5, but not Kerberos"
         }
         AuthScheme::Sasl => {
             "the SASL login failed: the user name or the password is wrong, or the servers do not offer DIGEST-MD5. \

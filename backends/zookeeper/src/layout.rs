@@ -119,7 +119,7 @@ fn plain_path(key: &[u8]) -> Result<String> {
         match segment {
             "" => return Err(refuse("it ends with a slash or has two in a row")),
             "_kvdb=" => return Err(refuse("the library uses this name itself")),
-            "." | ".." => return Err(refuse("`.` and `..` are no names of znodes")),
+            "." | ".." => return Err(refuse("`.` and `..` are not valid znode names")),
             _ => {}
         }
     }

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! The ZooKeeper backend of kvdb, on `zookeeper-client`.
 
 mod acl;

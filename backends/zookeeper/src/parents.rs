@@ -63,7 +63,7 @@ pub(crate) async fn create(
         }
         let needs = |node: &str| node.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         if value_nodes.iter().copied().any(needs) {
-            let message = format!("the user may not create the znode {path}; create it with rights for this user");
+            let message = format!("the user may not create the znode {path}; create it with permissions for this user");
             return Err(Error::new(ErrorKind::PermissionDenied, message).with_source(Cause::NoAuth));
         }
         denied.extend(generations.iter().copied().filter(|node| needs(node)).map(str::to_owned));

@@ -24,10 +24,10 @@ Examples:
   kvdb lock nightly --wait 5s -- ./backup.sh    run a command while holding a lock
   kvdb mirror redb:app.redb redb:copy.redb      keep a copy of a store up to date
 
-Stores (--store URI, or the variable KVDB_URL):
+Stores (--store URI, or the environment variable KVDB_URL):
 {stores}
 Other users can see arguments by `ps`: pass secrets by password_file, by KVDB_PASSWORD, or the whole URI by KVDB_URL. \
-The variables of a store's own tools for passwords and TLS work, too. The guide has all stores and options: docs/stores.md in the repository.
+The environment variables of a store's own tools for passwords and TLS work, too. The guide has all stores and options: docs/stores.md in the repository.
 
 Keys:
 A key is exactly what you type: `/a`, `a` and `a/` are three keys. Every key that is printed can be copied as an \

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! The `kvdb` command as a library, so that tests run the same code.
 //!
 //! [`run`] is the whole command. `cli` describes its arguments and `commands` has one file per command: start there to

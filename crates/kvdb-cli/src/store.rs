@@ -128,7 +128,7 @@ impl Context {
             |name: &str| Failure::Usage(format!("`--{name}` and the store's URI both set the {name}: leave one out"));
         let is_stray = |word: &str| word.starts_with(['#', ';', '?', '&']) || word.starts_with("//");
         if uri.trim_end().ends_with(['"', '\'', '`', ';']) || uri.split_whitespace().skip(1).any(is_stray) {
-            self.advise("a comment, blank or quote counts as a part of the store's URI: remove or percent-encode it");
+            self.advise("a comment, space or quote counts as a part of the store's URI: remove or percent-encode it");
         }
         let uri = parse(uri)?;
         let mut options: Options =

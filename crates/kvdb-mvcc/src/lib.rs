@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! The multi-version index that stores in this process are built on: keys with their history, leases and watches.
 //!
 //! Keys are always in memory. Values may be elsewhere, such as in a file. A store on this crate

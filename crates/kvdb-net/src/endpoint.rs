@@ -145,7 +145,7 @@ fn parse(text: &str, tls: bool, default_port: u16) -> Result<Endpoint> {
         return Err(wrong("has brackets around something that is not an IPv6 address"));
     }
     if ServerName::try_from(bare).is_err() {
-        return Err(wrong("is no host: look for a missing `://`, and for characters such as blanks or quotes"));
+        return Err(wrong("is not a valid host: look for a missing `://`, and for whitespace or quotes"));
     }
     let port = match port {
         None => default_port,
@@ -210,8 +210,8 @@ mod tests {
             (&["h1/app"], None, None, "path"),
             (&["h1?x=y"], None, None, "path"),
             (&["h1,h2"], None, None, "by itself"),
-            (&["h 1"], None, None, "characters"),
-            (&["h\u{0}1"], None, None, "characters"),
+            (&["h 1"], None, None, "not a valid host"),
+            (&["h\u{0}1"], None, None, "not a valid host"),
             (&["me:hunter2@h1"], None, None, "`username`"),
             (&["me:hunter2h1:1"], None, None, "colon"),
             (&["http://h1?password=hunter2"], None, None, "path"),

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! What backends for stores behind a network share: endpoints, TLS, credentials, health of servers, the retry class of
 //! errors, pages and feeds.
 //!

@@ -25,10 +25,10 @@ pub fn user<'a>(username: Option<&'a str>, password: Option<&'a Secret>) -> Resu
     match (set(username), password) {
         (None, None) => Ok(None),
         (Some(name), Some(password)) if !password.reveal().is_empty() => Ok(Some((name, password))),
-        (Some(_), _) => {
-            Err(invalid("`username` needs a password: set `password`, `password_file` or the variable KVDB_PASSWORD")
-                .with_detail(DetailedError::NoPassword))
-        }
+        (Some(_), _) => Err(invalid(
+            "`username` needs a password: set `password`, `password_file` or the environment variable KVDB_PASSWORD",
+        )
+        .with_detail(DetailedError::NoPassword)),
         (None, Some(_)) => Err(invalid("`password` needs a user: set `username`, or remove it")),
     }
 }

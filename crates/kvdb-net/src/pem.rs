@@ -65,7 +65,7 @@ pub(crate) fn identity(certificate: &Path, key: &Path, provider: &CryptoProvider
     let chain = certificates("cert_file", certificate)?;
     let key = provider.key_provider.load_private_key(private_key(key)?).map_err(|source| {
         invalid(
-            "the key in `cert_key_file` is damaged, too short or of an unsupported type: make a new one with `openssl \
+            "the key in `cert_key_file` is corrupt, too short or of an unsupported type: make a new one with `openssl \
              genpkey -algorithm RSA -out client.key`, and get a certificate for it",
         )
         .with_source(source)

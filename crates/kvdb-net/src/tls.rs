@@ -83,9 +83,7 @@ impl<'a> TlsOptions<'a> {
     /// `InvalidConfig` naming the option and the next step, also without `ca_file`.
     pub fn client_config_for_any_name(&self) -> Result<ClientConfig> {
         match self.files() {
-            [(_, None), (_, None), ..] => {
-                Err(invalid("certificates of any name need a known authority: set `ca_file` to it"))
-            }
+            [(_, None), (_, None), ..] => Err(invalid("certificates of any name need a known CA: set `ca_file` to it")),
             _ => self.config(Check::AnyName),
         }
     }
@@ -121,8 +119,7 @@ impl<'a> TlsOptions<'a> {
                 return Err(invalid(format!("`{option}` and `insecure_skip_verify` exclude each other: remove one")));
             }
             (None, false) => builder.with_platform_verifier().map_err(|source| {
-                invalid("this system has no certificate authorities: set `ca_file` to those that you trust")
-                    .with_source(source)
+                invalid("this system has no CA certificates: set `ca_file` to those that you trust").with_source(source)
             })?,
         };
         let Some((certificate, key)) = identity else { return Ok(builder.with_no_client_auth()) };
@@ -232,7 +229,7 @@ fn server_certificate(problem: &CertificateError) -> &'static str {
                 return sign_again!("the server's certificate has version 1 of X.509 and cannot be verified");
             }
             Some(webpki::Error::CaUsedAsEndEntity) => {
-                return "the server's certificate is marked as an authority (CA:TRUE): name this very certificate in \
+                return "the server's certificate is marked as a CA (CA:TRUE): name this very certificate in \
                         `ca_file`. On ZooKeeper, make one without the mark: `openssl req -x509 -key server.key -subj \
                         /CN=HOST -days 365 -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST -out new.crt`";
             }
@@ -253,7 +250,7 @@ fn server_certificate(problem: &CertificateError) -> &'static str {
             "the server's certificate is not valid yet: check the clocks"
         }
         CertificateError::UnknownIssuer => {
-            "no trusted authority has signed the server's certificate: set `ca_file` to the one that has"
+            "no trusted CA has signed the server's certificate: set `ca_file` to the one that has"
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             "the server's certificate is for other names: set `server_name` to one of them, or use it as endpoint"
@@ -269,7 +266,7 @@ fn client_certificate(alert: AlertDescription) -> Option<&'static str> {
             "the server wants a certificate from the client: set `cert_file` and `cert_key_file`"
         }
         AlertDescription::CertificateExpired => "the client's certificate has expired: renew `cert_file`",
-        AlertDescription::UnknownCA => "the server does not trust the authority that signed `cert_file`",
+        AlertDescription::UnknownCA => "the server does not trust the CA that signed `cert_file`",
         // These errors may be gone at the next attempt.
         AlertDescription::CloseNotify | AlertDescription::InternalError | AlertDescription::UserCanceled => {
             return None;

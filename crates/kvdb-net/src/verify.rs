@@ -55,7 +55,7 @@ impl Authorities {
         }
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
             .build()
-            .map_err(|source| invalid(format!("`{option}` has no authority that can be used")).with_source(source))?;
+            .map_err(|source| invalid(format!("`{option}` has no usable CA certificate")).with_source(source))?;
         Ok(Self { verifier, certificates: parsed })
     }
 

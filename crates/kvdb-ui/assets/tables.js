@@ -95,7 +95,7 @@ function lockRow({ name: lock, kind, holders, waiters, delayed }) {
   const holder = (one) => {
     const { id, token, since } = one;
     const question = `Take the lock ${lock} from ${id} (token ${token}, age ${age(since)})?\n\n` +
-      "The next waiter gets it at once. If kvdb runs a command for the holder, the command is killed. Other work of the holder can go on.";
+      "The next waiter gets it immediately. If kvdb runs a command for the holder, the command is killed. Other work of the holder can go on.";
     const write = () => call("locks", { key: lock, token }, { method: "DELETE" });
     const last = kind === "worker" ? badge("idle") : action("Break", { id: `break:${lock}:${token}`, className: "danger" }, question, write);
     return element("span", { className: "holder" }, who(one), last);

@@ -52,13 +52,13 @@ impl Access {
         let host = text(header::HOST).unwrap_or_default();
         let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
         if !["127.0.0.1", "localhost"].contains(&name) {
-            Some("open the page as 127.0.0.1 or localhost")
+            Some("open the web UI as 127.0.0.1 or localhost")
         } else if text(header::ORIGIN).is_some_and(|origin| origin.strip_prefix("http://") != Some(host)) {
             Some("another site cannot use this page")
         } else if !bool::from(token.as_bytes().ct_eq(self.token.reveal().as_bytes())) {
             Some("the token is missing or old: open the address that `kvdb ui` has printed")
         } else if !self.allows_writes && request.method() != Method::GET {
-            Some("the page only reads: start it with `kvdb ui --write`")
+            Some("the web UI is read-only: start it with `kvdb ui --write`")
         } else {
             None
         }

@@ -61,7 +61,7 @@ pub(crate) struct Held {
 
 pub(crate) async fn break_lock(State(app): Shared, Query(Held { key, token }): Query<Held>) -> Reply {
     if !LockInspector::new(&app.kv).break_lock(&key.0, Revision::new(token)).await? {
-        let message = "that holder has left, or is no process of kvdb; nothing was removed";
+        let message = "that holder has left, or is not a kvdb process; nothing was removed";
         return Err(Error::new(ErrorKind::Modified, message).with_key(key.0).into());
     }
     Ok(Json(Value::Null))

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! A local web page that shows the keys, locks, queues and members of a store. The command `kvdb ui` runs it.
 //!
 //! ```no_run

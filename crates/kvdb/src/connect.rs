@@ -12,7 +12,7 @@ use crate::{linked, password};
 ///
 /// [`crate::backends`] returns the known names; those of portworx/kvdb work, too. Without endpoints, the default of the store
 /// is used: localhost, or a private store in memory. A user without a password gets the one in the file `password_file`, or
-/// in the environment variable `KVDB_PASSWORD`. With the option `read_env=true`, the variables of the store's own tools, such as
+/// in the environment variable `KVDB_PASSWORD`. With the option `read_env=true`, the environment variables of the store's own tools, such as
 /// `PGPASSWORD`, fill the options that are not set.
 ///
 /// ```

@@ -152,7 +152,8 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// ```
     async fn snapshot_opts(&self, prefixes: &[&str], options: SnapshotOptions) -> Result<Snapshot>;
 
-    /// Watches a key, a directory or a range. Every write after this call has returned is delivered. Short forms:
+    /// Watches a key, a directory or a range. It covers all writes after this call has returned. Consul and ZooKeeper can
+    /// merge quick changes of a key; the other stores deliver each one, or report a gap. Short forms:
     /// [`KvdbExt::watch_key`](crate::KvdbExt::watch_key) and [`KvdbExt::watch_tree`](crate::KvdbExt::watch_tree).
     ///
     /// ```

@@ -144,7 +144,7 @@ impl<W: Write> DumpWriter<W> {
         Ok(serde_json::to_writer(&mut self.to, &pair)?)
     }
 
-    /// Ends the dump and returns the writer, without flushing it. A dump without its end is refused as cut short.
+    /// Ends the dump and returns the writer, without flushing it. A dump without its end is refused as truncated.
     ///
     /// # Errors
     /// The errors of the writer.
@@ -181,7 +181,7 @@ pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
 /// ```
 ///
 /// # Errors
-/// `Serialization` if the dump is damaged, cut short or of a newer format. Also if a pair has an unknown field in place of
+/// `Serialization` if the dump is corrupt, truncated or of a newer format. Also if a pair has an unknown field in place of
 /// `Value`.
 pub fn deserialize(dump: &[u8]) -> Result<Vec<KvPair>> {
     let dump = dump.strip_prefix(BYTE_ORDER_MARK).unwrap_or(dump);
@@ -236,9 +236,9 @@ fn read<'de, R: serde_json::de::Read<'de>>(
 ) -> Result<Revision> {
     let mut reader = Reader { each, is_own, revision: Revision::ZERO, refusal: None };
     let (read, message) = if is_own {
-        (json.deserialize_map(&mut reader), "the dump is damaged or cut short; make a new one")
+        (json.deserialize_map(&mut reader), "the dump is corrupt or truncated; make a new one")
     } else {
-        let message = "this is neither a dump of kvdb nor an array of pairs; it may be cut short";
+        let message = "this is neither a dump of kvdb nor an array of pairs; it may be truncated";
         (json.deserialize_option(Pairs(&mut reader)), message)
     };
     match read.and_then(|()| json.end()) {

@@ -27,7 +27,7 @@ use crate::{CallOptions, ErrorKind, Handle, Kvdb, Lease, Result};
 /// kv.put("workers/7", "10.0.0.7").lease(&lease).await?;
 /// assert!(!lease.is_lost());
 ///
-/// kv.close().await?; // or the store was out of reach for too long
+/// kv.close().await?; // or the store was unreachable for too long
 /// lease.lost().await;
 /// assert!(lease.is_lost());
 /// # Ok(()) }
@@ -63,8 +63,8 @@ impl KeptLease {
         Ok(Self { kv: kv.clone(), lease, is_lost, expires, task: task.abort_handle(), ended: false })
     }
 
-    /// Resolves when the lease is lost: somebody revoked it, the store was out of reach for too long, or the handle was
-    /// closed. Its keys are deleted by then, or soon after if the store was out of reach.
+    /// Resolves when the lease is lost: somebody revoked it, the store was unreachable for too long, or the handle was
+    /// closed. Its keys are deleted by then, or soon after if the store was unreachable.
     pub async fn lost(&self) {
         // An error means that the runtime of the store has ended, and the keep-alives with it.
         let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;

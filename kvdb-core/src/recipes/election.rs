@@ -298,7 +298,7 @@ impl Election {
         Ok(locks.into_iter().flat_map(|lock| [lock.holders, lock.waiters]).flatten().map(Leader::from).collect())
     }
 
-    /// Watches who leads. It asks the store once at the start, so that an unreachable store is an error at once.
+    /// Watches who leads. It asks the store once at the start, so that an unreachable store is an error immediately.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -323,7 +323,7 @@ impl Election {
 
 /// The leaders of an election over time, starting with the current one. `None` means that nobody leads.
 ///
-/// A slow reader gets only the newest one. While the store is out of reach nothing is returned. An error is the last item.
+/// A slow reader gets only the newest one. While the store is unreachable nothing is returned. An error is the last item.
 #[must_use = "the watch must be read with `next`"]
 pub struct LeaderWatch(BoxStream<'static, Result<Option<Leader>>>);
 

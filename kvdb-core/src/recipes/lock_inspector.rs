@@ -72,7 +72,7 @@ impl LockInspector {
 
     /// Removes the holder with this fencing token, and no other. Returns `false` if it has left already, or only waits.
     ///
-    /// Its fenced writes fail from now on, and the next waiter gets the lock at once. The old holder notices that a moment
+    /// Its fenced writes fail from now on, and the next waiter gets the lock immediately. The old holder notices that a moment
     /// later, or never if it hangs. So its other work can overlap with that of the next holder.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ use crate::{Error, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockGuard, LockOpt
 
 /// Makes locks below a common root. Others see its value, see [`LockHolder::value`](crate::LockHolder::value).
 ///
-/// A manager is one owner. A second lock of one manager and name gets `LockHeld` at once, while the first one holds the name
+/// A manager is one owner. A second lock of one manager and name gets `LockHeld` immediately, while the first one holds the name
 /// or waits for it. A clone is the same owner. Tasks that must wait for each other need a manager each.
 ///
 /// ```

@@ -67,7 +67,7 @@ impl Membership {
     ///
     /// # Errors
     /// `InvalidArgument` for an id that is empty or contains a slash; those of [`PersistentLease::new`] and
-    /// [`PersistentLease::ready`]. It waits as long as the store is out of reach; add a timeout if you need one.
+    /// [`PersistentLease::ready`]. It waits as long as the store is unreachable; add a timeout if you need one.
     ///
     /// # Cancel safety
     /// If the future is dropped, the member leaves the group.
@@ -192,7 +192,7 @@ impl Member {
         self.lease.states()
     }
 
-    /// Waits until others may no longer see this member, and returns the new state. Returns at once if that is the case
+    /// Waits until others may no longer see this member, and returns the new state. Returns immediately if that is the case
     /// already.
     ///
     /// # Cancel safety

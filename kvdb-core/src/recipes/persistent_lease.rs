@@ -191,7 +191,7 @@ impl PersistentLease {
         reply.unwrap_or_else(|| Err(closed())).map_err(|error| self.common.explain(error))
     }
 
-    /// Sets the value. Never blocks, even if the store is out of reach. If it is called several times in a row, the last
+    /// Sets the value. Never blocks, even if the store is unreachable. If it is called several times in a row, the last
     /// value wins, and others may never see the earlier ones.
     ///
     /// # Errors

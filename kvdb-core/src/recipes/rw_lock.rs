@@ -71,7 +71,7 @@ impl RwLock {
         self.kv.lock(&self.name).layout(LockLayout::Kvdb)
     }
 
-    /// Takes the lock as a reader if it is free. Otherwise returns `LockTimeout` at once.
+    /// Takes the lock as a reader if it is free. Otherwise returns `LockTimeout` immediately.
     ///
     /// # Errors
     /// As [`RwLock::read`].
@@ -79,7 +79,7 @@ impl RwLock {
         self.kv.try_lock(&self.name).layout(LockLayout::Kvdb).mode(LockMode::Shared)
     }
 
-    /// Takes the lock as a writer if it is free. Otherwise returns `LockTimeout` at once.
+    /// Takes the lock as a writer if it is free. Otherwise returns `LockTimeout` immediately.
     ///
     /// # Errors
     /// As [`RwLock::write`].

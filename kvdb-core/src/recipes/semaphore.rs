@@ -70,7 +70,7 @@ impl Semaphore {
         self.kv.lock(&self.name).layout(LockLayout::Kvdb).mode(LockMode::Permits(self.permits))
     }
 
-    /// Takes a permit if one is free. Otherwise returns `LockTimeout` at once.
+    /// Takes a permit if one is free. Otherwise returns `LockTimeout` immediately.
     ///
     /// # Errors
     /// As [`Semaphore::acquire`].

@@ -31,7 +31,7 @@ impl TempKey {
     /// Writes the key. Returns when the store has it.
     ///
     /// # Errors
-    /// The errors of [`PersistentLease::new`] and [`PersistentLease::ready`]. It waits as long as the store is out of reach; add
+    /// The errors of [`PersistentLease::new`] and [`PersistentLease::ready`]. It waits as long as the store is unreachable; add
     /// a timeout if you need one.
     ///
     /// # Cancel safety

@@ -36,7 +36,7 @@ impl Condition {
 }
 
 /// Waits until `condition` holds for `key`. Returns the pair that met it, or `None` for [`Condition::Absent`]. If it holds
-/// already, this returns at once, with data as fresh as that of a plain read.
+/// already, this returns immediately, with data as fresh as that of a plain read.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -51,7 +51,7 @@ impl Condition {
 /// ```
 ///
 /// The condition held at the revision of the pair; the key may have changed since. A state that lasted only briefly may be
-/// missed on stores without ORDERED_UPDATES, or while the store is out of reach.
+/// missed on stores without ORDERED_UPDATES, or while the store is unreachable.
 ///
 /// It waits without a limit. Use [`wait_for_within`] to set one.
 ///

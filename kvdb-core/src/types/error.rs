@@ -142,7 +142,7 @@ pub enum ErrorKind {
     StoreNotFound,
     /// The file of the store was moved, replaced or removed while it was open. It is not read or written any more.
     StoreGone,
-    /// The stored data is damaged, or another program wrote it.
+    /// The stored data is corrupt, or another program wrote it.
     Corrupt,
     /// The disk is full.
     StorageFull,
@@ -367,7 +367,7 @@ impl Error {
         matches!(self.0.kind, ErrorKind::LockTimeout { .. })
     }
 
-    /// Returns whether the call may succeed later without any change: the store was out of reach, had no quorum, was too
+    /// Returns whether the call may succeed later without any change: the store was unreachable, had no quorum, was too
     /// slow or in its recovery delay. Reads may then be repeated. Repeat a write only if [`Error::retry`] is `Safe`.
     #[must_use]
     pub fn is_transient(&self) -> bool {

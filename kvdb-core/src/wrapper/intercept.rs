@@ -70,7 +70,7 @@ pub struct End<'a> {
     pub revision: Option<Revision>,
     /// The size of the received values in bytes, if it is known when the call returns.
     pub received: usize,
-    /// How often the call was repeated, because the store was out of reach or others wrote at the same time.
+    /// How often the call was repeated, because the store was unreachable or others wrote at the same time.
     pub retries: u64,
 }
 

@@ -104,7 +104,7 @@ fn damaged_journal() {
     let mut file = bytes("439cbd7/replay.redb");
     let in_first_record = file.len() - JOURNAL + 100;
     file[in_first_record] ^= 1;
-    assert_refused(&file, "are damaged");
+    assert_refused(&file, "are corrupt");
 }
 
 fn damaged_value() {
@@ -114,7 +114,7 @@ fn damaged_value() {
             file[at] ^= 1;
         }
     }
-    assert_error(&Store::in_file(&file), "the file is damaged");
+    assert_error(&Store::in_file(&file), "the file is corrupt");
 }
 
 fn assert_refused(content: &[u8], why: &str) {

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! Logs one structured line for each call: operation, key or prefix, result, error kind, revision, sizes and duration. It
 //! never contains a value or a secret.
 //!

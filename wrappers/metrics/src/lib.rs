@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! Counts calls and measures their time with the [`metrics`] facade, for Prometheus and other systems.
 //!
 //! Switch it on with `kv.add_wrapper("metrics", &Options::new())`, after the program has installed its recorder. The recorder

@@ -5,9 +5,9 @@ use std::time::Duration;
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NoQuorumConfig {
-    /// Refuses calls only while the store is out of reach. Otherwise it refuses them until it is removed.
+    /// Refuses calls only while the store is unreachable. Otherwise it refuses them until it is removed.
     pub auto: bool,
-    /// How long a store must be out of reach before `auto` refuses calls.
+    /// How long a store must be unreachable before `auto` refuses calls.
     #[serde(with = "kvdb_core::options::duration")]
     pub unreachable: Duration,
     /// How often `auto` checks whether the store is back.

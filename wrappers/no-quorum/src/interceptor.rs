@@ -40,7 +40,7 @@ impl Drop for NoQuorum {
 }
 
 impl NoQuorum {
-    /// Makes a wrapper that refuses calls at once, or with `auto` when the store is lost. `base` is the store for the probes
+    /// Makes a wrapper that refuses calls immediately, or with `auto` when the store is lost. `base` is the store for the probes
     /// of `auto`.
     ///
     /// # Errors
@@ -165,7 +165,7 @@ async fn supervise(base: Weak<dyn Kvdb>, config: NoQuorumConfig, state: watch::S
                 }
             }
             State::Refusing => {
-                tracing::warn!(target: "kvdb::no_quorum", "the store is out of reach: calls are refused until it is back");
+                tracing::warn!(target: "kvdb::no_quorum", "the store is unreachable: calls are refused until it is back");
                 loop {
                     tokio::time::sleep(config.probe).await;
                     if *state.borrow() == State::Removed {

@@ -1,3 +1,5 @@
+//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//!
 //! Opens a `tracing` span for each call. With `tracing-opentelemetry`, calls appear in your traces as those of a client.
 //!
 //! Switch it on with `kv.add_wrapper("tracing", &Options::new())`. The span is named `kvdb`, has the level info, and is the

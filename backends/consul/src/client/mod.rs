@@ -228,7 +228,7 @@ impl Client {
     /// Sends later requests to these agents.
     pub(crate) fn set_endpoints(&self, endpoints: &[String]) -> Result<()> {
         if endpoints.is_empty() {
-            return Err(Error::invalid("no endpoint is left to talk to; name at least one"));
+            return Err(Error::invalid("the list of endpoints is empty; name at least one"));
         }
         let agents = agents(&self.settings, endpoints)?;
         *self.agents.write().unwrap_or_else(PoisonError::into_inner) = agents;

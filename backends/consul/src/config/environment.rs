@@ -102,13 +102,13 @@ fn flag(environment: &Environment, variable: &str) -> Result<Option<bool>> {
         None => Ok(None),
         Some("true" | "t" | "1") => Ok(Some(true)),
         Some("false" | "f" | "0") => Ok(Some(false)),
-        Some(_) => Err(invalid(format!("the variable {variable} must be true or false"))),
+        Some(_) => Err(invalid(format!("the environment variable {variable} must be true or false"))),
     }
 }
 
 /// The error leaves out the path, which may be a secret that was put into the wrong variable.
 fn metadata(variable: &str, path: &str) -> Result<Metadata> {
     std::fs::metadata(path).map_err(|error| {
-        invalid(format!("cannot read the file in the variable {variable}: {error}; correct or unset it"))
+        invalid(format!("cannot read the file in the environment variable {variable}: {error}; correct or unset it"))
     })
 }

@@ -83,7 +83,7 @@ impl ConsulConfig {
         let server_name = match (self.server_name.as_deref(), self.ca_auth_address.as_deref()) {
             (Some(one), Some(other)) if one != other => {
                 return Err(invalid(
-                    "`server_name` and `ca_auth_address` are two names of one option, and differ: set only one",
+                    "`server_name` and `ca_auth_address` are two names of one option, and have different values: set only one",
                 ));
             }
             (one, other) => one.or(other),

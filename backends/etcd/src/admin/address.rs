@@ -71,7 +71,7 @@ pub(crate) fn peer_url(scheme: &str, host: &str, port: u16) -> Result<String> {
         Ok(IpAddr::V6(ip)) => Ok(format!("{scheme}://[{ip}]:{port}")),
         Ok(IpAddr::V4(ip)) => Ok(format!("{scheme}://{ip}:{port}")),
         Err(_) if is_name(host) => Ok(format!("{scheme}://{host}:{port}")),
-        Err(_) => Err(Error::invalid(format!("{} is no host", shown(host)))),
+        Err(_) => Err(Error::invalid(format!("{} is not a valid host", shown(host)))),
     }
 }
 
@@ -86,7 +86,10 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
     if known && Address::read(endpoint).is_some() {
         return Ok(());
     }
-    Err(Error::invalid(format!("{} is no endpoint; one is such as http://127.0.0.1:2379", shown(endpoint))))
+    Err(Error::invalid(format!(
+        "{} is not a valid endpoint; expected a URL such as http://127.0.0.1:2379",
+        shown(endpoint)
+    )))
 }
 
 /// Returns the text for an error message, unless it could contain a password.

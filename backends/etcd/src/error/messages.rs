@@ -100,7 +100,7 @@ fn cluster(message: &str) -> Option<Failure> {
         "leader changed" => (ErrorKind::NoQuorum, Unknown, "the cluster changed its leader meanwhile: try again"),
         "server stopped" => (ErrorKind::Unavailable, Unknown, "the member is shutting down: try another one"),
         "too many requests" => {
-            (ErrorKind::Unavailable, NotDone, "the member is overloaded: try again, with fewer calls at once")
+            (ErrorKind::Unavailable, NotDone, "the member is overloaded: try again, with fewer concurrent calls")
         }
         "not capable" => (ErrorKind::Unavailable, NotDone, "the cluster does not know its version yet: try again"),
         LEARNER => (
@@ -191,7 +191,7 @@ fn too_long(message: &str) -> Option<Failure> {
     // This is the client's own limit. The server has processed the request.
     if message.contains("decoded message length too large") {
         let limit = message.rsplit_once("limit is: ").map_or(0, |(_, limit)| number(limit));
-        let advice = format!("the reply has more than {limit} bytes: request less at once");
+        let advice = format!("the reply has more than {limit} bytes: request less in one call");
         return Some(Failure::new(ErrorKind::TooLarge { limit }, Unknown, advice));
     }
     None

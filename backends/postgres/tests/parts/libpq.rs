@@ -209,7 +209,7 @@ async fn the_variables_of_tls_are_honoured() {
     for variables in ["PGSSLMODE=verify-full", "PGSSLROOTCERT=system", &format!("PGSSLMODE=require&{foreign}")] {
         fails(endpoint, "", variables, "`ca_file`").await;
     }
-    fails(endpoint, "sslrootcert=system", &ca, "no trusted authority").await;
+    fails(endpoint, "sslrootcert=system", &ca, "no trusted CA").await;
     fails(endpoint, "", "PGSSLMODE=verify_full", "PGSSLMODE").await;
     works(endpoint, "", &foreign).await;
 
@@ -269,7 +269,7 @@ async fn direct_negotiation_keeps_the_checks_of_the_environment() {
     let ca = server.certs().unwrap().ca();
     let (direct, elsewhere) = ("sslnegotiation=direct", "host=other.invalid&hostaddr=127.0.0.1");
     for variables in ["PGSSLMODE=verify-full", "PGSSLROOTCERT=system"] {
-        fails(endpoint, direct, variables, "no trusted authority").await;
+        fails(endpoint, direct, variables, "no trusted CA").await;
     }
     let named = format!("{direct}&{elsewhere}&sslrootcert={}", ca.display());
     fails(endpoint, &named, "PGSSLMODE=verify-full", "other names").await;
@@ -295,8 +295,8 @@ async fn a_demand_of_the_environment_is_met_or_refused() {
         ("sslmode=require", "PGSSLCERTMODE=require", "PGSSLCERTMODE"),
         ("sslmode=require", &with_list, "revoked"),
         ("sslmode=verify-full", &format!("{home}&{list}"), "revoked"),
-        ("sslmode=", "PGSSLMODE=verify-full", "no trusted authority"),
-        ("", &service, "no trusted authority"),
+        ("sslmode=", "PGSSLMODE=verify-full", "no trusted CA"),
+        ("", &service, "no trusted CA"),
     ] {
         fails(endpoint, query, variables, expected).await;
     }

@@ -24,7 +24,7 @@ Examples:
   kvdb del --all --yes                delete every key without asking
 
 --tree and --all ask before they delete; scripts need --yes. Exits with 3 if the key does not exist. A directory \
-without keys is no error.")]
+without keys is not an error.")]
 pub(crate) struct Del {
     /// The key; with --tree, the directory
     #[arg(required_unless_present = "all", conflicts_with = "all", value_parser = key::parse)]

@@ -33,7 +33,7 @@ Examples:
 Without a command, it prints a line with the id of the leader, its token and its value, separated by tabs, or `nobody`, \
 until Ctrl-C. Several quick changes can be one line.
 
-With a command, kvdb exits with its code. KVDB_FENCING_TOKEN rises with every leader. A service that the command writes to \
+With a command, kvdb exits with its code. KVDB_FENCING_TOKEN increases with every leader. A service that the command writes to \
 can reject a smaller token than the last.
 
 The command is ended before another candidate can lead. kvdb then exits with 1, or campaigns again with --again. \

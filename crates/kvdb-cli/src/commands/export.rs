@@ -136,7 +136,7 @@ async fn write_to(
     let snapshot = kv.snapshot(prefixes).await?;
     if kv.info().details.iter().any(|(name, _)| *name == "filtered_lists") {
         note(
-            "the snapshot may be incomplete: the store hides keys that you may not read; ask for the right to read them",
+            "the snapshot may be incomplete: the store hides keys that you may not read; ask for permission to read them",
         );
     }
     let (path, (keys, bytes)) = match destination {

@@ -40,7 +40,8 @@ impl Run for Find {
         let fold = |text: &str| if self.ignore_case { text.to_lowercase() } else { text.to_owned() };
         let (name, value) = (fold(self.name.as_deref().unwrap_or_default()), self.value.as_deref().map(fold));
         let pattern = name.contains(['*', '?']).then(|| Pattern::new(&name)).transpose();
-        let pattern = pattern.map_err(|error| Failure::Usage(format!("--name is no valid pattern: {}", error.msg)))?;
+        let pattern =
+            pattern.map_err(|error| Failure::Usage(format!("--name is not a valid pattern: {}", error.msg)))?;
         let has_name = |key: &str| {
             pattern.as_ref().map_or_else(|| fold(key).contains(&name), |pattern| pattern.matches(&fold(key)))
         };

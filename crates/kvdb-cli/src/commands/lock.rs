@@ -39,7 +39,7 @@ Exits with the code of the command. Exit code 5 has two meanings: the lock was n
 another process has open without sharing it. While the store cannot be reached, kvdb keeps trying until --wait is over. Without \
 --wait, an explicit --timeout limits the first contact.
 
-With --min-interval, a run that exits with 0 is recorded in the key last-run/NAME; delete that key to allow the next run at once. \
+With --min-interval, a run that exits with 0 is recorded in the key last-run/NAME; delete that key to allow the next run immediately. \
 A skipped run exits with 0. If the record cannot be written, kvdb exits with 1. Under cron, use half the period as the interval, \
 and a shorter --wait above zero, so that a waiting host takes over from a run that fails.
 
@@ -49,7 +49,7 @@ its URI.
 The command gets the store and the domain in KVDB_URL, without a password that only --store had. If you set KVDB_URL and \
 --store, the command keeps your KVDB_URL.
 
-KVDB_FENCING_TOKEN rises with every holder. A service that the command writes to can reject a smaller token than the last.
+KVDB_FENCING_TOKEN increases with every holder. A service that the command writes to can reject a smaller token than the last.
 
 The command is ended before another process can get the lock. If the store cannot be reached, the command gets TERM and then \
 KILL, with every process that it started, and kvdb exits with 1. With the defaults, a TTL of 16s and a grace of 4s, TERM comes 10s \
@@ -61,10 +61,10 @@ Work can overlap with the next holder in these cases:
     note; --wait-all keeps the lock until they have ended.
   - A process belongs to another user, as after `-- sudo job.sh`, so kvdb may
     not signal it. kvdb warns; write `sudo kvdb lock` instead.
-  - Both kvdb processes are killed at once, as by `pkill -9 -f kvdb`.
+  - Both kvdb processes are killed together, as by `pkill -9 -f kvdb`.
   - Somebody breaks the lock, or the machine is suspended. Use --fenced.
 
-Processes of the command are found by the variable KVDB_JOB: on Linux `env -u KVDB_JOB setsid -f COMMAND` starts one that may \
+Processes of the command are found by the environment variable KVDB_JOB: on Linux `env -u KVDB_JOB setsid -f COMMAND` starts one that may \
 continue without the lock.
 
 The terminal works as without kvdb. TERM, INT and HUP that a process sends to kvdb are passed on to all processes of the command, or \

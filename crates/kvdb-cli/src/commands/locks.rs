@@ -31,7 +31,7 @@ Examples:
 Shows the locks, elections and semaphores of one domain, and names the domains inside of it that have locks. The idle workers of \
 a queue have the kind `worker`. The state `lock delay` is a former holder for which Consul keeps the lock closed. The age is the time since the holder asked for the lock, by its own clock.
 
-`break` removes exactly the holder that it shows. The next waiter gets the lock at once, and the fenced writes of the old holder \
+`break` removes exactly the holder that it shows. The next waiter gets the lock immediately, and the fenced writes of the old holder \
 fail. If the holder is `kvdb lock` or `kvdb elect`, its command is killed. The work of the old holder can go on for a moment, or for \
 ever if it hangs. Exits with 3 if the lock is not held, and with 4 if its holder \
 has changed.")]
@@ -162,7 +162,7 @@ impl Break {
         if !LockInspector::new(kv).break_lock(&name, holder.token).await? {
             return Err(failed(
                 ErrorKind::Modified,
-                "that holder has left, or is no process of kvdb; nothing was removed",
+                "that holder has left, or is not a kvdb process; nothing was removed",
             ));
         }
         out.print(

@@ -20,7 +20,7 @@ Examples:
   kvdb ls config --long    also revision, version, size and lease
   kvdb ls config --json    one document per line
 
-A directory without keys is no error.")]
+A directory without keys is not an error.")]
 pub(crate) struct Ls {
     /// The directory; with --prefix, the text [default: all keys]
     #[arg(default_value = "", hide_default_value = true, value_parser = key::parse)]

@@ -36,11 +36,11 @@ Examples:
   kvdb queue retry mail --all
   kvdb queue drop mail ID
 
-`work` runs the command for one job at a time, until Ctrl-C. Exit code 0 finishes the job. After another code the job comes again \
-when the TTL is over, and after --tries it is dead. A job can be done twice, so write its result with `kvdb put --fenced`. The \
+`work` runs the command for one job at a time, until Ctrl-C. Exit code 0 finishes the job. After another code the job is retried \
+when the TTL is over, and after --tries it is dead-lettered. Delivery is at-least-once, so make the command idempotent, or write its result with `kvdb put --fenced`. The \
 command also gets KVDB_JOB_ID and KVDB_JOB_ATTEMPT.
 
-TERM, INT and HUP stop the worker. They reach the command, and unless it exits with 0 the job is given back without using up a try. \
+TERM, INT and HUP stop the worker. They reach the command, and unless it exits with 0 the job is given back without using up an attempt. \
 If the store cannot be reached, the command is ended as described in `kvdb lock --help`, before another worker can get the job.
 
 CLAIMED jobs run, or wait for the end of the TTL after a failure or a crash. RETRYING counts those whose command has failed.")]
@@ -104,7 +104,7 @@ struct Work {
     /// How often a job is tried [default: 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     tries: Option<u32>,
-    /// When a job comes again after a failure or a crash [default: 16s]
+    /// When a job is retried after a failure or a crash [default: 16s]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     ttl: Option<Duration>,
     /// The time between TERM and KILL if the store cannot be reached [default: a quarter of the TTL]
@@ -234,7 +234,7 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
                 json!({ "name": name, "waiting": waiting, "claimed": claimed, "dead": dead, "retrying": retrying });
             out.line(&json.to_string())?;
         } else if retrying > 0 {
-            note(&format!("`{name}`: RETRYING jobs also count as CLAIMED; they failed, and come again after the TTL"));
+            note(&format!("`{name}`: RETRYING jobs also count as CLAIMED; they failed, and are retried after the TTL"));
         }
         rows.push([&name as &dyn ToString, &waiting, &claimed, &dead, &retrying].map(ToString::to_string));
     }
@@ -345,7 +345,7 @@ impl Work {
             Ok(status) if !signals.received || !is_stopped(status) => {
                 let failure = format!("the command ended with {status}");
                 match job.fail_with(&failure).await {
-                    Ok(true) => Some(format!("{failure}; that was its last try")),
+                    Ok(true) => Some(format!("{failure}; that was its last attempt")),
                     Ok(false) => Some(failure),
                     Err(error) => Some(format!("{failure}; {error}")),
                 }

@@ -11,10 +11,10 @@ Examples:
   kvdb ui
   kvdb --store etcd://h1/app ui --write
 
-Prints the address of a page on this machine, and serves it until Ctrl-C. The address has a random token: keep it to yourself. \
-The page watches the whole domain, so name a narrow one on a large store.")]
+Prints the address of a web UI on this machine, and serves it until Ctrl-C. The address has a random token: keep it to yourself. \
+The web UI watches the whole domain, so name a narrow one on a large store.")]
 pub(crate) struct Ui {
-    /// Allow the page to create, edit and delete keys, break locks and retry dead jobs
+    /// Allow the web UI to create, edit and delete keys, break locks and retry dead jobs
     #[arg(long)]
     write: bool,
     /// The port on 127.0.0.1 [default: any free one]
@@ -32,7 +32,7 @@ impl Run for Ui {
     #[cfg(feature = "ui")]
     async fn run(self, context: Context) -> Result<(), Failure> {
         let title = crate::store::describe(context.uri());
-        let failed = |error| Failure::Io(format!("cannot serve the page on port {}", self.port), error);
+        let failed = |error| Failure::Io(format!("cannot serve the web UI on port {}", self.port), error);
         context
             .with_store(async |kv, out| {
                 let mut signals = crate::signals::Signals::listen()?;
@@ -45,6 +45,6 @@ impl Run for Ui {
 
     #[cfg(not(feature = "ui"))]
     async fn run(self, _: Context) -> Result<(), Failure> {
-        Err(Failure::Usage("this kvdb was built without the page: install it with `--features ui`".to_owned()))
+        Err(Failure::Usage("this kvdb was built without the web UI: install it with `--features ui`".to_owned()))
     }
 }

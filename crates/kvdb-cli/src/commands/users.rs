@@ -38,7 +38,7 @@ pub(crate) struct Users {
 enum Action {
     /// Add a user without permissions; exits with 4 if it exists
     #[command(after_help = "\
-The password is read from --password-file, else from the variable KVDB_NEW_PASSWORD, else from stdin. A byte order mark, \
+The password is read from --password-file, else from the environment variable KVDB_NEW_PASSWORD, else from stdin. A byte order mark, \
 and line breaks and blank lines at the end of a file or stdin are removed.")]
     Add {
         name: String,

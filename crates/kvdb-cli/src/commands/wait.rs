@@ -25,7 +25,7 @@ Examples:
   kvdb wait leader --absent --timeout 30s
   kvdb wait config/version --after 120   until a write after revision 120
 
-Returns at once if the condition already holds. Prints the key, a tab and its value; with --absent, nothing. Exits with 5 \
+Returns immediately if the condition already holds. Prints the key, a tab and its value; with --absent, nothing. Exits with 5 \
 after --timeout; without it, the command waits forever.")]
 pub(crate) struct Wait {
     #[arg(value_parser = key::parse)]

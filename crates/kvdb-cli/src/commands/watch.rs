@@ -38,7 +38,7 @@ Some events have no key:
               been printed
 
 --exec runs the command with `sh -c`, for one event at a time. It gets KVDB_EVENT, KVDB_KEY, KVDB_REVISION and \
-KVDB_VALUE. The value is also on its stdin, because a variable cannot hold binary or very long values. For a deleted key, the value \
+KVDB_VALUE. The value is also on its stdin, because an environment variable cannot hold binary or very long values. For a deleted key, the value \
 is the old value on etcd, PostgreSQL, Redis, a file and memory, and empty on Consul and ZooKeeper.
 
 TERM, INT and HUP reach all processes of a running command, and the watch ends when the command has ended. A second TERM or INT \

@@ -55,7 +55,7 @@ pub(super) fn format(text: &str, asked: Option<Format>, by_name: Option<Format>)
         _ if matches!(text.trim_end(), "null" | "[]") => Ok(Format::Kvdb),
         (.., None | Some(Format::Json)) if listed && first.trim() == "]" => Ok(Format::Kvdb),
         (.., None) if serde_json::from_str::<&RawValue>(text).is_err_and(|error| error.is_eof()) => {
-            Err("it is empty or cut short; check the program that wrote it".to_owned())
+            Err("it is empty or truncated; check the program that wrote it".to_owned())
         }
         (.., by_name) => by_name.ok_or_else(unknown),
     }

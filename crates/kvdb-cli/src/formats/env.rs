@@ -16,7 +16,7 @@ const BLANKS: [char; 2] = [' ', '\t'];
 const VARIABLE: &str = "variables are not expanded: a `$` stays text";
 const ESCAPE: &str = r"\n, \r and \t are text in single quotes, but a line break, a CR and a tab in double quotes";
 const BACK_QUOTES: &str = "back quotes around a value are read as quotes, and no command is run";
-const COMMENT: &str = "a `#` begins a comment unless the whole value is in quotes, so a value may be cut short";
+const COMMENT: &str = "a `#` begins a comment unless the whole value is in quotes, so a value may be truncated";
 
 pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
     let text = text.replace("\r\n", "\n");

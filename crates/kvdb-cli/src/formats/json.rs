@@ -17,7 +17,7 @@ pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
     }
     // Raw values, because a parsed number loses its text: 1.10 would become 1.1.
     let top: &RawValue = serde_json::from_str(text).map_err(|error| match error {
-        _ if error.is_eof() => format!("the JSON is cut short: {error}"),
+        _ if error.is_eof() => format!("the JSON is truncated: {error}"),
         _ => format!("it is not valid JSON: {error}"),
     })?;
     if !top.get().starts_with('{') {

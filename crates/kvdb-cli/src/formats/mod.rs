@@ -177,7 +177,7 @@ pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each
 fn parse(format: Format, text: &str, options: &Options) -> Result<Content, String> {
     // The YAML parser would take a NUL for the end of the file, and drop the rest.
     if let Some(at) = text.find('\0') {
-        return Err(format!("line {} has a NUL byte, so the file is binary or damaged", line_at(text, at)));
+        return Err(format!("line {} has a NUL byte, so the file is binary or corrupt", line_at(text, at)));
     }
     if options.document.is_some_and(|number| number > 1) && format != Format::Yaml {
         return Err("only YAML has several documents; leave out --document".to_owned());

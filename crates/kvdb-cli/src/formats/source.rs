@@ -221,7 +221,7 @@ fn without_mark(text: &[u8]) -> &[u8] {
 
 fn failed(packed: bool, error: io::Error) -> Problem {
     if packed && error.raw_os_error().is_none() && error.kind() != io::ErrorKind::OutOfMemory {
-        return Problem::Invalid(format!("its gzip data is damaged or cut short: {error}"));
+        return Problem::Invalid(format!("its gzip data is corrupt or truncated: {error}"));
     }
     Problem::Io(error)
 }

@@ -68,7 +68,7 @@ pub(super) fn read(text: &str, keys: &mut Keys, options: &Options) -> Result<(),
 
 impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<(Event<'a>, Span), String> {
-        let event = self.parser.next().ok_or("the YAML is cut short")?;
+        let event = self.parser.next().ok_or("the YAML is truncated")?;
         event.map_err(|error| format!("it is not valid YAML at line {}: {}", error.marker().line(), error.info()))
     }
 

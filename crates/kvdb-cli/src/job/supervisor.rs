@@ -60,7 +60,7 @@ impl Supervisor {
             command.arg0("kvdb").current_dir("/").process_group(0);
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
             let mut process = command.spawn()?;
-            let missing = || io::Error::other("it ended at once");
+            let missing = || io::Error::other("it ended immediately");
             let group = process.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)).ok_or_else(missing)?;
             let orders = process.stdin.take().ok_or_else(missing)?;
             let mut ready = BufReader::new(process.stdout.take().ok_or_else(missing)?);

@@ -226,7 +226,7 @@ fn a_damaged_snapshot_is_an_error_and_nothing_is_written() {
     let newer = dump.replacen("\"version\":1", "\"version\":2", 1);
     assert_ne!(newer, dump);
     for (text, says) in
-        [(cut, "cut short"), (newer, "newer"), (String::new(), "cut short"), ("{}".to_owned(), "not a dump")]
+        [(cut, "truncated"), (newer, "newer"), (String::new(), "truncated"), ("{}".to_owned(), "not a dump")]
     {
         let ran = kvdb.run_with(&["--json", "import", "-"], text.as_bytes());
         assert_eq!((ran.code, &ran.error()["kind"]), (1, &json!("Serialization")), "{ran:?}");

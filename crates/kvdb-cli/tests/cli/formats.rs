@@ -175,7 +175,7 @@ fn an_env_file_is_read_without_expanding_anything() {
 #[test]
 fn a_file_with_an_error_changes_nothing_and_its_values_are_not_printed() {
     for (name, text, cause) in [
-        ("a.json", r#"{"a":"hunter2","#, "cut short"),
+        ("a.json", r#"{"a":"hunter2","#, "truncated"),
         ("a.json", r#"{"a":{"\u001b":1,"\u001b":2}}"#, r"`a/\x1b` is set twice"),
         ("a.json", r#"{"a":"\ud83d"}"#, "`a` has half of a surrogate pair"),
         ("a.yaml", "a: 1\nb: \"hunter2\n", "not valid YAML at line 2"),

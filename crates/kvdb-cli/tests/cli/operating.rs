@@ -51,7 +51,7 @@ fn a_failed_job_keeps_its_delay_when_its_worker_ends() {
     let stats = kvdb.run(&["queue", "stats", "mail", "--json"]).json();
     assert_eq!(stats, json!({ "name": "mail", "waiting": 0, "claimed": 1, "dead": 0, "retrying": 1 }));
     let ran = kvdb.run(&["queue", "stats"]);
-    assert!(ran.out.contains("RETRYING") && ran.err.contains("come again after the TTL"), "{ran:?}");
+    assert!(ran.out.contains("RETRYING") && ran.err.contains("are retried after the TTL"), "{ran:?}");
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn json_may_have_comments_and_last_commas() {
     imports("a.jsonc", json.replace('\n', "\r"), &[], "b/0=50;c=https://d/*e*/,]");
     refuses("a.json", "{/* a\n\n*/ \"b\": hunter2}", &[], "line 3");
     refuses("a.json", "// a\n{\"header\":{\"raft_term\":2}}", &[], "a dump with a comment");
-    refuses("a.json", "{\"b\": 1 /* a }", &[], "cut short");
+    refuses("a.json", "{\"b\": 1 /* a }", &[], "truncated");
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_file_of_an_unknown_kind_is_not_called_damaged() {
     imports("app.yml.dist", "port: 80\n", &[], "port=80");
     for (name, text) in [("app.conf", "port 80\n"), ("app.ini", "[db]\nport=80\n"), ("example", "PORT=80\n")] {
         let error = import(name, text, &[]).1.err;
-        assert!(error.contains("its name shows no format") && !error.contains("damaged"), "{error}");
+        assert!(error.contains("its name shows no format") && !error.contains("corrupt"), "{error}");
     }
     refuses("a.json", "[1, 2]", &[], "its top level is not an object");
 }

@@ -131,10 +131,10 @@ async fn they_still_need_their_key_their_time_and_their_name() {
 async fn what_cannot_be_verified_is_refused_with_its_cause() {
     for (certificate, trust, cause) in [
         ("v1", Name("ca"), "version 1"),
-        ("v1", AnyName("namesake"), "no trusted authority"),
-        ("v1", AnyName("self"), "no trusted authority"),
+        ("v1", AnyName("namesake"), "no trusted CA"),
+        ("v1", AnyName("self"), "no trusted CA"),
         ("v1-constrained", AnyName("constrained"), "version 1"),
-        ("self-v1", AnyName("ca"), "no trusted authority"),
+        ("self-v1", AnyName("ca"), "no trusted CA"),
         ("self-v1", Strict("self-v1"), "openssl x509 -x509toreq"),
         ("v3-unnamed", Name("ca"), "no subjectAltName"),
         ("cured", AnyName("namesake"), "not accepted"),

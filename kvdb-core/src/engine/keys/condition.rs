@@ -57,7 +57,7 @@ impl Plan {
 }
 
 fn contradiction() -> Error {
-    Error::invalid("the conditions ask for an absent and a present key at once")
+    Error::invalid("the conditions require the key to be both absent and present")
 }
 
 /// Checks the conditions against the present entry; the error names the one that does not hold.

@@ -134,7 +134,7 @@ impl Core {
         }
         if attached.len() > limits.leases_per_batch {
             return Err(Error::invalid(format!(
-                "the transaction attaches keys to {} leases, the store takes {} at once",
+                "the transaction attaches keys to {} leases, the store allows at most {}",
                 attached.len(),
                 limits.leases_per_batch
             )));

@@ -94,7 +94,7 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
         Ok(self.listing().await?.names)
     }
 
-    /// Returns the number of keys.
+    /// Returns the number of keys. It downloads the name of each key.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

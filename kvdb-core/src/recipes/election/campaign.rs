@@ -36,7 +36,7 @@ pub enum ElectionEvent {
 /// A candidate in an [`Election`](super::Election): a stream of [`ElectionEvent`]s. It ends when it resigns or is dropped.
 /// Most apps use [`Election::run`](super::Election::run) instead.
 ///
-/// It continues while the store is out of reach. A process that was suspended may notice late that it no longer leads. So
+/// It continues while the store is unreachable. A process that was suspended may notice late that it no longer leads. So
 /// use [`Campaign::fence`] for everything that only the leader may write.
 ///
 /// ```

@@ -101,7 +101,7 @@ impl OnceRecord {
     fn read(pair: &KvPair) -> Result<Self> {
         let bare = |_| pair.json().map(|number| Stored { number, ..Stored::default() });
         let Stored { number, at, by, token } = pair.json().or_else(bare).map_err(|_| {
-            let message = "this is no record of a job: write the last number that is done into it, or delete it";
+            let message = "this is not the record of a job: write the last number that is done into it, or delete it";
             Error::new(ErrorKind::Serialization, message).with_key(pair.key.as_str())
         })?;
         Ok(Self { number, at: humantime::parse_rfc3339(&at).ok(), by, token, revision: pair.modified_index })

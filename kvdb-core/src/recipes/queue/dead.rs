@@ -13,7 +13,7 @@ use crate::{Error, ErrorKind, Handle, KvPair, KvdbExt, Result, txn};
 /// The longest reason in characters, so that it fits into one transaction with the job.
 const REASON_CHARS: usize = 200;
 
-/// A job that was put aside.
+/// A job that was dead-lettered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadJob {
@@ -21,7 +21,7 @@ pub struct DeadJob {
     pub id: String,
     /// Its value.
     pub value: Bytes,
-    /// When its last try failed, by the worker's clock. Only [`Job::fail_with`](super::Job::fail_with) records this.
+    /// When its last attempt failed, by the worker's clock. Only [`Job::fail_with`](super::Job::fail_with) records this.
     pub failed_at: Option<SystemTime>,
     /// The first 200 characters of the reason that the worker gave.
     pub reason: Option<String>,

@@ -19,7 +19,7 @@ reads_value!(Job, value, id);
 
 /// A job that this worker has. Returned by [`Queue::next`].
 ///
-/// If it is dropped without [`Job::finish`], it comes again after the TTL of the queue. After too many tries it is put aside.
+/// If it is dropped without [`Job::finish`], it is retried after the TTL of the queue. After too many attempts it is dead-lettered.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -33,7 +33,7 @@ reads_value!(Job, value, id);
 ///     tokio::select! {
 ///         sent = send => match sent {
 ///             Ok(_) => job.finish().await?,
-///             Err(_) => job.fail(), // it comes again after the TTL
+///             Err(_) => job.fail(), // it is retried after the TTL
 ///         },
 ///         () = job.lost() => println!("another worker may have the job"),
 ///         () = stop => job.give_back().await?,
@@ -46,13 +46,13 @@ reads_value!(Job, value, id);
 /// # assert!(emails.is_empty().await?);
 /// # Ok(()) }
 /// ```
-#[must_use = "the job comes again when this is dropped"]
+#[must_use = "the job is retried when this is dropped"]
 pub struct Job {
     /// Its id. It stays the same at every try.
     pub id: String,
     /// Its value.
     pub value: Bytes,
-    /// 1 for the first try, 2 for the second.
+    /// 1 for the first attempt, 2 for the second.
     pub attempt: u32,
     queue: Queue,
     lease: ClaimLease,
@@ -164,7 +164,7 @@ impl Job {
     /// `LockLost` if the job was lost: another worker may have it. If the outcome is unknown, the job may be done again.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the job is removed or comes again.
+    /// If the future is dropped, the job is removed or is retried.
     #[doc(alias("ack", "complete"))]
     pub async fn finish(self) -> Result<()> {
         self.finish_with([]).await
@@ -185,17 +185,17 @@ impl Job {
     ///
     /// # Errors
     /// As [`Job::finish`]. If the outcome is unknown, both are done or neither. `TooLarge` if job and results do not fit into
-    /// one transaction, see `kv.limits()`. After any error the job comes again.
+    /// one transaction, see `kv.limits()`. After any error the job is retried.
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
         self.remove(results.into_iter().collect()).await.map(|()| self.keep_lease())
     }
 
-    /// Ends this try, because the work failed; the same as dropping the job. It comes again after the TTL of the queue. After
-    /// its last try it is put aside in the background.
+    /// Ends this attempt, because the work failed; the same as dropping the job. It is retried after the TTL of the queue. After
+    /// its last attempt it is dead-lettered in the background.
     #[doc(alias = "nack")]
     pub fn fail(self) {}
 
-    /// As [`Job::fail`]. After the last try it waits until the job is put aside, and stores the time and `reason` with it, which
+    /// As [`Job::fail`]. After the last attempt it waits until the job is dead-lettered, and stores the time and `reason` with it, which
     /// [`Queue::dead_jobs`] returns. Returns whether the job is dead now.
     ///
     /// After an earlier try it marks the job, so that [`Queue::stats`] counts it as `retrying`. In an outage it waits for that
@@ -217,7 +217,7 @@ impl Job {
         self.retry_after(self.queue.ttl, reason).await.inspect(|_| self.keep_lease())
     }
 
-    /// Gives the job to another worker at once, without counting this try: for a worker that shuts down.
+    /// Gives the job to another worker immediately, without counting this attempt: for a worker that shuts down.
     ///
     /// # Errors
     /// `LockLost` if the job was lost. If the store cannot be reached, another worker gets the job when it is back, and the
@@ -228,7 +228,7 @@ impl Job {
         self.lease.kept.close().await
     }
 
-    /// Resolves when another worker may get the job, because the store was out of reach for too long.
+    /// Resolves when another worker may get the job, because the store was unreachable for too long.
     pub async fn lost(&self) {
         tokio::select! {
             biased;

@@ -94,8 +94,8 @@ const CONFLICTS_PER_LOOK: u32 = 3;
 /// worker died after the work and before [`Job::finish`]. [`Job::finish_with`] writes the result and removes the job in one
 /// step, so that each result is there once.
 ///
-/// A job that was dropped because its work failed comes again after the TTL, 16 s by default. So a short outage of something
-/// that the work needs does not use up all tries. [`Job::give_back`] lets another worker have it at once.
+/// A job that was dropped because its work failed is retried after the TTL, 16 s by default. So a short outage of something
+/// that the work needs does not use up all attempts. [`Job::give_back`] lets another worker have it immediately.
 ///
 /// A job that hangs stays with its worker: use `tokio::time::timeout` for the work. If a worker is killed while it waits for a
 /// job, the others that wait get none for about 5 s; on Consul it takes longer.
@@ -103,7 +103,7 @@ const CONFLICTS_PER_LOOK: u32 = 3;
 /// Keep the queue, and give clones of it to the tasks of a process: they share what they have read. On Consul and ZooKeeper a new
 /// `Queue` reads the ids of all jobs for its first one.
 ///
-/// Jobs that were tried too often are put aside, until somebody decides about them:
+/// Jobs that were tried too often are dead-lettered, until somebody decides about them:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -212,7 +212,7 @@ impl Queue {
         }
     }
 
-    /// Sets how often a job is tried before it is put aside as dead. `u32::MAX` never gives up. The default is 5 for
+    /// Sets how often a job is tried before it is dead-lettered. `u32::MAX` never gives up. The default is 5 for
     /// [`next`](Self::next), and enough for an hour in [`run_until`](Self::run_until). The worker with the lowest limit decides.
     #[must_use]
     pub fn tries(mut self, tries: u32) -> Self {
@@ -220,7 +220,7 @@ impl Queue {
         self
     }
 
-    /// Sets after what time a job comes again if its worker died or dropped it. 16 s by default. Only workers need this.
+    /// Sets after what time a job is retried if its worker died or dropped it. 16 s by default. Only workers need this.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         // The leases of the old clones have another TTL.
@@ -288,7 +288,7 @@ impl Queue {
         Ok(self.put_op(crate::types::to_json(value)?))
     }
 
-    /// Waits for a job and claims it. Several workers that wait get jobs in the order in which they came. They can also be
+    /// Waits for a job and claims it. Several workers that wait get jobs in FIFO order. They can also be
     /// tasks of one process, with clones of this queue.
     ///
     /// Poll the future until it returns, or drop it. If it is not polled for 5 s, for example because another branch of the same
@@ -299,7 +299,7 @@ impl Queue {
     /// Only errors that waiting does not solve, such as `PermissionDenied` and `Closed`; `Unsupported` without LEASES.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no job stays claimed. A job that was being claimed has used up one try.
+    /// If the future is dropped, no job stays claimed. A job that was being claimed has used up one attempt.
     #[doc(alias("pop", "dequeue"))]
     pub async fn next(&self) -> Result<Job> {
         let mut backoff = Backoff::new();
@@ -322,7 +322,7 @@ impl Queue {
         }
     }
 
-    /// Returns whether a claim waits for the store's reply, so that dropping [`Queue::next`] now may use up a try.
+    /// Returns whether a claim waits for the store's reply, so that dropping [`Queue::next`] now may use up an attempt.
     #[doc(hidden)] // For the command.
     #[must_use]
     pub fn is_claiming(&self) -> bool {

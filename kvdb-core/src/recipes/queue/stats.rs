@@ -13,9 +13,9 @@ pub struct QueueStats {
     pub waiting: u64,
     /// Jobs that a worker has, or that wait for the TTL because they have failed or their worker has died.
     pub claimed: u64,
-    /// Those of the claimed jobs that wait for their next try after [`Job::fail_with`](super::Job::fail_with).
+    /// Those of the claimed jobs that wait for their next attempt after [`Job::fail_with`](super::Job::fail_with).
     pub retrying: u64,
-    /// Jobs that were put aside.
+    /// Jobs that were dead-lettered.
     pub dead: u64,
 }
 

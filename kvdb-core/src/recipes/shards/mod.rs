@@ -151,10 +151,10 @@ impl Shards {
         self.run_until(std::future::pending::<()>(), work).await
     }
 
-    /// As [`run`](Self::run), until `stop` resolves. It then drains and releases all shards, so others take them at once.
+    /// As [`run`](Self::run), until `stop` resolves. It then drains and releases all shards, so others take them immediately.
     ///
     /// # Errors
-    /// As [`run`](Self::run). Also if the handle is closed during the drain, which drops the work at once.
+    /// As [`run`](Self::run). Also if the handle is closed during the drain, which drops the work immediately.
     pub async fn run_until<W, E>(&self, stop: impl Future, work: impl FnMut(Shard) -> W) -> Result<()>
     where
         W: Future<Output = Result<(), E>>,

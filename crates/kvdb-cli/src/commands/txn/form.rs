@@ -182,7 +182,7 @@ fn put_op(words: &[Word]) -> Result<TxnOp, String> {
         return Err(format!("{FORM}; a TTL or a lease, not both"));
     }
     let [key, value] = plain.as_slice() else {
-        return Err(format!("{FORM}; put quotes around a value with blanks"));
+        return Err(format!("{FORM}; put quotes around a value with whitespace"));
     };
     Ok(TxnOp::Put { key: key_of(key), value: value.bytes.clone().into(), ttl, lease })
 }

@@ -83,7 +83,7 @@ impl<'a> Line<'a> {
                 }
             };
             if quoted && self.rest.chars().next().is_some_and(|c| !c.is_whitespace()) {
-                return Err(format!("expected a blank behind the quotes, found {}", self.found()));
+                return Err(format!("expected whitespace after the quotes, found {}", self.found()));
             }
             words.push(Word { bytes, quoted });
         }

@@ -40,7 +40,7 @@ fn choose(
         }
         _ if terminal => {
             return Err(Failure::Usage(format!(
-                "a terminal would show the password; use --password-file, the variable {VARIABLE}, or a pipe"
+                "a terminal would show the password; use --password-file, the environment variable {VARIABLE}, or a pipe"
             )));
         }
         _ => read(stdin).map_err(|error| Failure::Io("cannot read the password from stdin".to_owned(), error))?,
