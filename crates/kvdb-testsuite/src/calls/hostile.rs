@@ -216,7 +216,11 @@ pub(super) async fn options(ctx: Ctx) -> Proof {
             tame("compare_and_set", &set)?;
             let deleted = soon("compare_and_delete", async { kv.compare_and_delete(&pair, flags).await }).await?;
             tame("compare_and_delete", &deleted)?;
-            tame("lease", &soon("lease", kv.lease(dice.duration())).await?)?;
+            let granted = soon("lease", kv.lease(dice.duration())).await?;
+            tame("lease", &granted)?;
+            if let Ok(lease) = granted {
+                tame("revoke", &soon("revoke", kv.revoke(&lease)).await?)?;
+            }
             let number = dice.number() as i64;
             let lease = dice.one(&[LeaseId::from(number), LeaseId::Text("no lease".into())]);
             tame("keep_alive", &soon("keep_alive", kv.lease_keep_alive(&lease, CallOptions::default())).await?)?;
@@ -305,7 +309,12 @@ pub(super) async fn backend(ctx: Ctx) -> Proof {
             tame("commit", &soon("commit", store.commit(&batch)).await?)?;
             let after = dice.chance(2).then(|| Revision::new(dice.number()));
             tame("watch", &soon("watch", store.watch(&WatchSpec::new(range, after, dice.chance(2)))).await?)?;
-            tame("grant", &soon("grant", store.grant(dice.duration())).await?)?;
+            let granted = soon("grant", store.grant(dice.duration())).await?;
+            tame("grant", &granted)?;
+            // A store may limit the different TTLs that are in use, and a fast run would reach that limit.
+            if let Ok((lease, _)) = granted {
+                tame("revoke", &soon("revoke", store.revoke(&lease)).await?)?;
+            }
             let lease = LeaseId::from(dice.number() as i64);
             tame("keep_alive", &soon("keep_alive", store.keep_alive(&lease)).await?)?;
             tame("revoke", &soon("revoke", store.revoke(&LeaseId::Text("none".into()))).await?)?;
