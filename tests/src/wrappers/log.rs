@@ -221,6 +221,7 @@ pub(super) async fn file(on: On) -> Proof {
     Ok(())
 }
 
+#[cfg(target_os = "linux")]
 pub(super) async fn full(on: On) -> Proof {
     let full = Path::new("/dev/full");
     ensure!(full.exists(), "this machine has no /dev/full");
