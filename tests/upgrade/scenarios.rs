@@ -279,6 +279,6 @@ pub(crate) fn empty_restart(a: Client, b: Client, restart: impl FnOnce()) {
     b.says("holder", "nobody");
     b.does("lock");
     assert!(before.elapsed().as_secs() >= 16 && b.number("token") > token);
-    assert_ne!(a.ask("put-fenced"), "ok");
+    a.says("put-fenced", "lock lost");
     hand_over(&b, &a);
 }
