@@ -261,3 +261,28 @@ fn a_live_value_has_the_given_default_whenever_its_key_is_absent() {
         Ok(())
     });
 }
+
+/// A `watch` channel would wake the shards and the workers in a random order.
+#[test]
+fn a_graceful_shutdown_is_deterministic() {
+    for profile in Profile::ALL {
+        let run = async || {
+            let sim = Sim::with_seed(*profile, 1);
+            let kv = sim.client("a").unwrap();
+            let shards = Shards::new(&kv, "ingest", 8);
+            let queue = Queue::new(&kv, "mail").concurrency(8);
+            let consume = async |shard: Shard| {
+                shard.leaving().await;
+                kv.put("last", "1").fenced_by(&shard).await.map(drop)
+            };
+            let sending = queue.run_until(sleep(MINUTE), |_| pending::<Result<()>>());
+            tokio::try_join!(shards.run_until(sleep(MINUTE), consume), sending).unwrap();
+            sim.timeline()
+        };
+        let timelines = [(); 8].map(|()| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+            runtime.unwrap().block_on(run())
+        });
+        assert!(timelines.iter().all(|timeline| *timeline == timelines[0]), "{profile:?}");
+    }
+}

@@ -1,16 +1,17 @@
 //! Workers that keep running (contract 13.34).
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tracing::Instrument as _;
 
 use super::{Job, Queue};
 use crate::recipes::once::process_id;
 use crate::recipes::supervisor::{Ended, Failure, OnFailure, Ownership, Supervisor, Tenure, attempt, has_tenure};
-use crate::types::{Mutex, reads_value};
+use crate::types::{Cancellation, Mutex, reads_value};
 use crate::{Bytes, Capabilities, Error, ErrorKind, Kvdb as _, KvdbExt as _, Result, TxnOp};
 
 const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
@@ -134,15 +135,26 @@ impl Queue {
         let probe = self.key("claims", "0");
         self.kv.engine().check_leased(&probe, &Bytes::new(), self.ttl)?;
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
-        let mut queue = Self { cancellation: supervisor.cancellation(), ..self.clone() };
+        let mut queue = self.clone();
         queue.worker_id.get_or_insert_with(process_id);
         queue.tries.get_or_insert_with(|| self.default_tries());
         let seekers = Semaphore::new(MOST_SEEKERS);
         let work = Mutex::new(work);
+        // Each worker has its own cancellation, so that they stop in a deterministic order.
+        let worker = |_| async {
+            let (cancel, is_cancelled) = watch::channel(false);
+            let queue = Self { cancellation: Cancellation::by(is_cancelled), ..queue.clone() };
+            let mut working = pin!(queue.work(&supervisor, &seekers, &work));
+            tokio::select! {
+                biased;
+                () = supervisor.stopped() => cancel.send_replace(true),
+                ended = &mut working => return ended,
+            };
+            working.await
+        };
         let workers = async {
             supervisor.start(|| self.kv.get(&probe).into_future()).await?;
-            let workers: FuturesUnordered<_> =
-                (0..self.concurrency).map(|_| queue.work(&supervisor, &seekers, &work)).collect();
+            let workers: FuturesUnordered<_> = (0..self.concurrency).map(worker).collect();
             workers.try_collect().await
         };
         supervisor.run(stop, workers).await

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
@@ -89,6 +89,8 @@ pub(super) struct Supervisor<'a> {
     name: &'a str,
     drain: Duration,
     is_stopping: watch::Sender<bool>,
+    /// Wakes work in FIFO order. The random order of a `watch` channel would make a simulation differ between runs.
+    stop: Notify,
     contact: Mutex<Contact>,
     logged_at: Mutex<Option<Instant>>,
     turns: Turns,
@@ -101,6 +103,7 @@ impl<'a> Supervisor<'a> {
             name,
             drain,
             is_stopping: watch::Sender::new(false),
+            stop: Notify::new(),
             contact: Mutex::new(Contact::None),
             logged_at: Mutex::default(),
             turns: Turns::new(),
@@ -111,6 +114,7 @@ impl<'a> Supervisor<'a> {
     pub(super) async fn run(&self, stop: impl Future, recipe: impl Future<Output = Result<()>>) -> Result<()> {
         let overdue = stop.map(drop).then(|()| {
             self.is_stopping.send_replace(true);
+            self.stop.notify_waiters();
             sleep(self.drain.saturating_add(RELEASE_TIMEOUT))
         });
         tokio::select! {
@@ -130,7 +134,10 @@ impl<'a> Supervisor<'a> {
     }
 
     pub(super) async fn stopped(&self) {
-        self.cancellation().cancelled().await;
+        let stop = self.stop.notified();
+        if !self.is_stopping() {
+            stop.await;
+        }
     }
 
     /// Sleeps until the time is over, the call stops, or the handle is closed.
