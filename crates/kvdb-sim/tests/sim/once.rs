@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::damage::Stamp;
 use crate::holders::{Holding, Mode, Request};
 use crate::ledger::{Ledger, Phase};
-use crate::workloads::{Client, Kind, NO_CHECK, Subject, Task, impatiently, one_in};
+use crate::workloads::{CLIENTS, Client, Kind, NO_CHECK, Subject, Task, impatiently, one_in};
 
 pub(crate) const ONCE: Subject = Subject {
     tasks: &[Task { name: "report", kind: Kind::Rounds, round: |client| Box::pin(report(client)) }],
@@ -53,7 +53,15 @@ async fn report(client: &Client) -> Result<()> {
         Ok(())
     };
     let once = Once::new(&client.kv, "report").id(client.id.client);
-    let outcome = impatiently(once.run(number, work)).await?;
+    // A lease that ends and comes back can give two runners a valid fence (contract 8.17). The second record is refused.
+    let may_overlap = || {
+        let is_revived = |name: &&str| ledger.damage.may_have_revived_leases(name, ledger.began, Instant::now());
+        ledger.damage.losses_since(began) > 0 && CLIENTS.iter().any(is_revived)
+    };
+    let outcome = match impatiently(once.run(number, work)).await {
+        Err(error) if error == ErrorKind::Modified && may_overlap() => Err(Error::new(ErrorKind::LockLost, "overlap")),
+        outcome => outcome,
+    }?;
     let record = ledger.stamp(began).await;
     let done = match outcome {
         OnceOutcome::Ran(()) => {

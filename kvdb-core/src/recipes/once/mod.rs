@@ -212,7 +212,8 @@ impl Once {
     /// # Errors
     /// The error of `work`. `LockLost` if the lock was lost before the record was written. With a [`wait`](Self::wait),
     /// `LockTimeout` if the work still runs elsewhere, `Recovering` if nobody runs it and the store grants no lock yet, or the
-    /// error of an outage. That error is ambiguous if the record may have been written.
+    /// error of an outage. That error is ambiguous if the record may have been written. `Modified` if somebody else
+    /// recorded this number or a higher one while the work ran.
     ///
     /// # Cancel safety
     /// If the future is dropped, the work is dropped, and the lock is released in the background.
