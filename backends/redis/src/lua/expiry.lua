@@ -2,15 +2,14 @@
 
 local EXPIRY_STEP = 100
 local due = call('ZRANGE', DEADLINES, '(0', digits(now), 'BYSCORE', 'LIMIT', '0', digits(EXPIRY_STEP))
-local has_stepped_back = now < last_clock - CLOCK_TOLERANCE
 
 if #due > 0 or has_stepped_back then
-    -- Moves deadlines to at most one TTL from now. `clamped` is the rank at which the next call goes on.
-    local function clamp()
+    -- `clamped` is the rank at which the next call goes on.
+    local function clamp_all()
         local rank = tonumber(call('HGET', HEADER, 'clamped')) or 1
         local ids = call('ZRANGE', DEADLINES, digits(rank), digits(rank + EXPIRY_STEP - 1))
         for _, id in ipairs(ids) do
-            call('ZADD', DEADLINES, 'LT', digits(now + find_lease(id).ttl + 1), id)
+            clamp(id, find_lease(id))
         end
         if #ids == EXPIRY_STEP then
             call('HSET', HEADER, 'clamped', digits(rank + EXPIRY_STEP))
@@ -23,9 +22,10 @@ if #due > 0 or has_stepped_back then
         local work = 0
         for _, id in ipairs(due) do
             local lease = find_lease(id)
+            local left = grace_left(lease)
             work = work + 1
-            if is_spared(lease) then
-                call('ZADD', DEADLINES, digits(now + recovery_left), id)
+            if left > 0 then
+                set_deadline(id, left)
             else
                 work = work + lease.keys + lease.bytes / 2048
                 end_lease(id, EXPIRED)
@@ -38,7 +38,7 @@ if #due > 0 or has_stepped_back then
 
     local outcome = reply(function()
         if has_stepped_back then
-            clamp()
+            clamp_all()
         end
         expire()
     end)

@@ -11,7 +11,8 @@
 --   entries    hash: key -> created, modified, version, lease (8 bytes each), value
 --   names      sorted set of the keys, all with the score 0, so that they are in the order of their bytes
 --   log        stream: an entry for each revision, with the id `REVISION-0` (see `commit`)
---   leases     hash: lease id -> TTL, the first revision of the epoch of its last renewal (8 bytes each), keys, bytes (4 each)
+--   leases     hash: lease id -> TTL, the first revision of the epoch of its last renewal (8 bytes each), keys, bytes (4 each).
+--              After a step back of the clock, `original` and `returned_at` follow (8 each; see `clamp`)
 --   deadlines  sorted set of the lease ids, by their ends in milliseconds
 --   attached   sorted set of lease id and key, joined
 -- Redis deletes an empty collection, so each has the empty text as a permanent member. A missing key therefore means damage.

@@ -6,20 +6,19 @@ if command == 'keep_alive' or command == 'grant' or command == 'revoke' or comma
             lease.renewed = first_revision
             save_lease(id, lease)
         end
-        if now > last_clock + CLOCK_TOLERANCE then
-            call('HSET', HEADER, 'clock', digits(now))
+        -- `clamp_all` may not have reached this lease yet.
+        if has_stepped_back then
+            clamp(id, lease)
         end
         -- `now` is rounded down, and a lease must not end early.
-        call('ZADD', DEADLINES, digits(now + lease.ttl + 1), id)
+        set_deadline(id, lease.ttl + 1)
     end
 
     -- Returns a lease that has not expired, and its remaining time.
     local function living_lease(id)
         local lease = find_lease(id) or fail('no lease')
-        local left = (call('ZSCORE', DEADLINES, id) or fail('no lease')) - now
-        if is_spared(lease) then
-            left = math.max(left, recovery_left)
-        end
+        local deadline = call('ZSCORE', DEADLINES, id) or fail('no lease')
+        local left = math.max(deadline - now, grace_left(lease))
         if left <= 0 then
             fail('no lease')
         end

@@ -4,9 +4,11 @@ local times = call('HMGET', HEADER, 'first', 'began', 'wait', 'clock')
 -- The first revision of the epoch, and its time.
 local first_revision = tonumber(times[1]) or 0
 local began = tonumber(times[2]) or 0
--- The time of a recent grant or renewal. It shows a clock that has stepped back by more than the tolerance.
+-- A recent time at which a deadline was set. It shows a clock that has stepped back by more than the tolerance.
 local last_clock = tonumber(times[4]) or store_revision / 1000
 local CLOCK_TOLERANCE = 1000
+local has_stepped_back = now < last_clock - CLOCK_TOLERANCE
+local LEASE_BYTES = 24
 -- The leases that this call has read, in their present state. `false` is an absent one.
 local leases = {}
 
@@ -17,7 +19,8 @@ if began > now then
 end
 
 -- The margin covers clocks that run at different rates, and an old primary that replies for a moment longer.
-local recovery_left = began + math.ceil(math.max(tonumber(times[3]) or 0, own_delay) * 17 / 16) - now
+local recovery_delay = math.ceil(math.max(tonumber(times[3]) or 0, own_delay) * 17 / 16)
+local recovery_left = began + recovery_delay - now
 
 local function find_lease(id)
     if leases[id] == nil then
@@ -26,18 +29,50 @@ local function find_lease(id)
         if stored and stored ~= '' then
             local ttl, renewed, keys, bytes = struct.unpack('>I8I8I4I4', stored)
             leases[id] = { ttl = ttl, renewed = renewed, keys = keys, bytes = bytes }
+            if #stored > LEASE_BYTES then
+                leases[id].original, leases[id].returned_at = struct.unpack('>I8I8', stored, LEASE_BYTES + 1)
+            end
         end
     end
     return leases[id]
 end
 
 local function save_lease(id, lease)
-    call('HSET', LEASES, id, struct.pack('>I8I8I4I4', lease.ttl, lease.renewed, lease.keys, lease.bytes))
+    local step = lease.original and struct.pack('>I8I8', lease.original, lease.returned_at) or ''
+    call('HSET', LEASES, id, struct.pack('>I8I8I4I4', lease.ttl, lease.renewed, lease.keys, lease.bytes) .. step)
 end
 
--- The store may have lost keep-alives of an older lease, so that lease lives at least until the recovery delay ends.
-local function is_spared(lease)
-    return lease.renewed < first_revision and recovery_left > 0
+local function set_deadline(id, left)
+    if now > last_clock + CLOCK_TOLERANCE then
+        call('HSET', HEADER, 'clock', digits(now))
+    end
+    call('ZADD', DEADLINES, digits(now + left), id)
+end
+
+-- Moves a deadline to at most one TTL from now, because the clock may stay behind. It may also return, so the lease keeps its
+-- `original` deadline, which counts again once the clock shows `returned_at`.
+local function clamp(id, lease)
+    local deadline = tonumber(call('ZSCORE', DEADLINES, id)) or 0
+    if deadline <= now + lease.ttl + 1 then
+        return
+    end
+    if deadline > (lease.original or 0) then
+        lease.original = deadline
+        -- A process of 0.1.2 sets deadlines without recording the clock.
+        lease.returned_at = math.max(last_clock, deadline - math.max(lease.ttl + 1, recovery_delay))
+        save_lease(id, lease)
+    end
+    set_deadline(id, lease.ttl + 1)
+end
+
+-- Returns the milliseconds that a lease has left even if it is due. A result of 0 or less means none.
+local function grace_left(lease)
+    -- The store may have lost keep-alives of an older lease, so that lease lives at least until the recovery delay ends.
+    local left = lease.renewed < first_revision and recovery_left or 0
+    if lease.original and now >= lease.returned_at then
+        left = math.max(left, lease.original - now)
+    end
+    return left
 end
 
 -- Ids are positive numbers that never end with the byte 255, so the next id is the end of the range.

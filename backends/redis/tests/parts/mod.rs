@@ -1,6 +1,7 @@
 //! Helpers: a server for each test, and short functions for calls.
 
 mod catching_up;
+mod clocks;
 mod deployments;
 mod hosted;
 mod logins;
