@@ -140,6 +140,8 @@ fn by_state(refused: &DbError) -> Failure {
             ": the server is a read-only replica; name the primary, or all servers of the cluster",
         ),
         "57014" => (ErrorKind::Timeout, later, ": the role's `statement_timeout` is shorter than the call takes"),
+        "25P03" => (ErrorKind::Timeout, later, ": raise the role's `idle_in_transaction_session_timeout`"),
+        "25P04" => (ErrorKind::Timeout, later, ": the role's `transaction_timeout` is shorter than the call takes"),
         "23505" => (ErrorKind::InvalidArgument, Refused, ": the transaction writes a key twice"),
         "54000" => (ErrorKind::InvalidArgument, Refused, ""),
         code => match code.get(..2).unwrap_or_default() {

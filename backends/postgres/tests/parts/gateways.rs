@@ -22,10 +22,14 @@ async fn gateway(reply: Vec<u8>) -> String {
     address
 }
 
-async fn kind_of(fields: &str) -> ErrorKind {
+async fn error_of(fields: &str) -> Error {
     let fields = format!("SFATAL|{fields}||").replace('|', "\0");
     let reply = [b"NE", &u32::try_from(fields.len() + 4).unwrap().to_be_bytes()[..], fields.as_bytes()].concat();
-    refused(&[gateway(reply).await], &owner()).await.kind().clone()
+    refused(&[gateway(reply).await], &owner()).await
+}
+
+async fn kind_of(fields: &str) -> ErrorKind {
+    error_of(fields).await.kind().clone()
 }
 
 #[tokio::test]
@@ -34,6 +38,15 @@ async fn an_error_of_a_pooler_is_an_outage() {
         assert_eq!(kind_of(fields).await, ErrorKind::Unavailable, "{fields}");
     }
     assert_eq!(kind_of("CXX001|Minvalid page|RReadBuffer_common").await, ErrorKind::Corrupt);
+}
+
+/// Both limits end the session, and only PostgreSQL 17 and later have the first one.
+#[tokio::test]
+async fn a_transaction_that_runs_into_a_limit_of_the_server_is_a_timeout() {
+    for code in ["25P04", "25P03"] {
+        let error = error_of(&format!("C{code}|Mterminating connection|RProcessInterrupts")).await;
+        assert_eq!((error.kind(), error.retry()), (&ErrorKind::Timeout, Retry::Safe), "{error:?}");
+    }
 }
 
 #[tokio::test]
