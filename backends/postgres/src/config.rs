@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::address::{Address, Lists};
 use crate::dialects;
-use crate::socket::Keepalives;
+use crate::socket::{KEEPALIVE_SECONDS, Keepalives};
 
 /// The most bytes of a key. An index row has at most 2,704, with the revision and its own header.
 pub(crate) const KEY_BYTES: usize = 2_560;
@@ -128,8 +128,8 @@ impl Extras {
             lists: Lists { host: rest.text("host"), hostaddr: rest.text("hostaddr"), port: rest.text("port") },
             keepalives: Keepalives {
                 is_off: rest.number("keepalives")? == Some(0),
-                idle: Duration::from_secs(rest.number("keepalives_idle")?.unwrap_or(0).into()),
-                interval: Duration::from_secs(rest.number("keepalives_interval")?.unwrap_or(0).into()),
+                idle: Duration::from_secs(rest.number("keepalives_idle")?.unwrap_or(KEEPALIVE_SECONDS).into()),
+                interval: Duration::from_secs(rest.number("keepalives_interval")?.unwrap_or(KEEPALIVE_SECONDS).into()),
                 // The second name is that of tokio-postgres.
                 count: rest.number("keepalives_count")?.or(rest.number("keepalives_retries")?).unwrap_or(0),
                 user_timeout: Duration::from_millis(rest.number("tcp_user_timeout")?.unwrap_or(0).into()),

@@ -12,8 +12,12 @@ use tokio::net::TcpStream;
 
 use crate::address::Address;
 
+/// The default of `keepalives_idle` and `keepalives_interval`. Load balancers forget a connection that is idle for a minute or so, and
+/// the next write would be ambiguous.
+pub(crate) const KEEPALIVE_SECONDS: u32 = 15;
+
 /// The options `keepalives*` and `tcp_user_timeout`. A zero leaves the default of the operating system.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Keepalives {
     pub(crate) is_off: bool,
     pub(crate) idle: Duration,
@@ -21,6 +25,13 @@ pub(crate) struct Keepalives {
     pub(crate) count: u32,
     #[cfg_attr(not(any(target_os = "linux", target_os = "android")), expect(dead_code, reason = "only Linux has it"))]
     pub(crate) user_timeout: Duration,
+}
+
+impl Default for Keepalives {
+    fn default() -> Self {
+        let period = Duration::from_secs(KEEPALIVE_SECONDS.into());
+        Self { is_off: false, idle: period, interval: period, count: 0, user_timeout: Duration::ZERO }
+    }
 }
 
 impl Keepalives {
@@ -158,6 +169,10 @@ mod tests {
         assert_eq!(socket.tcp_keepalive_interval().unwrap(), Duration::from_secs(8));
         assert_eq!(socket.tcp_keepalive_retries().unwrap(), 3);
         assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(9)));
+        let stream = connect(&[]).await.unwrap();
+        let socket = SockRef::from(&stream);
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(15));
+        assert_eq!(socket.tcp_keepalive_interval().unwrap(), Duration::from_secs(15));
         assert!(!SockRef::from(&connect(&[("keepalives", 0)]).await.unwrap()).keepalive().unwrap());
         assert_eq!(connect(&[("keepalives_count", 1000)]).await.unwrap_err(), ErrorKind::InvalidConfig);
     }

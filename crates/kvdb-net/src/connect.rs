@@ -11,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use kvdb_core::{Error, ErrorKind, Retry};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{self, Instant};
@@ -23,6 +24,10 @@ use crate::tls::{tls_error, tls_problem};
 
 /// How long an address may take before the next one is tried beside it. RFC 8305, 5 recommends 250 ms for TCP alone.
 const HEAD_START: Duration = Duration::from_millis(500);
+
+/// The time before the first TCP keepalive probe, and between probes. Load balancers forget a connection that is idle for a minute
+/// or so, and the next write would be ambiguous.
+const KEEPALIVE_PERIOD: Duration = Duration::from_secs(15);
 
 /// What an open connection can do.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -111,9 +116,14 @@ impl Connector {
         self.reach(endpoint, |tcp| self.secure(endpoint, tcp)).await
     }
 
-    /// Adds TLS, if the connector has it.
+    /// Turns on TCP keepalive, and adds TLS if the connector has it.
     #[doc(hidden)] // For the backends of this workspace.
     pub async fn secure(&self, endpoint: &Endpoint, tcp: TcpStream) -> Result<Connection, ConnectError> {
+        let probes = TcpKeepalive::new().with_time(KEEPALIVE_PERIOD);
+        #[cfg(not(any(target_os = "openbsd", target_os = "solaris")))]
+        let probes = probes.with_interval(KEEPALIVE_PERIOD);
+        // A system without these options still works.
+        let _ = SockRef::from(&tcp).set_tcp_keepalive(&probes);
         let Some(tls) = &self.tls else { return Ok(Box::new(tcp)) };
         let name = match &self.server_name {
             Some(name) => name.clone(),
@@ -237,6 +247,18 @@ mod tests {
         let mut read = [0; 5];
         accepted.unwrap().0.read_exact(&mut read).await.unwrap();
         assert_eq!(&read, b"hello");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn an_idle_connection_sends_a_keepalive_probe_every_15_seconds() {
+        let (_listener, endpoint) = listen().await;
+        let tcp = connector().tcp(&endpoint).await.unwrap();
+        let socket = SockRef::from(&tcp).try_clone().unwrap();
+        let _connection = connector().secure(&endpoint, tcp).await.unwrap();
+        assert!(socket.keepalive().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(15));
+        assert_eq!(socket.tcp_keepalive_interval().unwrap(), Duration::from_secs(15));
     }
 
     /// Returns two servers that accept connections, and one name for both.
