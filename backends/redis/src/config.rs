@@ -51,7 +51,7 @@ pub struct RedisConfig {
     pub sentinel_password: Option<Secret>,
     /// A file with that password.
     pub sentinel_password_file: Option<PathBuf>,
-    /// Whether the only named Sentinel must reach a quorum of the others. Default `true`.
+    /// Whether the only named Sentinel must reach a quorum, and have recent hello messages of a majority. Default `true`.
     pub sentinel_quorum_check: bool,
     /// The bound of the history, at least 1 MiB. The store records it. Default: an eighth of `maxmemory`, from 4 to 16 MiB.
     pub history_bytes: Option<u64>,

@@ -8,8 +8,7 @@ use std::time::Duration;
 use kvdb_core::{Error, ErrorKind, Result, Secret};
 use kvdb_net::{Call, ConnectError, invalid, locked, within};
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Cmd, RedisConnectionInfo, ServerError, Value, cmd};
-use socket2::{SockRef, TcpKeepalive};
+use redis::{AsyncConnectionConfig, Cmd, Pipeline, RedisConnectionInfo, ServerError, Value, cmd};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -21,9 +20,6 @@ use crate::script::text;
 
 /// How long a connection may send nothing while a reply is due, before another connection is tried.
 pub(crate) const SILENCE: Duration = Duration::from_secs(2);
-
-/// Balancers forget a connection that is idle for a minute or so, and the next write would be ambiguous.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 
 /// A large request has more time: a second for this many bytes.
 const SLOWEST_RATE: usize = 16 << 10;
@@ -115,8 +111,6 @@ impl Connection {
             match address {
                 Address::Tcp(endpoint) => {
                     let secure = async |tcp: TcpStream| {
-                        // A system without this option still works.
-                        let _ = SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE));
                         let peer = tcp.peer_addr().ok();
                         *locked(&settings.silence) = connector.tls.as_ref().map(|_| SILENT_HANDSHAKE.to_owned());
                         let stream = connector.secure(endpoint, tcp).await;
@@ -237,7 +231,18 @@ impl Connection {
 
     /// Sends a command that is safe to repeat.
     pub(crate) async fn ask(&self, command: &Cmd) -> Result<Value> {
-        match self.send(command, Call::Read).await? {
+        self.checked(self.send(command, Call::Read).await?)
+    }
+
+    /// Sends commands that are safe to repeat, in their order and in one round trip. Error replies are returned as values.
+    pub(crate) async fn ask_all(&self, commands: &Pipeline) -> Result<Vec<Value>> {
+        let replies = self.calls.clone().send_packed_commands(commands, 0, commands.len()).await;
+        replies.map_err(|error| broken(&error, Call::Read))
+    }
+
+    /// Turns an error reply into an error.
+    pub(crate) fn checked(&self, reply: Value) -> Result<Value> {
+        match reply {
             Value::ServerError(error) => Err(self.refusal(&error)),
             value => Ok(value),
         }

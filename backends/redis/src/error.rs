@@ -141,15 +141,22 @@ pub(crate) fn refused_by_sentinel(error: &ServerError) -> Error {
         }
         "NOPERM" => Error::new(
             ErrorKind::PermissionDenied,
-            "a Sentinel refused the command: give its user `+sentinel|get-master-addr-by-name +sentinel|ckquorum`",
-        ),
-        "NOQUORUM" => Error::new(
-            ErrorKind::NoQuorum,
-            "the only named Sentinel cannot reach a quorum, so its primary may have been replaced. Name each Sentinel in the URI. \
-             If it only remembers dead peers, run `SENTINEL RESET`; `sentinel_quorum_check=false` turns this check off",
+            "a Sentinel refused the command: give its user `+sentinel|get-master-addr-by-name +sentinel|ckquorum \
+             +sentinel|sentinels`",
         ),
         _ => refused(error, Call::Read),
     }
+}
+
+/// Returns the error of a Sentinel that may be partitioned from its peers. `name` is its name for the primary.
+pub(crate) fn no_quorum(name: &str) -> Error {
+    let name = name.escape_debug();
+    let message = format!(
+        "the only named Sentinel cannot reach a quorum, so its primary may have been replaced. If it runs alone, run \
+         `SENTINEL SET {name} quorum 1`. Otherwise name each Sentinel in the URI, or run `SENTINEL RESET {name}` if it only \
+         remembers dead peers. `sentinel_quorum_check=false` turns this check off"
+    );
+    Error::new(ErrorKind::NoQuorum, message)
 }
 
 pub(crate) fn no_lease() -> Error {

@@ -4,7 +4,7 @@
 //! still names its server. A new primary is used only if a majority names it, and two majorities always share a Sentinel.
 //!
 //! One name can stand for all Sentinels, and lead to one that is partitioned together with the old primary. So the only named
-//! Sentinel counts only while it reaches a majority of its peers.
+//! Sentinel counts only while it reaches a quorum, and has recent hello messages of a majority.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,15 +13,20 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::{Attempts, invalid, locked, within};
-use redis::cmd;
+use redis::Value;
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::{Address, Settings};
 use crate::connection::Connection;
-use crate::script::Values;
+use crate::error::{no_quorum, unexpected};
+use crate::script::{Values, text};
 
 /// The least time that the other Sentinels have after the first reply.
 const GRACE: Duration = Duration::from_secs(1);
+
+/// How long a peer's hello message counts. Peers send one every 2 s, so one may be lost:
+/// <https://valkey.io/topics/sentinel/#sentinels-and-replicas-auto-discovery>.
+const HELLO_MAX_AGE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Sentinels {
@@ -85,24 +90,6 @@ impl Sentinels {
         self.all.iter().for_each(|sentinel| *locked(&sentinel.connection) = None);
     }
 
-    async fn check_quorum(&self, sentinel: &Sentinel, connection: &Arc<Connection>) -> Result<()> {
-        if self.all.len() > 1 || !self.settings.config.sentinel_quorum_check {
-            return Ok(());
-        }
-        match connection.ask(cmd("SENTINEL").arg("CKQUORUM").arg(&self.name)).await {
-            Err(error) if error.is_transient() => {
-                // The next connection goes to another address of the name, or through its balancer again.
-                if let Some(peer) = connection.peer {
-                    kvdb_net::avoid(peer);
-                }
-                locked(&sentinel.connection).take_if(|open| Arc::ptr_eq(open, connection));
-                Err(error)
-            }
-            // The user may lack the permission for this command.
-            _ => Ok(()),
-        }
-    }
-
     async fn ask(&self, sentinel: &Sentinel) -> Result<Address> {
         let present = || locked(&sentinel.connection).clone().filter(|open| !open.is_closed() && !open.is_silent());
         let settings = Arc::clone(&self.settings);
@@ -115,11 +102,25 @@ impl Sentinels {
         };
         let connection = sentinel.attempts.make(present, connect).await?;
         connection.expect_reply(0);
-        let mut command = cmd("SENTINEL");
-        command.arg("GET-MASTER-ADDR-BY-NAME").arg(&self.name);
-        let both = async { tokio::try_join!(connection.ask(&command), self.check_quorum(sentinel, &connection)) };
-        let (reply, ()) = within(self.settings.connector.timeout, both).await?;
-        let mut reply = Values::of(reply)?;
+        let mut commands = redis::pipe();
+        if self.all.len() == 1 && self.settings.config.sentinel_quorum_check {
+            commands.cmd("SENTINEL").arg("CKQUORUM").arg(&self.name);
+            commands.cmd("SENTINEL").arg("SENTINELS").arg(&self.name);
+        }
+        // Last, so that the address reflects each hello message that was counted.
+        commands.cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(&self.name);
+        let mut replies = within(self.settings.connector.timeout, connection.ask_all(&commands)).await?;
+        let mut reply = Values::of(connection.checked(replies.pop().ok_or_else(unexpected)?)?)?;
+        if let [quorum, peers] = replies.as_slice()
+            && is_partitioned(quorum, peers)
+        {
+            // The next connection goes to another address of the name, or through its balancer again.
+            if let Some(peer) = connection.peer {
+                kvdb_net::avoid(peer);
+            }
+            locked(&sentinel.connection).take_if(|open| Arc::ptr_eq(open, &connection));
+            return Err(no_quorum(&self.name));
+        }
         if reply.is_empty() {
             return Err(invalid(format!(
                 "the Sentinel {} has no primary called `{}`: `SENTINEL MASTERS` lists the names",
@@ -129,4 +130,25 @@ impl Sentinels {
         }
         sentinel.address.announced(&reply.text()?, &reply.text()?)
     }
+}
+
+/// Judges the replies to `CKQUORUM` and `SENTINELS`. A command that the user may not run proves nothing.
+///
+/// `CKQUORUM` counts all peers that are not flagged as down. But a Sentinel in TILT mode flags nobody, and after a partition a peer
+/// answers pings before its hello message announces the new primary. See `sentinelIsQuorumReachable` and
+/// `sentinelProcessHelloMessage` in <https://github.com/redis/redis/blob/7.0/src/sentinel.c>.
+fn is_partitioned(quorum: &Value, peers: &Value) -> bool {
+    if matches!(quorum, Value::ServerError(error) if error.code() == "NOQUORUM") {
+        return true;
+    }
+    let peers = peers.as_sequence().unwrap_or_default();
+    let silent = peers.iter().filter_map(hello_age).filter(|age| *age > HELLO_MAX_AGE).count();
+    let known = peers.len() + 1;
+    known - silent <= known / 2
+}
+
+fn hello_age(peer: &Value) -> Option<Duration> {
+    let is_age = |name: &Value| matches!(name, Value::BulkString(name) if name == b"last-hello-message");
+    let (_, age) = peer.as_map_iter()?.find(|(name, _)| is_age(name))?;
+    text(age.clone()).ok()?.parse().ok().map(Duration::from_millis)
 }

@@ -24,13 +24,64 @@ async fn a_lone_sentinel_without_a_quorum_confirms_no_lease() {
     let store = open(endpoint, &options()).await.unwrap();
     let (lease, _) = store.grant(LONG).await.unwrap();
     servers.sentinels.redis(0, &["SENTINEL", "SET", NAME, "quorum", "2"]).unwrap();
-    assert_says(&store.keep_alive(&lease).await.unwrap_err(), "SENTINEL RESET");
+    assert_says(&store.keep_alive(&lease).await.unwrap_err(), &format!("`SENTINEL SET {NAME} quorum 1`"));
     assert_says(&store.grant(LONG).await.unwrap_err(), "sentinel_quorum_check=false");
     assert!(store.details().iter().any(|(_, text)| text.contains("pods' own names")));
 
     open(endpoint, &options().set("sentinel_quorum_check", false)).await.unwrap().keep_alive(&lease).await.unwrap();
     servers.sentinels.redis(0, &["ACL", "SETUSER", "default", "-sentinel|ckquorum"]).unwrap();
     store.keep_alive(&lease).await.unwrap();
+}
+
+/// A peer that no longer monitors the primary answers pings, but sends no hello message. It looks the same to a Sentinel in TILT
+/// mode, and just after a partition.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
+async fn a_sentinel_confirms_leases_only_with_hello_messages_of_a_majority() {
+    let servers = with_sentinels(3);
+    let sentinels = &servers.sentinels;
+    let endpoint = &sentinels.endpoints()[0];
+    sentinels.redis(0, &["SENTINEL", "SET", NAME, "down-after-milliseconds", "600000"]).unwrap();
+    let store = open(endpoint, &options()).await.unwrap();
+    until("a grant counts", async || store.grant(LONG).await.is_ok()).await;
+    for peer in [1, 2] {
+        sentinels.redis(peer, &["SENTINEL", "REMOVE", NAME]).unwrap();
+    }
+    until("no grant counts", async || store.grant(LONG).await.is_err_and(|error| error.message().contains("quorum")))
+        .await;
+    assert!(sentinels.redis(0, &["SENTINEL", "CKQUORUM", NAME]).unwrap().starts_with("OK"));
+
+    open(endpoint, &options().set("sentinel_quorum_check", false)).await.unwrap().grant(LONG).await.unwrap();
+    sentinels.redis(0, &["ACL", "SETUSER", "default", "-sentinel|sentinels"]).unwrap();
+    store.grant(LONG).await.unwrap();
+    sentinels.redis(0, &["ACL", "SETUSER", "default", "+sentinel|sentinels"]).unwrap();
+
+    let port = servers.member(0).unwrap().peer_proxy().unwrap().port().to_string();
+    sentinels.redis(1, &["SENTINEL", "MONITOR", NAME, "127.0.0.1", &port, "2"]).unwrap();
+    until("two of three Sentinels suffice", async || store.grant(LONG).await.is_ok()).await;
+}
+
+/// Prints how long a partitioned Sentinel in TILT mode, in which it flags no peer as down, still confirms its primary.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "timing: ./test soak redis"]
+async fn a_partitioned_sentinel_in_tilt_mode_stops_confirming_leases() {
+    let servers = with_sentinels(3);
+    let sentinels = &servers.sentinels;
+    let store = open(&sentinels.endpoints()[0], &options()).await.unwrap();
+    let (lease, _) = store.grant(LONG).await.unwrap();
+    let is_tilted = || sentinels.redis(0, &["INFO", "sentinel"]).unwrap().contains("sentinel_tilt:1");
+    sentinels.member(0).unwrap().pause().unwrap();
+    sleep(Duration::from_millis(2300)).await;
+    sentinels.member(0).unwrap().resume().unwrap();
+    until("the Sentinel is in TILT mode", async || is_tilted()).await;
+    store.keep_alive(&lease).await.unwrap();
+    for peer in [1, 2] {
+        sentinels.member(peer).unwrap().pause().unwrap();
+    }
+    let cut = Instant::now();
+    until("no keep-alive counts", async || store.keep_alive(&lease).await.is_err()).await;
+    println!("keep-alives counted for {:.1?} in TILT mode", cut.elapsed());
+    assert!(is_tilted());
 }
 
 /// Prints how long a partitioned Sentinel still confirms its primary. A second deployment stands for the majority.
@@ -62,7 +113,9 @@ async fn the_advised_permissions_work_at_a_sentinel() {
     let error = refused(endpoint, &options).await;
     let advised = error.message().split('`').nth(1).unwrap().split(' ');
     servers.sentinels.redis(0, &Vec::from_iter(["ACL", "SETUSER", "app", "-@all"].into_iter().chain(advised))).unwrap();
+    servers.sentinels.redis(0, &["ACL", "LOG", "RESET"]).unwrap();
     open(endpoint, &options).await.unwrap().grant(LONG).await.unwrap();
+    assert_eq!(servers.sentinels.redis(0, &["ACL", "LOG"]).unwrap(), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
