@@ -5,6 +5,7 @@
 
 mod client;
 mod peer;
+mod redis;
 mod scenarios;
 
 use std::process::ExitCode;
@@ -43,12 +44,31 @@ const SINCE_0_1_2: &[(&str, Scenario)] = &[
     ("a failed job waits for its next attempt, which the other makes", scenarios::retrying_job),
 ];
 
+const SINCE_0_1_3: &[(&str, Scenario)] =
+    &[("a join soon after that of the other's member is delayed", scenarios::delayed_join)];
+
+type RedisScenario = fn(Version, Version);
+
+const REDIS_SINCE_0_1_3: &[(&str, RedisScenario)] = &[
+    ("the bounds of the history hold for the other", redis::history_bounds),
+    ("a dead holder's lock passes on after the clock steps back", redis::clock_steps_back),
+];
+
+/// Returns the scenarios for Redis alone that the release can take part in.
+fn redis_scenarios() -> &'static [(&'static str, RedisScenario)] {
+    match std::env::var("KVDB_RELEASE").as_deref() {
+        Ok("35e664a") => &[],
+        _ => REDIS_SINCE_0_1_3,
+    }
+}
+
 /// Returns the scenarios that the release can take part in.
 fn scenarios() -> impl Iterator<Item = &'static (&'static str, Scenario)> {
     let lists = match std::env::var("KVDB_RELEASE").as_deref() {
         Ok("439cbd7" | "75ab508") => vec![SCENARIOS],
         Ok("48c1b1e") => vec![SCENARIOS, SINCE_0_1_1],
-        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2],
+        Ok("35e664a") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2],
+        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3],
     };
     lists.into_iter().flatten()
 }
@@ -77,6 +97,12 @@ fn main() -> ExitCode {
                     scenarios::empty_restart(start(first, "a"), start(second, "b"), || server.restart().unwrap());
                     Ok(())
                 }));
+                for &(what, scenario) in redis_scenarios() {
+                    tests.push(Trial::test(name(what), move || {
+                        scenario(first, second);
+                        Ok(())
+                    }));
+                }
             }
             for &(what, scenario) in scenarios() {
                 let domain = format!("test-{}", tests.len());

@@ -50,6 +50,18 @@ async fn exists(kv: &Handle, key: &str) -> KvResult<()> {
     kvdb::recipes::wait_for(kv, key, kvdb::recipes::Condition::Exists).await.map(drop)
 }
 
+// From 0.1.3 on, up to the next empty line.
+async fn member(kv: &Handle, id: &str) -> KvResult<Option<kvdb::LockHolder>> {
+    let locks = kvdb::recipes::LockInspector::new(kv).list().await?;
+    let mut members = locks.into_iter().filter(|lock| lock.name == "set/members").flat_map(|lock| lock.holders);
+    Ok(members.find(|member| member.id == id))
+}
+
+// From 0.1.3 on, up to the next empty line.
+fn member_ttl(kv: &Handle) -> Duration {
+    kv.limits().ttl_min.max(Duration::from_secs(8))
+}
+
 fn ok<T>(_: T) -> String {
     "ok".to_owned()
 }
@@ -160,6 +172,26 @@ impl Peer {
             }
             ["fail-attempt"] => self.job.take().ok_or("no job")?.fail_with("later").await?.to_string(),
             ["retrying"] => queue.stats().await?.retrying.to_string(),
+
+            // From 0.1.3 on, up to the next empty line.
+            ["join-as", name] => {
+                let shards = kvdb::recipes::Shards::new(kv, "set", 4).id(name).ttl(member_ttl(kv));
+                let work = |shard: kvdb::recipes::Shard| async move {
+                    shard.leaving().await;
+                    KvResult::Ok(())
+                };
+                ok(tokio::spawn(async move { shards.run_until(std::future::pending::<()>(), work).await.unwrap() }))
+            }
+            ["probation"] => (member_ttl(kv) + member_ttl(kv).max(kv.limits().ttl_slack)).as_millis().to_string(),
+            ["is-member", name] => member(kv, name).await?.is_some().to_string(),
+            ["joined", name] => {
+                let since = member(kv, name).await?.ok_or("no member")?.since.ok_or("no time")?;
+                since.duration_since(std::time::UNIX_EPOCH)?.as_millis().to_string()
+            }
+            ["peers", name] => {
+                let record = member(kv, name).await?.ok_or("no member")?.value;
+                serde_json::from_slice::<serde_json::Value>(&record)?["peers"].to_string()
+            }
 
             ["add-job", value] => ok(queue.put(value).await?),
             ["claim"] => {

@@ -1,5 +1,7 @@
 //! What two versions must agree on. The peers have the ids `a` and `b`; each version plays both parts.
 
+use std::time::Duration;
+
 use crate::client::Client;
 
 /// `a` has opened a new store. It holds, watches and writes while `b` opens it, and maybe migrates it.
@@ -258,6 +260,23 @@ pub(crate) fn shards(a: Client, b: Client) {
     b.does("put stop/a 1");
     a.eventually_says("owners", "b:80 b:80 b:80 b:80, 4 working");
     b.says("owners", "b:80 b:80 b:80 b:80, 4 working");
+}
+
+/// `b` joins an established member, and stores the field `peers`. `a` reads that field, and delays the next join.
+pub(crate) fn delayed_join(a: Client, b: Client) {
+    a.does("join-as first");
+    b.eventually_says("is-member first", "true");
+    let probation = a.number("probation");
+    // A member is established by its age alone.
+    std::thread::sleep(Duration::from_millis(probation));
+    b.does("join-as second");
+    a.eventually_says("is-member second", "true");
+    a.says("peers second", "1");
+    a.does("join-as third");
+    b.eventually_says("is-member third", "true");
+    let delay = b.number("joined third") - b.number("joined second");
+    // The timer and the wall clock can differ slightly.
+    assert!(delay + 1000 >= probation, "the third member joined after {delay} ms instead of {probation} ms");
 }
 
 /// `a` leaves a claim with the value `failed`.

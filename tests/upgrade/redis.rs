@@ -1,0 +1,73 @@
+//! What two versions must agree on in the header of a Redis store. Each scenario has a server of its own.
+
+use kvdb_servers::{Cluster, Redis, RedisSetup};
+use kvdb_test_helpers::until_blocking;
+
+use crate::client::{Client, Version};
+
+const HEADER: &str = "kvdb:{store}:header";
+const LOG: &str = "kvdb:{store}:log";
+const DEADLINES: &str = "kvdb:{store}:deadlines";
+
+/// Moves the stored times a day forward, because a test cannot move the server's clock back.
+const STEP_BACK: &str = "
+    local day = 24 * 3600 * 1000
+    redis.call('HINCRBY', KEYS[1], 'clock', day)
+    for _, lease in ipairs(redis.call('ZRANGE', KEYS[2], 1, -1)) do
+        redis.call('ZINCRBY', KEYS[2], day, lease)
+    end";
+
+const MIB: usize = 1 << 20;
+const VALUE_BYTES: usize = 64 << 10;
+
+fn ask(server: &Cluster, command: &[&str]) -> String {
+    server.redis(0, command).unwrap().trim().to_owned()
+}
+
+/// Returns a client that has opened the store.
+fn open(server: &Cluster, version: Version, id: &str, options: &str) -> Client {
+    let uri = server.uri();
+    let separator = if uri.contains('?') { '&' } else { '?' };
+    let client = Client::start(version, &format!("{uri}{separator}recovery_delay=0s{options}"), "app", id);
+    client.ask("holder");
+    client
+}
+
+/// Clients of `first` store `history_share` and `history_option`. A client of `second` is already connected, and obeys each.
+pub(crate) fn history_bounds(first: Version, second: Version) {
+    let server = Redis::start(RedisSetup::default()).unwrap();
+    let writer = open(&server, second, "b", "");
+    let assert_bound = |bound: usize| {
+        let value = "v".repeat(VALUE_BYTES);
+        let fitting = bound / VALUE_BYTES;
+        for number in 0..2 * fitting {
+            writer.does(&format!("put {bound}/{number} {value}"));
+        }
+        let kept: usize = ask(&server, &["XLEN", LOG]).parse().unwrap();
+        assert!((fitting / 2..=fitting).contains(&kept), "a history of {bound} bytes has {kept} writes");
+    };
+
+    ask(&server, &["CONFIG", "SET", "maxmemory", "32mb"]);
+    open(&server, first, "a", "");
+    assert_bound(4 * MIB);
+    open(&server, first, "a", &format!("&history_bytes={MIB}"));
+    assert_bound(MIB);
+}
+
+/// A holder of `first` stores `clock`, and is killed. By that field, `second` detects a step back and does not wait for a day.
+pub(crate) fn clock_steps_back(first: Version, second: Version) {
+    let server = Redis::start(RedisSetup::default()).unwrap();
+    let holder = open(&server, first, "a", "");
+    holder.does("lock");
+    until_blocking("a keep-alive records the clock", || ask(&server, &["HEXISTS", HEADER, "clock"]) == "1");
+    drop(holder);
+    ask(&server, &["EVAL", STEP_BACK, "2", HEADER, DEADLINES]);
+
+    let waiter = open(&server, second, "b", "");
+    waiter.does("lock");
+    // `first` works with the fields that `second` has left, such as `clamped`.
+    let restarted = open(&server, first, "a", "");
+    restarted.says("try-lock", "held by b");
+    waiter.does("unlock");
+    restarted.does("lock");
+}
