@@ -15,6 +15,7 @@
 //! |---|---|---|
 //! | a prefix in `enumerate`, `watch_tree`, `snapshot` and a collector | a text: `a` covers `a` and `ab/c`. On ZooKeeper a directory | a directory |
 //! | hidden keys, such as `a/_b` | left out of `enumerate` and `serialize`, except on ZooKeeper | listed |
+//! | the action of an expired key in a watch or a collector | `KVDelete` | `KVExpire` on memory, a file, PostgreSQL and Redis |
 //! | `serialize` | the array that Go's `Deserialize` reads | the dump of kvdb |
 //! | locks on etcd and Consul | exclude Go processes | do not exclude them |
 //! | znodes | those of the Go library (`layout=plain`) | others, so Go's data seems to be missing |

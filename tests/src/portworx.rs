@@ -1,5 +1,6 @@
 //! The API of the Go library as its users write it, through the facade and on every store.
 
+mod expiry;
 mod open;
 mod switch;
 mod verbs;
@@ -106,7 +107,8 @@ pub fn tests(stores: &[&'static str]) -> Vec<Trial> {
             test(format!("{name} [{store}]"), move || async move { run(Fixture::new(store)?).await })
         })
     };
-    stores.iter().copied().filter(|store| Unit::of(store).go_name.is_some()).flat_map(on_one).collect()
+    let in_go = stores.iter().copied().filter(|store| Unit::of(store).go_name.is_some());
+    in_go.flat_map(on_one).chain(expiry::tests(stores)).collect()
 }
 
 /// The names of the tests, without their stores.

@@ -36,7 +36,7 @@ names! {
     KVGet: KvAction = KvAction::Get;
     /// The key was deleted.
     KVDelete: KvAction = KvAction::Delete;
-    /// The key was deleted because its TTL was over.
+    /// The key was deleted because its TTL was over. With `compat=portworx`, an expired key has [`KVDelete`] instead, as in Go.
     KVExpire: KvAction = KvAction::Expire;
     /// Unknown. The Go library has this spelling.
     KVUknown: KvAction = KvAction::Unknown;

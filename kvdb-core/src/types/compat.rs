@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::{Capabilities, Error, ErrorKind};
+use super::{Capabilities, Error, ErrorKind, Event, KvAction, KvPair};
 
 /// The option `compat`: the library whose behaviour a handle follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
@@ -10,6 +10,16 @@ use super::{Capabilities, Error, ErrorKind};
 pub(crate) enum Compat {
     None,
     Portworx,
+}
+
+impl Compat {
+    /// Returns the event as this library sends it. portworx/kvdb declares `KVExpire`, but sends `KVDelete` for an expired key.
+    pub(crate) fn adapt(self, event: Event) -> Event {
+        match event {
+            Event::Expire(pair) if self == Self::Portworx => Event::Delete(KvPair { action: KvAction::Delete, ..pair }),
+            other => other,
+        }
+    }
 }
 
 /// The store of portworx/kvdb that a backend stands for.

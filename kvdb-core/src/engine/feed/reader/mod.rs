@@ -247,7 +247,8 @@ impl Reader {
                 self.delivered = *revision;
                 let core = &self.watches.core;
                 let list = rest.as_ref().unwrap_or(list);
-                let mut events = list.iter().filter_map(|change| core.event(change, *revision, self.previous));
+                let events = list.iter().filter_map(|change| core.event(change, *revision, self.previous));
+                let mut events = events.map(|event| core.compat.adapt(event));
                 let first = events.next();
                 self.queue.extend(events);
                 if !self.ordered {
