@@ -178,7 +178,7 @@ impl Peer {
                 let shards = kvdb::recipes::Shards::new(kv, "set", 4).id(name).ttl(member_ttl(kv));
                 let work = |shard: kvdb::recipes::Shard| async move {
                     shard.leaving().await;
-                    KvResult::Ok(())
+                    Ok::<_, Error>(())
                 };
                 ok(tokio::spawn(async move { shards.run_until(std::future::pending::<()>(), work).await.unwrap() }))
             }
