@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use kvdb::{Error, ErrorKind, Handle, Options, Outage, Retry};
+use kvdb::{Error, ErrorKind, Handle, Options, Outage};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -57,11 +57,6 @@ pub(crate) fn print_without_blocking(line: String) {
     let _ = done.recv_timeout(PRINT_TIMEOUT);
 }
 
-/// Returns whether waiting can help. A file that cannot be opened is `Unavailable`, too, but stays so.
-pub(crate) fn can_pass(error: &Error) -> bool {
-    error.is_transient() && (error.retry() != Retry::Never || *error == ErrorKind::Timeout)
-}
-
 /// Returns how long the first contact is repeated, for a command that an explicit `--timeout` ends.
 pub(crate) fn start_limit(context: &Context) -> Duration {
     if context.timeout.is_some() { Duration::ZERO } else { Duration::MAX }
@@ -80,7 +75,7 @@ pub(crate) async fn outlast<T>(limit: Duration, call: impl AsyncFn() -> Result<T
     let started = Instant::now();
     let mut outcome = call().await;
     while let Err(Failure::Store(error)) = &outcome
-        && can_pass(error)
+        && error.is_transient()
     {
         // The library reports neither a file nor a series of short attempts to connect.
         if (LONGEST_SILENCE..limit).contains(&started.elapsed()) && !HAS_REPORTED.swap(true, Ordering::Relaxed) {

@@ -369,16 +369,15 @@ impl Error {
 
     /// Returns whether the call may succeed later without any change: the store was unreachable, had no quorum, was too
     /// slow or in its recovery delay. Reads may then be repeated. Repeat a write only if [`Error::retry`] is `Safe`.
+    ///
+    /// A file whose disk has failed is `Unavailable`, too, but that is not transient: the file has to be opened again.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        matches!(
-            self.0.kind,
-            ErrorKind::Unavailable
-                | ErrorKind::NoQuorum
-                | ErrorKind::Timeout
-                | ErrorKind::Contention
-                | ErrorKind::Recovering { .. }
-        )
+        match self.0.kind {
+            ErrorKind::Unavailable => self.0.retry != Retry::Never,
+            ErrorKind::NoQuorum | ErrorKind::Timeout | ErrorKind::Contention | ErrorKind::Recovering { .. } => true,
+            _ => false,
+        }
     }
 
     /// Returns whether the same call may be repeated.

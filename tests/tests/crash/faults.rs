@@ -1,10 +1,15 @@
 //! One write or fsync fails. The store is then poisoned until it is reopened, and acknowledges nothing more.
 
+use std::future::pending;
+use std::time::Duration;
+
 use kvdb::prelude::*;
+use kvdb::recipes::{Election, Once, Queue, Shards};
 use kvdb_tests::runtime;
 use libtest_mimic::Failed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use tokio::sync::Semaphore;
 
 use crate::disk::{Disk, Kind, On, SECTOR};
 use crate::history;
@@ -123,6 +128,44 @@ pub(crate) fn at_every_operation() -> Result<(), Failed> {
                     }
                 }
             }
+        }
+        Ok(())
+    })
+}
+
+/// Lets the disk fail under a holder and a standby of each recipe.
+pub(crate) fn ends_recipes() -> Result<(), Failed> {
+    runtime().block_on(async {
+        let disk = Disk::with(Vec::new());
+        let kv = open(&disk).await?.kv;
+        let ttl = Duration::from_secs(5);
+        let election = Election::new(&kv, "boss").ttl(ttl);
+        let once = Once::new(&kv, "report").every(Duration::from_secs(1)).ttl(ttl);
+        let queue = Queue::new(&kv, "mail").ttl(ttl);
+        let shards = Shards::new(&kv, "ingest", 1).ttl(ttl);
+        queue.put("7").await?;
+        let running = Semaphore::new(0);
+        let work = || {
+            running.add_permits(1);
+            pending::<Result<()>>()
+        };
+        let replica = async || {
+            <[_; 4]>::from(tokio::join!(
+                election.run_until(pending::<()>(), |_| work()),
+                once.run_until(pending::<()>(), |_| work()),
+                queue.run_until(pending::<()>(), |_| work()),
+                shards.run_until(pending::<()>(), |_| work()),
+            ))
+        };
+        let failure = async {
+            drop(running.acquire_many(4).await);
+            disk.fail_after(1, On::Write, Kind::Eio);
+            while kv.put("key", "value").await.is_ok() {}
+        };
+        let all = async { tokio::join!(replica(), replica(), failure) };
+        let (first, second, ()) = tokio::time::timeout(Duration::from_secs(60), all).await?;
+        for ended in first.into_iter().chain(second) {
+            assert!(ended.as_ref().is_err_and(|error| *error == ErrorKind::Unavailable), "{ended:?}");
         }
         Ok(())
     })

@@ -49,6 +49,7 @@ fn main() -> ExitCode {
         test("failing disk: a fault at any operation of a commit leaves a file that opens [redb]", |_| {
             faults::at_every_operation()
         }),
+        test("failing disk: a disk error ends every run_until [redb]", |_| faults::ends_recipes()),
         on_full_disk("refuses writes, and takes deletions and compaction", "large_values"),
         on_full_disk("refuses writes in time with durability=none", "unsynced"),
         on_full_disk("takes a large deletion, or refuses it alone", "many_keys"),

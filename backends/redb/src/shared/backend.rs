@@ -181,8 +181,11 @@ fn mismatched() -> Error {
 macro_rules! call {
     ($self:ident.$method:ident($($argument:expr),*), $call:expr, $reply:pat => $result:expr) => {
         match $self.state.route().await? {
-            Route::File(backend) => Backend::$method(&*backend, $($argument),*).await.map_err(|error| $self.state.of_file(error)),
-            Route::Owner(link) => match link.start($call)?.in_time().await? {
+            Route::File(backend) => {
+                let reply = Backend::$method(&*backend, $($argument),*).await;
+                reply.map_err(|error| wire::as_retryable($self.state.of_file(error)))
+            }
+            Route::Owner(link) => match link.start($call)?.in_time().await.map_err(wire::as_retryable)? {
                 $reply => Ok($result),
                 _ => Err(mismatched()),
             },

@@ -171,6 +171,12 @@ pub(super) fn as_outage(error: Error) -> Error {
     }
 }
 
+/// A shared file is opened again after a failure of its disk. So a write that the failed store has refused may be repeated.
+pub(super) fn as_retryable(error: Error) -> Error {
+    let is_refusal = error == ErrorKind::Unavailable && error.retry() == Retry::Never;
+    if is_refusal { error.with_retry(Retry::Safe) } else { error }
+}
+
 pub(super) type Frames = FramedRead<OwnedReadHalf, LengthDelimitedCodec>;
 
 /// Both ends have proved that they may write the file, so a frame is as long as its four bytes of length allow.

@@ -215,7 +215,7 @@ impl Lock {
                 lock = lock.ttl(ttl);
             }
             match lock.id(self.id.clone().unwrap_or_else(this_process)).await {
-                Err(error) if (outage::can_pass(&error) || error == ErrorKind::LockLost) && !left().is_zero() => {
+                Err(error) if (error.is_transient() || error == ErrorKind::LockLost) && !left().is_zero() => {
                     tokio::time::sleep(outage::RETRY_PAUSE).await;
                     // A new attempt could outlast the wait by a whole `--timeout`, so a read finds out when the store is back.
                     let back = outage::outlast(Duration::MAX, async || Ok(kv.lock_holder(&self.name).await?));

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::prelude::*;
-use kvdb_core::recipes::{Shard, Shards};
+use kvdb_core::recipes::{LockInspector, Shard, Shards};
 use kvdb_sim::{Profile, Sim};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -168,8 +168,16 @@ impl Fleet {
         let starts = self.starts();
         sleep(8 * SECOND).await;
         assert!(self.is_balanced() && self.starts() == starts, "shards move at rest: {:?}", self.counts());
+        assert_no_member_waits(&self.sim.client("inspector").unwrap()).await;
         let log = self.log.lock().unwrap();
         assert_eq!(log.overlaps, 0);
         log.starts.last().unwrap().at
+    }
+}
+
+/// At rest, no member waits for a shard that another one owns.
+pub(crate) async fn assert_no_member_waits(kv: &Handle) {
+    for lock in LockInspector::new(kv).list().await.unwrap() {
+        assert!(!lock.name.starts_with("ingest/") || lock.waiters.is_empty(), "a member waits for {lock:?}");
     }
 }

@@ -18,6 +18,7 @@ mod periods;
 mod queues;
 mod reach;
 mod recovery;
+mod refusals;
 mod run;
 mod seeds;
 mod services;

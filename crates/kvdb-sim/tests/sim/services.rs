@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::fleet::SECOND;
 
-const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
 /// The Unix second at which a simulation starts.
 const START: u64 = 1_893_456_000;
 
-fn on_every_profile(test: impl AsyncFn(&Sim, [Handle; 2]) -> Result<()>) {
+pub(crate) fn on_every_profile(test: impl AsyncFn(&Sim, [Handle; 2]) -> Result<()>) {
     for profile in Profile::ALL {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {

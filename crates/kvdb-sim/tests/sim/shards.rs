@@ -11,6 +11,7 @@ use kvdb_core::random::within;
 use kvdb_core::recipes::{Shard, Shards};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::fleet::assert_no_member_waits;
 use crate::holders::{Holding, Mode, Request};
 use crate::ledger::{Ledger, Phase};
 use crate::workloads::{CLIENTS, Client, Kind, NO_CHECK, Subject, Task, one_in, up_to};
@@ -52,7 +53,8 @@ struct Work {
 impl Works {
     pub(crate) fn random() -> Self {
         Self {
-            count: within(2..8),
+            // A member takes 16 shards at once.
+            count: if one_in(4) { within(49..70) } else { within(2..8) },
             is_rolling: one_in(2),
             running: RefCell::default(),
             changed: Cell::new(Instant::now()),
@@ -166,5 +168,6 @@ async fn is_balanced_and_at_rest(ledger: &Ledger) -> Result<()> {
         let is_shown = owner.as_ref().is_some_and(|owner| owner.id == work.client && owner.token == work.token);
         assert!(is_shown, "{work:?} runs, but the owner is {owner:?}");
     }
+    assert_no_member_waits(&ledger.witness).await;
     Ok(())
 }

@@ -204,3 +204,19 @@ async fn a_member_that_stops_while_it_takes_shards_leaves_no_key() -> Result<()>
     }
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_removed_while_it_takes_shards_gets_its_share() {
+    for profile in Profile::ALL {
+        for count in [12, 64] {
+            let mut fleet = Fleet::settled(*profile, count, 1).await;
+            fleet.join("late");
+            sleep(DRAIN / 2).await;
+            fleet.sim.hold_writes("late");
+            sleep(8 * SECOND).await;
+            fleet.sim.heal("late");
+            fleet.settle().await;
+            assert_eq!(fleet.counts(), [count / 2; 2]);
+        }
+    }
+}

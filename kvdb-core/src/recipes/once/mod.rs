@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::follow::{Follow, Keys, Step, is_temporary};
-use super::supervisor::{DEFAULT_DRAIN, Ended, OnFailure, Ownership, Tenure, has_tenure};
+use super::supervisor::{DEFAULT_DRAIN, Ended, OnFailure, Ownership, Tenure, can_pass, has_tenure};
 use crate::backend::{Backoff, sleep};
 use crate::monitor::Report;
 use crate::types::to_json;
@@ -116,6 +116,8 @@ pub struct OnceTurn {
     last: Option<OnceRecord>,
     tenure: Tenure,
     began: Instant,
+    /// How long `finish_with` retries a refusal that can pass. Zero under [`Once::run`], which returns it.
+    refusal_limit: Duration,
     /// Whether a write of the record was begun.
     may_have_written: Arc<AtomicBool>,
     /// Whether `finish_with` has succeeded.
@@ -231,7 +233,11 @@ impl Once {
         let mut value = None;
         let working = async {
             value = Some(work(OnceTurn::clone(&turn)).await?);
-            Ok::<_, E>(if turn.is_finished.load(Ordering::Acquire) { Ok(()) } else { turn.write(Vec::new()).await })
+            Ok::<_, E>(if turn.is_finished.load(Ordering::Acquire) {
+                Ok(())
+            } else {
+                turn.write(Vec::new(), Duration::ZERO).await
+            })
         };
         let recorded =
             lock.owned.while_held(working.instrument(turn.span())).await.unwrap_or_else(|lost| Ok(Err(lost)));
@@ -313,6 +319,7 @@ impl Once {
             last,
             tenure: lock.tenure(),
             began: Instant::now(),
+            refusal_limit: Duration::ZERO,
             may_have_written: Arc::default(),
             is_finished: Arc::default(),
         };
@@ -372,16 +379,21 @@ impl OnceTurn {
     /// Writes the results of the work and the record in one step, so that the results are written once. Call it last.
     ///
     /// It goes on through an outage, until `run` drops the work at a loss. After a lost reply it reads the record.
+    /// Under [`Once::run_until`] it also retries a refusal that can pass, such as `StorageFull`, for one TTL.
     ///
     /// # Errors
     /// `LockLost`; the errors of a transaction; `Modified` if this number or a higher one was recorded meanwhile. The
     /// error is ambiguous if a reply was lost and a later run has replaced the record.
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
-        self.write(results.into_iter().collect()).await.inspect(|()| self.is_finished.store(true, Ordering::Release))
+        self.write(results.into_iter().collect(), self.refusal_limit).await?;
+        self.is_finished.store(true, Ordering::Release);
+        Ok(())
     }
 
-    async fn write(&self, results: Vec<TxnOp>) -> Result<()> {
+    async fn write(&self, results: Vec<TxnOp>, refusal_limit: Duration) -> Result<()> {
         let Once { kv, key, .. } = &self.once;
+        let began = Instant::now();
+        let may_retry = |error: &Error| is_temporary(error) || (can_pass(kv, error) && began.elapsed() < refusal_limit);
         let mut known = self.last.as_ref().map_or(Revision::ZERO, |record| record.revision);
         let mut is_unknown = false;
         self.may_have_written.store(true, Ordering::Release);
@@ -403,14 +415,14 @@ impl OnceTurn {
                     return Err(doubt(failed.unwrap_or_else(changed_record)));
                 }
                 Ok(record) => known = record.map_or(Revision::ZERO, |record| record.revision),
-                Err(error) if !is_temporary(&error) => return Err(doubt(error)),
+                Err(error) if !may_retry(&error) => return Err(doubt(error)),
                 Err(_) => {
                     backoff.pause().await;
                     continue;
                 }
             }
             match failed {
-                Some(error) if !is_temporary(&error) => return Err(error),
+                Some(error) if !may_retry(&error) => return Err(error),
                 _ => backoff.pause().await,
             }
         }

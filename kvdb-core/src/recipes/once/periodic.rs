@@ -13,7 +13,7 @@ use crate::random::jitter;
 use crate::recipes::supervisor::{
     Ended, FIRST_RETRY_DELAY, Failure, LONGEST_RETRY_DELAY, OnFailure, Supervisor, attempt,
 };
-use crate::{Error, LockOptions, Result};
+use crate::{Error, Kvdb as _, LockOptions, Result};
 
 /// How often a wait reads the wall clock, which can be set and goes on while a machine is suspended.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -84,7 +84,10 @@ impl Once {
         self.report(Report::Period(self.period));
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
         let periods = async {
-            supervisor.start(|| self.last()).await?;
+            let last = supervisor.start(|| self.last()).await?.flatten();
+            if last.is_some_and(|last| last.number >= self.current_period()) {
+                supervisor.check_writes(&self.name, self.lock_options(Instant::now())).await?;
+            }
             while !supervisor.is_stopping() {
                 let number = self.current_period();
                 self.run_period(&supervisor, number, &mut work).await?;
@@ -117,7 +120,7 @@ impl Once {
         let is_due = || !supervisor.is_stopping() && self.current_period() == number;
         let mut delay = FIRST_RETRY_DELAY;
         while is_due() {
-            let (lock, turn) = match supervisor.retry(|| self.take_turn(number, options.clone())).await? {
+            let (lock, mut turn) = match supervisor.retry(|| self.take_turn(number, options.clone())).await? {
                 Some(Waited::Turn { lock, turn }) => (lock, turn),
                 // A higher number of the past is that of another period or offset, and needs no warning.
                 Some(Waited::Done(record)) if record.number > self.unix_time().as_secs() => {
@@ -130,10 +133,11 @@ impl Once {
                 lock.release().await;
                 break;
             }
+            turn.refusal_limit = self.ttl.unwrap_or_else(|| self.kv.lock_ttl());
             let mut ended =
                 supervisor.supervise(&lock, attempt(|| work(OnceTurn::clone(&turn))).instrument(turn.span())).await;
             if matches!(ended, Ended::Done) && !turn.is_finished.load(Ordering::Acquire) {
-                ended = supervisor.record(&*lock.owned, || turn.write(Vec::new())).await;
+                ended = supervisor.record(&*lock.owned, || turn.write(Vec::new(), Duration::ZERO)).await;
             }
             turn.report(&ended);
             let is_done = matches!(ended, Ended::Done);

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::outcome::{Outcome, OutcomeReporter};
 use super::{ClaimLease, FAILED, Queue, TRIES};
+use crate::backend::Backoff;
 use crate::builders::TxnBuilder;
 use crate::engine::for_recipes::HeldKey;
-use crate::recipes::supervisor::Owned;
+use crate::recipes::supervisor::{Owned, can_pass};
 use crate::types::{Mutex, reads_value};
 use crate::{ErrorKind, Fence, Handle, KvdbExt, Result, TxnOp, txn};
 
@@ -115,6 +117,20 @@ impl Job {
         *self.last_try.0.lock() = None;
         self.has_ended.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// Repeats a write that ends the job while its error can pass. The write itself can be the cause, so that lasts one TTL at most.
+    pub(super) async fn retry<F: Future<Output = Result<()>>>(&self, write: impl Fn() -> F) -> Result<()> {
+        let began = Instant::now();
+        let mut backoff = Backoff::new();
+        loop {
+            match write().await {
+                Err(error) if can_pass(&self.queue.kv, &error) && began.elapsed() < self.queue.ttl => {
+                    backoff.pause().await;
+                }
+                written => return written,
+            }
+        }
     }
 
     pub(super) async fn remove(&self, results: Vec<TxnOp>) -> Result<()> {

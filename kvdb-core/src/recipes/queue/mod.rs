@@ -484,18 +484,7 @@ impl Queue {
     async fn claim(&self, id: &str) -> Result<Claim> {
         let key = |kind| self.key(kind, id);
         // No other job has this lease: whatever happens to this call, the claim goes with it.
-        let spare = {
-            let mut leases = self.shared.leases.lock();
-            leases.retain(|lease| !lease.kept.is_lost());
-            leases.pop()
-        };
-        let mut lease = match spare {
-            Some(lease) => lease,
-            None => {
-                let kept = self.kv.lease(self.ttl).keep_alive().await?;
-                ClaimLease { set_job: Box::new(self.kv.engine().sweep(&kept, &key("claims"))?), kept }
-            }
-        };
+        let mut lease = self.take_lease().await?;
         (lease.set_job)(Some(id));
         let _claiming = Arc::clone(&self.shared.claiming);
         let epoch = self.kv.engine().recovery().map_or(0, |recovery| recovery.epoch);
@@ -539,6 +528,20 @@ impl Queue {
         (lease.set_job)(None);
         self.shared.leases.lock().push(lease);
         Ok(outcome)
+    }
+
+    /// Returns a spare lease, or a new one.
+    async fn take_lease(&self) -> Result<ClaimLease> {
+        let spare = {
+            let mut leases = self.shared.leases.lock();
+            leases.retain(|lease| !lease.kept.is_lost());
+            leases.pop()
+        };
+        if let Some(lease) = spare {
+            return Ok(lease);
+        }
+        let kept = self.kv.lease(self.ttl).keep_alive().await?;
+        Ok(ClaimLease { set_job: Box::new(self.kv.engine().sweep(&kept, &self.key("claims", "0"))?), kept })
     }
 
     /// Lets a transaction have no effect if the job is gone, or was claimed since `tries` was read.

@@ -44,18 +44,23 @@ reads_value!(RunningJob, value, id);
 impl RunningJob {
     /// Removes the job and writes its results in one transaction. Call it last.
     ///
+    /// It retries through an outage, or a refusal that can pass such as `StorageFull`, for one [TTL](Queue::ttl).
+    ///
     /// # Errors
     /// As [`Job::finish_with`].
     pub async fn finish_with(&self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
-        self.job()?.remove(results.into_iter().collect()).await
+        let results = Vec::from_iter(results);
+        let job = self.job()?;
+        job.retry(|| job.remove(results.clone())).await
     }
 
     /// Moves the job to the [dead jobs](Queue::dead_jobs) without further attempts, for example because it is invalid. Call it last.
     ///
     /// # Errors
-    /// As [`Job::finish`].
+    /// As [`finish_with`](Self::finish_with).
     pub async fn dead_letter(&self, reason: &str) -> Result<()> {
-        self.job()?.bury(reason).await
+        let job = self.job()?;
+        job.retry(|| job.bury(reason)).await
     }
 
     fn job(&self) -> Result<Arc<Job>> {
@@ -154,6 +159,9 @@ impl Queue {
         };
         let workers = async {
             supervisor.start(|| self.kv.get(&probe).into_future()).await?;
+            // Only the server knows its bounds of a TTL. The first job gets this lease.
+            let lease = supervisor.retry(|| queue.take_lease()).await?;
+            queue.shared.leases.lock().extend(lease);
             let workers: FuturesUnordered<_> = (0..self.concurrency).map(worker).collect();
             workers.try_collect().await
         };

@@ -14,10 +14,13 @@ use crate::engine::for_recipes::ChangedLocks;
 use crate::{Kvdb as _, Result};
 
 /// Waits until a new member may join. Returns the number of established members, if there are any.
+///
+/// `check` runs before a delay, so that the delay does not hide a wrong configuration.
 pub(super) async fn wait(
     set: &Shards,
     roster: &mut Roster,
     changes: &mut BoxStream<'static, Result<ChangedLocks>>,
+    check: impl Future<Output = Result<()>>,
 ) -> Result<Option<usize>> {
     let ttl = set.ttl.unwrap_or_else(|| set.kv.lock_ttl());
     let probation = ttl.saturating_add(ttl.max(set.kv.limits().ttl_slack));
@@ -30,6 +33,7 @@ pub(super) async fn wait(
             ?delay,
             "waiting, because another member has just joined"
         );
+        check.await?;
     }
     // Later joins do not prolong the wait.
     let mut limit = std::pin::pin!(sleep(longest.unwrap_or_default()));

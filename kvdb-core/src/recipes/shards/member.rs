@@ -27,8 +27,8 @@ use crate::{
     Capabilities, Error, ErrorKind, Kvdb as _, LockGuard, LockLayout, LockMode, LockOptions, Result, Revision,
 };
 
-/// How many locks a member takes at once. More would only wait for a connection, and could time out there.
-/// The locks in a lock delay have a limit of their own, so that they do not hold up the others.
+/// How many shards a member takes at once. More would only wait for a connection, and could time out there.
+/// The shards in a lock delay have a limit of their own, so that they do not hold up the others.
 const AT_ONCE: usize = 16;
 
 /// How long a member may leave a free shard of its share untaken, before others probe whether the store grants it.
@@ -129,7 +129,13 @@ where
         member.roster.follow(&mut changes).await?;
         supervisor.note_reply();
         member.roster.check_count()?;
-        if is_newcomer { admission::wait(set, &mut member.roster, &mut changes).await } else { Ok(None) }
+        if !is_newcomer {
+            return Ok(None);
+        }
+        // No member takes the shard with this number.
+        let unused = Seat::Shard(set.count).lock_name(&set.name);
+        let check = supervisor.check_writes(&unused, lock_options(set, "", None, None)?);
+        admission::wait(set, &mut member.roster, &mut changes, check).await
     };
     let mut stop = pin!(supervisor.stopped());
     let mut peers = tokio::select! {
@@ -221,7 +227,7 @@ impl Member<'_> {
         let taking = self.claims.iter().filter(|(_, claim)| claim.token.is_none());
         let delayed = taking.clone().filter(|(seat, _)| is_delayed(seat)).count();
         let open = taking.count() - delayed;
-        let has_room = |seat: &Seat| AT_ONCE > if is_delayed(seat) { delayed } else { open };
+        let has_room = |seat: &Seat| *seat == Seat::Members || AT_ONCE > if is_delayed(seat) { delayed } else { open };
         seats.find(|seat| has_room(seat) && !self.claims.contains_key(seat)).filter(|_| self.end.is_none())
     }
 
@@ -270,6 +276,14 @@ impl Member<'_> {
         self.drop_broken(before);
         if let Err(error) = self.roster.check_count() {
             self.stop(Err(error), Order::Drain);
+        }
+        // A take that has lost its race would wait for as long as the winner lives.
+        for (seat, claim) in &self.claims {
+            if claim.token.is_none()
+                && matches!(seat, Seat::Shard(shard) if self.roster.has_other_owner(*shard, &self.id))
+            {
+                claim.give(Order::Drain);
+            }
         }
         self.wanted.clear();
         let mut suspects = std::mem::take(&mut self.suspects);

@@ -133,6 +133,11 @@ impl Roster {
         self.queue(Seat::Shard(shard)).is_empty()
     }
 
+    pub(super) fn has_other_owner(&self, shard: u32, member: &str) -> bool {
+        let owner = self.queue(Seat::Shard(shard)).first();
+        owner.is_some_and(|owner| owner.record.as_ref().is_none_or(|record| record.member != member))
+    }
+
     /// Returns the members, the oldest first.
     pub(super) fn members(&self) -> &[Occupant] {
         self.queue(Seat::Members)

@@ -25,7 +25,7 @@ use self::turns::Turns;
 use super::follow::is_temporary;
 use crate::backend::{Backoff, sleep};
 use crate::types::{Cancellation, Mutex};
-use crate::{Error, ErrorKind, Handle, Result};
+use crate::{Error, ErrorKind, Handle, Kvdb as _, LockOptions, Result};
 
 /// The error of work.
 pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -151,13 +151,29 @@ impl<'a> Supervisor<'a> {
         Ok(())
     }
 
-    /// Waits for the store's first good reply, or for the stop.
-    pub(super) async fn start<T, F: Future<Output = Result<T>>>(&self, read: impl FnMut() -> F) -> Result<()> {
+    /// Waits for the store's first good reply. Returns `None` at the stop.
+    pub(super) async fn start<T, F: Future<Output = Result<T>>>(&self, read: impl FnMut() -> F) -> Result<Option<T>> {
         tokio::select! {
             biased;
-            () = self.stopped() => Ok(()),
-            read = self.retry(read) => read.map(|_| self.note_reply()),
+            () = self.stopped() => Ok(None),
+            read = self.retry(read) => read.inspect(|_| self.note_reply()),
         }
+    }
+
+    /// Tries a lock without waiting, and releases it. So a TTL that the server refuses, or a missing permission, ends a call at
+    /// its start, also if that call has nothing to write yet.
+    pub(super) async fn check_writes(&self, lock: &str, options: LockOptions) -> Result<()> {
+        let options = LockOptions { wait: Some(Duration::ZERO), reports_recovery: false, ..options };
+        let try_lock = || async {
+            match self.kv.lock_opts(lock, options.clone()).await {
+                Ok(lock) => drop(lock.release().await),
+                Err(error) if error == ErrorKind::PermissionDenied => return Ok(Err(error)),
+                Err(error) if !error.is_lock_busy() => return Err(error),
+                Err(_) => {}
+            }
+            Ok(Ok(()))
+        };
+        self.retry(try_lock).await?.unwrap_or(Ok(()))
     }
 
     pub(super) fn note_reply(&self) {
@@ -169,24 +185,17 @@ impl<'a> Supervisor<'a> {
 
     /// Logs an error of the store that can pass, and returns any other.
     pub(super) fn tolerate(&self, error: Error) -> Result<()> {
-        use ErrorKind::{
-            Internal, InvalidConfig, PermissionDenied, Serialization, StorageFull, StoreNotFound, Unauthenticated,
-        };
         if is_temporary(&error) || matches!(error.kind(), ErrorKind::LockLost | ErrorKind::LeaseNotFound) {
             tracing::debug!(%error, name = self.name, "waiting for the store");
             return Ok(());
         }
-        let can_pass = match (error.kind(), *self.contact.lock()) {
+        let is_tolerated = match (error.kind(), *self.contact.lock()) {
             (_, Contact::None) => false,
-            (PermissionDenied, Contact::Read(at)) => at.elapsed() > FIRST_WRITE_WINDOW,
-            (Serialization, _) => true,
-            // A store in this process has to be opened again after these.
-            (Internal | InvalidConfig | PermissionDenied | StorageFull | StoreNotFound | Unauthenticated, _) => {
-                !self.kv.engine().is_embedded()
-            }
-            _ => false,
+            (ErrorKind::PermissionDenied, Contact::Read(at)) => at.elapsed() > FIRST_WRITE_WINDOW,
+            (ErrorKind::Serialization, _) => true,
+            _ => can_pass(self.kv, &error),
         };
-        if !can_pass {
+        if !is_tolerated {
             return Err(error);
         }
         let mut logged_at = self.logged_at.lock();
@@ -277,6 +286,18 @@ impl<'a> Supervisor<'a> {
             ownership.owned.mark_lost();
         }
         ended
+    }
+}
+
+/// Returns whether an error of a store that has worked can pass: an outage, or a refusal that an operator can end.
+pub(super) fn can_pass(kv: &Handle, error: &Error) -> bool {
+    use ErrorKind::{Internal, InvalidConfig, PermissionDenied, StorageFull, StoreNotFound, Unauthenticated};
+    match error.kind() {
+        // A store in this process has to be opened again after these.
+        Internal | InvalidConfig | PermissionDenied | StorageFull | StoreNotFound | Unauthenticated => {
+            !kv.engine().is_embedded()
+        }
+        _ => is_temporary(error),
     }
 }
 
