@@ -279,11 +279,18 @@ impl<'a, V: Payload> Stage<'a, V> {
 
     /// The existing keys of a range after everything that was staged and overlaid, in order.
     pub(crate) fn keys_of(&self, range: &KeyRange) -> Vec<Key> {
+        self.first_keys_of(range, usize::MAX)
+    }
+
+    /// As [`Stage::keys_of`], but only the first `count` keys.
+    pub(crate) fn first_keys_of(&self, range: &KeyRange, count: usize) -> Vec<Key> {
+        // Staged writes can have deleted some of them.
+        let needed = count.saturating_add(self.overlay.len());
         let mut keys = Vec::new();
         let mvcc = &self.index.mvcc;
         let _: ControlFlow<()> = mvcc.scan(range, mvcc.revision(), false, |key, _| {
             keys.push(key.clone());
-            ControlFlow::Continue(())
+            if keys.len() < needed { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         if !self.overlay.is_empty() {
             keys.extend(self.overlay.keys().filter(|key| range.contains(key.as_bytes())).cloned());
@@ -291,6 +298,7 @@ impl<'a, V: Payload> Stage<'a, V> {
             keys.dedup();
             keys.retain(|key| self.prior(key).meta.is_some());
         }
+        keys.truncate(count);
         keys
     }
 }

@@ -120,7 +120,8 @@ impl<V: Payload> Stage<'_, V> {
     }
 
     fn page(&self, range: &KeyRange, scan: &Scan) -> Result<Page> {
-        let mut keys = self.keys_of(range);
+        let needs_all = scan.total || scan.count_only || scan.reverse;
+        let mut keys = self.first_keys_of(range, scan.limit.filter(|_| !needs_all).unwrap_or(usize::MAX));
         let count = keys.len() as u64;
         if scan.reverse {
             keys.reverse();

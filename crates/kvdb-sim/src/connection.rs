@@ -8,8 +8,9 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kvdb_core::backend::{
     AdminReply, AdminRequest, Backend, Batch, BoxStream, Bytes, Capabilities, Change, Changes, Entry, Error, ErrorKind,
-    Feed, Fetched, Gate, Guard, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Op, OpResult,
-    Outcome, Page, Read, Recovery, Result, Revision, Scan, WatchSpec, async_trait, check_batch, check_txn,
+    Feed, Fetched, Gate, Guard, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeOp, NativeReply, NativeResult,
+    NativeTxn, Op, OpResult, Outcome, Page, Read, Recovery, Result, Revision, Scan, WatchSpec, async_trait,
+    check_batch, check_txn,
 };
 
 use crate::Profile;
@@ -104,6 +105,16 @@ fn conceal_changes(profile: Profile, wants_previous: bool, mut step: Changes) ->
     step
 }
 
+/// Follows the hint [`Scan::newest`], as the servers with NATIVE_TXN do. The queue of a lock fits into one page.
+fn keep_newest(profile: Profile, newest: Option<(usize, Revision)>, page: &mut Page) {
+    let is_followed = profile.capabilities().contains(Capabilities::SHARED | Capabilities::NATIVE_TXN);
+    let Some((keys, until)) = newest.filter(|_| is_followed) else { return };
+    page.entries.retain(|entry| entry.created <= until);
+    page.entries.sort_by_key(|entry| std::cmp::Reverse(entry.created));
+    page.entries.truncate(keys);
+    page.entries.sort_by(|one, other| one.key.cmp(&other.key));
+}
+
 fn not_simulated(capability: Capabilities) -> Error {
     let kind = Error::unsupported(capability).kind().clone();
     Error::new(kind, format!("{capability} is not simulated; test this call on a real store"))
@@ -143,7 +154,9 @@ impl Backend for Connection {
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
         let profile = self.profile;
+        let newest = scan.newest;
         let concealed = move |mut page: Page| {
+            keep_newest(profile, newest, &mut page);
             conceal(profile, &mut page.entries);
             page
         };
@@ -220,7 +233,12 @@ impl Backend for Connection {
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
         check_txn(txn, &self.limits())?;
         let delay = if asks_for_absence(txn) { self.recovery_delay } else { Duration::ZERO };
-        let reply = self.open()?.claim(delay, |stage| stage.txn(txn))?;
+        let mut reply = self.open()?.claim(delay, |stage| stage.txn(txn))?;
+        for (op, result) in if reply.succeeded { &txn.then } else { &txn.otherwise }.iter().zip(&mut reply.results) {
+            if let (NativeOp::List { scan, .. }, NativeResult::List(page)) = (op, result) {
+                keep_newest(self.profile, scan.newest, page);
+            }
+        }
         if !reply.succeeded {
             self.note_refusal(native_key_of(&txn.then));
         }

@@ -17,7 +17,7 @@ use super::domain::Domain;
 pub(crate) use super::domain::{check_key, directory};
 pub(crate) use super::keys::Survey;
 pub(crate) use super::lease::HeldKey;
-pub(crate) use super::lock::ChangedLocks;
+pub(crate) use super::lock::{ChangedLocks, ToTheEnd};
 use crate::backend::Recovery;
 use crate::monitor::{Monitor, MonitorSlot};
 use crate::random::Generator;

@@ -96,6 +96,10 @@ pub enum TxnOp {
     List(Span),
     /// Deletes all keys of a span (NATIVE_TXN). The branch must not write one of them, too.
     DeleteAll(Span),
+    /// Runs a transaction with conditions of its own, which fail alone (NATIVE_TXN). Its deletions return no pairs.
+    #[doc(hidden)] // For the batches of a queue.
+    #[non_exhaustive]
+    Nested(Box<Txn>),
 }
 
 /// Several keys in a transaction.
@@ -129,6 +133,16 @@ impl TxnOp {
                 let (Span::TextPrefix(start) | Span::Range(start, _)) = span;
                 start
             }
+            Self::Nested(nested) => nested.then.first().map_or("", Self::key),
+        }
+    }
+
+    /// Returns the bytes of the values that the operation can write.
+    pub(crate) fn value_bytes(&self) -> usize {
+        match self {
+            Self::Put { value, .. } => value.len(),
+            Self::Nested(nested) => nested.then.iter().chain(&nested.otherwise).map(Self::value_bytes).sum(),
+            _ => 0,
         }
     }
 
@@ -241,6 +255,10 @@ pub enum TxnResult {
     List(Vec<KvPair>),
     /// The number of keys that were deleted in a span.
     DeletedAll(u64),
+    /// The reply to [`TxnOp::Nested`].
+    #[doc(hidden)]
+    #[non_exhaustive]
+    Nested(TxnReply),
 }
 
 impl TxnResult {
@@ -249,7 +267,7 @@ impl TxnResult {
     pub const fn pair(&self) -> Option<&KvPair> {
         match self {
             Self::Put(pair) | Self::Deleted(Some(pair)) | Self::Get(Some(pair)) => Some(pair),
-            Self::Deleted(None) | Self::Get(None) | Self::List(_) | Self::DeletedAll(_) => None,
+            Self::Deleted(None) | Self::Get(None) | Self::List(_) | Self::DeletedAll(_) | Self::Nested(_) => None,
         }
     }
 }

@@ -116,10 +116,7 @@ impl<I: Interceptor> Kvdb for Intercepted<I> {
     }
 
     async fn txn_opts(&self, txn: Txn, options: CallOptions) -> Result<TxnReply> {
-        let sent = txn.then.iter().chain(&txn.otherwise).map(|op| match op {
-            TxnOp::Put { value, .. } => value.len(),
-            _ => 0,
-        });
+        let sent = txn.then.iter().chain(&txn.otherwise).map(TxnOp::value_bytes);
         let call = Call { sent: sent.sum(), ..Call::new(Operation::Txn, "") };
         self.around(call, self.inner.txn_opts(txn, options), |reply| at(reply.revision)).await
     }

@@ -3,6 +3,7 @@
 
 mod conflicts;
 mod damage;
+mod dispatcher;
 mod faults;
 mod fleet;
 mod found;
@@ -11,6 +12,7 @@ mod holders;
 mod leases;
 mod ledger;
 mod locks;
+mod meter;
 mod moves;
 mod once;
 mod once_faults;

@@ -1,22 +1,23 @@
 //! The work queue (contract 13.16).
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kvdb_core::prelude::*;
 use kvdb_core::random::within;
-use kvdb_core::recipes::{Job, Queue};
+use kvdb_core::recipes::{Job, Queue, RunningJob};
 use tokio::time::{Instant, sleep};
 
 use crate::damage::Stamp;
 use crate::holders::{Held, Holding, Request};
 use crate::ledger::{Ledger, Phase};
-use crate::workloads::{Client, Kind, NO_CHECK, Subject, Task, impatiently, one_of, up_to};
+use crate::workloads::{Client, Kind, NO_CHECK, Subject, Task, impatiently, one_in, one_of, up_to};
 
 pub(crate) const QUEUE: Subject = Subject {
     tasks: &[
         Task { name: "produce", kind: Kind::Rounds, round: |client| Box::pin(produce(client)) },
         Task { name: "work", kind: Kind::Worker, round: |client| Box::pin(work(client)) },
+        Task { name: "dispatch", kind: Kind::Background, round: |client| Box::pin(dispatch(client)) },
     ],
     at_the_end: |ledger| Box::pin(each_job_has_ended_once(ledger)),
     after_the_crash: NO_CHECK,
@@ -27,11 +28,13 @@ pub(crate) struct Jobs {
     tries: u32,
     /// The jobs whose put was acknowledged.
     added: RefCell<BTreeMap<String, Stamp>>,
+    /// The jobs whose work has returned `Ok` without a result.
+    done: RefCell<BTreeSet<String>>,
 }
 
 impl Jobs {
     pub(crate) fn random() -> Self {
-        Self { tries: one_of(&[2, u32::MAX, u32::MAX]), added: RefCell::default() }
+        Self { tries: one_of(&[2, u32::MAX, u32::MAX]), added: RefCell::default(), done: RefCell::default() }
     }
 
     pub(crate) fn queue(&self, kv: &Handle) -> Queue {
@@ -55,11 +58,45 @@ impl Held for Job {
 
 async fn produce(client: &Client) -> Result<()> {
     sleep(up_to(8)).await;
-    let job = format!("job {}", client.ledger.unique());
+    let jobs = Vec::from_iter((0..if one_in(6) { 6 } else { 1 }).map(|_| format!("job {}", client.ledger.unique())));
     let began = Instant::now();
-    client.queue.put(job.clone()).await?;
+    match &jobs[..] {
+        [job] => drop(client.queue.put(job.clone()).await?),
+        _ => drop(jobs.iter().fold(client.kv.txn(), |all, job| all.then(client.queue.put_op(job.clone()))).await?),
+    }
     let stamp = client.ledger.stamp(began).await;
-    client.ledger.jobs.added.borrow_mut().insert(job, stamp);
+    client.ledger.jobs.added.borrow_mut().extend(jobs.into_iter().map(|job| (job, stamp)));
+    Ok(())
+}
+
+/// Runs a dispatcher from time to time, so that the workers of `next` get jobs, too.
+async fn dispatch(client: &Client) -> Result<()> {
+    let ledger = &client.ledger;
+    let queue = client.queue.clone().concurrency(4).drain(up_to(3));
+    // The recipe catches the panics of a work, and so its failed checks.
+    let queue = queue.on_failure(|_, failure| assert!(!failure.to_string().contains("panicked"), "{failure}"));
+    let at = Instant::now();
+    let send = async |job: RunningJob| {
+        let name = job.text().unwrap().to_owned();
+        assert!(job.attempt <= ledger.jobs.tries, "{name} got the try {}", job.attempt);
+        let request = Request { at, ..Request::job(client, &name) };
+        let holding = Holding::until_dropped(client, request, job.fence().token());
+        if one_in(2) {
+            holding.work_blindly(&job.fence()).await;
+        }
+        holding.release();
+        match within(0..8) {
+            0 if !ledger.has_reached(Phase::Recovery) && job.attempt == 1 => Err(Error::invalid("it fails")),
+            1 => job.finish_with([txn::put(format!("done/{}", ledger.unique()), name)]).await,
+            _ => {
+                ledger.jobs.done.borrow_mut().insert(name);
+                Ok(())
+            }
+        }
+    };
+    let ended = queue.run_until(sleep(up_to(20)), send).await;
+    assert!(ended.is_ok(), "the dispatcher of {} has not gone on: {ended:?}", client.id.client);
+    sleep(up_to(20)).await;
     Ok(())
 }
 
@@ -93,7 +130,8 @@ async fn each_job_has_ended_once(ledger: &Ledger) -> Result<()> {
     }
     assert!(ends.values().all(|times| *times == 1), "a job has ended twice: {ends:?}");
     for (job, put) in ledger.jobs.added.take() {
-        assert!(ends.contains_key(&job) || ledger.damage.may_have_lost(put), "{job} was lost");
+        let has_ended = ends.contains_key(&job) || ledger.jobs.done.borrow().contains(&job);
+        assert!(has_ended || ledger.damage.may_have_lost(put), "{job} was lost");
     }
     Ok(())
 }

@@ -21,7 +21,15 @@ const ETERNITY: Duration = Duration::from_secs(1 << 40);
 
 /// Refuses the writes of keys until a moment. Reads and leases work, as for a user of etcd who may only read.
 #[derive(Debug, Default)]
-pub(crate) struct WriteRefusal(Mutex<Option<(ErrorKind, Instant)>>);
+pub(crate) struct WriteRefusal(Mutex<Option<Refused>>);
+
+#[derive(Clone, Debug)]
+struct Refused {
+    /// The debug text of a refused call has this.
+    text: &'static str,
+    kind: ErrorKind,
+    until: Instant,
+}
 
 impl WriteRefusal {
     pub(crate) fn open(sim: &Sim, name: &str) -> (Handle, Arc<Self>) {
@@ -32,7 +40,11 @@ impl WriteRefusal {
     }
 
     pub(crate) fn begin(&self, kind: ErrorKind, length: Duration) {
-        *self.0.lock().unwrap() = Some((kind, Instant::now() + length));
+        self.begin_for("", kind, length);
+    }
+
+    pub(crate) fn begin_for(&self, text: &'static str, kind: ErrorKind, length: Duration) {
+        *self.0.lock().unwrap() = Some(Refused { text, kind, until: Instant::now() + length });
     }
 }
 
@@ -42,8 +54,9 @@ impl Transport for WriteRefusal {
             Call::NativeTxn(txn) => format!("{txn:?}").contains("Write("),
             call => matches!(call, Call::Commit(_)),
         };
-        match self.0.lock().unwrap().clone().filter(|(_, until)| writes && Instant::now() < *until) {
-            Some((kind, _)) => ready(Err(Error::new(kind, "refused").with_retry(Retry::Never))).boxed(),
+        let applies = |it: &Refused| writes && Instant::now() < it.until && format!("{call:?}").contains(it.text);
+        match self.0.lock().unwrap().clone().filter(applies) {
+            Some(Refused { kind, .. }) => ready(Err(Error::new(kind, "refused").with_retry(Retry::Never))).boxed(),
             None => request.map(Ok).boxed(),
         }
     }

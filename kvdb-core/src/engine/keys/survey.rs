@@ -4,15 +4,18 @@ use std::ops::Bound;
 
 use super::write::mismatched_reply;
 use crate::engine::Engine;
-use crate::{Capabilities, Key, KeyRange, NativeOp, NativeResult, NativeTxn, Operation, Result, Scan, Target};
+use crate::{
+    Capabilities, Comparison, Key, KeyRange, KvPair, NativeCompare, NativeOp, NativeResult, NativeSubject, NativeTxn,
+    Operation, Result, Scan, Target, TxnResult,
+};
 
 /// Several directories and a lock at one revision.
 #[derive(Debug)]
 pub(crate) struct Survey<const N: usize> {
     /// In the order of the directories.
     pub(crate) parts: [Part; N],
-    /// Whether anybody may hold the lock or wait for it.
-    pub(crate) has_waiters: bool,
+    /// The number of keys of the lock. Its holder and each of its waiters have one.
+    pub(crate) lock_keys: usize,
 }
 
 /// One directory of a survey.
@@ -73,9 +76,32 @@ impl Engine {
                     part.names = page()?.names.iter().filter_map(name).collect();
                 }
             }
-            Ok(Survey { parts, has_waiters: page()?.count != Some(0) })
+            let lock_keys = page()?.count.and_then(|count| count.try_into().ok()).ok_or_else(mismatched_reply)?;
+            Ok(Survey { parts, lock_keys })
         };
         let name = directories.first().copied().unwrap_or_default();
         core.within(survey).await.map_err(|error| core.explain(Operation::List, name, error))
+    }
+
+    /// Returns the keys of a directory, or none if each of them has a lease.
+    ///
+    /// # Errors
+    /// The errors of a transaction; `Unsupported` without NATIVE_TXN.
+    pub(crate) async fn list_unless_leased(&self, directory: &str) -> Result<Vec<KvPair>> {
+        let core = &self.core;
+        let list = async {
+            core.ensure_open()?;
+            core.require(Capabilities::NATIVE_TXN)?;
+            let range = core.target_range(Target::Tree(directory))?;
+            let otherwise = vec![NativeOp::List { range: range.clone(), scan: Scan::default() }];
+            let is_leased =
+                NativeCompare { range, comparison: Comparison::NotEqual, subject: NativeSubject::Lease(None) };
+            let txn = NativeTxn { compares: vec![is_leased], then: Vec::new(), otherwise };
+            match core.run_txn(txn, None, &mut core.deadline(None)).await?.results.pop() {
+                Some(TxnResult::List(pairs)) => Ok(pairs),
+                _ => Ok(Vec::new()),
+            }
+        };
+        core.within(list).await.map_err(|error| core.explain(Operation::List, directory, error))
     }
 }

@@ -42,6 +42,17 @@ impl Core {
         Ok(NativeTxn { compares, then, otherwise })
     }
 
+    fn lower_nested(&self, nested: Txn, leases: &HashMap<Duration, LeaseId>) -> Result<NativeOp> {
+        self.require(Capabilities::NATIVE_TXN)?;
+        let mut nested = self.lower_txn(nested, leases)?;
+        for op in &mut nested.then {
+            if let NativeOp::Write(Op::Delete { previous, .. }) = op {
+                *previous = false;
+            }
+        }
+        Ok(NativeOp::Txn(nested))
+    }
+
     fn unwritten_since(&self, directory: &str, revision: Revision) -> Result<[NativeCompare; 2]> {
         self.require(Capabilities::NATIVE_TXN)?;
         let ranges = self.domain.visible(directory).map_err(|error| error.with_key(directory))?;
@@ -88,6 +99,10 @@ impl Core {
         let mut bytes: usize = compares.iter().map(compare_bytes).sum();
         let mut lowered = Vec::with_capacity(branch.len());
         for op in branch {
+            if let TxnOp::Nested(nested) = op {
+                lowered.push(self.lower_nested(*nested, leases)?);
+                continue;
+            }
             let name = op.key().to_owned();
             if let TxnOp::List(span) | TxnOp::DeleteAll(span) = &op {
                 lowered.push(self.lower_span(span, op.writes()).map_err(|error| error.with_key(name))?);
@@ -112,7 +127,7 @@ impl Core {
                 }
                 TxnOp::Delete { .. } => NativeOp::Write(Op::Delete { key, previous: true }),
                 TxnOp::Get { .. } => NativeOp::Get { key },
-                TxnOp::List(_) | TxnOp::DeleteAll(_) => return Err(mismatched_reply()),
+                TxnOp::List(_) | TxnOp::DeleteAll(_) | TxnOp::Nested(_) => return Err(mismatched_reply()),
             });
         }
         check_deleted_spans(&lowered, &written)?;
@@ -211,6 +226,10 @@ impl Core {
             (_, NativeResult::List(page)) => {
                 let pairs = page.entries.into_iter().filter_map(|entry| self.pair(entry, KvAction::Get, revision));
                 Ok(TxnResult::List(pairs.collect()))
+            }
+            // The deletion of a span is nested, too, but has no conditions.
+            (NativeOp::Txn(nested), NativeResult::Txn(reply)) if !nested.compares.is_empty() => {
+                self.reply(nested, NativeReply { revision, ..reply }).map(TxnResult::Nested)
             }
             (_, NativeResult::Txn(parts)) => count_deleted(&parts).map(TxnResult::DeletedAll),
             _ => Err(mismatched_reply()),

@@ -9,11 +9,11 @@ use tokio::runtime;
 use tokio::sync::oneshot;
 
 /// Resolves when the caller has dropped its [`ToTheEnd`].
-pub(super) type Dropped = oneshot::Receiver<Infallible>;
+pub(crate) type Dropped = oneshot::Receiver<Infallible>;
 
 /// A call that always runs to its end. The caller polls it, so it costs no task and no wake-up of another thread. If the
 /// caller drops it, a task of the handle continues it, and [`Dropped`] resolves.
-pub(super) struct ToTheEnd<F: Future<Output: Send> + Send + 'static> {
+pub(crate) struct ToTheEnd<F: Future<Output: Send> + Send + 'static> {
     runtime: runtime::Handle,
     /// `None` once it has ended.
     call: Option<Pin<Box<F>>>,
@@ -21,7 +21,7 @@ pub(super) struct ToTheEnd<F: Future<Output: Send> + Send + 'static> {
 }
 
 impl<F: Future<Output: Send> + Send + 'static> ToTheEnd<F> {
-    pub(super) fn new(runtime: &runtime::Handle, call: impl FnOnce(Dropped) -> F) -> Self {
+    pub(crate) fn new(runtime: &runtime::Handle, call: impl FnOnce(Dropped) -> F) -> Self {
         let (caller, dropped) = oneshot::channel();
         Self { runtime: runtime.clone(), call: Some(Box::pin(call(dropped))), caller: Some(caller) }
     }

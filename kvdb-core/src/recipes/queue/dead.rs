@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::{Claim, Queue, id_of};
-use crate::builders::TxnBuilder;
-use crate::{Error, ErrorKind, Handle, KvPair, KvdbExt, Result, txn};
+use super::claim::{Candidate, Claimed};
+use super::{Queue, id_of};
+use crate::{CallOptions, Error, ErrorKind, KvPair, Kvdb as _, KvdbExt, Result, Txn, TxnOp, txn};
 
 /// The longest reason in characters, so that it fits into one transaction with the job.
 const REASON_CHARS: usize = 200;
@@ -94,26 +94,31 @@ impl Queue {
         }
     }
 
-    /// Puts a free job aside that was tried too often.
-    pub(super) async fn put_aside(&self, id: &str, tries: Option<&KvPair>) -> Result<Claim> {
-        let Some(job) = self.kv.get(&self.key("jobs", id)).await? else { return Ok(Claim::Gone) };
-        let moved = self.if_free(self.burial(id, job.value, None), id, tries).await?;
-        if moved.succeeded {
-            self.report_exhausted(id);
+    /// Buries a free job that was tried too often.
+    pub(super) async fn bury_free(&self, candidate: &Candidate) -> Result<Claimed> {
+        let id = &*candidate.id;
+        let Some(job) = self.kv.get(&self.key("jobs", id)).await? else {
+            self.forget(id);
+            return Ok(Claimed::Gone);
+        };
+        let burial = Txn { when: self.is_free(candidate), then: self.burial(id, job.value, None), ..Txn::default() };
+        if !self.kv.txn_opts(burial, CallOptions::default()).await?.succeeded {
+            return Ok(Claimed::Taken);
         }
-        Ok(if moved.succeeded { Claim::PutAside } else { Claim::Taken })
+        self.report_exhausted(id);
+        self.forget(id);
+        Ok(Claimed::Buried)
     }
 
-    /// Returns the writes that put a job aside. The caller adds the condition.
-    pub(super) fn burial(&self, id: &str, value: Bytes, reason: Option<&str>) -> TxnBuilder<'_, Handle> {
+    /// Returns the writes that move a job to the dead jobs. The caller adds the condition.
+    pub(super) fn burial(&self, id: &str, value: Bytes, reason: Option<&str>) -> Vec<TxnOp> {
         let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs().saturating_mul(1000));
         let why = match reason.map(|reason| reason.chars().take(REASON_CHARS).collect::<String>()) {
             Some(reason) => txn::put(self.key("why", id), json!({ "at": at, "reason": reason }).to_string()),
             // A release that does not know this key leaves it behind when it revives a job.
             None => txn::delete(self.key("why", id)),
         };
-        let ended = ["jobs", "tries", "claims"].map(|kind| txn::delete(self.key(kind, id)));
-        ended.into_iter().chain([txn::put(self.key("dead", id), value), why]).fold(self.kv.txn(), TxnBuilder::then)
+        self.removal(id).chain([txn::put(self.key("dead", id), value), why]).collect()
     }
 }
 

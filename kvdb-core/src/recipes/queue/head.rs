@@ -5,18 +5,25 @@
 //! only the claims are read each time.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use super::{Queue, WATCH_LOCK_LAYOUT, id_of};
+use tokio::task::JoinSet;
+use tracing::Instrument as _;
+
+use super::claim::Candidate;
+use super::waiter::WATCH_LOCK_LAYOUT;
+use super::{Queue, id_of, runtime_ended};
 use crate::engine::for_recipes::Survey;
-use crate::{Capabilities, Kvdb, KvdbExt, Result, txn};
+use crate::{Kvdb, KvdbExt, Result, txn};
 
 /// How many claimed jobs lie between two marks, at least.
 const STEP: usize = 8;
 
 /// The most free jobs that one look keeps for the clones of a queue.
 const MOST_FREE: usize = 256;
+
+/// The most names that a survey reads in one directory. Redis returns 2,000 in one call.
+const MOST_NAMES: usize = 480;
 
 /// How many ids of the backlog may be read for each job, on average: about 5 kB.
 const IDS_PER_JOB: usize = 64;
@@ -38,6 +45,43 @@ pub(super) struct Ask {
     pub(super) spread: usize,
     /// How many jobs in a row were finished when the worker tried to claim them.
     pub(super) misses: usize,
+    /// How many ids a dispatcher wants. It gets all ids of the look, beginning with the picked one.
+    pub(super) run: Option<usize>,
+}
+
+/// The reply to an [`Ask`].
+pub(super) struct Look {
+    /// Empty if no job is free.
+    pub(super) free: VecDeque<Candidate>,
+    pub(super) outlook: Outlook,
+}
+
+/// What a look has shown besides the free jobs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outlook {
+    pub(super) has_claims: bool,
+    /// Whether workers may wait behind the first one.
+    pub(super) has_other_waiters: bool,
+}
+
+impl Queue {
+    /// Returns jobs to claim. Workers that ask at the same moment share one look at the store.
+    pub(super) async fn look(&self, ask: Ask) -> Result<Look> {
+        let queue = self.clone();
+        let look = async move {
+            let mut head = queue.shared.head.lock().await;
+            let free = if ask.run.is_some() {
+                head.run(&queue, ask).await?
+            } else {
+                head.pick(&queue, ask).await?.into_iter().collect()
+            };
+            Ok(Look { free, outlook: head.outlook })
+        };
+        // The task ends when this is dropped.
+        let mut task = JoinSet::new();
+        task.spawn_on(look.in_current_span(), self.kv.engine().runtime());
+        task.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(runtime_ended()))
+    }
 }
 
 /// What the clones of a queue know of its first jobs. Any of it can be outdated: a claim checks everything again.
@@ -55,11 +99,12 @@ pub(super) struct Head {
     backlog: BTreeSet<String>,
     /// How many ids may be read now.
     credit: usize,
+    outlook: Outlook,
 }
 
 impl Head {
-    /// Returns the id of a job to claim, or `None` if none is free. Clones pick other jobs until the id is dropped.
-    pub(super) async fn pick(&mut self, queue: &Queue, ask: Ask) -> Result<Option<Arc<str>>> {
+    /// Returns a job to claim, or `None` if none is free. Clones pick other jobs until the candidate is dropped.
+    async fn pick(&mut self, queue: &Queue, ask: Ask) -> Result<Option<Candidate>> {
         let mut must_look = ask.is_first || ask.ticket >= self.looked;
         loop {
             if std::mem::take(&mut must_look) || self.free.is_empty() {
@@ -79,7 +124,29 @@ impl Head {
             }
             let id = Arc::from(id);
             self.picked.push(Arc::downgrade(&id));
-            return Ok(Some(id));
+            return Ok(Some(Candidate::new(id)));
+        }
+    }
+
+    /// Returns the jobs of a new look. They are not reserved, because a dispatcher can take long to claim them.
+    async fn run(&mut self, queue: &Queue, ask: Ask) -> Result<VecDeque<Candidate>> {
+        loop {
+            self.look(queue, ask).await?;
+            if self.free.is_empty() {
+                return Ok(VecDeque::new());
+            }
+            if ask.spread > 1 {
+                self.free.truncate(ask.spread);
+                self.free.rotate_left(queue.kv.engine().random().within(0..self.free.len()));
+            }
+            // Other workers have finished some of the kept ids.
+            if ask.misses > 0 && !queue.is_native() {
+                self.free.truncate(MOST_CHECKED);
+                self.drop_finished(queue, MOST_CHECKED).await?;
+            }
+            if !self.free.is_empty() {
+                return Ok(self.free.drain(..).map(|id| Candidate::new(id.into())).collect());
+            }
         }
     }
 
@@ -90,10 +157,13 @@ impl Head {
         let picked = self.picked.iter().filter(|_| !ask.is_first).filter_map(Weak::upgrade);
         let picked: HashSet<String> = picked.map(|id| id.to_string()).collect();
         let workers = usize::try_from(looked.saturating_sub(self.looked)).unwrap_or(MOST_FREE);
-        let wanted = workers.saturating_add(2 * ask.spread).min(MOST_FREE);
+        let wanted = match ask.run {
+            Some(run) => run.max(ask.spread),
+            None => workers.saturating_add(2 * ask.spread).min(MOST_FREE),
+        };
         // The workers share this look, and each one earns a share of the next reading of the backlog.
         self.credit = self.credit.saturating_add(IDS_PER_JOB.saturating_mul(workers.max(1)));
-        self.free = match queue.kv.capabilities().contains(Capabilities::NATIVE_TXN) {
+        self.free = match queue.is_native() {
             true => self.behind_marks(queue, ask, wanted, &picked).await?,
             false => self.in_backlog(queue, ask, wanted + MOST_CHECKED, &picked).await?,
         };
@@ -109,7 +179,7 @@ impl Head {
         wanted: usize,
         picked: &HashSet<String>,
     ) -> Result<VecDeque<String>> {
-        let limit = 2 * STEP + picked.len() + wanted;
+        let limit = (2 * STEP + picked.len() + wanted).min(MOST_NAMES);
         let mut after = self.marks.last().cloned();
         let mut page = survey(queue, after.as_deref(), limit).await?;
         if has_free_before(&page) {
@@ -121,8 +191,13 @@ impl Head {
             self.marks.drain(..self.marks.len().saturating_sub(1));
         }
         let [_, claims] = &page.parts;
-        queue.shared.has_claims.store(claims.before > 0 || !claims.names.is_empty(), Ordering::Relaxed);
-        let waiting = if page.has_waiters { waiting(queue, ask).await? } else { 0 };
+        self.outlook = Outlook {
+            has_claims: claims.before > 0 || !claims.names.is_empty(),
+            has_other_waiters: page.lock_keys > 1,
+        };
+        let waiting = if ask.is_first { 0 } else { page.lock_keys };
+        // A dispatcher chooses its place among all jobs of its spread.
+        let fewest = if ask.run.is_some() { ask.spread } else { 1 };
         let (mut free, mut claimed_in_a_row) = (VecDeque::new(), Some(0));
         loop {
             let [jobs, claims] = &page.parts;
@@ -140,7 +215,7 @@ impl Head {
                     }
                 }
             }
-            if free.len() > waiting || end.is_none() {
+            if free.len() >= waiting + fewest || end.is_none() {
                 return Ok(free.split_off(waiting.min(free.len())));
             }
             after = end.cloned();
@@ -181,7 +256,7 @@ impl Head {
             if let Some(jobs) = jobs {
                 (self.backlog, self.credit) = (jobs.iter().map(|key| id_of(key).to_owned()).collect(), 0);
             }
-            queue.shared.has_claims.store(!claims.is_empty(), Ordering::Relaxed);
+            self.outlook = Outlook { has_claims: !claims.is_empty(), has_other_waiters: true };
             let claims: HashSet<&str> = claims.iter().map(|key| id_of(key)).collect();
             let free = self.backlog.iter().filter(|id| !claims.contains(id.as_str()) && !picked.contains(*id));
             let free: VecDeque<String> = free.skip(waiting).take(wanted).cloned().collect();

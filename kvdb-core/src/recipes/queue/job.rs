@@ -1,21 +1,20 @@
 //! A job that a worker has, and the ways in which its try ends.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::future::BoxFuture;
-use tokio::time::Instant;
 
+use super::leases::ClaimLease;
 use super::outcome::{Outcome, OutcomeReporter};
-use super::{ClaimLease, FAILED, Queue, TRIES};
-use crate::backend::Backoff;
-use crate::builders::TxnBuilder;
+use super::{FAILED, Queue, TRIES};
 use crate::engine::for_recipes::HeldKey;
-use crate::recipes::supervisor::{Owned, can_pass};
+use crate::recipes::supervisor::Owned;
 use crate::types::{Mutex, reads_value};
-use crate::{ErrorKind, Fence, Handle, KvdbExt, Result, TxnOp, txn};
+use crate::{CallOptions, ErrorKind, Fence, Kvdb as _, KvdbExt, Result, Retry, Txn, TxnOp, TxnReply, TxnResult, txn};
 
 reads_value!(Job, value, id);
 
@@ -56,7 +55,7 @@ pub struct Job {
     pub value: Bytes,
     /// 1 for the first attempt, 2 for the second.
     pub attempt: u32,
-    queue: Queue,
+    pub(super) queue: Queue,
     lease: ClaimLease,
     fence: Fence,
     claim: HeldKey,
@@ -64,6 +63,8 @@ pub struct Job {
     outcome: OutcomeReporter,
     /// The claim is no longer on the lease.
     has_ended: AtomicBool,
+    /// A write that ends the claim got no reply.
+    is_in_doubt: AtomicBool,
 }
 
 impl Job {
@@ -90,6 +91,7 @@ impl Job {
             claim,
             last_try,
             has_ended: AtomicBool::new(false),
+            is_in_doubt: AtomicBool::new(false),
         }
     }
 
@@ -98,60 +100,110 @@ impl Job {
     }
 
     /// Keeps the lease for the next job, unless the claim is still on it.
-    pub(super) fn keep_lease(mut self) {
+    fn keep_lease(self) {
         if self.has_ended() {
-            self.lease.kept.revoke_on_drop(true);
-            (self.lease.set_job)(None);
-            self.queue.shared.leases.lock().push(self.lease);
+            self.queue.keep_lease(self.lease);
         }
     }
 
-    /// Commits writes that take the claim off the lease.
-    async fn end(&self, writes: TxnBuilder<'_, Handle>, outcome: Outcome<'_>) -> Result<()> {
-        let written = writes.fenced_by(self).await;
-        if written.as_ref().is_err_and(|error| *error == ErrorKind::LockLost) {
-            self.mark_lost();
+    /// As [`Job::keep_lease`]. If another task still uses the job, its lease expires.
+    pub(super) fn keep_lease_of(job: Arc<Self>) {
+        if let Some(job) = Arc::into_inner(job) {
+            job.keep_lease();
         }
-        written?.or_err()?;
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt.load(Ordering::Acquire)
+    }
+
+    fn note_doubt<T>(&self, reply: &Result<T>) {
+        self.is_in_doubt
+            .fetch_or(reply.as_ref().is_err_and(|error| error.retry() == Retry::Ambiguous), Ordering::AcqRel);
+    }
+
+    fn note_end(&self, outcome: Outcome<'_>) {
         self.outcome.report(outcome);
         *self.last_try.0.lock() = None;
         self.has_ended.store(true, Ordering::Release);
-        Ok(())
-    }
-
-    /// Repeats a write that ends the job while its error can pass. The write itself can be the cause, so that lasts one TTL at most.
-    pub(super) async fn retry<F: Future<Output = Result<()>>>(&self, write: impl Fn() -> F) -> Result<()> {
-        let began = Instant::now();
-        let mut backoff = Backoff::new();
-        loop {
-            match write().await {
-                Err(error) if can_pass(&self.queue.kv, &error) && began.elapsed() < self.queue.ttl => {
-                    backoff.pause().await;
-                }
-                written => return written,
-            }
+        if outcome.removes_the_job() {
+            self.queue.forget(&self.id);
         }
     }
 
-    pub(super) async fn remove(&self, results: Vec<TxnOp>) -> Result<()> {
-        let ended = ["jobs", "tries", "claims"].map(|kind| txn::delete(self.queue.key(kind, &self.id)));
-        self.end(ended.into_iter().chain(results).fold(self.queue.kv.txn(), TxnBuilder::then), Outcome::Finished)
-            .await?;
-        self.queue.forget(&self.id);
+    /// Commits writes that take the claim off the lease. Their fence lets only one attempt pass, so a lost reply is retried.
+    async fn end(&self, writes: Vec<TxnOp>, outcome: Outcome<'_>) -> Result<()> {
+        let txn = Txn { then: writes, fence: Some(self.fence()), ..Txn::default() };
+        let mut written = self.queue.kv.txn_opts(txn.clone(), CallOptions::default()).await;
+        self.note_doubt(&written);
+        if written.as_ref().is_err_and(|error| error.retry() == Retry::Ambiguous && *error != ErrorKind::Timeout) {
+            written = self.queue.kv.txn_opts(txn, CallOptions::default()).await;
+        }
+        match written {
+            Ok(_) => {}
+            Err(error) if error == ErrorKind::LockLost && self.has_ended_its_claim(outcome).await => {}
+            Err(error) => {
+                if error == ErrorKind::LockLost {
+                    self.mark_lost();
+                }
+                return Err(if self.is_in_doubt() { error.with_retry(Retry::Ambiguous) } else { error });
+            }
+        }
+        self.note_end(outcome);
         Ok(())
     }
 
-    pub(super) async fn bury(&self, reason: &str) -> Result<()> {
-        self.end(self.queue.burial(&self.id, self.value.clone(), Some(reason)), Outcome::Dead(reason)).await?;
-        self.queue.forget(&self.id);
+    /// Returns whether the claim is gone because of a write that got no reply. No other worker removes a claim from a live lease.
+    async fn has_ended_its_claim(&self, outcome: Outcome<'_>) -> bool {
+        if !self.is_in_doubt() || self.lease.kept.is_lost() {
+            return false;
+        }
+        // The claim wrote `tries`, and each end of the claim but its expiry deletes or writes them.
+        match self.queue.kv.get(&self.queue.key("tries", &self.id)).await {
+            Ok(Some(tries)) => !outcome.removes_the_job() && tries.modified_index != self.fence.token(),
+            tries => tries.is_ok(),
+        }
+    }
+
+    /// Returns the transaction that finishes the job as a part of a batch.
+    pub(super) fn finish_step(&self) -> Txn {
+        let otherwise = Vec::from_iter(self.is_in_doubt().then(|| txn::get(self.queue.key("tries", &self.id))));
+        Txn {
+            when: vec![self.fence().into()],
+            then: self.queue.removal(&self.id).collect(),
+            otherwise,
+            ..Txn::default()
+        }
+    }
+
+    /// Notes the reply to [`Job::finish_step`]. After `Ok` the job is finished or lost.
+    pub(super) fn note_finish(&self, reply: Result<TxnReply>) -> Result<()> {
+        self.note_doubt(&reply);
+        let reply = reply?;
+        if reply.succeeded || matches!(reply.results.first(), Some(TxnResult::Get(None))) {
+            self.note_end(Outcome::Finished);
+        } else {
+            self.mark_lost();
+        }
         Ok(())
+    }
+
+    /// Returns whether a further finish can succeed, or show that an earlier one has.
+    pub(super) fn may_be_finished(&self) -> bool {
+        self.valid_until().is_some() || self.is_in_doubt()
+    }
+
+    pub(super) async fn remove(&self, results: Vec<TxnOp>) -> Result<()> {
+        self.end(self.queue.removal(&self.id).chain(results).collect(), Outcome::Finished).await
+    }
+
+    pub(super) async fn bury(&self, reason: &str) -> Result<()> {
+        self.end(self.queue.burial(&self.id, self.value.clone(), Some(reason)), Outcome::Dead(reason)).await
     }
 
     pub(super) async fn unclaim(&self) -> Result<()> {
         *self.last_try.0.lock() = None;
-        let key = |kind| self.queue.key(kind, &self.id);
-        let earlier = txn::put(key("tries"), (self.attempt - 1).to_string());
-        self.end(self.queue.kv.txn().then(earlier).then(txn::delete(key("claims"))), Outcome::GivenBack).await
+        self.end(self.queue.unclaim(&self.id, self.attempt - 1), Outcome::GivenBack).await
     }
 
     /// Marks the claim as failed, on a lease that nobody renews. Returns whether the job is dead instead.
@@ -167,7 +219,7 @@ impl Job {
             && let Ok(longer) = kv.lease(backoff).await
         {
             kv.engine().leave_to_expire(&longer);
-            let _ = self.end(kv.txn().then(mark.lease(&longer)), failed).await;
+            let _ = self.end(vec![mark.lease(&longer)], failed).await;
         } else {
             let _ = kv.txn().fenced_by(self).then(mark.lease(&self.lease.kept)).await;
         }
@@ -308,7 +360,8 @@ impl Drop for LastTry {
         let Some((queue, id, value, fence)) = self.0.lock().take() else { return };
         // If this fails, the next worker that claims the job puts it aside.
         queue.kv.engine().runtime().clone().spawn(async move {
-            if queue.burial(&id, value, None).fenced_by(fence).await.is_ok() {
+            let burial = Txn { then: queue.burial(&id, value, None), fence: Some(fence), ..Txn::default() };
+            if queue.kv.txn_opts(burial, CallOptions::default()).await.is_ok() {
                 queue.report_exhausted(&id);
             }
         });

@@ -8,43 +8,45 @@
 //! Timing: a worker takes the first free job at once, by a look at the head and a claim. If there is none, it queues up for the *watch lock*
 //! `<name>/turn`. Its holder watches for jobs; the others send nothing meanwhile. Later workers leave the first free
 //! jobs to those that wait. After a crash of a worker its job is free within the TTL plus the slack of the store, and so is
-//! the watch lock within [`WATCH_LOCK_TTL`], if the worker had it. The same holds for a worker whose future is not polled.
+//! the watch lock within 5 s, if the worker had it. The same holds for a worker whose future is not polled. A call of
+//! `run_until` is one such worker, whose [`dispatcher`] claims and finishes many jobs with one request.
 //!
 //! Loss: [`Job::lost`] reports it, and writes with the fence of a lost job are refused.
 
+mod backlog;
+mod claim;
 mod dead;
+mod dispatcher;
 mod head;
 mod job;
+mod leases;
 mod outcome;
 mod restored;
 mod stats;
+mod waiter;
 mod worker;
 
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::OptionFuture;
-use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tracing::Instrument;
 
+use self::claim::Claimed;
 pub use self::dead::DeadJob;
-use self::head::{Ask, Head};
+use self::head::{Ask, Head, Outlook};
 pub use self::job::Job;
+use self::leases::SpareLeases;
 pub use self::stats::QueueStats;
+use self::waiter::{Heartbeat, Waiter};
 pub use self::worker::RunningJob;
-use super::KeptLease;
 use super::supervisor::{DEFAULT_DRAIN, OnFailure};
 use crate::backend::{Backoff, sleep};
 use crate::random::Generator;
-use crate::types::{Cancellation, Mutex};
-use crate::{
-    Capabilities, Error, ErrorKind, Handle, IntoValue, KvPair, Kvdb, KvdbExt, LockLayout, LockOptions, Result, TxnOp,
-    TxnResult, builders::TxnBuilder, txn,
-};
+use crate::types::Mutex;
+use crate::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, KvdbExt, Result, TxnOp, txn};
 
 /// How often a job is claimed before it is put aside.
 const TRIES: u32 = 5;
@@ -55,20 +57,11 @@ const TTL: Duration = Duration::from_secs(16);
 /// The value of a claim that only delays the next try. Workers do not read it.
 const FAILED: &str = "failed";
 
-/// If the first waiting worker dies or is no longer polled, the other waiting workers get no job for this long.
-const WATCH_LOCK_TTL: Duration = Duration::from_secs(5);
-
-/// The layouts of other programs would take the queue's own keys for waiters.
-const WATCH_LOCK_LAYOUT: LockLayout = LockLayout::Kvdb;
-
 /// Workers that want the same job choose among more jobs, at most this many.
 const SPREAD: usize = 64;
 
 /// A worker takes the first job again if no worker of its `Queue` has lost a job to another one for this long.
 const SPREAD_LASTS: Duration = Duration::from_secs(1);
-
-/// How often a waiting worker searches for claims without a lease, at most. A busy one does that once per TTL.
-const SEARCH_WHILE_WAITING: Duration = Duration::from_secs(1);
 
 /// After so many claims that others won, a worker looks at the head again.
 const CONFLICTS_PER_LOOK: u32 = 3;
@@ -129,16 +122,13 @@ pub struct Queue {
     concurrency: usize,
     drain: Duration,
     on_failure: OnFailure<String>,
-    /// Ends the wait for a job, but not a claim that was sent.
-    cancellation: Cancellation,
     shared: Arc<Shared>,
 }
 
 /// What the clones of a queue share.
 #[derive(Default)]
 struct Shared {
-    /// The leases of finished jobs. The next jobs need no new ones.
-    leases: Mutex<Vec<ClaimLease>>,
+    leases: Arc<Mutex<SpareLeases>>,
     /// Only spawned tasks lock it, so a worker that is not polled does not block other workers. Lock it before the other mutexes.
     head: tokio::sync::Mutex<Head>,
     /// How often workers have asked for a job.
@@ -149,33 +139,15 @@ struct Shared {
     spread: AtomicUsize,
     /// When another worker was faster last.
     overtaken: Mutex<Option<Instant>>,
-    /// Whether the last look has seen a claim.
-    has_claims: AtomicBool,
     /// When the claims were last searched for those without a lease.
     searched: Mutex<Option<Instant>>,
     /// Each claim that waits for the store's reply holds a clone.
     claiming: Arc<()>,
 }
 
-/// A lease that carries one claim after another.
-struct ClaimLease {
-    kept: KeptLease,
-    set_job: Box<SetJob>,
-}
-
-/// Sets the id of the job whose claim belongs on a lease. The engine deletes all other claims of that lease: those of
-/// finished jobs come back if the store loses its last writes.
-type SetJob = dyn FnMut(Option<&str>) + Send + Sync;
-
-impl fmt::Debug for ClaimLease {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.kept.fmt(f)
-    }
-}
-
 impl Shared {
-    fn draw_ticket(&self) -> u64 {
-        self.tickets.fetch_add(1, Ordering::SeqCst)
+    fn draw_tickets(&self, count: u64) -> u64 {
+        self.tickets.fetch_add(count, Ordering::SeqCst)
     }
 
     fn next_ticket(&self) -> u64 {
@@ -207,7 +179,6 @@ impl Queue {
             concurrency: 1,
             drain: DEFAULT_DRAIN,
             on_failure: OnFailure::default(),
-            cancellation: Cancellation::default(),
             shared: Arc::default(),
         }
     }
@@ -299,7 +270,8 @@ impl Queue {
     /// Only errors that waiting does not solve, such as `PermissionDenied` and `Closed`; `Unsupported` without LEASES.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no job stays claimed. A job that was being claimed has used up one attempt.
+    /// If the future is dropped, no job stays claimed. A job that was being claimed is given back in the background, without a
+    /// counted attempt. The attempt counts if the process exits or closes the handle before that.
     #[doc(alias("pop", "dequeue"))]
     pub async fn next(&self) -> Result<Job> {
         let mut backoff = Backoff::new();
@@ -322,7 +294,7 @@ impl Queue {
         }
     }
 
-    /// Returns whether a claim waits for the store's reply, so that dropping [`Queue::next`] now may use up an attempt.
+    /// Returns whether a claim waits for the store's reply, so that an exit now may use up an attempt.
     #[doc(hidden)] // For the command.
     #[must_use]
     pub fn is_claiming(&self) -> bool {
@@ -347,220 +319,78 @@ impl Queue {
 
     async fn try_next(&self) -> Result<Job> {
         self.expire_restored_claims(self.ttl).await?;
-        if let Some(job) = self.take(false).await? {
-            return Ok(job);
-        }
-        let (first, is_first) = oneshot::channel();
-        let (polled, polls) = watch::channel(());
-        // The task ends when this is dropped.
-        let mut lock = JoinSet::new();
-        lock.spawn_on(self.clone().hold_watch_lock(first, polls), self.kv.engine().runtime());
-        let polling = async {
-            loop {
-                polled.send_replace(());
-                tokio::time::sleep(WATCH_LOCK_TTL / 5).await;
-            }
+        let mut outlook = match self.take(false).await? {
+            ControlFlow::Break(job) => return Ok(job),
+            ControlFlow::Continue(outlook) => outlook,
         };
+        let heartbeat = Heartbeat::default();
+        let mut waiter = Waiter::enter(self, &heartbeat);
         let waiting = async {
-            let job = async {
-                if is_first.await.is_err() {
-                    return Err(end_of(&mut lock).await);
-                }
-                self.wait(&mut lock).await
-            };
-            tokio::select! {
-                biased;
-                job = job => job,
-                never = polling => never,
+            loop {
+                waiter.wait(self, outlook).await?;
+                outlook = match self.take(true).await? {
+                    ControlFlow::Break(job) => return Ok(job),
+                    ControlFlow::Continue(outlook) => outlook,
+                };
             }
         };
-        self.kv.engine().within(waiting).await
+        self.kv.engine().within(heartbeat.during(waiting)).await
     }
 
-    /// Waits for the watch lock and holds it while the future of the worker is polled. Returns why it ended.
-    async fn hold_watch_lock(self, first: oneshot::Sender<()>, mut polls: watch::Receiver<()>) -> Error {
-        let (name, ttl) = (self.watch_lock_name(), self.kv.limits().nearest_ttl(WATCH_LOCK_TTL));
-        // It may be held for as long as there are no jobs, whatever `lock_hold` is.
-        let options = LockOptions {
-            id: self.worker_id.clone(),
-            layout: Some(WATCH_LOCK_LAYOUT),
-            ttl: Some(ttl),
-            hold: Some(Duration::ZERO),
-            wait: Some(Duration::MAX),
-            skips_delay: true,
-            cancellation: self.cancellation.clone(),
-            purpose: crate::types::LockPurpose::Worker,
-            ..LockOptions::default()
-        };
-        let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, polls.changed()).await {} };
-        tokio::pin!(unpolled);
-        let idle = || Error::new(ErrorKind::LockLost, "the worker does not poll its call");
-        // A worker that is not polled also stops waiting for the lock. Otherwise it would delay the others.
-        let lock = tokio::select! {
-            biased;
-            lock = self.kv.lock_opts(&name, options) => match lock {
-                Ok(lock) => lock,
-                Err(error) => return error,
-            },
-            () = &mut unpolled => return idle(),
-        };
-        let _ = first.send(());
-        // The watch lock is released in the background.
-        tokio::select! {
-            biased;
-            lost = lock.lost() => lost,
-            () = self.cancellation.cancelled() => lock.release().await.err().unwrap_or_else(idle),
-            () = &mut unpolled => idle(),
-        }
-    }
-
-    /// Waits for a job as the first waiting worker.
-    async fn wait(&self, lock: &mut JoinSet<Error>) -> Result<Job> {
-        loop {
-            if let Some(job) = self.take(true).await? {
-                return Ok(job);
-            }
-            // Opened before looking again, so that no change is missed.
-            let mut changes = self.kv.watch_tree(&self.name).await?;
-            if let Some(job) = self.take(true).await? {
-                return Ok(job);
-            }
-            // A claim that this deletes is a change, too.
-            let has_claims = self.shared.has_claims.load(Ordering::Relaxed);
-            let due = if has_claims { self.expire_restored_claims(SEARCH_WHILE_WAITING).await? } else { None };
-            tokio::select! {
-                biased;
-                error = end_of(lock) => return Err(error),
-                Some(()) = OptionFuture::from(due.map(tokio::time::sleep_until)) => {}
-                change = changes.next() => drop(change.transpose()?),
-            }
-        }
-    }
-
-    /// Claims the first free job. Without the watch lock, leaves the first jobs to those who wait already. Returns `None` if no
-    /// other one is there.
-    async fn take(&self, is_first: bool) -> Result<Option<Job>> {
+    /// Claims the first free job. Without the watch lock, leaves the first jobs to those who wait already.
+    async fn take(&self, is_first: bool) -> Result<ControlFlow<Job, Outlook>> {
         let overtaken = || self.shared.overtaken.lock();
         let is_contended = overtaken().is_some_and(|at| at.elapsed() < SPREAD_LASTS);
         let spread = if is_contended { self.shared.spread.load(Ordering::Relaxed).max(1) } else { 1 };
-        let mut ask = Ask { ticket: self.shared.draw_ticket(), is_first, spread, misses: 0 };
-        let (mut next_spread, mut conflicts) = (spread / 2, 0_u32);
-        while let Some(id) = self.pick(ask).await? {
-            match self.claim(&id).await? {
-                Claim::Won(job) => {
+        let mut ask = Ask { ticket: self.shared.draw_tickets(1), is_first, spread, misses: 0, run: None };
+        let mut next_spread = spread / 2;
+        let mut conflicts = 0_u32;
+        let mut candidate = None;
+        loop {
+            if candidate.is_none() {
+                let mut look = self.look(ask).await?;
+                candidate = look.free.pop_front();
+                if candidate.is_none() {
+                    return Ok(ControlFlow::Continue(look.outlook));
+                }
+            }
+            match self.claim(Vec::from_iter(candidate.take()), Vec::new()).await.claims.pop().transpose()? {
+                Some(Claimed::Won(claim)) => {
                     self.shared.spread.store(next_spread, Ordering::Relaxed);
-                    return Ok(Some(*job));
+                    return claim.into_job().map(ControlFlow::Break);
                 }
-                Claim::PutAside => self.forget(&id),
+                Some(Claimed::Again(tried)) => candidate = Some(tried),
+                Some(Claimed::Buried) | None => {}
                 // A kept id may be old, so this is no sign of other workers that ask now.
-                Claim::Gone if self.keeps_ids() => {
-                    self.forget(&id);
-                    ask.misses += 1;
-                }
-                Claim::Gone | Claim::Taken => {
+                Some(Claimed::Gone) if !self.is_native() => ask.misses += 1,
+                Some(Claimed::Gone | Claimed::Taken) => {
                     // Others want the same job: each picks among more of them.
-                    (ask.spread, ask.misses) = ((ask.spread * 2).min(SPREAD), 0);
-                    (next_spread, *overtaken()) = (ask.spread, Some(Instant::now()));
+                    ask.spread = (ask.spread * 2).min(SPREAD);
+                    ask.misses = 0;
+                    next_spread = ask.spread;
+                    *overtaken() = Some(Instant::now());
                     conflicts += 1;
                     if conflicts % CONFLICTS_PER_LOOK == 0 {
-                        ask.ticket = self.shared.draw_ticket();
+                        ask.ticket = self.shared.draw_tickets(1);
                     }
                 }
             }
         }
-        Ok(None)
     }
 
-    /// Returns the id of a job to claim. Workers that ask at the same moment share one look at the store.
-    async fn pick(&self, ask: Ask) -> Result<Option<Arc<str>>> {
-        // The task ends when this is dropped.
-        let (queue, mut task) = (self.clone(), JoinSet::new());
-        let pick = async move { queue.shared.head.lock().await.pick(&queue, ask).await };
-        task.spawn_on(pick.in_current_span(), self.kv.engine().runtime());
-        task.join_next().await.and_then(|picked| picked.ok()).unwrap_or_else(|| Err(runtime_ended()))
+    /// Returns the writes that delete a job and its claim.
+    fn removal(&self, id: &str) -> impl Iterator<Item = TxnOp> + use<> {
+        ["jobs", "tries", "claims"].map(|kind| txn::delete(self.key(kind, id))).into_iter()
     }
 
-    /// Claims a job, or puts it aside if it was tried too often. The first request assumes that it was never tried.
-    async fn claim(&self, id: &str) -> Result<Claim> {
-        let key = |kind| self.key(kind, id);
-        // No other job has this lease: whatever happens to this call, the claim goes with it.
-        let mut lease = self.take_lease().await?;
-        (lease.set_job)(Some(id));
-        let _claiming = Arc::clone(&self.shared.claiming);
-        let epoch = self.kv.engine().recovery().map_or(0, |recovery| recovery.epoch);
-        let mut tries: Option<KvPair> = None;
-        let outcome = loop {
-            let tried: u32 = tries.as_ref().and_then(|tries| tries.text()?.parse().ok()).unwrap_or(0);
-            if tried >= self.tries.unwrap_or(TRIES) {
-                break self.put_aside(id, tries.as_ref()).await?;
-            }
-            let attempt = tried + 1;
-            let reply = self
-                .if_free(self.kv.txn(), id, tries.as_ref())
-                .then(txn::put(key("claims"), "").lease(&lease.kept))
-                .then(txn::put(key("tries"), attempt.to_string()))
-                .then(txn::get(key("jobs")))
-                .otherwise(txn::get(key("claims")))
-                .otherwise(txn::get(key("tries")))
-                .await?;
-            let pair = |index: usize| reply.results.get(index).and_then(TxnResult::pair);
-            match (reply.succeeded, pair(0), pair(1), pair(2)) {
-                (true, Some(claim), _, Some(job)) => {
-                    let (fence, value) = (self.kv.engine().fence(claim)?, job.value.clone());
-                    let held_key = self.kv.engine().held_key(&lease.kept.id, &fence, epoch).await;
-                    if held_key.is_lost() {
-                        return Err(Error::new(ErrorKind::LockLost, "the store may have lost the claim"));
-                    }
-                    let job = Job::new(self, (id.to_owned(), value), attempt, lease, fence, held_key);
-                    return Ok(Claim::Won(Box::new(job)));
-                }
-                (true, ..) => return Err(Error::new(ErrorKind::Internal, "the reply to a claim lacks the job")),
-                (false, Some(_), ..) => break Claim::Taken,
-                (false, None, Some(now), _) if tries.is_none() => tries = Some(now.clone()),
-                (false, None, Some(now), _)
-                    if tries.as_ref().is_some_and(|old| old.modified_index != now.modified_index) =>
-                {
-                    break Claim::Taken;
-                }
-                (false, ..) => break Claim::Gone,
-            }
-        };
-        (lease.set_job)(None);
-        self.shared.leases.lock().push(lease);
-        Ok(outcome)
-    }
-
-    /// Returns a spare lease, or a new one.
-    async fn take_lease(&self) -> Result<ClaimLease> {
-        let spare = {
-            let mut leases = self.shared.leases.lock();
-            leases.retain(|lease| !lease.kept.is_lost());
-            leases.pop()
-        };
-        if let Some(lease) = spare {
-            return Ok(lease);
-        }
-        let kept = self.kv.lease(self.ttl).keep_alive().await?;
-        Ok(ClaimLease { set_job: Box::new(self.kv.engine().sweep(&kept, &self.key("claims", "0"))?), kept })
-    }
-
-    /// Lets a transaction have no effect if the job is gone, or was claimed since `tries` was read.
-    fn if_free<'a>(&self, all: TxnBuilder<'a, Handle>, id: &str, tries: Option<&KvPair>) -> TxnBuilder<'a, Handle> {
-        let untried = match tries {
-            Some(tries) => txn::modified(self.key("tries", id)).eq(tries.modified_index),
-            None => txn::absent(self.key("tries", id)),
-        };
-        all.when(txn::absent(self.key("claims", id))).when(txn::present(self.key("jobs", id))).when(untried)
-    }
-
-    /// Whether the head keeps the ids of the backlog.
-    fn keeps_ids(&self) -> bool {
-        !self.kv.capabilities().contains(Capabilities::NATIVE_TXN)
+    /// Whether the store has transactions of its own. Otherwise there are no batches, and the head keeps the ids of the backlog.
+    fn is_native(&self) -> bool {
+        self.kv.capabilities().contains(Capabilities::NATIVE_TXN)
     }
 
     /// Notes that a job has left the queue.
     fn forget(&self, id: &str) {
-        if self.keeps_ids() {
+        if !self.is_native() {
             self.shared.finished.lock().push(id.to_owned());
         }
     }
@@ -574,27 +404,8 @@ impl Queue {
     }
 }
 
-/// Returns why the watch lock of a worker ended.
-async fn end_of(lock: &mut JoinSet<Error>) -> Error {
-    match lock.join_next().await {
-        Some(Ok(error)) => error,
-        _ => runtime_ended(),
-    }
-}
-
 fn runtime_ended() -> Error {
     Error::new(ErrorKind::Closed, "the runtime in which the store was opened has ended")
-}
-
-/// The outcome of a claim.
-enum Claim {
-    Won(Box<Job>),
-    /// Another worker was faster.
-    Taken,
-    /// The job is finished or dead.
-    Gone,
-    /// The job was tried too often.
-    PutAside,
 }
 
 fn id_of(key: &str) -> &str {

@@ -17,6 +17,12 @@ pub(super) enum Outcome<'a> {
     Lost,
 }
 
+impl Outcome<'_> {
+    pub(super) const fn removes_the_job(self) -> bool {
+        matches!(self, Self::Finished | Self::Dead(_))
+    }
+}
+
 /// Reports the first outcome of an attempt. If it is dropped without one, the attempt has failed.
 pub(super) struct OutcomeReporter {
     monitor: Arc<MonitorSlot>,

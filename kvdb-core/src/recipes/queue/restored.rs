@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Queue;
-use crate::{KvdbExt, Result, txn};
+use crate::{ErrorKind, KvdbExt, Result, txn};
 
 impl Queue {
     /// Deletes the claims without a lease, unless a clone has searched for them within `interval`. Returns when the next search
@@ -20,7 +20,14 @@ impl Queue {
             }
             *searched = Some(now);
         }
-        for claim in self.kv.list(&self.key("claims", "")).await?.into_iter().filter(|claim| claim.lease.is_none()) {
+        let directory = self.key("claims", "");
+        let claims = match self.kv.engine().list_unless_leased(&directory).await {
+            Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_) | ErrorKind::TooLarge { .. }) => {
+                self.kv.list(&directory).await?
+            }
+            claims => claims?,
+        };
+        for claim in claims.into_iter().filter(|claim| claim.lease.is_none()) {
             // If the claim has changed, another worker was faster.
             let _ = self
                 .kv

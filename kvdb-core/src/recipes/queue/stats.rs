@@ -41,7 +41,10 @@ impl Queue {
         let mut new_bytes = 0;
         // A fence wraps its transaction in another one.
         let ops = match txn.then.as_slice() {
-            _ if txn.compares.is_empty() => return false,
+            // A batch of a dispatcher.
+            parts if txn.compares.is_empty() => {
+                return parts.iter().all(|part| matches!(part, NativeOp::Txn(part) if Self::is_worker_step(part)));
+            }
             [NativeOp::Txn(fenced)] if fenced.compares.is_empty() => &fenced.then,
             _ => &txn.then,
         };

@@ -1,26 +1,24 @@
 //! Workers that keep running (contract 13.34).
 
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
-use tokio::sync::{Semaphore, watch};
+use futures_util::future::try_join;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
+use super::dispatcher::{Dispatcher, SlotEnd};
 use super::{Job, Queue};
 use crate::recipes::once::process_id;
 use crate::recipes::supervisor::{Ended, Failure, OnFailure, Ownership, Supervisor, Tenure, attempt, has_tenure};
-use crate::types::{Cancellation, Mutex, reads_value};
+use crate::types::{Mutex, reads_value};
 use crate::{Bytes, Capabilities, Error, ErrorKind, Kvdb as _, KvdbExt as _, Result, TxnOp};
 
 const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
 
 /// How long the backoffs of a job last together by default: an hour, and a reserve for attempts that a crash uses up.
 const RETRY_PERIOD: Duration = Duration::from_secs(75 * 60);
-
-/// How many workers of one call look for a job concurrently. Each idle one has a key and a watch in the store.
-const MOST_SEEKERS: usize = 8;
 
 const MOST_WORKERS: usize = 65_536;
 
@@ -51,7 +49,7 @@ impl RunningJob {
     pub async fn finish_with(&self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
         let results = Vec::from_iter(results);
         let job = self.job()?;
-        job.retry(|| job.remove(results.clone())).await
+        job.queue.retry(|| job.remove(results.clone())).await
     }
 
     /// Moves the job to the [dead jobs](Queue::dead_jobs) without further attempts, for example because it is invalid. Call it last.
@@ -60,7 +58,7 @@ impl RunningJob {
     /// As [`finish_with`](Self::finish_with).
     pub async fn dead_letter(&self, reason: &str) -> Result<()> {
         let job = self.job()?;
-        job.retry(|| job.bury(reason)).await
+        job.queue.retry(|| job.bury(reason)).await
     }
 
     fn job(&self) -> Result<Arc<Job>> {
@@ -143,72 +141,58 @@ impl Queue {
         let mut queue = self.clone();
         queue.worker_id.get_or_insert_with(process_id);
         queue.tries.get_or_insert_with(|| self.default_tries());
-        let seekers = Semaphore::new(MOST_SEEKERS);
         let work = Mutex::new(work);
-        // Each worker has its own cancellation, so that they stop in a deterministic order.
-        let worker = |_| async {
-            let (cancel, is_cancelled) = watch::channel(false);
-            let queue = Self { cancellation: Cancellation::by(is_cancelled), ..queue.clone() };
-            let mut working = pin!(queue.work(&supervisor, &seekers, &work));
-            tokio::select! {
-                biased;
-                () = supervisor.stopped() => cancel.send_replace(true),
-                ended = &mut working => return ended,
-            };
-            working.await
-        };
-        let workers = async {
+        let (starts, mut started) = mpsc::unbounded_channel();
+        let (ends, ended) = mpsc::unbounded_channel();
+        let slots = stream::poll_fn(|context| started.poll_recv(context))
+            .for_each_concurrent(None, |job| queue.work(job, &supervisor, &work).map(|end| drop(ends.send(end))));
+        let dispatching = async {
             supervisor.start(|| self.kv.get(&probe).into_future()).await?;
             // Only the server knows its bounds of a TTL. The first job gets this lease.
-            let lease = supervisor.retry(|| queue.take_lease()).await?;
-            queue.shared.leases.lock().extend(lease);
-            let workers: FuturesUnordered<_> = (0..self.concurrency).map(worker).collect();
-            workers.try_collect().await
+            if let Some(lease) = supervisor.retry(|| queue.take_lease()).await? {
+                queue.keep_lease(lease);
+            }
+            Dispatcher::new(&queue, &supervisor, starts, ended).run().await
         };
-        supervisor.run(stop, workers).await
+        // The dispatcher is polled first, because busy work uses up the task's budget.
+        supervisor.run(stop, try_join(dispatching, slots.map(Ok)).map(|ended| ended.map(drop))).await
     }
 
-    /// Works on one job after another.
+    /// Runs one attempt of a job.
     async fn work<W, E>(
         &self,
+        job: Job,
         supervisor: &Supervisor<'_>,
-        seekers: &Semaphore,
         work: &Mutex<impl FnMut(RunningJob) -> W>,
-    ) -> Result<()>
+    ) -> SlotEnd
     where
         W: Future<Output = Result<(), E>>,
         E: Into<Failure>,
     {
-        loop {
-            let seeking = seekers.acquire().await;
-            let Some(job) = supervisor.retry(|| self.try_next()).await? else { return Ok(()) };
-            drop(seeking);
-            if supervisor.is_stopping() {
-                let _ = job.give_back().await;
-                return Ok(());
-            }
-            let ownership = Ownership::new(job);
-            let job = Arc::clone(&ownership.owned);
-            let running = RunningJob {
-                id: job.id.clone(),
-                value: job.value.clone(),
-                attempt: job.attempt,
-                job: Arc::downgrade(&job),
-                tenure: ownership.tenure(),
-            };
-            let span = tracing::info_span!("job", queue = self.name, job_id = job.id, attempt = job.attempt);
-            let mut ended = supervisor.supervise(&ownership, attempt(|| (work.lock())(running)).instrument(span)).await;
-            drop(ownership);
-            if matches!(ended, Ended::Done) && !job.has_ended() {
-                ended = supervisor.record(&*job, || job.remove(Vec::new())).await;
-            }
-            if let Ended::Failed(failure) = ended {
-                self.handle_failure(&job, failure, supervisor).await;
-            }
-            if let Some(job) = Arc::into_inner(job) {
-                job.keep_lease();
-            }
+        if supervisor.is_stopping() {
+            let _ = job.give_back().await;
+            return SlotEnd::Free;
         }
+        let ownership = Ownership::new(job);
+        let job = Arc::clone(&ownership.owned);
+        let running = RunningJob {
+            id: job.id.clone(),
+            value: job.value.clone(),
+            attempt: job.attempt,
+            job: Arc::downgrade(&job),
+            tenure: ownership.tenure(),
+        };
+        let span = tracing::info_span!("job", queue = self.name, job_id = job.id, attempt = job.attempt);
+        let ended = supervisor.supervise(&ownership, attempt(|| (work.lock())(running)).instrument(span)).await;
+        drop(ownership);
+        match ended {
+            Ended::Done if !job.has_ended() => return SlotEnd::Done(job),
+            // Boxed, so that each slot does not pay for its size.
+            Ended::Failed(failure) => Box::pin(self.handle_failure(&job, failure, supervisor)).await,
+            Ended::Done | Ended::Lost => {}
+        }
+        Job::keep_lease_of(job);
+        SlotEnd::Free
     }
 
     async fn handle_failure(&self, job: &Job, failure: Failure, supervisor: &Supervisor<'_>) {

@@ -1,0 +1,286 @@
+//! The dispatcher of one call of `run_until`. It finishes the jobs that are done, and claims jobs for all free slots.
+//!
+//! With NATIVE_TXN that is one request. A batch has whatever came up during the last request, so no timer is needed to fill it.
+//! The caller's future polls the dispatcher: a call that is not polled claims no further jobs.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use futures_util::future::{OptionFuture, join};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::backlog::Backlog;
+use super::claim::{Candidate, Claimed};
+use super::head::Outlook;
+use super::waiter::{Heartbeat, Waiter};
+use super::{Job, Queue};
+use crate::backend::Backoff;
+use crate::recipes::supervisor::{Owned as _, Supervisor};
+use crate::{Error, ErrorKind, Kvdb as _, Result};
+
+/// The most finishes of a batch, and the most claims. etcd allows 128 operations, counting those of one nested transaction.
+const MOST_IN_BATCH: usize = 56;
+
+/// The most claims that are sent concurrently to a store without NATIVE_TXN.
+const MOST_SINGLE_CLAIMS: usize = 16;
+
+/// The most claims of the first batch, for which the sizes of the jobs are unknown.
+const FIRST_CLAIMS: usize = 8;
+
+/// How the work of a slot has ended.
+pub(super) enum SlotEnd {
+    /// The dispatcher has to finish the job.
+    Done(Arc<Job>),
+    /// Nothing is left to write.
+    Free,
+}
+
+/// The place of the dispatcher among the waiting workers.
+enum Position {
+    /// It does not wait. It becomes `Idle` when it finds no job.
+    Busy,
+    /// It claims nothing until its waiter wakes it, and is `First` then.
+    Idle(Waiter),
+    /// It holds the watch lock. It becomes `Busy` when it has taken its jobs, and `Idle` when it finds none.
+    First(Waiter),
+}
+
+/// Each slot is free, `running` or `done`. A job is claimed only for a slot that is free, or whose finish is in the same batch.
+pub(super) struct Dispatcher<'a> {
+    queue: &'a Queue,
+    supervisor: &'a Supervisor<'a>,
+    starts: mpsc::UnboundedSender<Job>,
+    ends: mpsc::UnboundedReceiver<SlotEnd>,
+    running: usize,
+    done: VecDeque<Arc<Job>>,
+    backlog: Backlog,
+    position: Position,
+    heartbeat: Heartbeat,
+    /// What the last look has shown.
+    outlook: Outlook,
+    /// The most claims of the next batch, by the sizes of the last jobs.
+    most_claims: usize,
+    /// The end of the backoff after a failed claim. Finishes go on meanwhile.
+    paused_until: Option<Instant>,
+}
+
+impl<'a> Dispatcher<'a> {
+    pub(super) fn new(
+        queue: &'a Queue,
+        supervisor: &'a Supervisor<'a>,
+        starts: mpsc::UnboundedSender<Job>,
+        ends: mpsc::UnboundedReceiver<SlotEnd>,
+    ) -> Self {
+        Self {
+            queue,
+            supervisor,
+            starts,
+            ends,
+            running: 0,
+            done: VecDeque::new(),
+            backlog: Backlog::new(),
+            position: Position::Busy,
+            heartbeat: Heartbeat::default(),
+            outlook: Outlook::default(),
+            most_claims: FIRST_CLAIMS,
+            paused_until: None,
+        }
+    }
+
+    /// Runs until the call has stopped, and all its slots are free.
+    pub(super) async fn run(mut self) -> Result<()> {
+        self.heartbeat.clone().during(self.dispatch()).await
+    }
+
+    async fn dispatch(&mut self) -> Result<()> {
+        let mut claim_backoff = Backoff::new();
+        let mut finish_backoff = Backoff::new();
+        loop {
+            self.collect_ends();
+            self.paused_until.take_if(|until| *until <= Instant::now());
+            let is_stopping = self.supervisor.is_stopping();
+            let may_claim = !is_stopping && self.paused_until.is_none() && !matches!(self.position, Position::Idle(_));
+            let result = if may_claim && self.running < self.queue.concurrency {
+                self.finish_and_claim().await.inspect(|()| claim_backoff.reset())
+            } else if !self.done.is_empty() {
+                if let Err(error) = self.finish().await {
+                    self.supervisor.tolerate(error)?;
+                    finish_backoff.pause().await;
+                }
+                continue;
+            } else if is_stopping && !matches!(self.position, Position::Busy) {
+                self.leave().await;
+                continue;
+            } else if is_stopping && self.running == 0 {
+                return Ok(());
+            } else {
+                self.wait(is_stopping).await
+            };
+            if let Err(error) = result {
+                self.paused_until = Instant::now().checked_add(claim_backoff.next_after(&error));
+                self.position = Position::Busy;
+                self.backlog.clear();
+                // The store can have refused the finishes only because of the claims in their batch.
+                let _ = self.finish().await;
+                if !self.supervisor.is_stopping() {
+                    self.supervisor.tolerate(error)?;
+                }
+            }
+        }
+    }
+
+    /// Waits until a slot ends, a job may be free, the backoff is over, or the call stops.
+    async fn wait(&mut self, is_stopping: bool) -> Result<()> {
+        let pause = self.paused_until.filter(|_| !is_stopping);
+        let pause = pause.map(|until| self.supervisor.pause(until.saturating_duration_since(Instant::now())));
+        let woken = match &mut self.position {
+            Position::Idle(waiter) => Some(waiter.wait(self.queue, self.outlook)),
+            Position::Busy | Position::First(_) => None,
+        };
+        let end = tokio::select! {
+            biased;
+            Some(end) = self.ends.recv() => Some(end),
+            () = self.supervisor.stopped(), if !is_stopping => return Ok(()),
+            Some(paused) = OptionFuture::from(pause) => return paused,
+            Some(woken) = OptionFuture::from(woken) => woken.map(|()| None)?,
+        };
+        match end {
+            Some(end) => self.note_end(end),
+            None => self.position = self.take_waiter().map_or(Position::Busy, Position::First),
+        }
+        Ok(())
+    }
+
+    fn collect_ends(&mut self) {
+        while let Ok(end) = self.ends.try_recv() {
+            self.note_end(end);
+        }
+    }
+
+    fn note_end(&mut self, end: SlotEnd) {
+        self.running -= 1;
+        if let SlotEnd::Done(job) = end {
+            self.done.push_back(job);
+        }
+    }
+
+    fn take_waiter(&mut self) -> Option<Waiter> {
+        match std::mem::replace(&mut self.position, Position::Busy) {
+            Position::Idle(waiter) | Position::First(waiter) => Some(waiter),
+            Position::Busy => None,
+        }
+    }
+
+    async fn leave(&mut self) {
+        OptionFuture::from(self.take_waiter().map(Waiter::leave)).await;
+    }
+
+    async fn finish(&mut self) -> Result<()> {
+        let finishes = self.take_finishes();
+        self.send(finishes, Vec::new()).await
+    }
+
+    async fn finish_and_claim(&mut self) -> Result<()> {
+        if !self.queue.is_native() {
+            // The claims then reuse these leases. On ZooKeeper each lease is a connection.
+            self.finish().await?;
+        }
+        if self.backlog.needs_look() {
+            let is_first = matches!(self.position, Position::First(_));
+            self.outlook = self.backlog.look(self.queue, is_first).await?;
+            if self.backlog.is_empty() {
+                let waiter = self.take_waiter().unwrap_or_else(|| Waiter::enter(self.queue, &self.heartbeat));
+                self.position = Position::Idle(waiter);
+                return Ok(());
+            }
+        }
+        if self.supervisor.is_stopping() {
+            return Ok(());
+        }
+        let finishes = if self.queue.is_native() { self.take_finishes() } else { Vec::new() };
+        let slots = self.queue.concurrency - self.running - self.done.len();
+        let most = if self.queue.is_native() { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
+        let candidates = self.backlog.take(slots.min(self.most_claims).min(most), &finishes);
+        // In a burst, the next waiter gets the lock while this one claims.
+        let early = if self.backlog.is_empty() { None } else { self.take_waiter() };
+        let running = self.running;
+        join(self.send(finishes, candidates), OptionFuture::from(early.map(Waiter::leave))).await.0?;
+        // Jobs that arrive singly go to the waiting workers in turn.
+        if self.running > running && (self.outlook.has_other_waiters || self.running == self.queue.concurrency) {
+            self.leave().await;
+        }
+        Ok(())
+    }
+
+    fn most_in_batch(&self) -> usize {
+        let limits = self.queue.kv.limits();
+        (limits.batch_ops * MOST_IN_BATCH / 128).min(limits.leases_per_batch).clamp(1, MOST_IN_BATCH)
+    }
+
+    /// How many bytes the finished jobs of a batch may have, and how many the claimed ones. Redis reads both.
+    fn most_bytes(&self) -> usize {
+        self.queue.kv.limits().batch_bytes / 2
+    }
+
+    /// Removes the jobs that fit into one batch from `done`.
+    fn take_finishes(&mut self) -> Vec<Arc<Job>> {
+        let most = if self.queue.is_native() { self.most_in_batch() } else { MOST_IN_BATCH };
+        let most_bytes = self.most_bytes();
+        let mut bytes = 0;
+        // A lost attempt and the next one can both be done, and a transaction writes a key only once.
+        let mut ids = HashSet::new();
+        let fitting = self.done.iter().take(most).take_while(|job| {
+            bytes += job.value.len();
+            (ids.is_empty() || bytes <= most_bytes) && ids.insert(&job.id)
+        });
+        let count = fitting.count();
+        self.done.drain(..count).collect()
+    }
+
+    /// Sends a batch, and starts the jobs that it has claimed. Returns one of its errors.
+    async fn send(&mut self, finishes: Vec<Arc<Job>>, candidates: Vec<Candidate>) -> Result<()> {
+        let is_alone = finishes.len() + candidates.len() == 1;
+        let replies = self.queue.claim(candidates, finishes.iter().map(|job| job.finish_step()).collect()).await;
+        let mut failure = None;
+        for (job, reply) in finishes.into_iter().zip(replies.finishes) {
+            match job.note_finish(reply) {
+                Ok(()) => Job::keep_lease_of(job),
+                Err(error) => {
+                    failure = Some(error);
+                    if job.may_be_finished() { self.done.push_back(job) } else { job.mark_lost() }
+                }
+            }
+        }
+        self.backlog.note(&replies.claims);
+        let mut largest = None;
+        for claimed in replies.claims {
+            match claimed {
+                Ok(Claimed::Won(claim)) => {
+                    let job = claim.into_job()?;
+                    largest = largest.max(Some(job.value.len()));
+                    self.running += usize::from(self.starts.send(job).is_ok());
+                }
+                Ok(_) => {}
+                Err(error) => failure = Some(error),
+            }
+        }
+        if let Some(largest) = largest {
+            self.most_claims = (self.most_bytes() / largest.max(1)).clamp(1, self.most_claims.min(MOST_IN_BATCH) * 2);
+        }
+        failure.map_or(Ok(()), |error| Err(self.shrink_batch(error, is_alone)))
+    }
+
+    /// The size of a job is unknown before its claim. So a batch can be too large for the store, or for the timeout.
+    fn shrink_batch(&mut self, error: Error, is_alone: bool) -> Error {
+        let is_too_large = matches!(error.kind(), ErrorKind::TooLarge { .. });
+        if is_too_large || error == ErrorKind::Timeout {
+            self.most_claims = 1;
+        }
+        if is_too_large && !is_alone {
+            Error::new(ErrorKind::Contention, "a batch is too large").with_source(error)
+        } else {
+            error
+        }
+    }
+}

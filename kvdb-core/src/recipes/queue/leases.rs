@@ -1,0 +1,81 @@
+//! The leases of claims. Each running job has its own, so that a dropped job expires alone. Later jobs reuse them.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Queue;
+use crate::recipes::KeptLease;
+use crate::types::Mutex;
+use crate::{KvdbExt as _, Result};
+
+/// A lease that carries one claim after another.
+pub(super) struct ClaimLease {
+    pub(super) kept: KeptLease,
+    pub(super) set_job: Box<SetJob>,
+}
+
+/// Sets the id of the job whose claim belongs on a lease. The engine deletes all other claims of that lease: those of
+/// finished jobs come back if the store loses its last writes.
+type SetJob = dyn FnMut(Option<&str>) + Send + Sync;
+
+/// The leases without a claim. One stays for the next job, and the others end after a TTL without use.
+#[derive(Debug, Default)]
+pub(super) struct SpareLeases {
+    /// The most recently used one is last.
+    spares: Vec<Spare>,
+    is_trimming: bool,
+}
+
+#[derive(Debug)]
+struct Spare {
+    lease: ClaimLease,
+    since: Instant,
+}
+
+impl fmt::Debug for ClaimLease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.kept.fmt(f)
+    }
+}
+
+impl Queue {
+    /// Returns a spare lease, or a new one.
+    pub(super) async fn take_lease(&self) -> Result<ClaimLease> {
+        let mut spares = std::iter::from_fn(|| self.shared.leases.lock().spares.pop());
+        if let Some(spare) = spares.find(|spare| !spare.lease.kept.is_lost()) {
+            return Ok(spare.lease);
+        }
+        let kept = self.kv.lease(self.ttl).keep_alive().await?;
+        Ok(ClaimLease { set_job: Box::new(self.kv.engine().sweep(&kept, &self.key("claims", "0"))?), kept })
+    }
+
+    /// Keeps a lease that has no claim for a later job.
+    pub(super) fn keep_lease(&self, mut lease: ClaimLease) {
+        lease.kept.revoke_on_drop(true);
+        (lease.set_job)(None);
+        let mut leases = self.shared.leases.lock();
+        leases.spares.push(Spare { lease, since: Instant::now() });
+        if leases.spares.len() > 1 && !leases.is_trimming {
+            leases.is_trimming = true;
+            self.kv.engine().runtime().spawn(trim(Arc::downgrade(&self.shared.leases), self.ttl));
+        }
+    }
+}
+
+/// Ends unused leases until only one is left, or the queue is dropped.
+async fn trim(leases: Weak<Mutex<SpareLeases>>, ttl: Duration) {
+    loop {
+        sleep(ttl / 2).await;
+        let Some(leases) = leases.upgrade() else { return };
+        let SpareLeases { spares, is_trimming } = &mut *leases.lock();
+        let unused = spares.partition_point(|spare| spare.since.elapsed() >= ttl);
+        spares.drain(..unused.min(spares.len().saturating_sub(1)));
+        *is_trimming = spares.len() > 1;
+        if !*is_trimming {
+            return;
+        }
+    }
+}

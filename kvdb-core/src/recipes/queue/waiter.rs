@@ -1,0 +1,161 @@
+//! A worker that has found no job. It queues for the *watch lock* `<name>/turn`, whose holder watches for jobs.
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::head::Outlook;
+use super::{Queue, runtime_ended};
+use crate::backend::sleep;
+use crate::types::{Cancellation, LockPurpose};
+use crate::{Error, ErrorKind, Kvdb as _, KvdbExt as _, LockLayout, LockOptions, Result, Watch};
+
+/// If the first waiting worker dies or is no longer polled, the other waiting workers get no job for this long.
+const WATCH_LOCK_TTL: Duration = Duration::from_secs(5);
+
+/// The layouts of other programs would take the queue's own keys for waiters.
+pub(super) const WATCH_LOCK_LAYOUT: LockLayout = LockLayout::Kvdb;
+
+/// How often a waiting worker searches for claims without a lease, at most. A busy one does that once per TTL.
+const SEARCH_WHILE_WAITING: Duration = Duration::from_secs(1);
+
+/// Shows that the future of a worker is polled. Otherwise the worker loses its position, so that it delays no others.
+#[derive(Clone, Default)]
+pub(super) struct Heartbeat(watch::Sender<()>);
+
+impl Heartbeat {
+    pub(super) async fn during<T>(&self, work: impl Future<Output = T>) -> T {
+        let beating = async {
+            loop {
+                self.0.send_replace(());
+                sleep(WATCH_LOCK_TTL / 5).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            never = beating => never,
+            result = work => result,
+        }
+    }
+}
+
+/// A position among the waiting workers. If it is dropped, the position is given up in the background.
+pub(super) struct Waiter {
+    /// The task that waits for the lock and holds it. It returns why it has ended.
+    lock: JoinSet<Error>,
+    cancel: watch::Sender<bool>,
+    stage: Stage,
+}
+
+/// The stages of a waiter, in their order. The worker looks for a job after each step.
+enum Stage {
+    Queued(watch::Receiver<bool>),
+    /// It holds the lock. In a burst it finds a job now, and needs no watch.
+    First,
+    Watching(Watch),
+}
+
+impl Waiter {
+    pub(super) fn enter(queue: &Queue, heartbeat: &Heartbeat) -> Self {
+        let (first, is_first) = watch::channel(false);
+        let (cancel, is_cancelled) = watch::channel(false);
+        let holding = hold_watch_lock(queue.clone(), first, heartbeat.0.subscribe(), Cancellation::by(is_cancelled));
+        let mut lock = JoinSet::new();
+        lock.spawn_on(holding, queue.kv.engine().runtime());
+        Self { lock, cancel, stage: Stage::Queued(is_first) }
+    }
+
+    /// Resolves when this worker is the first, and a job may have become free since the look that gave `outlook`.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing. After an error, drop the waiter.
+    pub(super) async fn wait(&mut self, queue: &Queue, outlook: Outlook) -> Result<()> {
+        match &mut self.stage {
+            Stage::Queued(is_first) => {
+                if is_first.wait_for(|is_first| *is_first).await.is_err() {
+                    return Err(end_of(&mut self.lock).await);
+                }
+                self.stage = Stage::First;
+            }
+            Stage::First => self.stage = Stage::Watching(queue.kv.watch_tree(&queue.name).await?),
+            Stage::Watching(changes) => {
+                // A claim that this deletes is a change, too.
+                let search =
+                    OptionFuture::from(outlook.has_claims.then(|| queue.expire_restored_claims(SEARCH_WHILE_WAITING)));
+                let next_search = search.await.transpose()?.flatten();
+                let next_search = next_search.map(|at| sleep(at.saturating_duration_since(Instant::now())));
+                tokio::select! {
+                    biased;
+                    error = end_of(&mut self.lock) => return Err(error),
+                    Some(()) = OptionFuture::from(next_search) => {}
+                    change = changes.next() => drop(change.ok_or_else(watch_ended)??),
+                }
+                // One look covers all changes so far.
+                while let Some(Some(change)) = changes.next().now_or_never() {
+                    change?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up the position, and waits for the store's reply.
+    pub(super) async fn leave(mut self) {
+        self.cancel.send_replace(true);
+        end_of(&mut self.lock).await;
+    }
+}
+
+/// Waits for the watch lock, and holds it while the worker is polled. Returns why that has ended.
+async fn hold_watch_lock(
+    queue: Queue,
+    first: watch::Sender<bool>,
+    mut heartbeat: watch::Receiver<()>,
+    cancellation: Cancellation,
+) -> Error {
+    // It may be held for as long as there are no jobs, whatever `lock_hold` is.
+    let options = LockOptions {
+        id: queue.worker_id.clone(),
+        layout: Some(WATCH_LOCK_LAYOUT),
+        ttl: Some(queue.kv.limits().nearest_ttl(WATCH_LOCK_TTL)),
+        hold: Some(Duration::ZERO),
+        wait: Some(Duration::MAX),
+        skips_delay: true,
+        cancellation: cancellation.clone(),
+        purpose: LockPurpose::Worker,
+        ..LockOptions::default()
+    };
+    let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, heartbeat.changed()).await {} };
+    tokio::pin!(unpolled);
+    let idle = || Error::new(ErrorKind::LockLost, "the worker does not poll its call");
+    let name = queue.watch_lock_name();
+    let lock = tokio::select! {
+        biased;
+        lock = queue.kv.lock_opts(&name, options) => match lock {
+            Ok(lock) => lock,
+            Err(error) => return error,
+        },
+        () = &mut unpolled => return idle(),
+    };
+    first.send_replace(true);
+    // The watch lock is released in the background.
+    tokio::select! {
+        biased;
+        lost = lock.lost() => lost,
+        () = cancellation.cancelled() => lock.release().await.err().unwrap_or_else(idle),
+        () = &mut unpolled => idle(),
+    }
+}
+
+/// Returns why the watch lock of a worker has ended.
+async fn end_of(lock: &mut JoinSet<Error>) -> Error {
+    lock.join_next().await.and_then(Result::ok).unwrap_or_else(runtime_ended)
+}
+
+fn watch_ended() -> Error {
+    Error::new(ErrorKind::WatchStopped, "the watch has ended")
+}
