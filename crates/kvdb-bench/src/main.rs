@@ -73,6 +73,9 @@ struct Arguments {
     /// Be the other process of a row: keep this shared file open
     #[arg(long, hide = true)]
     own: Option<PathBuf>,
+    /// Be a worker process of a row of queues
+    #[arg(long, hide = true, num_args = 3)]
+    queue_worker: Vec<String>,
     /// Print JSON, which has the ratio of every round
     #[arg(long)]
     json: bool,
@@ -99,6 +102,9 @@ fn main() -> ExitCode {
 fn measure(arguments: &Arguments) -> Result<(), rows::Failure> {
     if let Some(path) = &arguments.own {
         return rows::own(path);
+    }
+    if !arguments.queue_worker.is_empty() {
+        return rows::serve_queue(&arguments.queue_worker);
     }
     if let Some(name) = &arguments.curve {
         return growth::count(name);

@@ -34,6 +34,9 @@ pub(crate) fn side(run: impl FnMut(Duration) -> Result<Work, Failure> + 'static)
 pub(crate) enum Work {
     /// A number of operations; the value is operations per second.
     Operations(u64),
+    /// A number of operations, and their rate in the part of the round that was measured.
+    #[allow(dead_code, reason = "only the rows of queues use it, which need all features")]
+    Rate(u64, f64),
     /// A number of operations, and a latency as the value.
     Latency(u64, Duration),
 }
@@ -341,6 +344,7 @@ fn sample(side: &mut dyn Side, window: Duration) -> Result<Sample, Failure> {
     let cpu = cpu_seconds(side) - cpu;
     let (operations, value, unit) = match work {
         Work::Operations(operations) => (operations, operations as f64 / seconds, Unit::PerSecond),
+        Work::Rate(operations, rate) => (operations, rate, Unit::PerSecond),
         Work::Latency(operations, latency) => (operations, latency.as_secs_f64() * 1e9, Unit::Nanoseconds),
     };
     if operations == 0 {

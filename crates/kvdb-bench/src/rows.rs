@@ -12,6 +12,8 @@ mod etcd;
 mod keys;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
+mod queue;
 mod redb_get;
 mod redb_put;
 #[cfg(feature = "redis")]
@@ -23,7 +25,14 @@ mod tasks;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
+#[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
+pub(crate) use queue::serve as serve_queue;
 pub(crate) use shared_file::own;
+
+#[cfg(not(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper")))]
+pub(crate) fn serve_queue(_: &[String]) -> Result<(), Failure> {
+    Err("the rows of queues need all servers; build with the default features".into())
+}
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -151,11 +160,30 @@ macro_rules! zookeeper {
     };
 }
 
+#[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
+macro_rules! queue {
+    ($open:path) => {
+        Some($open)
+    };
+}
+#[cfg(not(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper")))]
+macro_rules! queue {
+    ($open:path) => {
+        None
+    };
+}
+
+/// The features of the rows of queues.
+const ALL_SERVERS: &str = "default";
+
 const WITHIN: Goal = Goal::of(Target::AtLeast(0.9));
 const WITHIN_MANY: Goal = Goal::with_cpu(Target::AtLeast(0.9), 1.03);
 const AS_SCRIPTS: Goal = Goal::of(Target::AtLeast(0.8));
 const REPORTED: Goal = Goal::of(Target::None);
 const BATCHED: [Goal; 4] = [Goal::of(Target::AtLeast(3.0)), Goal::of(Target::AtLeast(3.0)), WITHIN, WITHIN];
+
+const HALF: Goal = Goal::of(Target::AtLeast(0.5));
+const QUEUE_GOALS: [Goal; 7] = [HALF, HALF, HALF, HALF, HALF, REPORTED, REPORTED];
 
 /// All rows, store by store.
 pub(crate) const ROWS: &[Row] = &[
@@ -296,6 +324,22 @@ pub(crate) const ROWS: &[Row] = &[
         open: redis!(redis::watchers),
     },
     Row {
+        name: "queue-redis",
+        alias: None,
+        server: ALL_SERVERS,
+        what: "a backlog with 1x1 to 16x8 workers, a burst and a single job, against BullMQ; needs Node.js",
+        goals: &QUEUE_GOALS,
+        open: queue!(queue::redis),
+    },
+    Row {
+        name: "queue-postgres",
+        alias: None,
+        server: ALL_SERVERS,
+        what: "the same, against graphile-worker; needs Node.js",
+        goals: &QUEUE_GOALS,
+        open: queue!(queue::postgres),
+    },
+    Row {
         name: "file-put-alone",
         alias: Some("P15"),
         server: "-",
@@ -392,7 +436,8 @@ mod tests {
             ("redis", cfg!(feature = "redis")),
             ("zookeeper", cfg!(feature = "zookeeper")),
         ];
-        let built = |row: &&Row| !features.contains(&(row.server, false));
+        let has_all = features.iter().all(|(_, is_built)| *is_built);
+        let built = |row: &&Row| !features.contains(&(row.server, false)) && (has_all || row.server != ALL_SERVERS);
         assert_eq!(names(choose(&[]).unwrap()), names(ROWS.iter().filter(built).collect()));
     }
 

@@ -89,7 +89,8 @@ fn server_time(tasks: usize, handles: usize) -> Result<Box<dyn Side>, Failure> {
     Ok(side(move |window| {
         let _kept_open = &watching;
         let before = fixture.server_cpu()?;
-        let (Work::Operations(operations) | Work::Latency(operations, _)) = puts.run(window)?;
+        let (Work::Operations(operations) | Work::Latency(operations, _) | Work::Rate(operations, _)) =
+            puts.run(window)?;
         let used = fixture.server_cpu()?.saturating_sub(before);
         Ok(Work::Latency(operations, used.div_f64(operations.max(1) as f64)))
     }))

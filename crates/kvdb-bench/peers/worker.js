@@ -1,0 +1,81 @@
+// A worker process of BullMQ or graphile-worker, with their default settings: `node worker.js URL QUEUE`.
+// `src/rows/queue/worker.rs` describes its commands.
+import process from "node:process";
+import { createInterface } from "node:readline";
+
+const JOB_BYTES = 200;
+const MOST_WAITS = 1000;
+const BULK = 1000;
+
+const [url, name] = process.argv.slice(2);
+const microseconds = () => Number(process.hrtime.bigint() / 1000n);
+
+let since = microseconds();
+let jobs = 0;
+let waits = [];
+
+/** @param {{ at: string }} job */
+async function work(job) {
+  jobs += 1;
+  if (waits.length < MOST_WAITS) {
+    waits.push(microseconds() - Number(job.at));
+  }
+}
+
+async function bullmq() {
+  const { Queue, Worker } = await import("bullmq");
+  const { hostname, port } = new URL(url);
+  const connection = { host: hostname, port: Number(port) };
+  let queue;
+  return {
+    async add(values) {
+      queue ??= new Queue(name, { connection });
+      await queue.addBulk(values.map((data) => ({ name, data })));
+    },
+    async start(concurrency) {
+      const worker = new Worker(name, (job) => work(job.data), { connection, concurrency });
+      await worker.waitUntilReady();
+      return () => worker.close();
+    },
+  };
+}
+
+async function graphileWorker() {
+  const { Logger, makeWorkerUtils, run } = await import("graphile-worker");
+  const options = { connectionString: url, logger: new Logger(() => () => {}), schema: name };
+  let utils;
+  return {
+    async add(values) {
+      utils ??= await makeWorkerUtils(options);
+      await utils.addJobs(values.map((payload) => ({ identifier: "work", payload })));
+    },
+    async start(concurrency) {
+      const runner = await run({ ...options, concurrency, noHandleSignals: true, taskList: { work } });
+      return () => runner.stop();
+    },
+  };
+}
+
+const peer = await (url.startsWith("redis:") ? bullmq() : graphileWorker());
+let stop;
+for await (const line of createInterface({ input: process.stdin })) {
+  const [command, argument] = line.split(" ");
+  const number = Number(argument);
+  if (command === "add") {
+    for (let left = number; left > 0; left -= BULK) {
+      const job = { at: String(microseconds()).padStart(JOB_BYTES - '{"at":""}'.length, "0") };
+      await peer.add(Array(Math.min(left, BULK)).fill(job));
+    }
+  } else if (command === "start") {
+    stop = await peer.start(number);
+  } else if (command === "stop") {
+    await stop();
+  }
+  const { user, system } = process.cpuUsage();
+  const now = microseconds();
+  process.stdout.write(`${JSON.stringify({ jobs, waits, elapsed: now - since, cpu: user + system })}\n`);
+  since = now;
+  jobs = 0;
+  waits = [];
+}
+process.exit();

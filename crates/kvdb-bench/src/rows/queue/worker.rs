@@ -1,0 +1,105 @@
+//! A worker process of kvdb. `peers/worker.js` is the same for the other queues.
+//!
+//! It reads the commands `add JOBS`, `start CONCURRENCY`, `stop` and `count`, and prints a [`Tally`] after each one. A job does
+//! nothing. Its value is the time at which it was added, by the monotonic clock that all processes share.
+
+use std::future::ready;
+use std::io::Write as _;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use kvdb_core::backend::BackendFactory;
+use kvdb_core::recipes::{Queue, RunningJob};
+use kvdb_core::{Error, Handle, Kvdb as _, KvdbExt as _, Options};
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use crate::rows::Failure;
+use crate::rows::keys::DOMAIN;
+
+const JOB_BYTES: usize = 200;
+const MOST_WAITS: usize = 1000;
+const BULK: usize = 500;
+
+/// What a process has done since its last tally. Times are in microseconds.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Tally {
+    pub(super) jobs: u64,
+    /// How long the first of these jobs have waited for their start.
+    pub(super) waits: Vec<u64>,
+    pub(super) elapsed: u64,
+    /// Since the start of the process.
+    pub(super) cpu: u64,
+}
+
+fn microseconds(clock: ClockId) -> u64 {
+    let time = clock_gettime(clock);
+    time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_nsec.unsigned_abs() / 1000
+}
+
+/// The arguments are the store, its endpoint and the queue.
+pub(crate) fn serve(arguments: &[String]) -> Result<(), Failure> {
+    let [store, endpoint, name] = arguments else { return Err("expected a store, an endpoint and a queue".into()) };
+    let (factory, options): (&BackendFactory, _) = match store.as_str() {
+        "consul" => (&kvdb_consul::FACTORY, Options::new()),
+        "etcd" => (&kvdb_etcd::FACTORY, Options::new()),
+        "postgres" => (
+            &kvdb_postgres::FACTORY,
+            Options::new().username(kvdb_servers::Postgres::OWNER.0).set("database", "postgres"),
+        ),
+        "redis" => (&kvdb_redis::FACTORY, Options::new().set("recovery_delay", "0s")),
+        "zookeeper" => (&kvdb_zookeeper::FACTORY, Options::new()),
+        _ => return Err(format!("no store is called `{store}`").into()),
+    };
+    let runtime = tokio::runtime::Runtime::new()?;
+    let kv = runtime.block_on(Handle::connect(factory, vec![endpoint.clone()], DOMAIN, &options))?;
+    let tally = Arc::new(Mutex::new(Tally::default()));
+    let mut since = microseconds(ClockId::Monotonic);
+    let mut worker = None;
+    for line in std::io::stdin().lines() {
+        match line?.split_whitespace().collect::<Vec<_>>()[..] {
+            ["add", jobs] => runtime.block_on(add(&kv, name, jobs.parse()?))?,
+            ["start", concurrency] => {
+                let queue = Queue::new(&kv, name).concurrency(concurrency.parse()?);
+                let tally = Arc::clone(&tally);
+                let (stop, stopped) = oneshot::channel::<()>();
+                let working = async move { queue.run_until(stopped, |job| ready(count(&tally, &job))).await };
+                worker = Some((stop, runtime.spawn(working)));
+            }
+            ["stop"] => {
+                let (stop, working) = worker.take().ok_or("no worker runs")?;
+                drop(stop);
+                runtime.block_on(working)??;
+            }
+            _ => {}
+        }
+        let mut done = std::mem::take(&mut *tally.lock().unwrap_or_else(PoisonError::into_inner));
+        let now = microseconds(ClockId::Monotonic);
+        done.elapsed = now - std::mem::replace(&mut since, now);
+        done.cpu = microseconds(ClockId::ProcessCPUTime);
+        writeln!(std::io::stdout(), "{}", serde_json::to_string(&done)?)?;
+    }
+    Ok(runtime.block_on(kv.close())?)
+}
+
+async fn add(kv: &Handle, name: &str, mut left: usize) -> kvdb_core::Result<()> {
+    let queue = Queue::new(kv, name);
+    while left > 0 {
+        let count = left.min(BULK).min(kv.limits().batch_ops);
+        let job = format!("{:0JOB_BYTES$}", microseconds(ClockId::Monotonic));
+        (0..count).fold(kv.txn(), |all, _| all.then(queue.put_op(job.clone()))).await?.or_err()?;
+        left -= count;
+    }
+    Ok(())
+}
+
+fn count(tally: &Mutex<Tally>, job: &RunningJob) -> kvdb_core::Result<()> {
+    let added: u64 =
+        job.text().and_then(|text| text.parse().ok()).ok_or_else(|| Error::invalid("the job has no time"))?;
+    let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+    tally.jobs += 1;
+    if tally.waits.len() < MOST_WAITS {
+        tally.waits.push(microseconds(ClockId::Monotonic) - added);
+    }
+    Ok(())
+}
