@@ -76,8 +76,8 @@ impl Sim {
     /// within their slack, and the random numbers of its handles. Another release of kvdb may give a seed another run.
     ///
     /// On a current-thread runtime with paused time the same seed gives the same run, unless the test has chance of its own,
-    /// such as `select!` without `biased`. Periodic jobs and the records of locks follow a wall clock that starts at
-    /// 2030-01-01, 00:00 UTC. The ids of queued jobs come from the real clock.
+    /// such as `select!` without `biased`. Periodic jobs, the ids and due times of queued jobs, and the records of locks
+    /// follow a wall clock that starts at 2030-01-01, 00:00 UTC.
     #[must_use]
     pub fn with_seed(profile: Profile, seed: u64) -> Self {
         let seeded = random::seed_thread(seed);

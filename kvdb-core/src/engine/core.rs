@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use super::deadline::Deadline;
 use super::domain::Domain;
+use super::job_ids::JobIds;
 use super::latch::Latch;
 use crate::monitor::MonitorSlot;
 use crate::random::Generator;
@@ -44,6 +45,7 @@ pub(crate) struct Core {
     pub(crate) monitor: Arc<MonitorSlot>,
     /// Replaces the wall clock in a simulation.
     pub(crate) clock: OnceLock<Box<dyn Fn() -> SystemTime + Send + Sync>>,
+    pub(crate) job_ids: JobIds,
 }
 
 /// Whether the handle can be used.
@@ -93,6 +95,7 @@ impl Core {
             turns: Turns::default(),
             monitor: Arc::default(),
             clock: OnceLock::new(),
+            job_ids: JobIds::default(),
             random: Generator::of_thread(),
         }
     }
@@ -113,6 +116,7 @@ impl Core {
             turns: Turns::default(),
             monitor: Arc::default(),
             clock: OnceLock::new(),
+            job_ids: JobIds::default(),
             random: self.random.clone(),
         }
     }

@@ -15,7 +15,8 @@ use super::core::check_put_size;
 pub(crate) use super::deadline::Deadline;
 use super::domain::Domain;
 pub(crate) use super::domain::{check_key, directory};
-pub(crate) use super::keys::Survey;
+pub(crate) use super::job_ids::{microseconds, unix_microseconds};
+pub(crate) use super::keys::{KeySpan, Survey};
 pub(crate) use super::lease::HeldKey;
 pub(crate) use super::lock::{ChangedLocks, ToTheEnd};
 use crate::backend::Recovery;
@@ -56,7 +57,7 @@ impl Engine {
         self.core.now()
     }
 
-    /// Replaces the wall clock of periodic jobs and of the records of locks.
+    /// Replaces the wall clock of periodic jobs, of queues and of the records of locks.
     #[doc(hidden)] // For the simulator.
     pub fn set_clock(&self, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
         let _ = self.core.clock.set(Box::new(clock));

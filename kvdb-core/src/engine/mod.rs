@@ -29,6 +29,7 @@ mod domain;
 mod feed;
 pub(crate) mod for_recipes;
 mod idle;
+mod job_ids;
 mod keys;
 mod kvdb;
 mod latch;

@@ -205,4 +205,18 @@ pub struct LockOptions {
     pub(crate) purpose: super::LockPurpose,
     /// A wait that ends in a recovery delay returns `Recovering` instead of `LockTimeout`.
     pub(crate) reports_recovery: bool,
+    /// Is raised when the waiter directly before this one runs 0.1.3 or earlier.
+    pub(crate) behind_older_release: Signal,
 }
+
+/// A flag that a call raises for its caller.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Signal(pub(crate) Option<tokio::sync::watch::Sender<bool>>);
+
+impl PartialEq for Signal {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.is_some() == other.0.is_some()
+    }
+}
+
+impl Eq for Signal {}

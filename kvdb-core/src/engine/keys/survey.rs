@@ -16,6 +16,16 @@ pub(crate) struct Survey<const N: usize> {
     pub(crate) parts: [Part; N],
     /// The number of keys of the lock. Its holder and each of its waiters have one.
     pub(crate) lock_keys: usize,
+    /// The keys of all spans.
+    pub(crate) spanned: Vec<String>,
+}
+
+/// The first keys from `start` on, up to `end`, which is not included.
+#[derive(Debug)]
+pub(crate) struct KeySpan {
+    pub(crate) start: String,
+    pub(crate) end: String,
+    pub(crate) limit: usize,
 }
 
 /// One directory of a survey.
@@ -39,6 +49,7 @@ impl Engine {
         after: Option<&str>,
         limit: usize,
         lock: &str,
+        spans: &[KeySpan],
     ) -> Result<Survey<N>> {
         let core = &self.core;
         let count = |range| NativeOp::List { range, scan: Scan { count_only: true, ..Scan::default() } };
@@ -59,6 +70,12 @@ impl Engine {
                 }
             }
             txn.then.push(count(KeyRange::prefix(core.domain.lock_directory(lock)?.as_bytes())));
+            for span in spans {
+                let scan = Scan { keys_only: true, limit: Some(span.limit), ..Scan::default() };
+                let range =
+                    core.target_range(Target::Range(Bound::Included(&span.start), Bound::Excluded(&span.end)))?;
+                txn.then.push(NativeOp::List { range, scan });
+            }
             let reply = core.deadline(None).read(|| core.backend.native_txn(&txn)).await?;
             core.saw(reply.revision);
             let mut results = reply.results.into_iter();
@@ -77,7 +94,11 @@ impl Engine {
                 }
             }
             let lock_keys = page()?.count.and_then(|count| count.try_into().ok()).ok_or_else(mismatched_reply)?;
-            Ok(Survey { parts, lock_keys })
+            let mut spanned = Vec::new();
+            for _ in spans {
+                spanned.extend(page()?.names.iter().filter_map(|key| core.domain.relative(key)).map(String::from));
+            }
+            Ok(Survey { parts, lock_keys, spanned })
         };
         let name = directories.first().copied().unwrap_or_default();
         core.within(survey).await.map_err(|error| core.explain(Operation::List, name, error))

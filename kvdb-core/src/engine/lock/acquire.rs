@@ -13,6 +13,7 @@ use super::Locks;
 use super::cancel::{Dropped, ToTheEnd};
 use super::delay::claim_of;
 use super::guard::{Held, LockGuard};
+use super::ids::is_of_older_release;
 use super::queue::{Directory, Position, Queue, WaiterKeys, lease_lost};
 use super::tail::{Tail, View};
 use super::wait::Cleared;
@@ -20,8 +21,7 @@ use crate::engine::core::closed_error;
 use crate::engine::deadline::{Deadline, later, rounded};
 use crate::engine::keys::{mismatched_reply, pair};
 use crate::engine::lease::{SessionUse, delete_stray};
-use crate::types::Cancellation;
-use crate::types::LockPurpose;
+use crate::types::{Cancellation, LockPurpose, Signal};
 use crate::{
     Batch, Bytes, Capabilities, Entry, Error, ErrorKind, Fetched, Guard, KvAction, LeaseId, LockLayout, LockMode,
     LockOptions, NativeOp, NativeResult, NativeTxn, Op, OpResult, Outcome, Result, Retry, Revision, Scan,
@@ -67,6 +67,7 @@ pub(crate) struct Request {
     record: Bytes,
     cancellation: Cancellation,
     reports_recovery: bool,
+    behind_older_release: Signal,
 }
 
 impl Locks {
@@ -118,6 +119,7 @@ impl Locks {
             tail: Tail::of(options.mode).filter(|_| reads_tail && self.core.has(Capabilities::NATIVE_TXN)),
             cancellation: options.cancellation,
             reports_recovery: options.reports_recovery,
+            behind_older_release: options.behind_older_release,
         };
         let longest = WaiterKeys::new(request.directory.prefix(), &self.core.random.unique_id()).cancel;
         self.core.check_put_size(&longest, &request.record)?;
@@ -333,6 +335,12 @@ impl Request {
             };
             let (View::Complete(queue) | View::Partial(_, queue)) = &view;
             ensure_queued(queue, &waiter.entry)?;
+            let mut earlier = queue.waiters.iter().rev().skip_while(|other| other.key != waiter.entry.key).skip(1);
+            if let Signal(Some(signal)) = &self.behind_older_release
+                && earlier.next().is_some_and(|other| is_of_older_release(&other.key))
+            {
+                signal.send_replace(true);
+            }
             let queue = match view {
                 View::Complete(queue) => queue,
                 View::Partial(tail, queue) => match tail.blockers(&queue, &self.directory, &waiter.entry, self.mode)? {

@@ -11,6 +11,14 @@ use crate::{Key, Revision};
 /// How many ids are kept. More waiters at a time belong to hundreds of locks, each with a short queue.
 const KEPT: usize = 256;
 
+/// The ids of 0.1.4 and later begin with this. Those of earlier releases are random throughout.
+const GENERATION: &str = "00000001";
+
+/// Returns whether a process of 0.1.3 or earlier has written this key of a waiter.
+pub(super) fn is_of_older_release(waiter: &Key) -> bool {
+    waiter.as_bytes().rsplit(|byte| *byte == b'/').next().is_some_and(|id| !id.starts_with(GENERATION.as_bytes()))
+}
+
 #[derive(Debug)]
 pub(super) struct WaiterId {
     pub(super) id: String,
@@ -25,7 +33,8 @@ pub(super) struct WaiterIds(Mutex<Vec<WaiterId>>);
 impl WaiterIds {
     /// Returns an id that no other waiter uses: the one that was given back last, or a new one.
     pub(super) fn take(&self, random: &Generator) -> WaiterId {
-        self.0.lock().pop().unwrap_or_else(|| WaiterId { id: random.unique_id(), used: Revision::ZERO })
+        let new = || format!("{GENERATION}{:024x}", random.within(0..=u128::MAX) >> 32);
+        self.0.lock().pop().unwrap_or_else(|| WaiterId { id: new(), used: Revision::ZERO })
     }
 
     /// Makes the id of a waiter available. The store must have confirmed that it entered and that it left.

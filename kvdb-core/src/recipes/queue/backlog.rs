@@ -3,7 +3,7 @@
 //! Dispatchers that all claim at the head of the queue lose most of their claims. After a collision, each one therefore goes on
 //! at a random place among the first free jobs. Every one of those jobs is equally likely to be next, so none is passed for ever.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const SPREAD_PER_CLAIM: usize = 56;
 const WIDEST_SPREAD: usize = 1024;
 
 pub(super) struct Backlog {
-    /// The jobs whose first claim has found their `tries`. They come first, also on a store that is slower than [`LOOK_LASTS`].
+    /// The jobs whose first request has only read them. They come first, also on a store that is slower than [`LOOK_LASTS`].
     again: VecDeque<Candidate>,
     free: VecDeque<Candidate>,
     looked: Instant,
@@ -91,10 +91,11 @@ impl Backlog {
         Ok(look.outlook)
     }
 
-    /// Removes the next jobs to claim. It leaves out those that the same batch finishes: an attempt of them was lost.
+    /// Removes the next jobs to claim. A batch writes a key only once, so it leaves out a job whose lost attempt it finishes.
     pub(super) fn take(&mut self, count: usize, finishes: &[Arc<Job>]) -> Vec<Candidate> {
         let next = std::iter::from_fn(|| self.again.pop_front().or_else(|| self.free.pop_front()));
-        let taken = Vec::from_iter(next.filter(|it| finishes.iter().all(|job| job.id != *it.id)).take(count));
+        let mut ids: HashSet<Arc<str>> = finishes.iter().map(|job| job.id.as_str().into()).collect();
+        let taken = Vec::from_iter(next.filter(|it| ids.insert(Arc::clone(&it.id))).take(count));
         self.taken += taken.len();
         taken
     }

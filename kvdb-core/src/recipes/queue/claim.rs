@@ -1,7 +1,7 @@
 //! Claims, for [`Queue::next`] and for the dispatcher.
 //!
 //! The first request for a job assumes that it was never tried. If it was, the reply has its `tries`, and a second request
-//! claims it on the condition that they are unchanged.
+//! claims it on the condition that they are unchanged. A parked job needs two requests as well: one reads it, and one moves it.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -10,12 +10,14 @@ use futures_util::future::{OptionFuture, join_all};
 use tokio::time::Instant;
 
 use super::leases::ClaimLease;
+use super::parked::FAILED_JOBS;
+use super::tries::Tries;
 use super::{Job, Queue, TRIES};
 use crate::backend::Backoff;
 use crate::engine::for_recipes::{HeldKey, ToTheEnd};
 use crate::recipes::supervisor::can_pass;
 use crate::{
-    Bytes, CallOptions, Compare, Error, ErrorKind, Fence, KvPair, Kvdb as _, Result, Retry, Revision, Txn, TxnOp,
+    Bytes, CallOptions, Compare, Error, ErrorKind, Fence, KvPair, Kvdb as _, KvdbExt as _, Result, Retry, Txn, TxnOp,
     TxnReply, TxnResult, txn,
 };
 
@@ -23,44 +25,64 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) id: Arc<str>,
-    /// `None` until a claim has found that the job was tried.
+    /// `None` until a request has found that the job was tried.
     tries: Option<Tries>,
+    /// `None` for a job in `jobs/`.
+    parked: Option<Box<Parked>>,
 }
 
-/// The key `tries/<id>`.
-#[derive(Clone, Copy, Debug)]
-struct Tries {
-    count: u32,
-    revision: Revision,
-}
-
-impl Tries {
-    fn read(pair: &KvPair) -> Self {
-        Self { count: pair.text().and_then(|text| text.parse().ok()).unwrap_or(0), revision: pair.modified_index }
-    }
+#[derive(Clone, Debug)]
+struct Parked {
+    key: String,
+    /// Sorts the job among the ids in `jobs/`.
+    position: String,
+    /// `None` until a request has read it.
+    value: Option<Bytes>,
 }
 
 impl Candidate {
-    pub(super) const fn new(id: Arc<str>) -> Self {
-        Self { id, tries: None }
+    pub(super) fn new(id: &str) -> Self {
+        Self { id: id.into(), tries: None, parked: None }
     }
 
-    fn tried(&self) -> u32 {
-        self.tries.map_or(0, |tries| tries.count)
+    pub(super) fn parked(id: &str, key: &str, position: &str) -> Self {
+        let parked = Parked { key: key.to_owned(), position: position.to_owned(), value: None };
+        Self { parked: Some(Box::new(parked)), ..Self::new(id) }
+    }
+
+    pub(super) fn position(&self) -> &str {
+        self.parked.as_ref().map_or(&self.id, |parked| &parked.position)
+    }
+
+    pub(super) fn key(&self, queue: &Queue) -> String {
+        self.parked.as_ref().map_or_else(|| queue.key("jobs", &self.id), |parked| parked.key.clone())
+    }
+
+    pub(super) fn tried(&self) -> u32 {
+        self.tries.as_ref().map_or(0, |tries| tries.count)
+    }
+
+    /// Returns whether the last attempt has ended because its claim has expired.
+    pub(super) fn has_expired(&self) -> bool {
+        self.parked.is_none() && self.tries.as_ref().is_some_and(|tries| !tries.is_given_back)
+    }
+
+    fn needs_reading(&self) -> bool {
+        self.parked.as_ref().is_some_and(|parked| parked.value.is_none())
     }
 }
 
 /// The outcome of a claim.
 pub(super) enum Claimed {
     Won(Box<WonClaim>),
-    /// The job is free, but was tried before. Claim it again.
+    /// The job is free, and the candidate now has what its claim needs.
     Again(Candidate),
     /// Another worker was faster.
     Taken,
     /// The job is finished or dead.
     Gone,
-    /// The job had no attempts left, and is dead now.
-    Buried,
+    /// The job is dead now, or has got its backoff.
+    Moved,
 }
 
 /// A claim that the store may have. If it is dropped with its lease, its job has reached no worker. The job is then given back
@@ -68,6 +90,7 @@ pub(super) enum Claimed {
 struct SentClaim {
     queue: Queue,
     candidate: Candidate,
+    /// `None` for the request that only reads a parked job.
     lease: Option<ClaimLease>,
     /// The epoch of the store before the claim was sent.
     epoch: u64,
@@ -125,17 +148,25 @@ impl Queue {
         ToTheEnd::new(self.kv.engine().runtime(), request).await
     }
 
-    /// Returns a claim that is ready to be sent, or buries a job that was tried too often.
+    /// Returns a claim that is ready to be sent, or moves a job that must not run now.
     async fn prepare(&self, candidate: Candidate) -> Result<ControlFlow<Claimed, SentClaim>> {
-        if candidate.tried() >= self.tries.unwrap_or(TRIES) {
+        let tried = candidate.tried();
+        if tried >= self.tries.unwrap_or(TRIES) {
             return self.bury_free(&candidate).await.map(ControlFlow::Break);
         }
-        let mut lease = self.take_lease().await?;
-        (lease.set_job)(Some(&candidate.id));
+        // The job may crash its workers. Its backoff separates it from the jobs that ran beside it.
+        if self.is_supervised && tried > 1 && candidate.has_expired() {
+            let parking = |value| self.parking(FAILED_JOBS, &candidate.id, value, tried, self.retry_pause(tried));
+            return self.move_free(&candidate, parking).await.map(ControlFlow::Break);
+        }
+        let mut lease = if candidate.needs_reading() { None } else { Some(self.take_lease().await?) };
+        if let Some(lease) = &mut lease {
+            (lease.set_job)(Some(&candidate.id));
+        }
         Ok(ControlFlow::Continue(SentClaim {
             queue: self.clone(),
             candidate,
-            lease: Some(lease),
+            lease,
             epoch: self.kv.engine().recovery().map_or(0, |recovery| recovery.epoch),
             _claiming: Arc::clone(&self.shared.claiming),
         }))
@@ -160,19 +191,40 @@ impl Queue {
         (0..count).map(next).collect()
     }
 
+    /// Commits the writes that `writes` makes of the value of a job, if the job is still free.
+    pub(super) async fn move_free(
+        &self,
+        candidate: &Candidate,
+        writes: impl FnOnce(Bytes) -> Vec<TxnOp>,
+    ) -> Result<Claimed> {
+        let key = candidate.key(self);
+        let Some(job) = self.kv.get(&key).await? else {
+            self.forget(key);
+            return Ok(Claimed::Gone);
+        };
+        let mut then = writes(job.value);
+        then.extend(candidate.parked.as_ref().map(|parked| txn::delete(&parked.key)));
+        let moving = Txn { when: self.is_free(candidate), then, ..Txn::default() };
+        if !self.kv.txn_opts(moving, CallOptions::default()).await?.succeeded {
+            return Ok(Claimed::Taken);
+        }
+        self.forget(key);
+        Ok(Claimed::Moved)
+    }
+
     /// Returns the conditions that a job exists, and was not claimed since its `tries` were read.
-    pub(super) fn is_free(&self, candidate: &Candidate) -> Vec<Compare> {
+    fn is_free(&self, candidate: &Candidate) -> Vec<Compare> {
         let key = |kind| self.key(kind, &candidate.id);
-        let is_unchanged = match candidate.tries {
+        let is_unchanged = match &candidate.tries {
             Some(tries) => txn::modified(key("tries")).eq(tries.revision),
             None => txn::absent(key("tries")),
         };
-        vec![txn::absent(key("claims")), txn::present(key("jobs")), is_unchanged]
+        vec![txn::absent(key("claims")), txn::present(candidate.key(self)), is_unchanged]
     }
 
     /// Returns the writes that take back the claim of a job with so many earlier attempts.
     pub(super) fn unclaim(&self, id: &str, tried: u32) -> Vec<TxnOp> {
-        vec![txn::put(self.key("tries", id), tried.to_string()), txn::delete(self.key("claims", id))]
+        vec![txn::put(self.key("tries", id), Tries::of_given_back_job(tried)), txn::delete(self.key("claims", id))]
     }
 
     /// Repeats a write that ends a claim while its error can pass. The write itself can be the cause, so that lasts one TTL at most.
@@ -190,18 +242,24 @@ impl Queue {
 
 impl SentClaim {
     fn transaction(&self) -> Txn {
-        let key = |kind| self.queue.key(kind, &self.candidate.id);
-        let lease = self.lease.as_ref().map(|lease| lease.kept.id.clone());
-        Txn {
-            when: self.queue.is_free(&self.candidate),
-            then: vec![
-                TxnOp::Put { key: key("claims"), value: Bytes::new(), ttl: None, lease },
-                txn::put(key("tries"), (self.candidate.tried() + 1).to_string()),
-                txn::get(key("jobs")),
-            ],
-            otherwise: vec![txn::get(key("claims")), txn::get(key("tries"))],
-            ..Txn::default()
+        let Self { queue, candidate, .. } = self;
+        let key = |kind| queue.key(kind, &candidate.id);
+        let Some(lease) = &self.lease else {
+            let then = vec![txn::get(candidate.key(queue)), txn::get(key("tries"))];
+            return Txn { when: vec![txn::present(candidate.key(queue))], then, ..Txn::default() };
+        };
+        let mut then = vec![
+            txn::put(key("claims"), "").lease(&lease.kept.id),
+            txn::put(key("tries"), (candidate.tried() + 1).to_string()),
+        ];
+        match candidate.parked.as_deref() {
+            Some(Parked { key: parked, value: Some(value), .. }) => {
+                then.extend([txn::put(key("jobs"), value.clone()), txn::delete(parked)]);
+            }
+            _ => then.push(txn::get(key("jobs"))),
         }
+        let otherwise = vec![txn::get(key("claims")), txn::get(key("tries"))];
+        Txn { when: queue.is_free(candidate), then, otherwise, ..Txn::default() }
     }
 
     async fn settle(mut self, reply: Result<TxnReply>) -> Result<Claimed> {
@@ -222,16 +280,25 @@ impl SentClaim {
             }
         };
         let pair = |index: usize| reply.results.get(index).and_then(TxnResult::pair);
-        if reply.succeeded {
+        let mut candidate = self.candidate.clone();
+        if reply.succeeded && self.lease.is_some() {
+            if candidate.parked.is_some() {
+                self.queue.forget(candidate.key(&self.queue));
+            }
             let claim = pair(0).ok_or_else(mismatched)?;
             return self.confirm(claim, pair(2).ok_or_else(mismatched)?.value.clone()).await;
         }
-        Ok(match (pair(0), pair(1).map(Tries::read), self.candidate.tries) {
+        let before = std::mem::replace(&mut candidate.tries, pair(1).map(Tries::read));
+        if let Some(parked) = candidate.parked.as_mut().filter(|_| reply.succeeded) {
+            parked.value = Some(pair(0).ok_or_else(mismatched)?.value.clone());
+            return Ok(Claimed::Again(candidate));
+        }
+        Ok(match (pair(0), &candidate.tries, before) {
             (Some(_), ..) => Claimed::Taken,
-            (None, tries @ Some(_), None) => Claimed::Again(Candidate { tries, ..self.candidate.clone() }),
+            (None, Some(now), None) if now.parked.is_none() && candidate.parked.is_none() => Claimed::Again(candidate),
             (None, Some(now), Some(before)) if now.revision != before.revision => Claimed::Taken,
             (None, ..) => {
-                self.queue.forget(&self.candidate.id);
+                self.queue.forget(candidate.key(&self.queue));
                 Claimed::Gone
             }
         })

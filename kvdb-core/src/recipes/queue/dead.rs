@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::claim::{Candidate, Claimed};
 use super::{Queue, id_of};
-use crate::{CallOptions, Error, ErrorKind, KvPair, Kvdb as _, KvdbExt, Result, Txn, TxnOp, txn};
+use crate::{Error, ErrorKind, KvPair, KvdbExt, Result, TxnOp, txn};
 
 /// The longest reason in characters, so that it fits into one transaction with the job.
 const REASON_CHARS: usize = 200;
@@ -21,7 +21,8 @@ pub struct DeadJob {
     pub id: String,
     /// Its value.
     pub value: Bytes,
-    /// When its last attempt failed, by the worker's clock. Only [`Job::fail_with`](super::Job::fail_with) records this.
+    /// When its last attempt failed, by the worker's clock. [`Queue::run_until`] and [`Job::fail_with`](super::Job::fail_with)
+    /// record this.
     pub failed_at: Option<SystemTime>,
     /// The first 200 characters of the reason that the worker gave.
     pub reason: Option<String>,
@@ -96,23 +97,19 @@ impl Queue {
 
     /// Buries a free job that was tried too often.
     pub(super) async fn bury_free(&self, candidate: &Candidate) -> Result<Claimed> {
-        let id = &*candidate.id;
-        let Some(job) = self.kv.get(&self.key("jobs", id)).await? else {
-            self.forget(id);
-            return Ok(Claimed::Gone);
-        };
-        let burial = Txn { when: self.is_free(candidate), then: self.burial(id, job.value, None), ..Txn::default() };
-        if !self.kv.txn_opts(burial, CallOptions::default()).await?.succeeded {
-            return Ok(Claimed::Taken);
+        let expiry =
+            format!("the claim of attempt {} expired, for example because its worker crashed", candidate.tried());
+        let reason = (self.is_supervised && candidate.has_expired()).then_some(expiry.as_str());
+        let moved = self.move_free(candidate, |value| self.burial(&candidate.id, value, reason)).await?;
+        if matches!(moved, Claimed::Moved) {
+            self.report_exhausted(&candidate.id, reason);
         }
-        self.report_exhausted(id);
-        self.forget(id);
-        Ok(Claimed::Buried)
+        Ok(moved)
     }
 
     /// Returns the writes that move a job to the dead jobs. The caller adds the condition.
     pub(super) fn burial(&self, id: &str, value: Bytes, reason: Option<&str>) -> Vec<TxnOp> {
-        let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs().saturating_mul(1000));
+        let at = self.kv.engine().now().duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs().saturating_mul(1000));
         let why = match reason.map(|reason| reason.chars().take(REASON_CHARS).collect::<String>()) {
             Some(reason) => txn::put(self.key("why", id), json!({ "at": at, "reason": reason }).to_string()),
             // A release that does not know this key leaves it behind when it revives a job.

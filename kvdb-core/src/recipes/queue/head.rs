@@ -3,6 +3,8 @@
 //! A store with NATIVE_TXN counts jobs and claims up to a *mark*. If the counts are equal, no job up to there is free, and only the
 //! names behind the mark are read. Other stores return a directory whole. There the ids of the backlog are kept for a while, and
 //! only the claims are read each time.
+//!
+//! Parked jobs that are due take their places among the free ones by their times.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -11,9 +13,10 @@ use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
 use super::claim::Candidate;
+use super::parked::{AFTER_ALL_NAMES, NextDue, ParkedJobs};
 use super::waiter::WATCH_LOCK_LAYOUT;
 use super::{Queue, id_of, runtime_ended};
-use crate::engine::for_recipes::Survey;
+use crate::engine::for_recipes::{KeySpan, Survey};
 use crate::{Kvdb, KvdbExt, Result, txn};
 
 /// How many claimed jobs lie between two marks, at least.
@@ -22,7 +25,7 @@ const STEP: usize = 8;
 /// The most free jobs that one look keeps for the clones of a queue.
 const MOST_FREE: usize = 256;
 
-/// The most names that a survey reads in one directory. Redis returns 2,000 in one call.
+/// The most names that a survey reads in each of its four long lists. Redis returns 2,000 in one call.
 const MOST_NAMES: usize = 480;
 
 /// How many ids of the backlog may be read for each job, on average: about 5 kB.
@@ -62,6 +65,7 @@ pub(super) struct Outlook {
     pub(super) has_claims: bool,
     /// Whether workers may wait behind the first one.
     pub(super) has_other_waiters: bool,
+    pub(super) next_due: Option<NextDue>,
 }
 
 impl Queue {
@@ -88,7 +92,7 @@ impl Queue {
 #[derive(Default)]
 pub(super) struct Head {
     /// The free jobs of the last look that no clone has picked.
-    free: VecDeque<String>,
+    free: VecDeque<Candidate>,
     /// The first ticket that was drawn after the last look began.
     looked: u64,
     /// The jobs that clones are claiming.
@@ -97,6 +101,7 @@ pub(super) struct Head {
     marks: Vec<String>,
     /// The ids of all jobs when they were read last, without those that are known to be finished.
     backlog: BTreeSet<String>,
+    parked: ParkedJobs,
     /// How many ids may be read now.
     credit: usize,
     outlook: Outlook,
@@ -117,14 +122,13 @@ impl Head {
                 self.drop_finished(queue, (ask.misses * 2).min(MOST_CHECKED)).await?;
             }
             let among = ask.spread.min(self.free.len()).max(1);
-            let Some(id) = self.free.remove(queue.kv.engine().random().within(0..among)) else { continue };
+            let Some(job) = self.free.remove(queue.kv.engine().random().within(0..among)) else { continue };
             if ask.is_first {
                 // The others are for the workers that wait behind this one.
                 self.free.clear();
             }
-            let id = Arc::from(id);
-            self.picked.push(Arc::downgrade(&id));
-            return Ok(Some(Candidate::new(id)));
+            self.picked.push(Arc::downgrade(&job.id));
+            return Ok(Some(job));
         }
     }
 
@@ -145,7 +149,7 @@ impl Head {
                 self.drop_finished(queue, MOST_CHECKED).await?;
             }
             if !self.free.is_empty() {
-                return Ok(self.free.drain(..).map(|id| Candidate::new(id.into())).collect());
+                return Ok(std::mem::take(&mut self.free));
             }
         }
     }
@@ -178,27 +182,26 @@ impl Head {
         ask: Ask,
         wanted: usize,
         picked: &HashSet<String>,
-    ) -> Result<VecDeque<String>> {
+    ) -> Result<VecDeque<Candidate>> {
         let limit = (2 * STEP + picked.len() + wanted).min(MOST_NAMES);
         let mut after = self.marks.last().cloned();
-        let mut page = survey(queue, after.as_deref(), limit).await?;
+        let mut page = self.survey_with_parked(queue, after.as_deref(), limit).await?;
         if has_free_before(&page) {
             let clear = self.clear_marks(queue).await?;
             after = clear.checked_sub(1).and_then(|last| self.marks.get(last)).cloned();
-            page = survey(queue, after.as_deref(), limit).await?;
+            page = survey(queue, after.as_deref(), limit, &[]).await?;
         } else if self.marks.len() as u64 > page.parts[0].before {
             // Most jobs between the marks are finished.
             self.marks.drain(..self.marks.len().saturating_sub(1));
         }
         let [_, claims] = &page.parts;
-        self.outlook = Outlook {
-            has_claims: claims.before > 0 || !claims.names.is_empty(),
-            has_other_waiters: page.lock_keys > 1,
-        };
+        self.outlook.has_claims = claims.before > 0 || !claims.names.is_empty();
+        self.outlook.has_other_waiters = page.lock_keys > 1;
         let waiting = if ask.is_first { 0 } else { page.lock_keys };
         // A dispatcher chooses its place among all jobs of its spread.
         let fewest = if ask.run.is_some() { ask.spread } else { 1 };
-        let (mut free, mut claimed_in_a_row) = (VecDeque::new(), Some(0));
+        let mut free = Vec::new();
+        let mut claimed_in_a_row = Some(0);
         loop {
             let [jobs, claims] = &page.parts;
             // Behind the end of a list that was cut, nothing is known.
@@ -207,7 +210,7 @@ impl Head {
             for id in jobs.names.iter().take_while(|id| end.is_none_or(|end| *id <= end)) {
                 if claims.names.binary_search(id).is_err() {
                     claimed_in_a_row = None;
-                    free.extend((!picked.contains(id)).then(|| id.clone()));
+                    free.extend((!picked.contains(id)).then(|| Candidate::new(id)));
                 } else if let Some(count) = &mut claimed_in_a_row {
                     *count += 1;
                     if *count % STEP == 0 && self.marks.last().is_none_or(|last| last < id) {
@@ -216,11 +219,39 @@ impl Head {
                 }
             }
             if free.len() >= waiting + fewest || end.is_none() {
-                return Ok(free.split_off(waiting.min(free.len())));
+                // A job behind the end can come before the later ones of the parked jobs.
+                let known = if end.is_some() { free.len() } else { free.len().max(limit) };
+                return Ok(self.with_due_jobs(queue, free, picked).take(known).skip(waiting).collect());
             }
             after = end.cloned();
-            page = survey(queue, after.as_deref(), limit).await?;
+            page = survey(queue, after.as_deref(), limit, &[]).await?;
         }
+    }
+
+    async fn survey_with_parked(&mut self, queue: &Queue, after: Option<&str>, limit: usize) -> Result<Survey<2>> {
+        loop {
+            let spans = self.parked.spans(queue, limit);
+            let mut page = survey(queue, after, limit, &spans).await?;
+            self.parked.keys = page.spanned.drain(..).collect();
+            // The last span ends at the job that was next. If that job is gone, later ones are still unknown.
+            if self.parked.next_scheduled(queue).is_some() || spans[4].end == queue.jobs_before(AFTER_ALL_NAMES).end {
+                return Ok(page);
+            }
+        }
+    }
+
+    /// Adds the parked jobs that are due to these free ones, in the order of their times.
+    fn with_due_jobs(
+        &mut self,
+        queue: &Queue,
+        mut free: Vec<Candidate>,
+        picked: &HashSet<String>,
+    ) -> impl Iterator<Item = Candidate> + use<> {
+        let (due, next_due) = self.parked.sort_out(queue);
+        self.outlook.next_due = next_due;
+        free.extend(due.into_iter().filter(|job| !picked.contains(&*job.id)));
+        free.sort_by(|one, other| one.position().cmp(other.position()));
+        free.into_iter()
     }
 
     /// Returns how many marks have no free job before them, by bisection. The last mark has one.
@@ -228,7 +259,7 @@ impl Head {
         let (mut low, mut high) = (0, self.marks.len().saturating_sub(1));
         while low < high {
             let middle = low.midpoint(high);
-            match has_free_before(&survey(queue, self.marks.get(middle).map(String::as_str), 0).await?) {
+            match has_free_before(&survey(queue, self.marks.get(middle).map(String::as_str), 0, &[]).await?) {
                 true => high = middle,
                 false => low = middle + 1,
             }
@@ -243,23 +274,29 @@ impl Head {
         ask: Ask,
         wanted: usize,
         picked: &HashSet<String>,
-    ) -> Result<VecDeque<String>> {
-        for id in queue.shared.take_finished() {
-            self.backlog.remove(&id);
+    ) -> Result<VecDeque<Candidate>> {
+        for key in queue.shared.take_finished() {
+            self.forget(queue, &key);
         }
-        let (jobs, claims) = (queue.key("jobs", ""), queue.key("claims", ""));
+        let directory = queue.key("jobs", "");
+        let claims = queue.key("claims", "");
+        let all = queue.jobs_before(AFTER_ALL_NAMES);
         self.credit += ask.misses.min(1) * IDS_PER_MISS;
-        let mut refill = self.credit >= self.backlog.len();
+        let mut refill = self.credit >= self.backlog.len() + self.parked.keys.len();
         loop {
-            let jobs = async { if refill { queue.kv.keys(&jobs).await.map(Some) } else { Ok(None) } };
+            let jobs = async { if refill { queue.list_span(&all).names().await.map(Some) } else { Ok(None) } };
             let (waiting, claims, jobs) = tokio::try_join!(waiting(queue, ask), queue.kv.keys(&claims), jobs)?;
-            if let Some(jobs) = jobs {
-                (self.backlog, self.credit) = (jobs.iter().map(|key| id_of(key).to_owned()).collect(), 0);
+            if let Some(keys) = jobs {
+                self.backlog = keys.iter().filter_map(|key| key.strip_prefix(&directory)).map(str::to_owned).collect();
+                self.parked.keys = keys.into_iter().filter(|key| queue.is_parked(key)).collect();
+                self.credit = 0;
             }
-            self.outlook = Outlook { has_claims: !claims.is_empty(), has_other_waiters: true };
+            self.outlook.has_claims = !claims.is_empty();
+            self.outlook.has_other_waiters = true;
             let claims: HashSet<&str> = claims.iter().map(|key| id_of(key)).collect();
             let free = self.backlog.iter().filter(|id| !claims.contains(id.as_str()) && !picked.contains(*id));
-            let free: VecDeque<String> = free.skip(waiting).take(wanted).cloned().collect();
+            let free = free.take(waiting + wanted).map(|id| Candidate::new(id)).collect();
+            let free: VecDeque<_> = self.with_due_jobs(queue, free, picked).skip(waiting).take(wanted).collect();
             if refill || !free.is_empty() {
                 return Ok(free);
             }
@@ -269,23 +306,32 @@ impl Head {
 
     /// Removes the jobs that others have finished from the first `count` free ones.
     async fn drop_finished(&mut self, queue: &Queue, count: usize) -> Result<()> {
-        let ids: Vec<String> = self.free.iter().take(count.min(queue.kv.limits().batch_ops)).cloned().collect();
-        let reads = ids.iter().fold(queue.kv.txn(), |reads, id| reads.then(txn::get(queue.key("jobs", id))));
-        for (id, job) in ids.iter().zip(reads.await?.results) {
+        let first = self.free.iter().take(count.min(queue.kv.limits().batch_ops));
+        let keys: Vec<String> = first.map(|job| job.key(queue)).collect();
+        let reads = keys.iter().fold(queue.kv.txn(), |reads, key| reads.then(txn::get(key)));
+        for (key, job) in keys.iter().zip(reads.await?.results) {
             if job.pair().is_none() {
-                self.free.retain(|free| free != id);
-                self.backlog.remove(id);
+                self.free.retain(|free| free.key(queue) != *key);
+                self.forget(queue, key);
                 self.credit += IDS_PER_MISS;
             }
         }
         Ok(())
     }
+
+    fn forget(&mut self, queue: &Queue, key: &str) {
+        if queue.is_parked(key) {
+            self.parked.keys.remove(key);
+        } else {
+            self.backlog.remove(id_of(key));
+        }
+    }
 }
 
 /// Counts the jobs and the claims up to an id, and reads `limit` ids of each behind it.
-async fn survey(queue: &Queue, after: Option<&str>, limit: usize) -> Result<Survey<2>> {
+async fn survey(queue: &Queue, after: Option<&str>, limit: usize, spans: &[KeySpan]) -> Result<Survey<2>> {
     let (jobs, claims) = (queue.key("jobs", ""), queue.key("claims", ""));
-    queue.kv.engine().survey([&jobs, &claims], after, limit, &queue.watch_lock_name()).await
+    queue.kv.engine().survey([&jobs, &claims], after, limit, &queue.watch_lock_name(), spans).await
 }
 
 /// Every claim has a job, so the counts differ if a job is free.

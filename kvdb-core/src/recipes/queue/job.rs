@@ -10,6 +10,7 @@ use futures_core::future::BoxFuture;
 
 use super::leases::ClaimLease;
 use super::outcome::{Outcome, OutcomeReporter};
+use super::parked::{FAILED_JOBS, SCHEDULED_JOBS};
 use super::{FAILED, Queue, TRIES};
 use crate::engine::for_recipes::HeldKey;
 use crate::recipes::supervisor::Owned;
@@ -126,8 +127,8 @@ impl Job {
         self.outcome.report(outcome);
         *self.last_try.0.lock() = None;
         self.has_ended.store(true, Ordering::Release);
-        if outcome.removes_the_job() {
-            self.queue.forget(&self.id);
+        if !matches!(outcome, Outcome::GivenBack) {
+            self.queue.forget(self.queue.key("jobs", &self.id));
         }
     }
 
@@ -206,22 +207,26 @@ impl Job {
         self.end(self.queue.unclaim(&self.id, self.attempt - 1), Outcome::GivenBack).await
     }
 
-    /// Marks the claim as failed, on a lease that nobody renews. Returns whether the job is dead instead.
-    pub(super) async fn retry_after(&self, backoff: Duration, reason: &str) -> Result<bool> {
+    pub(super) async fn snooze(&self, pause: Duration) -> Result<()> {
+        let parking = self.queue.parking(SCHEDULED_JOBS, &self.id, self.value.clone(), self.attempt - 1, pause);
+        self.end(parking, Outcome::Snoozed).await
+    }
+
+    /// Ends a failed attempt. Returns whether the job is dead. Otherwise it is retried: under `run_until` after its backoff, and
+    /// else when its claim has expired, as it also does if this write fails.
+    pub(super) async fn fail_attempt(&self, reason: &str) -> Result<bool> {
         let failed = Outcome::Failed(reason);
         if self.last_try.0.lock().is_some() {
             return self.bury(reason).await.map(|()| true).inspect_err(|_| self.outcome.report(failed));
         }
         self.outcome.report(failed);
-        let kv = &self.queue.kv;
-        let mark = txn::put(self.queue.key("claims", &self.id), FAILED);
-        if backoff > self.queue.ttl
-            && let Ok(longer) = kv.lease(backoff).await
-        {
-            kv.engine().leave_to_expire(&longer);
-            let _ = self.end(vec![mark.lease(&longer)], failed).await;
+        let Self { queue, id, attempt, .. } = self;
+        if queue.is_supervised {
+            let parking = queue.parking(FAILED_JOBS, id, self.value.clone(), *attempt, queue.retry_pause(*attempt));
+            let _ = self.end(parking, failed).await;
         } else {
-            let _ = kv.txn().fenced_by(self).then(mark.lease(&self.lease.kept)).await;
+            let mark = txn::put(queue.key("claims", id), FAILED).lease(&self.lease.kept);
+            let _ = queue.kv.txn().fenced_by(self).then(mark).await;
         }
         Ok(false)
     }
@@ -282,7 +287,7 @@ impl Job {
     /// # Errors
     /// `LockLost` if the job was lost. After any error, the next worker that claims the job decides by its own `tries`.
     pub async fn fail_with(self, reason: &str) -> Result<bool> {
-        self.retry_after(self.queue.ttl, reason).await.inspect(|_| self.keep_lease())
+        self.fail_attempt(reason).await.inspect(|_| self.keep_lease())
     }
 
     /// Gives the job to another worker immediately, without counting this attempt: for a worker that shuts down.
@@ -362,7 +367,7 @@ impl Drop for LastTry {
         queue.kv.engine().runtime().clone().spawn(async move {
             let burial = Txn { then: queue.burial(&id, value, None), fence: Some(fence), ..Txn::default() };
             if queue.kv.txn_opts(burial, CallOptions::default()).await.is_ok() {
-                queue.report_exhausted(&id);
+                queue.report_exhausted(&id, None);
             }
         });
     }

@@ -4,6 +4,7 @@
 //! there while a worker has the job, attached to a lease of its own, so it goes with the worker. It is empty, or
 //! `failed` once the worker has reported a failure. `tries/<id>` counts the claims. `dead/<id>` is a job that was claimed too
 //! often without being finished, and `why/<id>` has the time and the reason of its last failure as JSON, if a worker gave one.
+//! A job that is not due yet is [`parked`] in another directory.
 //!
 //! Timing: a worker takes the first free job at once, by a look at the head and a claim. If there is none, it queues up for the *watch lock*
 //! `<name>/turn`. Its holder watches for jobs; the others send nothing meanwhile. Later workers leave the first free
@@ -16,13 +17,16 @@
 mod backlog;
 mod claim;
 mod dead;
+mod delayed;
 mod dispatcher;
 mod head;
 mod job;
 mod leases;
 mod outcome;
+mod parked;
 mod restored;
 mod stats;
+mod tries;
 mod waiter;
 mod worker;
 
@@ -30,23 +34,23 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use self::claim::Claimed;
 pub use self::dead::DeadJob;
+pub use self::delayed::Delayed;
 use self::head::{Ask, Head, Outlook};
 pub use self::job::Job;
 use self::leases::SpareLeases;
 pub use self::stats::QueueStats;
 use self::waiter::{Heartbeat, Waiter};
 pub use self::worker::RunningJob;
-use super::supervisor::{DEFAULT_DRAIN, OnFailure};
+use super::supervisor::{DEFAULT_DRAIN, OnFailure, RetryDelay};
 use crate::backend::{Backoff, sleep};
-use crate::random::Generator;
 use crate::types::Mutex;
-use crate::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, KvdbExt, Result, TxnOp, txn};
+use crate::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, Result, TxnOp, txn};
 
 /// How often a job is claimed before it is put aside.
 const TRIES: u32 = 5;
@@ -121,6 +125,9 @@ pub struct Queue {
     worker_id: Option<String>,
     concurrency: usize,
     drain: Duration,
+    backoff: Option<RetryDelay>,
+    /// Whether this is the clone of a call of `run_until`, whose failed jobs get a backoff.
+    is_supervised: bool,
     on_failure: OnFailure<String>,
     shared: Arc<Shared>,
 }
@@ -133,7 +140,7 @@ struct Shared {
     head: tokio::sync::Mutex<Head>,
     /// How often workers have asked for a job.
     tickets: AtomicU64,
-    /// The jobs that have left the queue since the last look, if the head keeps ids.
+    /// The keys of jobs that were deleted since the last look, if the head keeps ids.
     finished: Mutex<Vec<String>>,
     /// Among how many jobs a worker picks one: more than the first if others were faster lately.
     spread: AtomicUsize,
@@ -178,6 +185,8 @@ impl Queue {
             worker_id: None,
             concurrency: 1,
             drain: DEFAULT_DRAIN,
+            backoff: None,
+            is_supervised: false,
             on_failure: OnFailure::default(),
             shared: Arc::default(),
         }
@@ -217,9 +226,7 @@ impl Queue {
     /// `AlreadyExists` as done, and then call [`Job::finish`].
     #[doc(alias("push", "enqueue"))]
     pub async fn put(&self, value: impl IntoValue + Send) -> Result<String> {
-        let (id, value) = (new_id(self.kv.engine().random()), value.into_value());
-        self.kv.create(&self.key("jobs", &id), value).await?;
-        Ok(id)
+        self.after(Duration::ZERO).put(value).await
     }
 
     /// Adds a job with a value as JSON, which [`Job::json`] reads. Returns its id.
@@ -227,8 +234,7 @@ impl Queue {
     /// # Errors
     /// As [`Queue::put`]; `Serialization` if the value cannot be written as JSON.
     pub fn put_value<T: serde::Serialize + ?Sized>(&self, value: &T) -> impl Future<Output = Result<String>> + Send {
-        let value = crate::types::to_json(value);
-        async move { self.put(value?).await }
+        self.after(Duration::ZERO).put_value(value)
     }
 
     /// Returns the write that adds a job, as a part of a transaction. Sends nothing.
@@ -248,7 +254,7 @@ impl Queue {
     /// ```
     #[must_use = "the job is added when a transaction commits this"]
     pub fn put_op(&self, value: impl IntoValue) -> TxnOp {
-        txn::put(self.key("jobs", &new_id(self.kv.engine().random())), value)
+        self.after(Duration::ZERO).put_op(value)
     }
 
     /// As [`Queue::put_op`], with the value as JSON.
@@ -301,12 +307,12 @@ impl Queue {
         Arc::strong_count(&self.shared.claiming) > 1
     }
 
-    /// Returns how many jobs are not finished, including those that workers have. Dead ones do not count.
+    /// Returns how many jobs are not finished, including those that workers have and those that are not due. Dead ones do not count.
     ///
     /// # Errors
     /// The errors of a list.
     pub async fn len(&self) -> Result<u64> {
-        self.kv.count(&self.key("jobs", "")).await
+        self.list_span(&self.jobs_before(parked::AFTER_ALL_NAMES)).count().await
     }
 
     /// Returns whether all jobs are finished or dead.
@@ -360,7 +366,7 @@ impl Queue {
                     return claim.into_job().map(ControlFlow::Break);
                 }
                 Some(Claimed::Again(tried)) => candidate = Some(tried),
-                Some(Claimed::Buried) | None => {}
+                Some(Claimed::Moved) | None => {}
                 // A kept id may be old, so this is no sign of other workers that ask now.
                 Some(Claimed::Gone) if !self.is_native() => ask.misses += 1,
                 Some(Claimed::Gone | Claimed::Taken) => {
@@ -388,10 +394,10 @@ impl Queue {
         self.kv.capabilities().contains(Capabilities::NATIVE_TXN)
     }
 
-    /// Notes that a job has left the queue.
-    fn forget(&self, id: &str) {
+    /// Notes that the key of a job is gone.
+    fn forget(&self, key: String) {
         if !self.is_native() {
-            self.shared.finished.lock().push(id.to_owned());
+            self.shared.finished.lock().push(key);
         }
     }
 
@@ -410,25 +416,4 @@ fn runtime_ended() -> Error {
 
 fn id_of(key: &str) -> &str {
     key.rsplit('/').next().unwrap_or(key)
-}
-
-/// An id that is greater than all earlier ones of this process, and than older ones of others as far as clocks agree.
-fn new_id(random: &Generator) -> String {
-    static LAST: AtomicU64 = AtomicU64::new(0);
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let now = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
-    let last = LAST.fetch_max(now, Ordering::Relaxed);
-    let time = if last < now { now } else { LAST.fetch_add(1, Ordering::Relaxed) + 1 };
-    format!("{time:016x}-{:08x}", random.within(0..=u32::MAX))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ids_rise() {
-        let ids: Vec<String> = (0..1000).map(|_| new_id(&Generator::default())).collect();
-        assert!(ids.is_sorted(), "{ids:?}");
-    }
 }

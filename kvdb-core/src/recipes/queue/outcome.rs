@@ -12,6 +12,7 @@ use crate::monitor::{MonitorSlot, Report};
 pub(super) enum Outcome<'a> {
     Finished,
     GivenBack,
+    Snoozed,
     Failed(&'a str),
     Dead(&'a str),
     Lost,
@@ -54,6 +55,7 @@ impl OutcomeReporter {
         let outcome = match outcome {
             Outcome::Finished => "finished",
             Outcome::GivenBack => "given_back",
+            Outcome::Snoozed => "snoozed",
             Outcome::Failed(error) => {
                 tracing::warn!(event = "work_failed", queue, job_id, attempt, error, "a job failed");
                 "failed"
@@ -82,7 +84,7 @@ impl Drop for OutcomeReporter {
 }
 
 impl Queue {
-    pub(super) fn report_exhausted(&self, id: &str) {
-        OutcomeReporter::new(self, id, None).report(Outcome::Dead("it has no attempts left"));
+    pub(super) fn report_exhausted(&self, id: &str, reason: Option<&str>) {
+        OutcomeReporter::new(self, id, None).report(Outcome::Dead(reason.unwrap_or("it has no attempts left")));
     }
 }

@@ -1,20 +1,26 @@
 //! Finds queues and counts their jobs.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use super::{FAILED, Queue};
+use super::parked::{AFTER_ALL_NAMES, FAILED_JOBS, ParkedName, SCHEDULED_JOBS};
+use super::{FAILED, Queue, id_of};
+use crate::engine::for_recipes::KeySpan;
 use crate::{Handle, Kvdb, KvdbExt, ListOptions, NativeOp, NativeTxn, Op, Result, Target};
 
-/// The numbers of a queue's jobs. They are counted one after the other, so a job that moves meanwhile can count twice or not at all.
+/// The numbers of a queue's jobs. They are counted one after the other, so a job that moves meanwhile can count in the wrong state.
+/// But `waiting` and `claimed` together miss no job that is neither scheduled nor dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueStats {
-    /// Jobs that no worker has.
+    /// Jobs that are due, and that no worker has.
     pub waiting: u64,
-    /// Jobs that a worker has, or that wait for the TTL because they have failed or their worker has died.
+    /// Jobs that a worker has, or that wait for their next attempt because they have failed or their worker has died.
     pub claimed: u64,
-    /// Those of the claimed jobs that wait for their next attempt after [`Job::fail_with`](super::Job::fail_with).
+    /// Those of the claimed jobs that wait after a failure in [`Queue::run_until`] or [`Job::fail_with`](super::Job::fail_with).
     pub retrying: u64,
+    /// Jobs that were added with a delay or were snoozed, and are not due yet.
+    pub scheduled: u64,
     /// Jobs that were dead-lettered.
     pub dead: u64,
 }
@@ -37,8 +43,6 @@ impl Queue {
     #[must_use]
     pub fn is_worker_step(txn: &NativeTxn) -> bool {
         const MOST_NEW_BYTES: usize = 4096;
-        let mut is_step = false;
-        let mut new_bytes = 0;
         // A fence wraps its transaction in another one.
         let ops = match txn.then.as_slice() {
             // A batch of a dispatcher.
@@ -48,18 +52,20 @@ impl Queue {
             [NativeOp::Txn(fenced)] if fenced.compares.is_empty() => &fenced.then,
             _ => &txn.then,
         };
-        for op in ops {
-            let NativeOp::Write(write @ (Op::Put { key, .. } | Op::Delete { key, .. })) = op else { continue };
-            let key = String::from_utf8_lossy(key.as_bytes());
-            is_step |= Self::is_claim(&key) || key.contains("/turn/_kvdb/");
-            // A dead job only moves.
-            if let Op::Put { value, .. } = write
-                && !(key.contains("/dead/") && queue_of(&key).is_some())
-            {
-                new_bytes += key.len() + value.len();
-            }
-        }
-        is_step && new_bytes <= MOST_NEW_BYTES
+        let writes = ops.iter().filter_map(|op| match op {
+            NativeOp::Write(Op::Put { key, value, .. }) => Some((String::from_utf8_lossy(key.as_bytes()), Some(value))),
+            NativeOp::Write(Op::Delete { key, .. }) => Some((String::from_utf8_lossy(key.as_bytes()), None)),
+            _ => None,
+        });
+        let Some((step, _)) = writes.clone().find(|(key, _)| Self::is_claim(key) || key.contains("/turn/_kvdb/"))
+        else {
+            return false;
+        };
+        // The job of the claim only moves.
+        let is_move = |key: &str| queue_of(key).is_some() && key.ends_with(id_of(&step));
+        let new_bytes =
+            writes.filter(|(key, _)| !is_move(key)).filter_map(|(key, value)| Some(key.len() + value?.len()));
+        new_bytes.sum::<usize>() <= MOST_NEW_BYTES
     }
 
     /// Counts the jobs. This reads all their names.
@@ -67,12 +73,25 @@ impl Queue {
     /// # Errors
     /// The errors of a list.
     pub async fn stats(&self) -> Result<QueueStats> {
-        let count = async |kind| self.kv.count(&self.key(kind, "")).await;
+        let now = self.name_after(Duration::ZERO);
+        let count = async |span: KeySpan| self.list_span(&span).count().await;
+        let later = |directory| KeySpan {
+            start: self.key(directory, &now),
+            end: self.key(directory, AFTER_ALL_NAMES),
+            limit: 0,
+        };
         let claims = async { self.kv.list(&self.key("claims", "")).await };
-        let (jobs, claims, dead) = tokio::try_join!(count("jobs"), claims, count("dead"))?;
-        let claimed = claims.len() as u64;
-        let retrying = claims.iter().filter(|claim| claim.value == FAILED).count() as u64;
-        Ok(QueueStats { waiting: jobs.saturating_sub(claimed), claimed, retrying, dead })
+        let dead = async { self.kv.count(&self.key("dead", "")).await };
+        let (jobs, in_backoff, scheduled, claims, dead) = tokio::try_join!(
+            count(self.jobs_before(&now)),
+            count(later(FAILED_JOBS)),
+            count(later(SCHEDULED_JOBS)),
+            claims,
+            dead
+        )?;
+        let claimed = claims.len() as u64 + in_backoff;
+        let retrying = claims.iter().filter(|claim| claim.value == FAILED).count() as u64 + in_backoff;
+        Ok(QueueStats { waiting: jobs.saturating_sub(claimed), claimed, retrying, scheduled, dead })
     }
 
     /// Returns the sorted names of the queues that have jobs, also dead ones. This reads the names of all keys of the domain.
@@ -92,9 +111,10 @@ impl Queue {
 
 /// Returns the queue of a job's key.
 fn queue_of(key: &str) -> Option<&str> {
-    let (directory, id) = key.rsplit_once('/')?;
+    let (directory, name) = key.rsplit_once('/')?;
+    let (queue, kind) = directory.rsplit_once('/')?;
     let is_hexadecimal = |text: &str, length| text.len() == length && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let (time, random) = id.split_once('-')?;
-    let name = directory.strip_suffix("/jobs").or_else(|| directory.strip_suffix("/dead"));
-    name.filter(|_| is_hexadecimal(time, 16) && is_hexadecimal(random, 8))
+    let (time, random) = ParkedName::parse(name)?.id.split_once('-')?;
+    let has_jobs = ["jobs", "dead", FAILED_JOBS, SCHEDULED_JOBS].contains(&kind);
+    (has_jobs && is_hexadecimal(time, 16) && is_hexadecimal(random, 8)).then_some(queue)
 }

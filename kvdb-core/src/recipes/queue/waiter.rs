@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::head::Outlook;
 use super::{Queue, runtime_ended};
 use crate::backend::sleep;
-use crate::types::{Cancellation, LockPurpose};
+use crate::types::{Cancellation, LockPurpose, Signal};
 use crate::{Error, ErrorKind, Kvdb as _, KvdbExt as _, LockLayout, LockOptions, Result, Watch};
 
 /// If the first waiting worker dies or is no longer polled, the other waiting workers get no job for this long.
@@ -53,8 +53,9 @@ pub(super) struct Waiter {
 
 /// The stages of a waiter, in their order. The worker looks for a job after each step.
 enum Stage {
+    /// It goes on when it holds the lock. It also does behind a worker of 0.1.3 or earlier, which sees no parked jobs.
     Queued(watch::Receiver<bool>),
-    /// It holds the lock. In a burst it finds a job now, and needs no watch.
+    /// In a burst it finds a job now, and needs no watch.
     First,
     Watching(Watch),
 }
@@ -76,8 +77,10 @@ impl Waiter {
     pub(super) async fn wait(&mut self, queue: &Queue, outlook: Outlook) -> Result<()> {
         match &mut self.stage {
             Stage::Queued(is_first) => {
-                if is_first.wait_for(|is_first| *is_first).await.is_err() {
-                    return Err(end_of(&mut self.lock).await);
+                tokio::select! {
+                    biased;
+                    Ok(()) = is_first.wait_for(|is_first| *is_first).map(|first| first.map(drop)) => {}
+                    error = end_of(&mut self.lock) => return Err(error),
                 }
                 self.stage = Stage::First;
             }
@@ -92,6 +95,7 @@ impl Waiter {
                     biased;
                     error = end_of(&mut self.lock) => return Err(error),
                     Some(()) = OptionFuture::from(next_search) => {}
+                    Some(()) = OptionFuture::from(outlook.next_due.map(|due| due.wait(queue))) => {}
                     change = changes.next() => drop(change.ok_or_else(watch_ended)??),
                 }
                 // One look covers all changes so far.
@@ -127,6 +131,7 @@ async fn hold_watch_lock(
         skips_delay: true,
         cancellation: cancellation.clone(),
         purpose: LockPurpose::Worker,
+        behind_older_release: Signal(Some(first.clone())),
         ..LockOptions::default()
     };
     let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, heartbeat.changed()).await {} };

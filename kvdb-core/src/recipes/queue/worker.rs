@@ -11,9 +11,11 @@ use tracing::Instrument as _;
 use super::dispatcher::{Dispatcher, SlotEnd};
 use super::{Job, Queue};
 use crate::recipes::once::process_id;
-use crate::recipes::supervisor::{Ended, Failure, OnFailure, Ownership, Supervisor, Tenure, attempt, has_tenure};
+use crate::recipes::supervisor::{
+    Ended, Failure, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, attempt, has_tenure,
+};
 use crate::types::{Mutex, reads_value};
-use crate::{Bytes, Capabilities, Error, ErrorKind, Kvdb as _, KvdbExt as _, Result, TxnOp};
+use crate::{Bytes, Error, ErrorKind, KvdbExt as _, Result, TxnOp};
 
 const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
 
@@ -61,6 +63,18 @@ impl RunningJob {
         job.queue.retry(|| job.bury(reason)).await
     }
 
+    /// Ends this attempt without a failure, and lets the job be due again after `pause`. The attempt does not count. Call it last.
+    ///
+    /// Use it when a service asks you to come back later, as with the HTTP header `Retry-After`. Nothing limits how often a job is
+    /// snoozed.
+    ///
+    /// # Errors
+    /// As [`finish_with`](Self::finish_with).
+    pub async fn snooze(&self, pause: Duration) -> Result<()> {
+        let job = self.job()?;
+        job.queue.retry(|| job.snooze(pause)).await
+    }
+
     fn job(&self) -> Result<Arc<Job>> {
         self.job.upgrade().ok_or_else(|| Error::new(ErrorKind::LockLost, "this attempt of the job has ended"))
     }
@@ -86,6 +100,16 @@ impl Queue {
         self
     }
 
+    /// Sets the first and the longest pause after a failure in [`run_until`](Self::run_until). The pause doubles with each
+    /// attempt, and is multiplied by a random factor from 1 to 2. Default: one [TTL](Self::ttl), and five minutes.
+    ///
+    /// It does not change the number of attempts, which is 20 with the default TTL. Set [`tries`](Self::tries) for that.
+    #[must_use]
+    pub const fn backoff(mut self, first: Duration, longest: Duration) -> Self {
+        self.backoff = Some(RetryDelay { first, longest });
+        self
+    }
+
     /// Sets how long work may go on after [`RunningJob::leaving`]. Default: 10 s.
     #[must_use]
     pub const fn drain(mut self, drain: Duration) -> Self {
@@ -103,9 +127,9 @@ impl Queue {
 
     /// Runs `work` for each job until `stop` resolves. Delivery is at-least-once, so the work must be idempotent.
     ///
-    /// `Ok` finishes the job. After a failure the job is retried with a backoff that doubles from one [TTL](Self::ttl) to five
-    /// minutes, for more than an hour unless [`tries`](Self::tries) is set. A job that fails or is dropped during the drain is
-    /// given back without a counted attempt. So return an error to abandon a job at [`RunningJob::leaving`].
+    /// `Ok` finishes the job. After a failure the job is due again after its [backoff](Self::backoff), behind the jobs that were due
+    /// before. It is retried for more than an hour, unless [`tries`](Self::tries) or the backoff is set. A job that fails or is dropped
+    /// during the drain is given back without a counted attempt. So return an error to abandon a job at [`RunningJob::leaving`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -135,10 +159,15 @@ impl Queue {
             let message = format!("invalid concurrency {}; expected 1 to {MOST_WORKERS}", self.concurrency);
             return Err(Error::invalid(message).with_key(self.name.as_str()));
         }
+        if let Some(RetryDelay { first, longest }) = self.backoff.filter(|backoff| backoff.first > backoff.longest) {
+            let message =
+                format!("invalid backoff: the first pause of {first:?} is longer than the longest one of {longest:?}");
+            return Err(Error::invalid(message).with_key(self.name.as_str()));
+        }
         let probe = self.key("claims", "0");
         self.kv.engine().check_leased(&probe, &Bytes::new(), self.ttl)?;
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
-        let mut queue = self.clone();
+        let mut queue = Self { is_supervised: true, ..self.clone() };
         queue.worker_id.get_or_insert_with(process_id);
         queue.tries.get_or_insert_with(|| self.default_tries());
         let work = Mutex::new(work);
@@ -201,7 +230,7 @@ impl Queue {
         (self.on_failure.0)(job.id.clone(), failure);
         // If one of these writes fails, the claim expires with its lease.
         if !job.has_ended() && !supervisor.is_stopping() {
-            let _ = job.retry_after(self.backoff(job.attempt), &reason).await;
+            let _ = job.fail_attempt(&reason).await;
             return;
         }
         tracing::warn!(event = "work_failed", queue = self.name, job_id = job.id, error = reason, "a job failed");
@@ -210,20 +239,25 @@ impl Queue {
         }
     }
 
-    /// Returns the pause after this attempt. A lease that ends with its handle cannot carry a longer one.
-    fn backoff(&self, attempt: u32) -> Duration {
-        if !self.kv.capabilities().contains(Capabilities::SHARED_LEASES) {
-            return self.ttl;
-        }
-        let doubled = self.ttl.saturating_mul(2_u32.saturating_pow(attempt - 1));
-        self.kv.limits().nearest_ttl(doubled.min(LONGEST_BACKOFF)).max(self.ttl)
+    fn default_retry_delay(&self) -> RetryDelay {
+        RetryDelay { first: self.ttl, longest: LONGEST_BACKOFF.max(self.ttl) }
+    }
+
+    pub(super) fn retry_delay(&self) -> RetryDelay {
+        self.backoff.unwrap_or_else(|| self.default_retry_delay())
+    }
+
+    /// Returns the pause after this attempt. Its random factor keeps jobs that fail together from being retried together.
+    pub(super) fn retry_pause(&self, attempt: u32) -> Duration {
+        let backoff = self.retry_delay().after(attempt);
+        backoff.saturating_add((backoff / 1024).saturating_mul(self.kv.engine().random().within(0..1024)))
     }
 
     fn default_tries(&self) -> u32 {
         let mut tries = 1;
         let mut waited = Duration::ZERO;
         while waited < RETRY_PERIOD {
-            waited += self.backoff(tries);
+            waited += self.default_retry_delay().after(tries);
             tries += 1;
         }
         tries.max(super::TRIES)

@@ -4,6 +4,7 @@
 //! drops it at a loss, and decides which errors of the store end the call.
 
 mod ownership;
+mod retry;
 mod turns;
 
 use std::fmt;
@@ -21,6 +22,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 pub(super) use self::ownership::{Order, Owned, Ownership, Tenure, has_tenure, until};
+pub(super) use self::retry::RetryDelay;
 use self::turns::Turns;
 use super::follow::is_temporary;
 use crate::backend::{Backoff, sleep};
