@@ -376,6 +376,12 @@ withStore("a failed job that waits for its next try is shown as retrying", async
   await sees(page, "1 retrying");
 });
 
+withStore("a delayed job is shown as scheduled", async (store) => {
+  store.run(["queue", "put", "mail", "hello", "--delay", "1h"]);
+  const page = await store.open(browser, `${await store.serve()}#queues`);
+  await page.getByRole("row", { name: "mail 0 0 1 0" }).waitFor();
+});
+
 withStore("with two of three members dead, the third is up and there is no quorum", async (store) => {
   const members = await store.startEtcdCluster();
   const page = await store.open(browser, `${await store.serve()}#members`);

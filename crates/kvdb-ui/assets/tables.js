@@ -285,7 +285,7 @@ const queues = view("queues", async () => {
   const names = (queueNames ??= new Set(await call("queues")));
   let details;
   const row = async (key) => {
-    const { waiting, claimed, retrying, dead } = await call("queue", { key });
+    const { waiting, claimed, retrying, scheduled, dead } = await call("queue", { key });
     if (dead && key === openQueue) details = await deadTable(key).catch((error) => problem(error.message));
     const toggle = () => {
       [openQueue, deadJobs] = [key === openQueue ? undefined : key];
@@ -293,12 +293,12 @@ const queues = view("queues", async () => {
     };
     const opener = button(key === openQueue ? "Hide" : "Show", toggle, { id: `dead:${key}`, ariaExpanded: key === openQueue });
     const claims = retrying ? element("span", { className: "holder" }, String(claimed), badge(`${retrying} retrying`, "bad")) : String(claimed);
-    return [name(key), String(waiting), claims, dead ? element("span", { className: "holder" }, badge(String(dead), "bad"), opener) : "0"];
+    return [name(key), String(waiting), claims, String(scheduled), dead ? element("span", { className: "holder" }, badge(String(dead), "bad"), opener) : "0"];
   };
   const rows = await Promise.all([...names].sort().map(row));
   if (rows.length === 0) return dim("No queue has jobs. ", name("kvdb queue put NAME VALUE"), " adds one.");
-  const legend = dim("A claimed job runs, or waits for the end of its TTL: after a failure (retrying), or after a crash of its worker.");
-  return element("div", {}, table(["Name", "Waiting", "Claimed", "Dead"], rows), legend, details);
+  const legend = dim("A claimed job runs, or waits for its next attempt after a failure (retrying) or a crash. A scheduled job is not due yet.");
+  return element("div", {}, table(["Name", "Waiting", "Claimed", "Scheduled", "Dead"], rows), legend, details);
 });
 
 const members = view("members", async () => {

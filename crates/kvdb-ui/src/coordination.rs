@@ -73,9 +73,13 @@ pub(crate) async fn queue_names(State(app): Shared) -> Reply {
 
 pub(crate) async fn queue(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
     let stats = Queue::new(&app.kv, &key.0).stats().await?;
-    Ok(Json(
-        json!({ "waiting": stats.waiting, "claimed": stats.claimed, "retrying": stats.retrying, "dead": stats.dead }),
-    ))
+    Ok(Json(json!({
+        "waiting": stats.waiting,
+        "claimed": stats.claimed,
+        "retrying": stats.retrying,
+        "scheduled": stats.scheduled,
+        "dead": stats.dead,
+    })))
 }
 
 /// Returns the first dead `jobs` of a queue, and the `count` of all.

@@ -29,6 +29,7 @@ use crate::{arguments, key, outage};
 #[command(after_help = "\
 Examples:
   kvdb queue put mail 'welcome user 7'
+  kvdb queue put mail 'remind user 7' --delay 72h
   kvdb queue work mail -- ./send.sh    the job is on its stdin
   kvdb queue work mail --until-empty --timeout 30s -- ./send.sh    for cron
   kvdb queue stats
@@ -43,7 +44,8 @@ command also gets KVDB_JOB_ID and KVDB_JOB_ATTEMPT.
 TERM, INT and HUP stop the worker. They reach the command, and unless it exits with 0 the job is given back without using up an attempt. \
 If the store cannot be reached, the command is ended as described in `kvdb lock --help`, before another worker can get the job.
 
-CLAIMED jobs run, or wait for the end of the TTL after a failure or a crash. RETRYING counts those whose command has failed.")]
+CLAIMED jobs run, or wait for their next attempt after a failure or a crash. RETRYING counts those whose work has failed. \
+SCHEDULED jobs are not due yet.")]
 pub(crate) struct Queue {
     #[command(subcommand)]
     action: Action,
@@ -58,6 +60,9 @@ enum Action {
         /// The job; `-` reads it from stdin
         #[arg(allow_negative_numbers = true)]
         value: String,
+        /// Let the job be due after this time
+        #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
+        delay: Option<Duration>,
     },
     /// Run a command for each job
     Work(Work),
@@ -110,7 +115,7 @@ struct Work {
     /// The time between TERM and KILL if the store cannot be reached [default: a quarter of the TTL]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     grace: Option<Duration>,
-    /// End when no job waits, runs at another worker or will be tried again; with --timeout, also fail in an outage
+    /// End when no job waits, runs at another worker or will be tried again, whatever is scheduled for later; with --timeout, also fail in an outage
     #[arg(long)]
     until_empty: bool,
     /// At the first TERM or Ctrl-C, let the running job finish
@@ -140,7 +145,7 @@ impl Run for Queue {
         let place = describe(context.uri());
         let store = context.for_child();
         let job = match &self.action {
-            Action::Put { name, value } if value == "-" => super::put::read_value(Path::new("-"), name, &context)?,
+            Action::Put { name, value, .. } if value == "-" => super::put::read_value(Path::new("-"), name, &context)?,
             Action::Put { value, .. } => Bytes::from(value.clone()),
             _ => Bytes::new(),
         };
@@ -155,15 +160,19 @@ impl Run for Queue {
                 _ => None,
             };
             if let Some(name) = name.filter(|_| !out.is_json()) {
-                match recipes::Queue::new(kv, name).stats().await.map(|jobs| jobs.waiting + jobs.claimed + jobs.dead) {
+                match recipes::Queue::new(kv, name)
+                    .stats()
+                    .await
+                    .map(|jobs| jobs.waiting + jobs.claimed + jobs.scheduled + jobs.dead)
+                {
                     Ok(0) => note(&format!("the queue `{}` has no jobs in {place}; check its name", key::shown(name))),
                     Err(error) if error.is_transient() && !is_patient => return Err(error.into()),
                     _ => {}
                 }
             }
             match self.action {
-                Action::Put { name, .. } => {
-                    let id = recipes::Queue::new(kv, &name).put(job).await?;
+                Action::Put { name, delay, .. } => {
+                    let id = recipes::Queue::new(kv, &name).after(delay.unwrap_or_default()).put(job).await?;
                     out.print(|| json!({ "id": id }), || id.clone())
                 }
                 Action::Work(work) => work.run(kv, &store, is_patient, out).await,
@@ -227,18 +236,27 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
     }
     let mut rows = Vec::new();
     for name in &names {
-        let QueueStats { waiting, claimed, retrying, dead, .. } = recipes::Queue::new(kv, name).stats().await?;
+        let QueueStats { waiting, claimed, retrying, scheduled, dead, .. } =
+            recipes::Queue::new(kv, name).stats().await?;
         let name = key::shown(name);
         if out.is_json() {
-            let json =
-                json!({ "name": name, "waiting": waiting, "claimed": claimed, "dead": dead, "retrying": retrying });
+            let json = json!({
+                "name": name,
+                "waiting": waiting,
+                "claimed": claimed,
+                "dead": dead,
+                "retrying": retrying,
+                "scheduled": scheduled,
+            });
             out.line(&json.to_string())?;
         } else if retrying > 0 {
-            note(&format!("`{name}`: RETRYING jobs also count as CLAIMED; they failed, and are retried after the TTL"));
+            note(&format!(
+                "`{name}`: RETRYING jobs also count as CLAIMED; they failed, and are retried after the TTL or their backoff"
+            ));
         }
-        rows.push([&name as &dyn ToString, &waiting, &claimed, &dead, &retrying].map(ToString::to_string));
+        rows.push([&name as &dyn ToString, &waiting, &claimed, &dead, &retrying, &scheduled].map(ToString::to_string));
     }
-    let head = ["NAME", "WAITING", "CLAIMED", "DEAD", "RETRYING"];
+    let head = ["NAME", "WAITING", "CLAIMED", "DEAD", "RETRYING", "SCHEDULED"];
     if out.is_json() { Ok(()) } else { out.line(&table(head, rows.into_iter())) }
 }
 
@@ -287,8 +305,9 @@ impl Work {
     /// Waits for the next job. Returns `None` if the worker has to end. An outage ends a wait that is not `patient`.
     async fn next(&self, queue: &recipes::Queue, patient: bool, signals: &mut Signals) -> Result<Option<Job>, Failure> {
         let empty = async {
+            let has_jobs = async || queue.stats().await.map(|jobs| jobs.waiting + jobs.claimed > 0);
             // Errors that last also end the wait for a job.
-            while !queue.is_empty().await.or_else(|error| if patient { Ok(false) } else { Err(error) })? {
+            while has_jobs().await.or_else(|error| if patient { Ok(true) } else { Err(error) })? {
                 tokio::time::sleep(COUNT_EVERY).await;
             }
             Ok::<_, Error>(())
@@ -301,7 +320,7 @@ impl Work {
             empty = empty, if self.until_empty => empty.map(|()| None)?,
         };
         let mut last_look = pin!(tokio::time::sleep(LAST_LOOK));
-        // A claim that is dropped uses up a try. The timeout of a call limits the wait for its reply.
+        // The process would exit before a dropped claim is given back. The timeout of a call limits the wait for its reply.
         let last_job = poll_fn(|context| match next.as_mut().poll(context) {
             Poll::Ready(job) => Poll::Ready(Some(job)),
             Poll::Pending if queue.is_claiming() => Poll::Pending,

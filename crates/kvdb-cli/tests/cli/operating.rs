@@ -49,9 +49,39 @@ fn a_failed_job_keeps_its_delay_when_its_worker_ends() {
     kvdb.ok(&["queue", "put", "mail", "job"]);
     assert_eq!(kvdb.run(&["queue", "work", "mail", "--count", "1", "--ttl", "1h", "--", "false"]).code, 0);
     let stats = kvdb.run(&["queue", "stats", "mail", "--json"]).json();
-    assert_eq!(stats, json!({ "name": "mail", "waiting": 0, "claimed": 1, "dead": 0, "retrying": 1 }));
+    assert_eq!(stats, json!({ "name": "mail", "waiting": 0, "claimed": 1, "dead": 0, "retrying": 1, "scheduled": 0 }));
     let ran = kvdb.run(&["queue", "stats"]);
     assert!(ran.out.contains("RETRYING") && ran.err.contains("are retried after the TTL"), "{ran:?}");
+}
+
+#[test]
+fn a_worker_gets_a_delayed_job_when_it_is_due_and_does_not_wait_for_it_with_until_empty() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["queue", "put", "mail", "later", "--delay", "1h"]);
+    assert_eq!(kvdb.ok(&["queue", "work", "mail", "--until-empty", "--", "cat"]), "");
+    assert_eq!(kvdb.run(&["queue", "stats", "--json"]).json()["scheduled"], 1);
+    kvdb.ok(&["queue", "put", "mail", "soon", "--delay", "300ms"]);
+    assert_eq!(kvdb.ok(&["queue", "work", "mail", "--count", "1", "--", "cat"]), "soon");
+}
+
+#[test]
+fn the_script_for_a_rollback_moves_parked_jobs_to_where_earlier_releases_look() {
+    let kvdb = Kvdb::new();
+    let delayed = kvdb.ok(&["queue", "put", "my mail", "delayed", "--delay", "1h"]).trim().to_owned();
+    let failed = "0000000000000001-00000000";
+    let parked = format!("jobs-failed/7fffffffffffffff.f42400.{failed}");
+    kvdb.ok(&["put", &format!("my mail/{parked}"), "failed"]);
+    kvdb.ok(&["put", &format!("my mail/tries/{failed}"), &format!("3 {parked}")]);
+    let page = include_str!("../../../../docs/upgrading.md");
+    let script = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+    let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
+    for _ in 0..2 {
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", script, "unpark", "my mail"]).current_dir(kvdb.path("")).env("PATH", &path);
+        assert!(shell.env("KVDB_URL", "redb:kvdb.redb").status().unwrap().success());
+    }
+    let keys = format!("my mail/jobs/{failed}\tfailed\nmy mail/jobs/{delayed}\tdelayed\nmy mail/tries/{failed}\t3\n");
+    assert_eq!(kvdb.ok(&["ls"]), keys);
 }
 
 #[test]
@@ -95,7 +125,10 @@ fn a_job_fails_dies_is_retried_and_writes_its_result() {
     let stats = || kvdb.run(&["queue", "stats", "mail", "--json"]).json();
     let id = kvdb.run_with(&["queue", "put", "mail", "-"], b"$(hello)").out.trim().to_owned();
     kvdb.fails(127, &["queue", "work", "mail", "--", "no-such-command"]);
-    assert_eq!(stats(), json!({ "name": "mail", "waiting": 1, "claimed": 0, "dead": 0, "retrying": 0 }));
+    assert_eq!(
+        stats(),
+        json!({ "name": "mail", "waiting": 1, "claimed": 0, "dead": 0, "retrying": 0, "scheduled": 0 })
+    );
     let failing = kvdb.start(&["queue", "work", "mail", "--tries", "1", "--ttl", "1h", "--", "false"]);
     until("the job is dead", || (stats()["dead"] == 1).then_some(()));
     failing.signal(rustix::process::Signal::TERM);

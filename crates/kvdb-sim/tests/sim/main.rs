@@ -4,6 +4,7 @@
 mod conflicts;
 mod damage;
 mod dispatcher;
+mod due_jobs;
 mod faults;
 mod fleet;
 mod found;

@@ -10,7 +10,8 @@ use kvdb_core::backend::{Backend, BoxStream, KeyRange, NativeReply, NativeResult
 use kvdb_core::prelude::*;
 use kvdb_sim::Sim;
 use kvdb_sim::inject::{Call, Injected, Transport};
-use tokio::time::Instant;
+
+use crate::services::wall_clock;
 
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
@@ -50,8 +51,7 @@ impl Meter {
         let backend = sim.backend_with(name, &Options::new().set("recovery_delay", "0s")).unwrap();
         let counted = Counted { backend: Injected::new(backend, Arc::<Self>::clone(self)), meter: Arc::clone(self) };
         let kv = Handle::open("metered", Arc::new(counted), "", &Options::new()).unwrap();
-        let began = Instant::now();
-        kv.engine().set_clock(move || std::time::UNIX_EPOCH + began.elapsed());
+        kv.engine().set_clock(wall_clock());
         kv
     }
 

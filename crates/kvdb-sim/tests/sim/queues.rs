@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_core::random::within;
@@ -28,13 +29,24 @@ pub(crate) struct Jobs {
     tries: u32,
     /// The jobs whose put was acknowledged.
     added: RefCell<BTreeMap<String, Stamp>>,
+    due: RefCell<BTreeMap<String, Instant>>,
     /// The jobs whose work has returned `Ok` without a result.
     done: RefCell<BTreeSet<String>>,
 }
 
 impl Jobs {
     pub(crate) fn random() -> Self {
-        Self { tries: one_of(&[2, u32::MAX, u32::MAX]), added: RefCell::default(), done: RefCell::default() }
+        Self {
+            tries: one_of(&[2, u32::MAX, u32::MAX]),
+            added: RefCell::default(),
+            due: RefCell::default(),
+            done: RefCell::default(),
+        }
+    }
+
+    fn check_start(&self, name: &str, attempt: u32) {
+        assert!(attempt <= self.tries, "{name} got the try {attempt}");
+        assert!(self.due.borrow()[name] <= Instant::now(), "{name} has started early");
     }
 
     pub(crate) fn queue(&self, kv: &Handle) -> Queue {
@@ -60,25 +72,28 @@ async fn produce(client: &Client) -> Result<()> {
     sleep(up_to(8)).await;
     let jobs = Vec::from_iter((0..if one_in(6) { 6 } else { 1 }).map(|_| format!("job {}", client.ledger.unique())));
     let began = Instant::now();
+    let delay = if one_in(3) { up_to(20) } else { Duration::ZERO };
+    client.ledger.jobs.due.borrow_mut().extend(jobs.iter().map(|job| (job.clone(), began + delay)));
+    let queue = client.queue.after(delay);
     match &jobs[..] {
-        [job] => drop(client.queue.put(job.clone()).await?),
-        _ => drop(jobs.iter().fold(client.kv.txn(), |all, job| all.then(client.queue.put_op(job.clone()))).await?),
+        [job] => drop(queue.put(job.clone()).await?),
+        _ => drop(jobs.iter().fold(client.kv.txn(), |all, job| all.then(queue.put_op(job.clone()))).await?),
     }
     let stamp = client.ledger.stamp(began).await;
     client.ledger.jobs.added.borrow_mut().extend(jobs.into_iter().map(|job| (job, stamp)));
-    Ok(())
+    check_no_job_is_stored_twice(&client.ledger).await
 }
 
 /// Runs a dispatcher from time to time, so that the workers of `next` get jobs, too.
 async fn dispatch(client: &Client) -> Result<()> {
     let ledger = &client.ledger;
-    let queue = client.queue.clone().concurrency(4).drain(up_to(3));
+    let queue = client.queue.clone().concurrency(4).drain(up_to(3)).backoff(up_to(2), Duration::from_secs(4));
     // The recipe catches the panics of a work, and so its failed checks.
     let queue = queue.on_failure(|_, failure| assert!(!failure.to_string().contains("panicked"), "{failure}"));
     let at = Instant::now();
     let send = async |job: RunningJob| {
         let name = job.text().unwrap().to_owned();
-        assert!(job.attempt <= ledger.jobs.tries, "{name} got the try {}", job.attempt);
+        ledger.jobs.check_start(&name, job.attempt);
         let request = Request { at, ..Request::job(client, &name) };
         let holding = Holding::until_dropped(client, request, job.fence().token());
         if one_in(2) {
@@ -87,6 +102,7 @@ async fn dispatch(client: &Client) -> Result<()> {
         holding.release();
         match within(0..8) {
             0 if !ledger.has_reached(Phase::Recovery) && job.attempt == 1 => Err(Error::invalid("it fails")),
+            2 if !ledger.has_reached(Phase::Recovery) => job.snooze(up_to(10)).await,
             1 => job.finish_with([txn::put(format!("done/{}", ledger.unique()), name)]).await,
             _ => {
                 ledger.jobs.done.borrow_mut().insert(name);
@@ -105,7 +121,7 @@ async fn work(client: &Client) -> Result<()> {
     let at = Instant::now();
     let mut job = impatiently(client.queue.next()).await?;
     let name = job.text().unwrap().to_owned();
-    assert!(job.attempt <= ledger.jobs.tries, "{name} got the try {}", job.attempt);
+    ledger.jobs.check_start(&name, job.attempt);
     let holding = Holding::new(client, Request { at, ..Request::job(client, &name) }, job.fence().token());
     holding.work(&job.fence(), &mut job).await;
     let choice = within(0..12);
@@ -119,6 +135,14 @@ async fn work(client: &Client) -> Result<()> {
         return job.give_back().await;
     }
     job.finish_with([txn::put(format!("done/{}", ledger.unique()), name)]).await
+}
+
+async fn check_no_job_is_stored_twice(ledger: &Ledger) -> Result<()> {
+    let mut jobs = BTreeSet::new();
+    for pair in ledger.witness.list("jobs").await?.into_iter().filter(|pair| pair.value.starts_with(b"job ")) {
+        assert!(jobs.insert(pair.value), "the job of `{}` is stored twice", pair.key);
+    }
+    Ok(())
 }
 
 async fn each_job_has_ended_once(ledger: &Ledger) -> Result<()> {

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::{pending, ready};
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
 use kvdb_core::prelude::*;
@@ -18,11 +18,22 @@ pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 /// The Unix second at which a simulation starts.
 const START: u64 = 1_893_456_000;
 
+thread_local! {
+    static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Returns the clock that the clients of [`on_every_profile`] have, for a handle that a test opens by itself.
+pub(crate) fn wall_clock() -> impl Fn() -> SystemTime {
+    let began = BEGAN.get().unwrap();
+    move || UNIX_EPOCH + Duration::from_secs(START) + began.elapsed()
+}
+
 pub(crate) fn on_every_profile(test: impl AsyncFn(&Sim, [Handle; 2]) -> Result<()>) {
     for profile in Profile::ALL {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let sim = Sim::like(*profile);
+            BEGAN.set(Some(Instant::now()));
             let options = Options::new().set("recovery_delay", "0s");
             let clients = ["a", "b"].map(|name| sim.client_with(name, "", &options).unwrap());
             timeout(600 * MINUTE, test(&sim, clients)).await.unwrap().unwrap();
@@ -82,8 +93,7 @@ fn a_job_outlives_a_failure_of_an_hour() {
         };
         queue.run_until(sleep(72 * MINUTE), send).await?;
         assert!(queue.is_empty().await? && queue.dead_jobs().await?.is_empty());
-        let most = if kv.capabilities().contains(Capabilities::SHARED_LEASES) { 17 } else { 227 };
-        assert!((most / 2..=most).contains(&attempts.get()), "{attempts:?}");
+        assert!((10..=17).contains(&attempts.get()), "{attempts:?}");
         Ok(())
     });
 }

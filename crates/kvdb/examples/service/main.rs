@@ -10,7 +10,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use kvdb::prelude::*;
-use kvdb::recipes::{Election, Once, OnceTurn, Queue, RunningJob, Shard, Shards, Term, shard_of};
+use kvdb::recipes::{Election, Once, OnceTurn, Queue, QueueStats, RunningJob, Shard, Shards, Term, shard_of};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -110,7 +110,9 @@ async fn serve_tenant(State(service): State<Service>, Path(tenant): Path<String>
 async fn measure_queue(mail: Queue, prometheus: PrometheusHandle) {
     loop {
         if let Ok(stats) = mail.stats().await {
-            for (state, jobs) in [("waiting", stats.waiting), ("claimed", stats.claimed), ("dead", stats.dead)] {
+            let QueueStats { waiting, claimed, scheduled, dead, .. } = stats;
+            for (state, jobs) in [("waiting", waiting), ("claimed", claimed), ("scheduled", scheduled), ("dead", dead)]
+            {
                 metrics::gauge!("kvdb_queue_jobs", "name" => "mail", "state" => state).set(jobs as f64);
             }
         }

@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, try_join_all};
 use kvdb::sim::inject::{Call, Injected, Transport};
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Election, Once, Queue, Shards};
-use kvdb_testsuite::help::{eventually, expect_kind, soon};
+use kvdb_testsuite::help::{expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq, fail};
 use tokio::sync::{mpsc, oneshot};
@@ -57,7 +57,7 @@ impl Replica {
             "leader" => spawn!(Election::new(kv, recipe).address("here")),
             // The period does not end during a test.
             "periodic" => spawn!(Once::new(kv, recipe).every(Duration::from_secs(1 << 40)).offset(LONG)),
-            "queue" => spawn!(Queue::new(kv, recipe)),
+            "queue" => spawn!(Queue::new(kv, recipe).backoff(Duration::ZERO, Duration::ZERO)),
             _ => spawn!(Shards::new(kv, recipe, 1)),
         };
         Self { call, stop: Some(stop), runs, failures }
@@ -169,11 +169,6 @@ pub(super) async fn retries(ctx: Ctx) -> Proof {
         for failure in failures {
             let _ = replica.next_run().await?.end.send(failure);
             ensure!(replica.next_failure().await?.contains("no mail server"), "{recipe}");
-            if recipe == "queue" {
-                // Skips the backoff.
-                eventually("the mark", || async { Ok(Queue::new(kv, "queue").stats().await?.retrying == 1) }).await?;
-                kv.delete_tree("queue/claims").await?;
-            }
         }
         replica.next_run().await?;
         replica.stop().await

@@ -15,6 +15,7 @@ mod prefix;
 mod prefix_faults;
 mod queue;
 mod queue_parts;
+mod queue_workers;
 mod rw_lock;
 mod semaphore;
 mod shards;
@@ -51,6 +52,11 @@ tests! {
         "13.33 the number of a periodic job is the start of its period", needs(LEASES) => lifecycle::numbers_periods;
         "13.34 a job that fails after the stop keeps its attempt", needs(LEASES) => lifecycle::gives_back;
         "13.30 at a stop, work drains under its fence, and another replica takes over", needs(LEASES) => lifecycle::drains;
+        "13.35 two calls share a backlog, and each job runs once", needs(LEASES) => queue_workers::share_a_backlog;
+        "13.35 jobs of the largest size fit into batches, also when they are due or retried", needs(LEASES) => @alone queue_workers::largest_jobs;
+        "13.36 a delayed job waits for its time, and is counted", needs(LEASES) => queue_workers::delays;
+        "13.37 a job can be cancelled unless it runs", needs(LEASES) => queue_workers::cancels;
+        "13.34 a failed job goes behind the due ones, and a snooze is no attempt", needs(LEASES) => queue_workers::retries;
         "13.29 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;
         "13.31 a refusal that passes does not repeat finished work", needs(LEASES) => lifecycle::records_after_a_refusal;
     }
