@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::{Election, ElectionOptions};
-use crate::backend::Backoff;
 use crate::recipes::once::process_id;
 use crate::recipes::supervisor::{
-    Ended, FIRST_RETRY_DELAY, Failure, LONGEST_RETRY_DELAY, OnFailure, Ownership, Supervisor, Tenure, attempt,
-    has_tenure,
+    Ended, Failure, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, attempt, has_tenure,
 };
 use crate::{Kvdb as _, Result, Revision};
 
@@ -93,7 +92,7 @@ impl Election {
         options.cancellation = supervisor.cancellation();
         let campaign = async {
             supervisor.start(|| self.leader()).await?;
-            let mut backoff = Backoff::between(FIRST_RETRY_DELAY, LONGEST_RETRY_DELAY);
+            let mut backoff = RetryDelay::DEFAULT;
             while let Some(lock) = supervisor.retry(|| self.kv.lock_opts(&self.name, options.clone())).await? {
                 let token = lock.fencing_token();
                 let ownership = Ownership::new(lock);
@@ -101,11 +100,13 @@ impl Election {
                 let leading = async {
                     attempt(|| work(Term { tenure: tenure.clone() })).await.and_then(|()| tenure.ensure_leaving())
                 };
+                let began = Instant::now();
                 let ended = if supervisor.is_stopping() {
                     Ended::Done
                 } else {
                     supervisor.supervise(&ownership, leading.instrument(self.span())).await
                 };
+                backoff.note_attempt(began.elapsed());
                 let mut pause = Duration::ZERO;
                 if let Ended::Failed(failure) = ended {
                     tracing::warn!(
@@ -115,7 +116,7 @@ impl Election {
                         "the work of the leader failed"
                     );
                     (self.on_failure.0)(token, failure);
-                    pause = backoff.next();
+                    pause = backoff.next_pause();
                 }
                 ownership.release().await;
                 supervisor.pause(pause).await?;

@@ -9,10 +9,7 @@ use tracing::Instrument as _;
 
 use super::{Once, OnceTurn, Waited};
 use crate::monitor::Report;
-use crate::random::jitter;
-use crate::recipes::supervisor::{
-    Ended, FIRST_RETRY_DELAY, Failure, LONGEST_RETRY_DELAY, OnFailure, Supervisor, attempt,
-};
+use crate::recipes::supervisor::{Ended, Failure, OnFailure, RetryDelay, Supervisor, attempt};
 use crate::{Error, Kvdb as _, LockOptions, Result};
 
 /// How often a wait reads the wall clock, which can be set and goes on while a machine is suspended.
@@ -118,7 +115,7 @@ impl Once {
             ..self.lock_options(Instant::now())
         };
         let is_due = || !supervisor.is_stopping() && self.current_period() == number;
-        let mut delay = FIRST_RETRY_DELAY;
+        let mut backoff = RetryDelay::DEFAULT;
         while is_due() {
             let (lock, mut turn) = match supervisor.retry(|| self.take_turn(number, options.clone())).await? {
                 Some(Waited::Turn { lock, turn }) => (lock, turn),
@@ -148,8 +145,7 @@ impl Once {
             if is_done {
                 break;
             }
-            supervisor.pause(delay.mul_f64(jitter()).min(self.rest_of(number))).await?;
-            delay = (2 * delay).min(LONGEST_RETRY_DELAY);
+            supervisor.pause(backoff.next_pause().min(self.rest_of(number))).await?;
         }
         Ok(())
     }

@@ -106,7 +106,7 @@ impl Queue {
     /// It does not change the number of attempts, which is 20 with the default TTL. Set [`tries`](Self::tries) for that.
     #[must_use]
     pub const fn backoff(mut self, first: Duration, longest: Duration) -> Self {
-        self.backoff = Some(RetryDelay { first, longest });
+        self.backoff = Some(RetryDelay::between(first, longest));
         self
     }
 
@@ -159,7 +159,8 @@ impl Queue {
             let message = format!("invalid concurrency {}; expected 1 to {MOST_WORKERS}", self.concurrency);
             return Err(Error::invalid(message).with_key(self.name.as_str()));
         }
-        if let Some(RetryDelay { first, longest }) = self.backoff.filter(|backoff| backoff.first > backoff.longest) {
+        if let Some(RetryDelay { first, longest, .. }) = self.backoff.filter(|backoff| backoff.first > backoff.longest)
+        {
             let message =
                 format!("invalid backoff: the first pause of {first:?} is longer than the longest one of {longest:?}");
             return Err(Error::invalid(message).with_key(self.name.as_str()));
@@ -240,7 +241,7 @@ impl Queue {
     }
 
     fn default_retry_delay(&self) -> RetryDelay {
-        RetryDelay { first: self.ttl, longest: LONGEST_BACKOFF.max(self.ttl) }
+        RetryDelay::between(self.ttl, LONGEST_BACKOFF.max(self.ttl))
     }
 
     pub(super) fn retry_delay(&self) -> RetryDelay {

@@ -1,15 +1,14 @@
 //! The work of one shard, which starts again after a failure.
 
+use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::Shards;
 use super::log::ShardLog;
 use crate::LockGuard;
-use crate::backend::Backoff;
+use crate::backend::sleep;
 use crate::monitor::Report;
-use crate::recipes::supervisor::{
-    Ended, FIRST_RETRY_DELAY, Failure, LONGEST_RETRY_DELAY, Ownership, Supervisor, Tenure, attempt, has_tenure,
-};
+use crate::recipes::supervisor::{Ended, Failure, Ownership, RetryDelay, Supervisor, Tenure, attempt, has_tenure};
 use crate::types::Mutex;
 
 /// One partition that this member owns. It can fence a write: `.fenced_by(&shard)`.
@@ -56,15 +55,17 @@ pub(super) async fn run<W, E>(
         (set.on_failure.0)(number, failure);
     };
     let restarting = async {
-        let mut backoff = Backoff::between(FIRST_RETRY_DELAY, LONGEST_RETRY_DELAY);
+        let mut backoff = RetryDelay::DEFAULT;
         while !shard.is_leaving() {
+            let began = Instant::now();
             let ended = attempt(|| (work.start.lock())(shard.clone())).instrument(span.clone()).await;
             let Err(failure) = ended.and_then(|()| shard.tenure.ensure_leaving()) else { break };
             report(failure);
+            backoff.note_attempt(began.elapsed());
             tokio::select! {
                 biased;
                 () = shard.leaving() => {}
-                () = backoff.pause() => {}
+                () = sleep(backoff.next_pause()) => {}
             }
         }
         Ok(())

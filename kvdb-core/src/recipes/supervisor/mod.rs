@@ -38,10 +38,6 @@ pub(super) const DEFAULT_DRAIN: Duration = Duration::from_secs(10);
 /// 30 s that Kubernetes gives a pod.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The bounds of the backoff of failed work.
-pub(super) const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
-pub(super) const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(30);
-
 /// A user who may read but not write is refused within this time after the first reply.
 const FIRST_WRITE_WINDOW: Duration = Duration::from_secs(2);
 
@@ -260,7 +256,7 @@ impl<'a> Supervisor<'a> {
         work: impl Future<Output = Result<(), Failure>>,
     ) -> Ended {
         *self.contact.lock() = Contact::Written;
-        if self.logged_at.lock().take_if(|at| at.elapsed() >= FIRST_RETRY_DELAY).is_some() {
+        if self.logged_at.lock().take_if(|at| at.elapsed() >= RetryDelay::DEFAULT.first).is_some() {
             tracing::info!(event = "work_resumed", name = self.name, "the store accepts calls again");
         }
         let tenure = ownership.tenure();
