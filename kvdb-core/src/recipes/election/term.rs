@@ -8,9 +8,7 @@ use tracing::Instrument as _;
 
 use super::{Election, ElectionOptions};
 use crate::recipes::once::process_id;
-use crate::recipes::supervisor::{
-    Ended, Failure, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, attempt, has_tenure,
-};
+use crate::recipes::supervisor::{Ended, Failure, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure};
 use crate::{Kvdb as _, Result, Revision};
 
 /// The time in which this process leads. It can fence a write: `.fenced_by(&term)`.
@@ -98,7 +96,10 @@ impl Election {
                 let ownership = Ownership::new(lock);
                 let tenure = ownership.tenure();
                 let leading = async {
-                    attempt(|| work(Term { tenure: tenure.clone() })).await.and_then(|()| tenure.ensure_leaving())
+                    supervisor
+                        .attempt(|| work(Term { tenure: tenure.clone() }))
+                        .await
+                        .and_then(|()| tenure.ensure_leaving())
                 };
                 let began = Instant::now();
                 let ended = if supervisor.is_stopping() {

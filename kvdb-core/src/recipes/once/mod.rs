@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::follow::{Follow, Keys, Step, is_temporary};
-use super::supervisor::{DEFAULT_DRAIN, Ended, OnFailure, Ownership, Tenure, can_pass, has_tenure};
+use super::supervisor::{DEFAULT_DRAIN, Ended, JobTimeout, OnFailure, Ownership, Tenure, can_pass, has_tenure};
 use crate::backend::{Backoff, sleep};
 use crate::monitor::Report;
 use crate::types::to_json;
@@ -59,6 +59,7 @@ pub struct Once {
     period: Duration,
     offset: Duration,
     drain: Duration,
+    job_timeout: JobTimeout,
     on_failure: OnFailure<u64>,
 }
 
@@ -147,6 +148,7 @@ impl Once {
             period: Duration::ZERO,
             offset: Duration::ZERO,
             drain: DEFAULT_DRAIN,
+            job_timeout: JobTimeout::default(),
             on_failure: OnFailure::default(),
         }
     }

@@ -9,7 +9,7 @@ use tracing::Instrument as _;
 
 use super::{Once, OnceTurn, Waited};
 use crate::monitor::Report;
-use crate::recipes::supervisor::{Ended, Failure, OnFailure, RetryDelay, Supervisor, attempt};
+use crate::recipes::supervisor::{Ended, Failure, JobTimeout, OnFailure, RetryDelay, Supervisor};
 use crate::{Error, Kvdb as _, LockOptions, Result};
 
 /// How often a wait reads the wall clock, which can be set and goes on while a machine is suspended.
@@ -30,6 +30,14 @@ impl Once {
         self
     }
 
+    /// Sets the time after which [`run_until`](Self::run_until) drops an attempt, as a failure. Default: no limit, and a warning
+    /// after 10 minutes. Work that blocks its thread is dropped at its next `.await`.
+    #[must_use]
+    pub const fn job_timeout(mut self, limit: Duration) -> Self {
+        self.job_timeout = JobTimeout(Some(limit));
+        self
+    }
+
     /// Sets how long work may go on after [`OnceTurn::leaving`]. Default: 10 s.
     #[must_use]
     pub const fn drain(mut self, drain: Duration) -> Self {
@@ -37,8 +45,8 @@ impl Once {
         self
     }
 
-    /// Calls `report` with the turn's number whenever the work of [`run_until`](Self::run_until) fails, panics or outlasts the
-    /// drain time. Each failure is also logged as a warning. `report` must not block.
+    /// Calls `report` with the turn's number whenever the work of [`run_until`](Self::run_until) fails, panics, or outlasts the
+    /// job timeout or the drain time. Each failure is also logged as a warning. `report` must not block.
     #[must_use]
     pub fn on_failure(mut self, report: impl Fn(u64, Failure) + Send + Sync + 'static) -> Self {
         self.on_failure = OnFailure(Arc::new(report));
@@ -77,6 +85,7 @@ impl Once {
             let message = "a periodic job needs `.every(..)` with at least 1 s; period and offset are whole seconds";
             return Err(Error::invalid(message).with_key(self.name.as_str()));
         }
+        self.job_timeout.check(&self.name)?;
         self.kv.engine().check_lock(&self.name, self.lock_options(Instant::now()))?;
         self.report(Report::Period(self.period));
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
@@ -131,8 +140,8 @@ impl Once {
                 break;
             }
             turn.refusal_limit = self.ttl.unwrap_or_else(|| self.kv.lock_ttl());
-            let mut ended =
-                supervisor.supervise(&lock, attempt(|| work(OnceTurn::clone(&turn))).instrument(turn.span())).await;
+            let attempt = self.job_timeout.apply(supervisor.attempt(|| work(OnceTurn::clone(&turn))));
+            let mut ended = supervisor.supervise(&lock, attempt.instrument(turn.span())).await;
             if matches!(ended, Ended::Done) && !turn.is_finished.load(Ordering::Acquire) {
                 ended = supervisor.record(&*lock.owned, || turn.write(Vec::new(), Duration::ZERO)).await;
             }

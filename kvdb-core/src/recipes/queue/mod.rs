@@ -47,7 +47,7 @@ use self::leases::SpareLeases;
 pub use self::stats::QueueStats;
 use self::waiter::{Heartbeat, Waiter};
 pub use self::worker::RunningJob;
-use super::supervisor::{DEFAULT_DRAIN, OnFailure, RetryDelay};
+use super::supervisor::{DEFAULT_DRAIN, JobTimeout, OnFailure, RetryDelay};
 use crate::backend::{Backoff, sleep};
 use crate::types::Mutex;
 use crate::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, Result, TxnOp, txn};
@@ -125,6 +125,7 @@ pub struct Queue {
     worker_id: Option<String>,
     concurrency: usize,
     drain: Duration,
+    job_timeout: JobTimeout,
     backoff: Option<RetryDelay>,
     /// Whether this is the clone of a call of `run_until`, whose failed jobs get a backoff.
     is_supervised: bool,
@@ -185,6 +186,7 @@ impl Queue {
             worker_id: None,
             concurrency: 1,
             drain: DEFAULT_DRAIN,
+            job_timeout: JobTimeout::default(),
             backoff: None,
             is_supervised: false,
             on_failure: OnFailure::default(),

@@ -12,7 +12,7 @@ use super::dispatcher::{Dispatcher, SlotEnd};
 use super::{Job, Queue};
 use crate::recipes::once::process_id;
 use crate::recipes::supervisor::{
-    Ended, Failure, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, attempt, has_tenure,
+    Ended, Failure, JobTimeout, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure,
 };
 use crate::types::{Mutex, reads_value};
 use crate::{Bytes, Error, ErrorKind, KvdbExt as _, Result, TxnOp};
@@ -110,6 +110,14 @@ impl Queue {
         self
     }
 
+    /// Sets the time after which [`run_until`](Self::run_until) drops an attempt, as a failure. Default: no limit, and a warning
+    /// after 10 minutes. Work that blocks its thread is dropped at its next `.await`.
+    #[must_use]
+    pub const fn job_timeout(mut self, limit: Duration) -> Self {
+        self.job_timeout = JobTimeout(Some(limit));
+        self
+    }
+
     /// Sets how long work may go on after [`RunningJob::leaving`]. Default: 10 s.
     #[must_use]
     pub const fn drain(mut self, drain: Duration) -> Self {
@@ -117,8 +125,8 @@ impl Queue {
         self
     }
 
-    /// Calls `report` with the job's id whenever the work of [`run_until`](Self::run_until) fails, panics or outlasts the
-    /// drain time. Each failure is also logged as a warning. `report` must not block.
+    /// Calls `report` with the job's id whenever the work of [`run_until`](Self::run_until) fails, panics, or outlasts the
+    /// job timeout or the drain time. Each failure is also logged as a warning. `report` must not block.
     #[must_use]
     pub fn on_failure(mut self, report: impl Fn(String, Failure) + Send + Sync + 'static) -> Self {
         self.on_failure = OnFailure(Arc::new(report));
@@ -165,6 +173,7 @@ impl Queue {
                 format!("invalid backoff: the first pause of {first:?} is longer than the longest one of {longest:?}");
             return Err(Error::invalid(message).with_key(self.name.as_str()));
         }
+        self.job_timeout.check(&self.name)?;
         let probe = self.key("claims", "0");
         self.kv.engine().check_leased(&probe, &Bytes::new(), self.ttl)?;
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
@@ -213,7 +222,8 @@ impl Queue {
             tenure: ownership.tenure(),
         };
         let span = tracing::info_span!("job", queue = self.name, job_id = job.id, attempt = job.attempt);
-        let ended = supervisor.supervise(&ownership, attempt(|| (work.lock())(running)).instrument(span)).await;
+        let attempt = self.job_timeout.apply(supervisor.attempt(|| (work.lock())(running)));
+        let ended = supervisor.supervise(&ownership, attempt.instrument(span)).await;
         drop(ownership);
         match ended {
             Ended::Done if !job.has_ended() => return SlotEnd::Done(job),

@@ -8,7 +8,7 @@ use super::log::ShardLog;
 use crate::LockGuard;
 use crate::backend::sleep;
 use crate::monitor::Report;
-use crate::recipes::supervisor::{Ended, Failure, Ownership, RetryDelay, Supervisor, Tenure, attempt, has_tenure};
+use crate::recipes::supervisor::{Ended, Failure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure};
 use crate::types::Mutex;
 
 /// One partition that this member owns. It can fence a write: `.fenced_by(&shard)`.
@@ -58,7 +58,7 @@ pub(super) async fn run<W, E>(
         let mut backoff = RetryDelay::DEFAULT;
         while !shard.is_leaving() {
             let began = Instant::now();
-            let ended = attempt(|| (work.start.lock())(shard.clone())).instrument(span.clone()).await;
+            let ended = supervisor.attempt(|| (work.start.lock())(shard.clone())).instrument(span.clone()).await;
             let Err(failure) = ended.and_then(|()| shard.tenure.ensure_leaving()) else { break };
             report(failure);
             backoff.note_attempt(began.elapsed());

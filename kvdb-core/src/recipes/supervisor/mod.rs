@@ -3,13 +3,13 @@
 //! A recipe acquires a lock or a job, and passes its work to the [`Supervisor`]. The supervisor drains that work at a stop,
 //! drops it at a loss, and decides which errors of the store end the call.
 
+mod attempt;
 mod ownership;
 mod retry;
 mod turns;
 
 use std::fmt;
 use std::future::poll_fn;
-use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -21,6 +21,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
+pub(super) use self::attempt::JobTimeout;
 pub(super) use self::ownership::{Order, Owned, Ownership, Tenure, has_tenure, until};
 pub(super) use self::retry::RetryDelay;
 use self::turns::Turns;
@@ -41,7 +42,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A user who may read but not write is refused within this time after the first reply.
 const FIRST_WRITE_WINDOW: Duration = Duration::from_secs(2);
 
-/// How often an error of the store is logged while it lasts.
+/// How often an error of the store, or work that blocks, is logged while it lasts.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The callback of `on_failure`. `T` identifies the work.
@@ -68,7 +69,7 @@ impl<T> fmt::Debug for OnFailure<T> {
 /// How supervised work has ended.
 pub(super) enum Ended {
     Done,
-    /// It has returned an error, has panicked, or has outlasted the drain time.
+    /// It has returned an error, has panicked, or has outlasted its job timeout or the drain time.
     Failed(Failure),
     Lost,
 }
@@ -91,6 +92,8 @@ pub(super) struct Supervisor<'a> {
     stop: Notify,
     contact: Mutex<Contact>,
     logged_at: Mutex<Option<Instant>>,
+    /// When blocking work was last logged.
+    blocked_at: Mutex<Option<Instant>>,
     turns: Turns,
 }
 
@@ -104,6 +107,7 @@ impl<'a> Supervisor<'a> {
             stop: Notify::new(),
             contact: Mutex::new(Contact::None),
             logged_at: Mutex::default(),
+            blocked_at: Mutex::default(),
             turns: Turns::new(),
         }
     }
@@ -297,16 +301,4 @@ pub(super) fn can_pass(kv: &Handle, error: &Error) -> bool {
         }
         _ => is_temporary(error),
     }
-}
-
-/// Calls the app's work, and turns a panic into a failure.
-pub(super) async fn attempt<W, E>(work: impl FnOnce() -> W) -> Result<(), Failure>
-where
-    W: Future<Output = Result<(), E>>,
-    E: Into<Failure>,
-{
-    AssertUnwindSafe(async { work().await.map_err(Into::into) }).catch_unwind().await.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-        Err(format!("the work panicked: {}", text.unwrap_or("no message")).into())
-    })
 }
