@@ -18,6 +18,10 @@ pub enum Report {
     Joins(u32),
     /// It owns one more shard until the attachment is dropped.
     OwnsShard,
+    /// It begins to run the jobs of this kind of recipe.
+    Works(&'static str),
+    /// The work of a leader or of a shard has failed, in this kind of recipe.
+    Failed(&'static str),
     /// It has lost something of this kind of recipe.
     Lost(&'static str),
     /// An attempt of a job has ended.
@@ -31,8 +35,12 @@ pub enum Report {
     },
     /// A periodic job has this period.
     Period(Duration),
+    /// The oldest period that is not done begins at this Unix time. `None`: the schedule has ended.
+    Due(Option<Duration>),
     /// Some replica has finished the job at this time.
     Succeeded(SystemTime),
+    /// A live value cannot be used, until the attachment is dropped.
+    UnusableValue,
     /// Whether the store replies.
     Reachable(bool),
 }

@@ -4,11 +4,14 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use super::follow::{Follow, Keys, Step};
+use crate::monitor::Report;
+use crate::types::Attachment;
 use crate::{Bytes, ErrorKind, Event, Handle, KvPair, KvdbExt, Operation, Result, Revision};
 
 /// The decoded value of a key, now and after each change. Returned by [`Handle::watch_value`].
@@ -85,7 +88,7 @@ impl Handle {
     {
         let mut values = self.values_now(key).await?;
         let first = values.next().await?.unwrap_or_default();
-        Ok(self.keep_up_to_date(key, values, first, T::default))
+        Ok(self.keep_up_to_date(key, values, first, None, T::default))
     }
 
     /// Like [`Handle::live_value`], but has the value `default` whenever the key is absent.
@@ -132,15 +135,17 @@ impl Handle {
         T: DeserializeOwned + Send + Sync + 'static,
     {
         let mut values = self.values_now(key).await?;
+        let mut unusable = None;
         let first = match values.next().await {
             Ok(value) => value.unwrap_or_else(&absent),
             Err(error) if error == ErrorKind::Serialization => {
                 tracing::warn!(event = "config_error", %error, key, "the value is not used");
+                unusable = self.engine().monitor().report("", Report::UnusableValue);
                 fallback
             }
             Err(error) => return Err(error),
         };
-        Ok(self.keep_up_to_date(key, values, first, absent))
+        Ok(self.keep_up_to_date(key, values, first, unusable, absent))
     }
 
     /// Watches a key. Fails if the store is out of reach, where the watch alone would wait.
@@ -154,6 +159,7 @@ impl Handle {
         key: &str,
         mut values: ValueWatch<T>,
         first: T,
+        mut unusable: Option<Attachment>,
         absent: impl Fn() -> T + Send + 'static,
     ) -> watch::Receiver<T>
     where
@@ -161,6 +167,7 @@ impl Handle {
     {
         let (latest, receiver) = watch::channel(first);
         let key = key.to_owned();
+        let monitor = Arc::clone(self.engine().monitor());
         self.engine().runtime().spawn(async move {
             let mut reported = None;
             loop {
@@ -172,6 +179,7 @@ impl Handle {
                 match next {
                     Ok(value) => {
                         reported = None;
+                        unusable = None;
                         if value.is_none() {
                             tracing::warn!(event = "config_vanished", key, "the key is gone; using the default value");
                         }
@@ -180,6 +188,11 @@ impl Handle {
                     Err(error) if error == ErrorKind::Closed => return,
                     // The watch goes on after a pause. The same reason is logged once.
                     Err(error) => {
+                        unusable = unusable.or_else(|| monitor.report("", Report::UnusableValue));
+                        if error != ErrorKind::Serialization {
+                            // So the end of a refusal shows, also if the value has not changed.
+                            values.last = None;
+                        }
                         let text = error.to_string();
                         if reported.as_ref() != Some(&text) {
                             tracing::warn!(event = "config_error", %error, key, "the last value stays");

@@ -7,6 +7,7 @@
 //!
 //! The page `kvdb::guide::monitoring` lists the metrics.
 
+mod descriptions;
 mod recipes;
 
 use std::any::Any;
@@ -36,7 +37,8 @@ kvdb_core::inventory::submit! { WrapperRegistration(&FACTORY) }
 fn make(options: &Options, base: &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>> {
     options.backend_config::<NoOptions>()?;
     let store = base.info().backend;
-    let recipes = Arc::new(RecipeMetrics { store });
+    descriptions::describe();
+    let recipes = Arc::new(RecipeMetrics::new(store));
     if let Some(engine) = (&**base as &dyn Any).downcast_ref::<Engine>() {
         engine.set_monitor(&(Arc::clone(&recipes) as _));
     }

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::{Election, ElectionOptions};
+use crate::monitor::Report;
 use crate::recipes::once::process_id;
 use crate::recipes::supervisor::{Ended, Failure, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure};
 use crate::{Kvdb as _, Result, Revision};
@@ -116,6 +117,7 @@ impl Election {
                         error = &*failure,
                         "the work of the leader failed"
                     );
+                    self.kv.engine().monitor().report(&self.name, Report::Failed("election"));
                     (self.on_failure.0)(token, failure);
                     pause = backoff.next_pause();
                 }

@@ -228,6 +228,7 @@ impl Once {
     {
         let began = Instant::now();
         self.kv.engine().check_lock(&self.name, self.lock_options(began))?;
+        self.report(Report::Works("once"));
         let (lock, turn) = match self.patiently(began, || self.take_turn(number, self.lock_options(began))).await? {
             Waited::Turn { lock, turn } => (lock, turn),
             Waited::Done(record) => return Ok(self.skip(number, record)),

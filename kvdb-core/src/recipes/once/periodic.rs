@@ -87,6 +87,7 @@ impl Once {
         }
         self.job_timeout.check(&self.name)?;
         self.kv.engine().check_lock(&self.name, self.lock_options(Instant::now()))?;
+        self.report(Report::Works("once"));
         self.report(Report::Period(self.period));
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
         let periods = async {

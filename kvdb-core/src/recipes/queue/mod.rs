@@ -282,6 +282,7 @@ impl Queue {
     /// counted attempt. The attempt counts if the process exits or closes the handle before that.
     #[doc(alias("pop", "dequeue"))]
     pub async fn next(&self) -> Result<Job> {
+        self.report_start();
         let mut backoff = Backoff::new();
         loop {
             match self.try_next().await {

@@ -84,6 +84,10 @@ impl Drop for OutcomeReporter {
 }
 
 impl Queue {
+    pub(super) fn report_start(&self) {
+        self.kv.engine().monitor().report(&self.name, Report::Works("queue"));
+    }
+
     pub(super) fn report_exhausted(&self, id: &str, reason: Option<&str>) {
         OutcomeReporter::new(self, id, None).report(Outcome::Dead(reason.unwrap_or("it has no attempts left")));
     }

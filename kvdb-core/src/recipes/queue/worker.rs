@@ -176,6 +176,7 @@ impl Queue {
         self.job_timeout.check(&self.name)?;
         let probe = self.key("claims", "0");
         self.kv.engine().check_leased(&probe, &Bytes::new(), self.ttl)?;
+        self.report_start();
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
         let mut queue = Self { is_supervised: true, ..self.clone() };
         queue.worker_id.get_or_insert_with(process_id);

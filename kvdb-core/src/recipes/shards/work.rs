@@ -52,6 +52,7 @@ pub(super) async fn run<W, E>(
     let shard = Shard { number, tenure: lock.tenure() };
     let report = |failure: Failure| {
         work.log.failed(number, &failure);
+        monitor.report(&set.name, Report::Failed("shards"));
         (set.on_failure.0)(number, failure);
     };
     let restarting = async {
