@@ -8,6 +8,7 @@
 //!
 //! Loss: the work is dropped, and its record cannot be written any more.
 
+mod calendar;
 mod periodic;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
+use self::calendar::Schedule;
 use super::follow::{Follow, Keys, Step, is_temporary};
 use super::supervisor::{DEFAULT_DRAIN, Ended, JobTimeout, OnFailure, Ownership, Tenure, can_pass, has_tenure};
 use crate::backend::{Backoff, sleep};
@@ -56,8 +58,9 @@ pub struct Once {
     id: String,
     wait: Duration,
     ttl: Option<Duration>,
-    period: Duration,
+    period: Option<Duration>,
     offset: Duration,
+    schedule: Option<Schedule>,
     drain: Duration,
     job_timeout: JobTimeout,
     on_failure: OnFailure<u64>,
@@ -145,8 +148,9 @@ impl Once {
             id: process_id(),
             wait: Duration::MAX,
             ttl: None,
-            period: Duration::ZERO,
+            period: None,
             offset: Duration::ZERO,
+            schedule: None,
             drain: DEFAULT_DRAIN,
             job_timeout: JobTimeout::default(),
             on_failure: OnFailure::default(),
@@ -343,16 +347,20 @@ impl Once {
 
     fn skip<T>(&self, number: u64, record: OnceRecord) -> OnceOutcome<T> {
         if record.number > number {
-            let OnceRecord { number: recorded, by, .. } = &record;
-            let key = &self.key;
-            tracing::warn!(
-                event = "job_skipped",
-                job = self.name,
-                "number {number} is skipped, because `{by}` has recorded {recorded}; if that is wrong, write the last \
-                 number that is done into the key `{key}`"
-            );
+            self.warn_of_skip(&format!("number {number}"), &record);
         }
         OnceOutcome::Done(record)
+    }
+
+    fn warn_of_skip(&self, what: &str, record: &OnceRecord) {
+        let OnceRecord { number, by, .. } = record;
+        let key = &self.key;
+        tracing::warn!(
+            event = "job_skipped",
+            job = self.name,
+            "{what} is skipped, because `{by}` has recorded {number}; if that is wrong, write the last number that is done \
+             into the key `{key}`"
+        );
     }
 
     fn lock_options(&self, began: Instant) -> LockOptions {

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
+use super::calendar::{Calendar, Period, Schedule};
 use super::{Once, OnceTurn, Waited};
 use crate::monitor::Report;
 use crate::recipes::supervisor::{Ended, Failure, JobTimeout, OnFailure, RetryDelay, Supervisor};
@@ -17,9 +18,22 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Once {
     /// Sets the period of [`run_until`](Self::run_until), in whole seconds. Periods count from 1970-01-01, a Thursday, 00:00 UTC.
+    ///
+    /// A job without a record runs immediately, for the current period. With [`schedule`](Self::schedule) it waits instead.
     #[must_use]
     pub const fn every(mut self, period: Duration) -> Self {
-        self.period = period;
+        self.period = Some(period);
+        self
+    }
+
+    /// Lets [`run_until`](Self::run_until) follow a calendar instead of [`every`](Self::every). `next_tick` returns the first tick
+    /// after its argument, or `None` if there is none. Its result must depend only on that argument.
+    ///
+    /// Each tick begins a period that ends at the next tick. A job without a record waits for its first tick. After the last one,
+    /// the call waits for `stop`. The page `kvdb::guide::recipes` shows a cron expression with a time zone.
+    #[must_use]
+    pub fn schedule(mut self, next_tick: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static) -> Self {
+        self.schedule = Some(Schedule(Arc::new(next_tick)));
         self
     }
 
@@ -53,7 +67,7 @@ impl Once {
         self
     }
 
-    /// Runs `work` on one replica in [each period](Self::every), beginning with the current one, until `stop` resolves.
+    /// Runs `work` on one replica in each period of [`every`](Self::every) or [`schedule`](Self::schedule), until `stop` resolves.
     ///
     /// [`OnceTurn::number`] is the Unix second at which the period began. `Ok` records the period as done, also after
     /// [`OnceTurn::leaving`]. After a failure another replica tries, and this one tries again after a backoff of 1 s to 30 s,
@@ -72,7 +86,8 @@ impl Once {
     /// ```
     ///
     /// # Errors
-    /// A wrong configuration, at the start. Later only errors that cannot pass, see [contract 13.31](crate::contract#13.31).
+    /// A wrong configuration, at the start. `InvalidArgument` for a tick that is not after the argument of the schedule. Later only
+    /// errors that cannot pass, see [contract 13.31](crate::contract#13.31).
     ///
     /// # Cancel safety
     /// If the future is dropped, the work is dropped without a drain.
@@ -81,25 +96,36 @@ impl Once {
         W: Future<Output = Result<(), E>>,
         E: Into<Failure>,
     {
-        if self.period.is_zero() || self.period.subsec_nanos() > 0 || self.offset.subsec_nanos() > 0 {
-            let message = "a periodic job needs `.every(..)` with at least 1 s; period and offset are whole seconds";
-            return Err(Error::invalid(message).with_key(self.name.as_str()));
-        }
+        let named = |error: Error| error.with_key(self.name.as_str());
+        let calendar = Calendar::new(self.period, self.offset, self.schedule.as_ref()).map_err(named)?;
+        let first_due = calendar.first(self.unix_time()).map_err(named)?;
         self.job_timeout.check(&self.name)?;
         self.kv.engine().check_lock(&self.name, self.lock_options(Instant::now()))?;
         self.report(Report::Works("once"));
-        self.report(Report::Period(self.period));
+        if let Some(period) = self.period {
+            self.report(Report::Period(period));
+        }
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
+        let due_after = |done: Option<u64>| done.map_or(Ok(first_due), |number| calendar.after(number));
         let periods = async {
-            let last = supervisor.start(|| self.last()).await?.flatten();
-            if last.is_some_and(|last| last.number >= self.current_period()) {
+            let mut done = supervisor.start(|| self.last()).await?.flatten().map(|last| last.number);
+            if due_after(done)?.is_none_or(|due| due > self.unix_time()) {
                 supervisor.check_writes(&self.name, self.lock_options(Instant::now())).await?;
             }
             while !supervisor.is_stopping() {
-                let number = self.current_period();
-                self.run_period(&supervisor, number, &mut work).await?;
-                while !supervisor.is_stopping() && self.current_period() == number {
-                    supervisor.pause(self.rest_of(number).min(CLOCK_CHECK_INTERVAL)).await?;
+                let now = self.unix_time();
+                if done > Some(now.as_secs()) {
+                    done = self.wait_while_ahead(&supervisor, &calendar).await?;
+                    continue;
+                }
+                let due = due_after(done)?;
+                self.report(Report::Due(due));
+                match due.filter(|due| *due <= now) {
+                    Some(due) => {
+                        let period = calendar.current(due, now)?;
+                        done = self.run_period(&supervisor, &calendar, &period, &mut work).await?.or(done);
+                    }
+                    None => supervisor.pause(self.pause_until(due)).await?,
                 }
             }
             Ok(())
@@ -107,38 +133,55 @@ impl Once {
         supervisor.run(stop, periods).await
     }
 
-    /// Returns when the period is done or over, or the call stops.
+    /// Returns the recorded number when it is no longer in the future. Until then the job counts as overdue.
+    async fn wait_while_ahead(&self, supervisor: &Supervisor<'_>, calendar: &Calendar<'_>) -> Result<Option<u64>> {
+        let mut logged = None;
+        loop {
+            let last = supervisor.retry(|| self.last()).await?.flatten();
+            let now = self.unix_time().as_secs();
+            let Some(record) = last.as_ref().filter(|record| record.number > now) else {
+                return Ok(last.map(|record| record.number));
+            };
+            if logged.replace(record.number) != Some(record.number) {
+                self.warn_of_skip("each period", record);
+            }
+            self.report(Report::Due(Some(Duration::ZERO)));
+            supervisor.pause(self.pause_until(calendar.after(now)?)).await?;
+        }
+    }
+
+    /// Returns the recorded number when the period is done. Returns `None` when it is over, or the call stops.
     async fn run_period<W, E>(
         &self,
         supervisor: &Supervisor<'_>,
-        number: u64,
+        calendar: &Calendar<'_>,
+        period: &Period,
         work: &mut impl FnMut(OnceTurn) -> W,
-    ) -> Result<()>
+    ) -> Result<Option<u64>>
     where
         W: Future<Output = Result<(), E>>,
         E: Into<Failure>,
     {
+        let Period { number, ends } = *period;
         let options = LockOptions {
             wait: Some(Duration::MAX),
             hold: Some(Duration::ZERO),
             cancellation: supervisor.cancellation(),
             ..self.lock_options(Instant::now())
         };
-        let is_due = || !supervisor.is_stopping() && self.current_period() == number;
+        let is_due = || !supervisor.is_stopping() && (Duration::from_secs(number)..ends).contains(&self.unix_time());
         let mut backoff = RetryDelay::DEFAULT;
         while is_due() {
             let (lock, mut turn) = match supervisor.retry(|| self.take_turn(number, options.clone())).await? {
                 Some(Waited::Turn { lock, turn }) => (lock, turn),
-                // A higher number of the past is that of another period or offset, and needs no warning.
-                Some(Waited::Done(record)) if record.number > self.unix_time().as_secs() => {
-                    self.skip::<()>(number, record);
-                    break;
-                }
-                _ => break,
+                Some(Waited::Done(record)) => return Ok(Some(record.number)),
+                None => break,
             };
-            if !is_due() {
+            // Ticks that are relative, such as "an hour later", differ among replicas until these have seen one record.
+            let due = turn.last().map_or(Ok(Some(Duration::ZERO)), |last| calendar.after(last))?;
+            if !is_due() || due.is_none_or(|due| due > self.unix_time()) {
                 lock.release().await;
-                break;
+                return Ok(turn.last());
             }
             turn.refusal_limit = self.ttl.unwrap_or_else(|| self.kv.lock_ttl());
             let attempt = self.job_timeout.apply(supervisor.attempt(|| work(OnceTurn::clone(&turn))));
@@ -153,25 +196,18 @@ impl Once {
             }
             lock.release().await;
             if is_done {
-                break;
+                return Ok(Some(number));
             }
-            supervisor.pause(backoff.next_pause().min(self.rest_of(number))).await?;
+            supervisor.pause(backoff.next_pause().min(self.pause_until(Some(ends)))).await?;
         }
-        Ok(())
+        Ok(None)
     }
 
     fn unix_time(&self) -> Duration {
         self.kv.engine().now().duration_since(UNIX_EPOCH).unwrap_or_default()
     }
 
-    /// Returns the Unix second at which the current period began.
-    fn current_period(&self) -> u64 {
-        let now = self.unix_time().as_secs();
-        let period = self.period.as_secs();
-        now.checked_sub(self.offset.as_secs() % period).map_or(0, |shifted| now - shifted % period)
-    }
-
-    fn rest_of(&self, number: u64) -> Duration {
-        Duration::from_secs(number).saturating_add(self.period).saturating_sub(self.unix_time())
+    fn pause_until(&self, time: Option<Duration>) -> Duration {
+        time.unwrap_or(Duration::MAX).saturating_sub(self.unix_time()).min(CLOCK_CHECK_INTERVAL)
     }
 }
