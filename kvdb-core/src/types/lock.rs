@@ -121,6 +121,8 @@ pub(crate) enum LockPurpose {
     Worker,
     /// A shard, or the members of its set. The owner detects a deleted key by its one watch of the whole set.
     Shard,
+    /// A periodic job. Its replicas expect to wait for each other.
+    Job,
     /// Also stands for a purpose that only a newer version knows.
     #[default]
     #[serde(other)]

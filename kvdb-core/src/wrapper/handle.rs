@@ -140,10 +140,9 @@ impl Handle {
         let backend = observed(backend, Arc::clone(&outages));
         let base = Arc::new(Engine::open(name, backend, domain, options)?);
         let _ = outages.monitor.set(Arc::clone(base.monitor()));
-        if options.outage_callback().is_some() {
-            let (store, runtime) = (Arc::downgrade(&base), present_runtime()?);
-            outages.set_probe(move || drop(runtime.spawn(until_reachable(Weak::clone(&store)))));
-        }
+        let store = Arc::downgrade(&base);
+        let runtime = present_runtime()?;
+        outages.set_probe(move || drop(runtime.spawn(until_reachable(Weak::clone(&store)))));
         let stack = ArcSwap::from_pointee(Stack::fold(&base, Vec::new()));
         Ok(Self { inner: Arc::new(Inner { base, stack, changing: Mutex::new(()) }) })
     }

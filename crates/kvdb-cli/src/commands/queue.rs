@@ -152,7 +152,7 @@ impl Run for Queue {
         let act = async |kv: &Handle, out: Output| {
             let domain = key::shown(&kv.info().domain).into_owned();
             let place = if domain.is_empty() { place } else { format!("{place}, domain `{domain}`") };
-            // A queue without jobs has no keys, so nothing tells it from a misspelt one. Under cron, it is no news.
+            // A queue without jobs and workers has no keys, so nothing tells it from a misspelt one. Under cron, it is no news.
             let name = match &self.action {
                 Action::Work(work) if work.until_empty && std::io::stderr().is_terminal() => Some(&work.name),
                 Action::Stats { name: Some(name) } | Action::Dead { name } => Some(name),
@@ -160,12 +160,10 @@ impl Run for Queue {
                 _ => None,
             };
             if let Some(name) = name.filter(|_| !out.is_json()) {
-                match recipes::Queue::new(kv, name)
-                    .stats()
-                    .await
-                    .map(|jobs| jobs.waiting + jobs.claimed + jobs.scheduled + jobs.dead)
-                {
-                    Ok(0) => note(&format!("the queue `{}` has no jobs in {place}; check its name", key::shown(name))),
+                match is_in_use(kv, name).await {
+                    Ok(false) => {
+                        note(&format!("the queue `{}` has no jobs in {place}; check its name", key::shown(name)))
+                    }
                     Err(error) if error.is_transient() && !is_patient => return Err(error.into()),
                     _ => {}
                 }
@@ -224,6 +222,14 @@ fn print_dead(job: DeadJob, out: Output) -> Result<(), Failure> {
         note(&format!("{} failed at {at}: {reason}", key::shown(&job.id)));
     }
     Ok(())
+}
+
+/// Returns whether a queue has jobs or idle workers.
+async fn is_in_use(kv: &Handle, name: &str) -> Result<bool, Error> {
+    let jobs = recipes::Queue::new(kv, name).stats().await?;
+    let has_jobs = jobs.waiting + jobs.claimed + jobs.scheduled + jobs.dead > 0;
+    let idle_workers = format!("{name}/turn");
+    Ok(has_jobs || kv.lock_holder(&idle_workers).await?.is_some())
 }
 
 async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> Result<(), Failure> {

@@ -197,8 +197,8 @@ impl Request {
             acquired = self.acquire(&waiter, queue) => acquired,
             () = tokio::time::sleep_until(self.until) => self.last_look(&waiter).await,
             // Boxed, so that a lock without a wait does not pay for its size.
-            never = async { Box::pin(self.locks.report_long_wait(&self.name, &self.directory)).await },
-                if self.purpose == LockPurpose::Lock => match never {},
+            never = async { Box::pin(self.locks.report_long_wait(&self.name, &self.directory, self.purpose)).await },
+                if matches!(self.purpose, LockPurpose::Lock | LockPurpose::Job) => match never {},
         };
         match outcome {
             // If the caller is gone by now, the guard is dropped and releases the lock.

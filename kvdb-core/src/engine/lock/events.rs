@@ -59,7 +59,7 @@ impl Locks {
                 tracing::warn!(event = "leadership_lost", election = name, token, "this process lost the leadership");
                 self.core.monitor.report(name, Report::Lost("election"))
             }
-            (LockPurpose::Lock, Transition::Lost) => {
+            (LockPurpose::Lock | LockPurpose::Job, Transition::Lost) => {
                 tracing::warn!(event = "lock_lost", lock = name, token, "this process lost a lock");
                 self.core.monitor.report("", Report::Lost("lock"))
             }
@@ -67,16 +67,26 @@ impl Locks {
         }
     }
 
-    /// Logs a long wait once, with the holder.
-    pub(super) async fn report_long_wait(&self, name: &str, directory: &Directory) -> Infallible {
-        tokio::time::sleep(LONG_WAIT).await;
-        let scan = Scan { limit: Some(MOST_KEYS_READ), ..Scan::default() };
-        let pages = self.core.raw_pages(&directory.range(), &scan, self.core.deadline(None));
-        let entries =
-            pages.map_ok(|page| page.entries).try_concat().await.ok().filter(|all| all.len() < MOST_KEYS_READ);
-        let queue = Queue::new(directory, entries.unwrap_or_default(), Revision::ZERO);
-        let (holder, _) = directory.describe(queue.holder(directory));
-        tracing::warn!(event = "lock_wait", lock = name, holder, "still waiting for a lock after {LONG_WAIT:?}");
+    /// Logs a long wait once, with the holder. A periodic job logs none while another of its replicas holds the lock.
+    pub(super) async fn report_long_wait(&self, name: &str, directory: &Directory, purpose: LockPurpose) -> Infallible {
+        let is_job = purpose == LockPurpose::Job;
+        // A job has to know the holder, however many replicas wait.
+        let scan = Scan { limit: (!is_job).then_some(MOST_KEYS_READ), ..Scan::default() };
+        let mut waited = Duration::ZERO;
+        let holder = loop {
+            let pause = waited.max(LONG_WAIT);
+            tokio::time::sleep(pause).await;
+            waited += pause;
+            let pages = self.core.raw_pages(&directory.range(), &scan, self.core.deadline(None));
+            let entries = pages.map_ok(|page| page.entries).try_concat().await.ok();
+            let entries = entries.filter(|all| scan.limit.is_none_or(|limit| all.len() < limit));
+            let queue = Queue::new(directory, entries.unwrap_or_default(), Revision::ZERO);
+            let holder = queue.holder(directory);
+            if !is_job || holder.is_some_and(|holder| !directory.is_job(holder)) {
+                break directory.describe(holder).0;
+            }
+        };
+        tracing::warn!(event = "lock_wait", lock = name, holder, "still waiting for a lock after {waited:?}");
         std::future::pending().await
     }
 }

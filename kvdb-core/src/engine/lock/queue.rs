@@ -180,6 +180,11 @@ impl Directory {
         }
     }
 
+    /// Returns whether a waiter is a replica of a periodic job.
+    pub(super) fn is_job(&self, waiter: &Entry) -> bool {
+        self.holder(waiter).is_ok_and(|holder| holder.purpose == LockPurpose::Job)
+    }
+
     /// As [`Directory::holder`], for a list: one record that cannot be read must not hide all locks.
     pub(super) fn holder_or_unknown(&self, waiter: &Entry) -> LockHolder {
         self.holder(waiter)

@@ -11,6 +11,7 @@ use super::calendar::{Calendar, Period, Schedule};
 use super::{Once, OnceTurn, Waited};
 use crate::monitor::Report;
 use crate::recipes::supervisor::{Ended, Failure, JobTimeout, OnFailure, RetryDelay, Supervisor};
+use crate::types::LockPurpose;
 use crate::{Error, Kvdb as _, LockOptions, Result};
 
 /// How often a wait reads the wall clock, which can be set and goes on while a machine is suspended.
@@ -167,6 +168,7 @@ impl Once {
             wait: Some(Duration::MAX),
             hold: Some(Duration::ZERO),
             cancellation: supervisor.cancellation(),
+            purpose: LockPurpose::Job,
             ..self.lock_options(Instant::now())
         };
         let is_due = || !supervisor.is_stopping() && (Duration::from_secs(number)..ends).contains(&self.unix_time());

@@ -11,7 +11,7 @@ use futures_core::future::BoxFuture;
 use super::leases::ClaimLease;
 use super::outcome::{Outcome, OutcomeReporter};
 use super::parked::{FAILED_JOBS, SCHEDULED_JOBS};
-use super::{FAILED, Queue, TRIES};
+use super::{FAILED, Queue};
 use crate::engine::for_recipes::HeldKey;
 use crate::recipes::supervisor::Owned;
 use crate::types::{Mutex, reads_value};
@@ -79,7 +79,7 @@ impl Job {
     ) -> Self {
         // If the job is dropped, the claim stays until the lease has expired.
         lease.kept.revoke_on_drop(false);
-        let is_last = attempt >= queue.tries.unwrap_or(TRIES);
+        let is_last = queue.is_last(attempt);
         let last_try = LastTry(Mutex::new(is_last.then(|| (queue.clone(), id.clone(), value.clone(), fence.clone()))));
         Self {
             outcome: OutcomeReporter::new(queue, &id, Some(attempt)),

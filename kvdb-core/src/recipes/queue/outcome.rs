@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::time::Instant;
 
-use super::Queue;
+use super::{Queue, TRIES};
 use crate::monitor::{MonitorSlot, Report};
 
 #[derive(Clone, Copy)]
@@ -25,12 +25,15 @@ impl Outcome<'_> {
 }
 
 /// Reports the first outcome of an attempt. If it is dropped without one, the attempt has failed.
+///
+/// A last attempt that fails is counted once: as dead, by the worker that moves the job.
 pub(super) struct OutcomeReporter {
     monitor: Arc<MonitorSlot>,
     queue: String,
     id: String,
     /// `None` if the attempts ran elsewhere, or are reported already.
     attempt: Option<u32>,
+    is_last: bool,
     began: Instant,
     has_reported: AtomicBool,
 }
@@ -42,6 +45,7 @@ impl OutcomeReporter {
             queue: queue.name.clone(),
             id: id.to_owned(),
             attempt,
+            is_last: attempt.is_some_and(|attempt| queue.is_last(attempt)),
             began: Instant::now(),
             has_reported: AtomicBool::new(false),
         }
@@ -58,6 +62,9 @@ impl OutcomeReporter {
             Outcome::Snoozed => "snoozed",
             Outcome::Failed(error) => {
                 tracing::warn!(event = "work_failed", queue, job_id, attempt, error, "a job failed");
+                if self.is_last {
+                    return;
+                }
                 "failed"
             }
             Outcome::Dead(error) => {
@@ -79,11 +86,17 @@ impl OutcomeReporter {
 
 impl Drop for OutcomeReporter {
     fn drop(&mut self) {
-        self.report(Outcome::Failed("the job was dropped before it was finished"));
+        if !self.is_last {
+            self.report(Outcome::Failed("the job was dropped before it was finished"));
+        }
     }
 }
 
 impl Queue {
+    pub(super) fn is_last(&self, attempt: u32) -> bool {
+        attempt >= self.tries.unwrap_or(TRIES)
+    }
+
     pub(super) fn report_start(&self) {
         self.kv.engine().monitor().report(&self.name, Report::Works("queue"));
     }
