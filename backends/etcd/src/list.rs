@@ -10,7 +10,7 @@ use etcd_client::{GetOptions, SortOrder, SortTarget};
 use futures_core::stream::BoxStream;
 use futures_util::{poll, stream};
 use kvdb_core::{Key, KeyRange, Page, Result, Revision, Scan};
-use kvdb_net::Call;
+use kvdb_net::{Call, Newest};
 
 use crate::backend::Shared;
 use crate::convert::{entry, shown};
@@ -49,8 +49,8 @@ fn shape(mut options: GetOptions, scan: &Scan, limit: Option<usize>) -> GetOptio
     if scan.keys_only {
         options = options.with_keys_only();
     }
-    if let Some((keys, until)) = newest(scan) {
-        // etcd filters and sorts the whole range before it applies the limit.
+    if let Some(Newest { keys, until }) = Newest::of(scan) {
+        // etcd filters and sorts the whole range before it applies the limit. Such a list is one page.
         let options = options.with_max_create_revision(crate::convert::number(until).max(1));
         let options = options.with_sort(SortTarget::Create, SortOrder::Descend);
         return options.with_limit(i64::try_from(keys).unwrap_or(i64::MAX));
@@ -62,14 +62,9 @@ fn shape(mut options: GetOptions, scan: &Scan, limit: Option<usize>) -> GetOptio
     options.with_limit(limit.map_or(0, |limit| i64::try_from(limit).unwrap_or(i64::MAX)))
 }
 
-/// Returns the hint [`Scan::newest`], if it is followed. Such a list is one page.
-fn newest(scan: &Scan) -> Option<(usize, Revision)> {
-    scan.newest.filter(|(keys, _)| *keys > 0 && scan.limit.is_none() && !scan.reverse)
-}
-
 /// Converts a reply to a page.
 pub(crate) fn page_of(mut response: PbRangeResponse, scan: &Scan, revision: Revision) -> Page {
-    if newest(scan).is_some() {
+    if Newest::of(scan).is_some() {
         response.kvs.sort_unstable_by(|one, other| one.key.cmp(&other.key));
     }
     let count = (scan.total || scan.count_only).then_some(u64::try_from(response.count).unwrap_or_default());
@@ -132,7 +127,7 @@ impl Lister {
         };
         self.shared.client()?;
         let Reply { response, span, asked } = asked;
-        let more = response.more && !response.kvs.is_empty() && newest(&self.scan).is_none();
+        let more = response.more && !response.kvs.is_empty() && Newest::of(&self.scan).is_none();
         let revision = match self.scan.read.at {
             Some(at) => at,
             None => shown(response.header.as_ref())?,

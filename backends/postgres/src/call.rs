@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kvdb_core::{Entry, Key, LeaseId, Revision};
+use kvdb_net::Newest;
 use tokio_postgres::Row;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
@@ -14,11 +15,28 @@ use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 pub(crate) struct Call {
     pub(crate) function: &'static str,
     pub(crate) arguments: Vec<(Arc<dyn ToSql + Sync + Send>, Type)>,
+    filter: Filter,
+}
+
+/// What the statement takes out of the rows of its function. That works on every level of the schema.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Filter {
+    Nothing,
+    Values,
+    /// All but the newest entries of one list. The last three arguments belong to this filter.
+    OlderEntries,
+}
+
+/// Calls with the same id have the same statement.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct StatementId {
+    function: &'static str,
+    filter: Filter,
 }
 
 impl Call {
     pub(crate) fn new(function: &'static str) -> Self {
-        Self { function, arguments: Vec::new() }
+        Self { function, arguments: Vec::new(), filter: Filter::Nothing }
     }
 
     pub(crate) fn with(mut self, value: impl ToSql + Sync + Send + 'static, r#type: Type) -> Self {
@@ -46,6 +64,22 @@ impl Call {
         self.with(value, Type::BOOL)
     }
 
+    pub(crate) const fn without_values(mut self) -> Self {
+        self.filter = Filter::Values;
+        self
+    }
+
+    /// Follows a hint for the list whose rows have the number `op`, if that list is complete. Call it last.
+    pub(crate) fn only_newest(mut self, op: i32, newest: Option<Newest>) -> Self {
+        let Some(Newest { keys, until }) = newest else { return self };
+        self.filter = Filter::OlderEntries;
+        self.with(op, Type::INT4).number(number(until)).number(i64::try_from(keys).unwrap_or(i64::MAX))
+    }
+
+    pub(crate) const fn statement_id(&self) -> StatementId {
+        StatementId { function: self.function, filter: self.filter }
+    }
+
     /// What the call returns on a store that was never written, if it leaves the store so.
     pub(crate) fn on_empty_store(&self) -> Option<Vec<ReplyRow>> {
         let horizon = ReplyRow { modified: Some(1), created: Some(1), ..ReplyRow::new(0, 0, 1) };
@@ -65,9 +99,32 @@ impl Call {
     /// The statement, for a store in this schema. Its last parameter is a tag, which it returns as the last column of each
     /// row. If the function returns no row, there is one with the tag alone.
     pub(crate) fn sql(&self, schema: &str) -> String {
-        let arguments: Vec<String> = (1..=self.arguments.len()).map(|number| format!("${number}")).collect();
-        let (function, tag, arguments) = (self.function, arguments.len() + 1, arguments.join(","));
-        format!("SELECT * FROM \"{schema}\".{function}({arguments}) RIGHT JOIN (SELECT ${tag} AS tag) AS tag ON true")
+        let own = self.arguments.len() - if self.filter == Filter::OlderEntries { 3 } else { 0 };
+        let arguments: Vec<String> = (1..=own).map(|number| format!("${number}")).collect();
+        let call = format!("\"{schema}\".{}({})", self.function, arguments.join(","));
+        let tag = format!("RIGHT JOIN (SELECT ${} AS tag) AS tag", self.arguments.len() + 1);
+        // `session::has_call` finds a call by the beginning of its statement, which can be a comment.
+        let select = |value| {
+            format!(
+                "-- {call}\nSELECT op, part, number, key, {value}, modified, created, version, lease, ttl, tag FROM"
+            )
+        };
+        match self.filter {
+            Filter::Nothing => format!("SELECT * FROM {call} {tag} ON true"),
+            Filter::Values => format!("{} {call} {tag} ON true", select("NULL::bytea")),
+            Filter::OlderEntries => {
+                let [op, until, keys] = [own + 1, own + 2, own + 3];
+                format!(
+                    "{} (
+                        SELECT *, bool_or(op = ${op} AND part = 1) OVER () AS is_cut,
+                            row_number() OVER (PARTITION BY op, part, created <= ${until} ORDER BY created DESC, key DESC) AS place
+                        FROM {call} WITH ORDINALITY
+                    ) AS found {tag} ON op <> ${op} OR part <> 2 OR is_cut OR (created <= ${until} AND place <= ${keys})
+                    ORDER BY ordinality",
+                    select("value")
+                )
+            }
+        }
     }
 }
 

@@ -20,7 +20,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{AsyncMessage, Config, NoTls, Row, RowStream, Statement, config};
 
-use crate::call::{Call, ReplyRow};
+use crate::call::{Call, ReplyRow, StatementId};
 use crate::client::SILENT;
 use crate::error::{NoResult, error, unexpected};
 use crate::signal::Signal;
@@ -56,7 +56,7 @@ pub(crate) struct Link {
     pub(crate) takes_writes: AtomicBool,
     /// Another server takes the writes now.
     is_left: AtomicBool,
-    parsed: Mutex<HashMap<&'static str, Parsed>>,
+    parsed: Mutex<HashMap<StatementId, Parsed>>,
     driver: AbortHandle,
     start: Instant,
     /// The number of calls without a reply yet.
@@ -219,7 +219,7 @@ impl Link {
     }
 
     async fn send(&self, call: Call, tag: i64) -> Result<RowStream, tokio_postgres::Error> {
-        let kept = match locked(&self.parsed).get(call.function) {
+        let kept = match locked(&self.parsed).get(&call.statement_id()) {
             Some(Parsed::Kept(statement)) => Some(statement.clone()),
             _ => None,
         };
@@ -244,7 +244,7 @@ impl Link {
         if !self.is_direct {
             return;
         }
-        match locked(&self.parsed).entry(call.function) {
+        match locked(&self.parsed).entry(call.statement_id()) {
             Entry::Vacant(entry) => {
                 entry.insert(Parsed::NotYet);
                 return;
@@ -256,7 +256,7 @@ impl Link {
         let mut waiting = Waiting::new(self);
         // If this fails, the call itself returns the error.
         if let Ok(statement) = self.client.prepare_typed(&call.sql(&self.schema), &types).await {
-            locked(&self.parsed).insert(call.function, Parsed::Kept(statement));
+            locked(&self.parsed).insert(call.statement_id(), Parsed::Kept(statement));
         }
         waiting.replied();
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_core::stream::BoxStream;
 use futures_util::stream::{self, StreamExt};
 use kvdb_core::{KeyRange, Page, Result, Revision, Scan};
-use kvdb_net::{compacted, successor};
+use kvdb_net::{Newest, compacted, successor};
 use tokio_postgres::types::Type;
 
 use crate::call::{Call, ReplyRow, number};
@@ -55,7 +55,8 @@ impl Listing {
             .number(limit)
             .number(i64::try_from(self.scan.page_bytes.max(1)).unwrap_or(i64::MAX))
             .flag(self.scan.reverse)
-            .with(flags, Type::INT4);
+            .with(flags, Type::INT4)
+            .only_newest(1, Newest::of(&self.scan).filter(|_| self.begun.is_none()));
         let mut rows = self.client.ask(call).await?.into_iter();
         let now = rows.next().ok_or_else(unexpected)?.horizon();
         let revision = match self.begun {

@@ -7,7 +7,7 @@ use kvdb_core::{
     Batch, Comparison, Entry, Error, Guard, Key, KeyRange, LeaseChange, LeaseId, NativeCompare, NativeOp, NativeReply,
     NativeResult, NativeSubject, NativeTxn, Op, OpResult, Outcome, Page, Result, Retry, Revision, Scan,
 };
-use kvdb_net::half_open;
+use kvdb_net::{Newest, half_open};
 use tokio_postgres::types::Type;
 
 use crate::call::{Blob, Call, ReplyRow, number, revision};
@@ -49,6 +49,9 @@ pub(crate) struct Program {
     op_value: Vec<Option<Blob>>,
     op_number: Vec<Option<i64>>,
     op_flags: Vec<i32>,
+    /// The first hint of a list, and the number of that operation.
+    newest: Option<Newest>,
+    newest_op: i32,
     /// What the notification of watches will contain.
     pub(crate) notification: Notification,
     /// The size of all keys and values.
@@ -141,7 +144,13 @@ impl Program {
                         put(key, value.as_ref(), lease, keep | if *previous { PREVIOUS } else { 0 })
                     }
                     NativeOp::Get { key } => list(&KeyRange::single(key.clone()), &Scan::default()),
-                    NativeOp::List { range, scan } => list(range, scan),
+                    NativeOp::List { range, scan } => {
+                        if self.newest.is_none() {
+                            self.newest = Newest::of(scan);
+                            self.newest_op = index(self.op_kind.len() + 1);
+                        }
+                        list(range, scan)
+                    }
                 };
                 self.op(this, side, step);
             }
@@ -255,6 +264,7 @@ impl Program {
             .with(self.op_value, bytes)
             .with(self.op_number, long)
             .with(self.op_flags, numbers)
+            .only_newest(self.newest_op, self.newest)
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream};
 use kvdb_core::{Capabilities, Change, Entry, Error, Key, KeyRange, Page, Result, Revision, Scan};
+use kvdb_net::Newest;
 
 use crate::client::Client;
 use crate::log;
@@ -61,7 +62,9 @@ impl List {
         let mut scan = self.scan.clone();
         scan.limit = Some(most);
         scan.page_bytes = scan.page_bytes.min(BYTES);
-        let reply = self.client.run(&Request::new("page", list_arguments(&range, &scan).into())).await?;
+        // Later pages have a limit, and so no hint.
+        let arguments = list_arguments(&range, &scan, Newest::of(&self.scan));
+        let reply = self.client.run(&Request::new("page", arguments.into())).await?;
         let Listed { mut page, is_cut } = listed(reply.values, &scan, reply.revision)?;
         let last = page.names.last().or(page.entries.last().map(|entry| &entry.key));
         let has_more = is_cut || page.names.len() + page.entries.len() == most;

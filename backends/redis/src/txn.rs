@@ -6,7 +6,7 @@ use kvdb_core::{
     Error, Key, KeyRange, LeaseChange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn,
     Op, OpResult, Page, Result, Revision, Scan,
 };
-use kvdb_net::Call;
+use kvdb_net::{Call, Newest};
 
 use crate::error::unexpected;
 use crate::record::{self, bounds, entry};
@@ -104,7 +104,11 @@ fn add_op(request: &mut Request, op: &NativeOp, wants_absent: bool) -> Result<()
         NativeOp::List { range, scan } => {
             let mut whole = scan.clone();
             whole.page_bytes = usize::MAX;
-            request.arguments.extend(["list".into()].into_iter().chain(list_arguments(range, &whole)));
+            request.arguments.extend(["list".into()].into_iter().chain(list_arguments(
+                range,
+                &whole,
+                Newest::of(scan),
+            )));
         }
         NativeOp::Txn(nested) => {
             request.arguments.push("txn".into());
@@ -117,11 +121,12 @@ fn add_op(request: &mut Request, op: &NativeOp, wants_absent: bool) -> Result<()
     Ok(())
 }
 
-pub(crate) fn list_arguments(range: &KeyRange, scan: &Scan) -> [Bytes; 5] {
+pub(crate) fn list_arguments(range: &KeyRange, scan: &Scan, newest: Option<Newest>) -> [Bytes; 5] {
     let [first, last] = bounds(range);
     let limit = if scan.count_only { 0 } else { scan.limit.unwrap_or(usize::MAX) };
     let flags = flags([(b'c', scan.count_only || scan.total), (b'k', scan.keys_only), (b'r', scan.reverse)]);
-    [first, last, argument(limit), argument(scan.page_bytes.max(1)), flags]
+    let newest = newest.map(|Newest { keys, until }| format!("{keys}<={}", until.get())).unwrap_or_default();
+    [first, last, argument(limit), argument(scan.page_bytes.max(1)), [&flags, newest.as_bytes()].concat().into()]
 }
 
 /// A page as the script returns it.

@@ -46,5 +46,5 @@ pub use options::{invalid, timeout, user};
 pub use pages::{list, pages};
 pub use pem::read_pem;
 pub use pool::{Candidate, Pool, Server};
-pub use range::{common_prefix, half_open, key_of, successor};
+pub use range::{Newest, common_prefix, half_open, key_of, successor};
 pub use tls::{TlsOptions, provider, tls_problem, without_tls};

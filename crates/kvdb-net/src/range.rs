@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use kvdb_core::{Capabilities, Error, Key, KeyRange, Op, Result};
+use kvdb_core::{Capabilities, Error, Key, KeyRange, Op, Result, Revision, Scan};
 
 /// Returns the longest prefix that all keys of a range have, as far as its bounds show it.
 #[must_use]
@@ -22,6 +22,24 @@ pub fn common_prefix(range: &KeyRange) -> &[u8] {
         common += 1;
     }
     start.get(..common).unwrap_or_default()
+}
+
+/// The hint [`Scan::newest`].
+#[derive(Clone, Copy, Debug)]
+pub struct Newest {
+    /// How many keys the caller needs.
+    pub keys: usize,
+    /// They are the last ones that were created up to this revision.
+    pub until: Revision,
+}
+
+impl Newest {
+    /// Returns the hint of a list, unless its limit or its order conflicts with it.
+    #[must_use]
+    pub fn of(scan: &Scan) -> Option<Self> {
+        let (keys, until) = scan.newest?;
+        (keys > 0 && scan.limit.is_none() && !scan.reverse).then_some(Self { keys, until })
+    }
 }
 
 /// Returns the first key of a range and the first key after it; `None` if the range has no end.
