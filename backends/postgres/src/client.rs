@@ -261,6 +261,7 @@ impl Client {
         }
         if !self.maintained.swap(true, Relaxed) {
             upkeep::start(&self);
+            crate::poll::start(&self);
         }
         Ok(link)
     }

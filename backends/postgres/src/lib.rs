@@ -20,6 +20,7 @@ mod link;
 mod list;
 mod login;
 mod passfile;
+mod poll;
 mod program;
 mod read;
 mod schema;

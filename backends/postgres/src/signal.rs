@@ -1,4 +1,4 @@
-//! Notifications, which wake watches.
+//! Wakes the watches of a handle, after a notification or a [poll](crate::poll).
 //!
 //! If there is a watch, a writer notifies all clients after its commit. A notification that is lost delays a watch by
 //! up to 5 s.
@@ -7,13 +7,15 @@
 //! only if something in its range may have changed. The keys themselves are not sent, because everybody who can connect
 //! to the database can listen.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use kvdb_core::{KeyRange, Op};
 use kvdb_net::locked;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
+
+use crate::program::bounds;
 
 /// The most hashes in a notification. PostgreSQL limits its text to less than 8,000 bytes.
 const HASHES: usize = 800;
@@ -21,10 +23,44 @@ const HASHES: usize = 800;
 /// The watches of a handle.
 #[derive(Debug, Default)]
 pub(crate) struct Signal {
-    watches: Mutex<HashMap<u64, (Interest, Arc<Notify>)>>,
+    watches: Mutex<HashMap<u64, Watched>>,
     next: AtomicU64,
     /// A watch was registered.
     registered: Notify,
+    progress: watch::Sender<()>,
+}
+
+#[derive(Debug)]
+struct Watched {
+    interest: Interest,
+    first: Vec<u8>,
+    until: Vec<u8>,
+    /// The watch has no unread change up to this revision. `None` while it has to read, so that a stopped reader burdens no poll.
+    read: Option<i64>,
+    notify: Arc<Notify>,
+}
+
+/// The part of the log that covers all watches.
+#[derive(Debug)]
+pub(crate) struct Span {
+    pub(crate) after: i64,
+    pub(crate) first: Vec<u8>,
+    pub(crate) until: Vec<u8>,
+    pub(crate) watches: i64,
+}
+
+/// The keys of a span that have changed up to the revision `newest`, each with its last revision.
+pub(crate) struct Changed {
+    pub(crate) keys: BTreeMap<Vec<u8>, i64>,
+    pub(crate) newest: i64,
+}
+
+impl Changed {
+    /// Returns whether a watch that has read up to `read` can skip to `newest`. It is ahead of that after a restore.
+    fn spares(&self, watch: &Watched, read: i64) -> bool {
+        let later = self.keys.range::<Vec<u8>, _>(&watch.first..);
+        read <= self.newest && later.take_while(|(key, _)| **key < watch.until).all(|(_, changed)| *changed <= read)
+    }
 }
 
 /// The changes that wake a watch.
@@ -95,17 +131,53 @@ impl Notification {
 impl Signal {
     /// Wakes a watch of this range from now on, until it is dropped.
     pub(crate) fn register(self: &Arc<Self>, range: &KeyRange) -> Waker {
-        let (id, notify) = (self.next.fetch_add(1, Relaxed), Arc::new(Notify::new()));
-        locked(&self.watches).insert(id, (Interest::of(range), Arc::clone(&notify)));
+        let id = self.next.fetch_add(1, Relaxed);
+        let notify = Arc::new(Notify::new());
+        let (first, until) = bounds(range);
+        let watch = Watched { interest: Interest::of(range), first, until, read: None, notify: Arc::clone(&notify) };
+        locked(&self.watches).insert(id, watch);
         self.registered.notify_one();
         Waker { id, notify, signal: Arc::clone(self) }
+    }
+
+    /// Returns what a poll must read. `None` if no watch waits for changes.
+    pub(crate) fn span(&self) -> Option<Span> {
+        let watches = locked(&self.watches);
+        let waiting = || watches.values().filter(|watch| watch.read.is_some());
+        Some(Span {
+            after: waiting().filter_map(|watch| watch.read).min()?,
+            first: waiting().map(|watch| &watch.first).min()?.clone(),
+            until: waiting().map(|watch| &watch.until).max()?.clone(),
+            watches: i64::try_from(waiting().count()).unwrap_or(i64::MAX),
+        })
+    }
+
+    /// Applies the result of a poll. `None` wakes all watches that it covers.
+    pub(crate) fn polled(&self, span: &Span, changed: Option<&Changed>) {
+        for watch in locked(&self.watches).values_mut() {
+            let is_covered = |read: &i64| span.after <= *read && span.first <= watch.first && watch.until <= span.until;
+            let Some(read) = watch.read.filter(is_covered) else { continue };
+            watch.read = changed.filter(|changed| changed.spares(watch, read)).map(|changed| changed.newest);
+            if watch.read.is_none() {
+                watch.notify.notify_one();
+            }
+        }
+    }
+
+    /// Lets each quiet watch report how far the polls have advanced it.
+    pub(crate) fn ask_for_progress(&self) {
+        self.progress.send_replace(());
+    }
+
+    pub(crate) fn progress_requests(&self) -> watch::Receiver<()> {
+        self.progress.subscribe()
     }
 
     /// Reads a notification.
     pub(crate) fn notified(&self, payload: &str) {
         let hashes: Option<BTreeSet<u32>> =
             payload.split_ascii_whitespace().map(|hash| u32::from_str_radix(hash, 16).ok()).collect();
-        for (interest, notify) in locked(&self.watches).values() {
+        for Watched { interest, notify, .. } in locked(&self.watches).values() {
             match (interest, &hashes) {
                 (Interest::Hash(hash), Some(hashes)) if !hashes.contains(hash) => {}
                 _ => notify.notify_one(),
@@ -140,6 +212,13 @@ impl Waker {
     /// Returns when something in the range may have changed since the last call.
     pub(crate) async fn woken(&self) {
         self.notify.notified().await;
+    }
+
+    /// Notes that the watch has read all its changes up to this revision. Returns how far it has no unread ones.
+    pub(crate) fn note_read(&self, revision: i64) -> i64 {
+        let mut watches = locked(&self.signal.watches);
+        let Some(watch) = watches.get_mut(&self.id) else { return revision };
+        *watch.read.insert(watch.read.map_or(revision, |read| read.max(revision)))
     }
 }
 

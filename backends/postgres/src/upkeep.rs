@@ -16,6 +16,7 @@ use crate::call::{Call, Horizon, ReplyRow, number};
 use crate::client::Client;
 use crate::error::{error, unexpected};
 use crate::link::Link;
+use crate::poll::poll;
 use crate::signal::Notification;
 use crate::store;
 
@@ -30,7 +31,7 @@ const HISTORY: Duration = Duration::from_secs(1);
 /// watches that are already running can read history that new ones cannot.
 const GRACE: Duration = Duration::from_secs(60);
 /// A greater step between two looks is a failover: the new primary goes on at least a million revisions higher.
-const FAILOVER: u64 = 500_000;
+pub(crate) const FAILOVER: u64 = 500_000;
 /// The most leases that end, and the most revisions that are deleted, in one transaction. It blocks writers for some
 /// milliseconds.
 const LEASES: i64 = 100;
@@ -72,8 +73,6 @@ struct Upkeep {
     asked: Option<Instant>,
     history: Option<Instant>,
     shrunk: Option<Instant>,
-    /// The last revision that a poll has found.
-    polled: Revision,
     newest: Aging,
     /// The oldest revision that can be read.
     oldest: Aging,
@@ -112,10 +111,7 @@ impl Upkeep {
             let watches = client.signal.has_watches();
             if watches && !link.is_direct {
                 // The pooler may deliver no notifications.
-                let newest = horizon(client).await?.newest;
-                if std::mem::replace(&mut self.polled, newest) != newest {
-                    client.signal.wake_all();
-                }
+                poll(client).await?;
             } else if watches {
                 if listening.replace(Instant::now()).is_none() {
                     link.listen(true).await.map_err(failed)?;

@@ -1,15 +1,13 @@
 //! Watches. Each one is a position in the log, so a reader that stops uses no resources.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvdb_core::backend::Gate;
 use kvdb_core::{Change, Changes, Feed, Key, Result, Revision, WatchSpec};
 use kvdb_net::{Batches, Source, compacted, feed};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
 
-use crate::call::{Call, ReplyRow, number};
+use crate::call::{Call, ReplyRow, number, revision};
 use crate::client::Client;
 use crate::error::unexpected;
 use crate::program::bounds;
@@ -20,9 +18,6 @@ use crate::upkeep::horizon;
 /// The most changes that are read at once, and about how many bytes.
 const ROWS: i64 = 1_000;
 const BYTES: i64 = 1 << 20;
-
-/// How often a quiet watch reads the log. This moves its position, and finds changes whose writer died before it could notify.
-const LOOK: Duration = Duration::from_secs(5);
 
 /// Registers a watch.
 pub(crate) async fn open(client: &Arc<Client>, spec: &WatchSpec) -> Result<Feed> {
@@ -43,7 +38,7 @@ pub(crate) async fn open(client: &Arc<Client>, spec: &WatchSpec) -> Result<Feed>
         position: (number(start), i32::MAX),
         batches,
         look: start < now.newest || spec.after.is_some(),
-        late: Instant::now() + LOOK,
+        progress_requests: client.signal.progress_requests(),
     };
     Ok(Feed { revision: now.newest, changes: feed(follower) })
 }
@@ -60,8 +55,7 @@ struct Follower {
     batches: Batches,
     /// Whether there may be more in the log.
     look: bool,
-    /// If nothing is delivered until then, the next read reports progress, however often other changes wake the watch.
-    late: Instant,
+    progress_requests: watch::Receiver<()>,
 }
 
 impl Source for Follower {
@@ -79,17 +73,28 @@ impl Source for Follower {
                 self.read().await?;
                 continue;
             }
+            self.catch_up();
             tokio::select! {
-                () = self.waker.woken() => {}
-                _ = self.closed.wait_for(|closed| *closed) => {}
-                () = sleep_until(self.late) => {}
+                biased;
+                _ = self.closed.changed() => {}
+                _ = self.progress_requests.changed() => self.report_progress(),
+                () = self.waker.woken() => self.look = true,
             }
-            self.look = true;
         }
     }
 }
 
 impl Follower {
+    /// Tells the polls how far this watch has read, and skips what they have found to be unrelated.
+    fn catch_up(&mut self) {
+        self.position.0 = self.waker.note_read(self.position.0);
+    }
+
+    fn report_progress(&mut self) {
+        self.catch_up();
+        self.batches.advance(revision(Some(self.position.0)));
+    }
+
     /// Reads the next part of the log.
     async fn read(&mut self) -> Result<()> {
         let (first, until) = self.range.clone();
@@ -114,7 +119,6 @@ impl Follower {
             }
             let revision = row.modified();
             self.position = (number(revision), row.op - 1);
-            self.late = Instant::now() + LOOK;
             let before = rows.next_if(|next| next.part == 1 && next.op == row.op);
             self.batches.push(revision, change(row, before, self.previous)?)?;
         }
@@ -122,8 +126,7 @@ impl Follower {
         if !more {
             self.batches.complete()?;
             self.position = (self.position.0.max(number(now.newest)), i32::MAX);
-            if self.late <= Instant::now() || self.batches.owes_progress() {
-                self.late = Instant::now() + LOOK;
+            if self.batches.owes_progress() {
                 self.batches.advance(now.newest);
             }
         }

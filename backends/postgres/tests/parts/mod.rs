@@ -12,6 +12,7 @@ mod lists;
 mod names;
 mod neighbours;
 mod networks;
+mod polls;
 mod pooler;
 mod races;
 mod relay;

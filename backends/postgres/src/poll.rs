@@ -1,0 +1,76 @@
+//! One look at the log for all watches of a handle.
+//!
+//! It finds the changes that no notification has reported, because their writer died or a pooler is in between. The other watches
+//! advance without a call of their own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvdb_core::Result;
+use tokio_postgres::types::Type;
+
+use crate::call::{Call, number};
+use crate::client::Client;
+use crate::signal::{Changed, Span};
+use crate::upkeep::FAILOVER;
+
+/// How often the log is polled on a direct connection, and how often quiet watches report progress.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// How many changes, and about how many bytes of them, a poll passes for each watch. Beyond that, the watches are cheaper.
+const ROWS_PER_WATCH: i64 = 100;
+const BYTES_PER_WATCH: i64 = 64 << 10;
+
+/// Polls until the handle is closed. The task is apart from the upkeep, which can wait for writers.
+pub(crate) fn start(client: &Arc<Client>) {
+    let client = Arc::clone(client);
+    let mut closed = client.gate.subscribe();
+    tokio::spawn(async move {
+        let polling = async {
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                if poll(&client).await.is_err() {
+                    // Each watch gets the error from a read of its own.
+                    client.signal.wake_all();
+                }
+                client.signal.ask_for_progress();
+            }
+        };
+        tokio::select! {
+            _ = closed.wait_for(|closed| *closed) => {}
+            () = polling => {}
+        }
+    });
+}
+
+/// Wakes the watches whose keys have changed, and advances the others.
+pub(crate) async fn poll(client: &Arc<Client>) -> Result<()> {
+    let Some(span) = client.signal.span() else { return Ok(()) };
+    let changed = read(client, &span).await?;
+    client.signal.polled(&span, changed.as_ref());
+    Ok(())
+}
+
+/// Returns `None` if only the watches can tell: there are too many changes, or a part of the history is deleted or lost.
+async fn read(client: &Arc<Client>, span: &Span) -> Result<Option<Changed>> {
+    let call = Call::new("changes")
+        .number(span.after)
+        .with(i32::MAX, Type::INT4)
+        .bytes(span.first.clone())
+        .bytes(span.until.clone())
+        .number(span.watches.saturating_mul(ROWS_PER_WATCH))
+        .number(span.watches.saturating_mul(BYTES_PER_WATCH))
+        .flag(false)
+        .without_values();
+    let rows = client.ask(call).await?;
+    let [first, changes @ .., last] = &rows[..] else { return Ok(None) };
+    let newest = number(first.horizon().newest);
+    if last.part != 0 || newest.abs_diff(span.after) > FAILOVER {
+        return Ok(None);
+    }
+    let keys = changes.iter().filter_map(|row| Some((row.key.as_ref()?.as_bytes().to_vec(), number(row.modified()))));
+    let mut changed = Changed { keys: BTreeMap::new(), newest };
+    changed.keys.extend(keys);
+    Ok(Some(changed))
+}
