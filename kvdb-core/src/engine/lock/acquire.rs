@@ -2,6 +2,8 @@
 //!
 //! An uncontended lock is one round trip on a store that writes a key and lists the queue in one transaction.
 
+mod enter;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +13,6 @@ use tokio::time::Instant;
 
 use super::Locks;
 use super::cancel::{Dropped, ToTheEnd};
-use super::delay::claim_of;
 use super::guard::{Held, LockGuard};
 use super::ids::is_of_older_release;
 use super::queue::{Directory, Position, Queue, WaiterKeys, lease_lost};
@@ -19,16 +20,13 @@ use super::tail::{Tail, View};
 use super::wait::Cleared;
 use crate::engine::core::closed_error;
 use crate::engine::deadline::{Deadline, later, rounded};
-use crate::engine::keys::{mismatched_reply, pair};
-use crate::engine::lease::{SessionUse, delete_stray};
+use crate::engine::keys::pair;
+use crate::engine::lease::SessionUse;
 use crate::types::{Cancellation, LockPurpose, Signal};
 use crate::{
-    Batch, Bytes, Capabilities, Entry, Error, ErrorKind, Fetched, Guard, KvAction, LeaseId, LockLayout, LockMode,
-    LockOptions, NativeOp, NativeResult, NativeTxn, Op, OpResult, Outcome, Result, Retry, Revision, Scan,
+    Bytes, Capabilities, Entry, Error, ErrorKind, KvAction, LockLayout, LockMode, LockOptions, Result, Retry, Revision,
+    Scan,
 };
-
-/// How often a shared lease may expire before the waiter's key is written. A TTL shorter than a round trip never lasts.
-const LEASES: u32 = 3;
 
 /// One waiter in the queue.
 struct Waiter {
@@ -125,57 +123,6 @@ impl Locks {
         self.core.check_put_size(&longest, &request.record)?;
         Ok(request)
     }
-
-    /// Writes a waiter's key, in one attempt. Returns its entry, and the queue if the store lists it in the same step.
-    /// `None` if a key with this id exists already.
-    async fn enter(
-        &self,
-        request: &Request,
-        keys: &WaiterKeys,
-        claim: Option<&Bytes>,
-        lease: &LeaseId,
-        deadline: &mut Deadline,
-    ) -> Result<Option<(Entry, Option<View>)>> {
-        let Request { directory, record, tail, .. } = request;
-        let (key, value) = (keys.waiter.clone(), record.clone());
-        let mut batch = Batch {
-            guards: vec![Guard::Absent(key.clone()), Guard::Absent(keys.cancel.clone())],
-            ops: vec![Op::Put { key, value, lease: Some(lease.clone()), previous: false }],
-        };
-        if let Some(value) = claim {
-            let key = claim_of(&keys.waiter);
-            self.leases.claims.note(keys.waiter.clone(), key.clone(), lease.clone());
-            batch.guards.push(Guard::Absent(key.clone()));
-            batch.ops.push(Op::Put { key, value: value.clone(), lease: None, previous: false });
-        }
-        if !self.core.has(Capabilities::NATIVE_TXN) {
-            return match deadline.write(|| self.core.backend.commit(&batch)).await? {
-                Outcome::Committed { results, .. } => match results.into_iter().next() {
-                    Some(OpResult::Put { entry, .. }) => Ok(Some((entry, None))),
-                    _ => Err(mismatched_reply()),
-                },
-                Outcome::Conflict => Ok(None),
-            };
-        }
-        let compares = batch.guards.iter().map(Into::into).collect();
-        let scan = tail.map_or_else(Scan::default, |tail| tail.scan(Revision::MAX));
-        let list = NativeOp::List { range: directory.range(), scan };
-        let then = batch.ops.into_iter().map(NativeOp::Write).chain([list]).collect();
-        let txn = NativeTxn { compares, then, otherwise: Vec::new() };
-        let reply = deadline.write(|| self.core.backend.native_txn(&txn)).await?;
-        self.core.saw(reply.revision);
-        if !reply.succeeded {
-            return Ok(None);
-        }
-        let mut results = reply.results.into_iter();
-        match (results.next(), results.next_back()) {
-            (Some(NativeResult::Written(OpResult::Put { entry, .. })), Some(NativeResult::List(page))) => {
-                let view = View::new(*tail, directory, &entry, (page.entries, reply.revision));
-                Ok(Some((entry, Some(view))))
-            }
-            _ => Err(mismatched_reply()),
-        }
-    }
 }
 
 impl Request {
@@ -235,85 +182,6 @@ impl Request {
             biased;
             error = self.until_given_up(dropped) => Err(error),
             () = tokio::time::sleep_until(later(left).min(self.until)) => Ok(()),
-        }
-    }
-
-    /// Enters the queue. After an error the waiter's key does not exist, and no attempt can create it any more.
-    async fn enter(&self) -> Result<(Waiter, Option<View>)> {
-        let Locks { core, leases, waiter_ids, .. } = &*self.locks;
-        let mut deadline = Deadline::new(self.timeout);
-        let mut expired = 0;
-        // A claim has the released form: no value and no purpose. That of a shard has one, so that lists can group it.
-        let purpose = Some(self.purpose).filter(|purpose| *purpose == LockPurpose::Shard).unwrap_or_default();
-        let claim = self.delay.map(|_| self.directory.record(&self.id, self.mode, purpose, &Bytes::new(), core.now()));
-        let claim = claim.transpose()?;
-        loop {
-            let mut used = Revision::ZERO;
-            let (session, keys) = if self.layout == LockLayout::Kvdb {
-                let session = leases.session(self.ttl, self.delay, &mut deadline).await?;
-                let id = waiter_ids.take(&core.random);
-                used = id.used;
-                let keys = WaiterKeys::new(self.directory.prefix(), &id.id);
-                (session.with_key(&keys.waiter), keys)
-            } else {
-                let session = leases.dedicated_session(self.ttl, self.delay, &mut deadline).await?;
-                let keys = self.directory.keys_of(&session.lease, &core.random);
-                (session, keys)
-            };
-            let entered = self.locks.enter(self, &keys, claim.as_ref(), &session.lease, &mut deadline).await;
-            let error = match entered {
-                Ok(Some((entry, queue))) => return Ok((Waiter { entry, session }, queue)),
-                // No other client knows these keys, so the store has lost the release of the last waiter with this id.
-                Ok(None) if !session.is_dedicated => {
-                    leases.claims.forget(&keys.waiter);
-                    if let Some(stray) = core.fetch(&keys.waiter, &mut deadline).await?.entry {
-                        let batch = delete_stray(&stray, core.backend.lock_delay().is_some());
-                        deadline.harmless(|| core.backend.commit(&batch)).await?;
-                    }
-                    let message = "the store has lost the last release of the lock; take the lock again";
-                    deadline.pause(Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe)).await?;
-                    continue;
-                }
-                Ok(None) => mismatched_reply(),
-                Err(error) => error,
-            };
-            let has_expired = *error.kind() == ErrorKind::LeaseNotFound;
-            let in_time = *error.kind() != ErrorKind::Timeout;
-            let is_unknown = error.retry() == Retry::Ambiguous;
-            if !is_unknown {
-                leases.claims.forget(&keys.waiter);
-            }
-            if session.is_dedicated {
-                // Without its lease the attempt fails, also if it is still on its way.
-                self.locks.end_later(&session);
-            } else if has_expired {
-                session.lose();
-                expired += 1;
-                if expired == LEASES {
-                    return Err(lease_lost());
-                }
-                deadline = deadline.renewed();
-                continue;
-            } else if is_unknown {
-                // An older entry, or one with another record, is that of an earlier waiter, whose release the store has lost.
-                if in_time
-                    && let Ok(Fetched { entry: Some(entry), .. }) = core.fetch(&keys.waiter, &mut deadline).await
-                    && entry.value == self.record
-                    && entry.created > used
-                {
-                    return Ok((Waiter { entry, session }, None));
-                }
-                // The attempt may still be on its way. Its cancel key makes it fail; the next one has other keys.
-                session.keep_key(keys.cancel.clone());
-                leases.cleanup.commit(cancel(keys.clone(), &session));
-                // That fails if the lease has ended, which leaves the claim.
-                leases.cleanup.delete_claim(keys.waiter);
-            }
-            let can_repeat = has_expired || (is_unknown && in_time);
-            if !can_repeat {
-                return Err(error);
-            }
-            deadline.pause(error).await?;
         }
     }
 
@@ -468,13 +336,4 @@ fn ensure_queued(queue: &Queue, waiter: &Entry) -> Result<()> {
     }
     let message = "the lease expired while waiting, or the store has lost the waiter's key; take the lock again";
     Err(Error::new(ErrorKind::LockLost, message).with_retry(Retry::Safe))
-}
-
-/// Creates the cancel key of an attempt to enter, and deletes the waiter's key if the attempt was applied. The cancel key
-/// ends with the waiter's lease: without that lease, the attempt fails anyway.
-fn cancel(keys: WaiterKeys, session: &SessionUse) -> Batch {
-    let put = Op::Put { key: keys.cancel, value: Bytes::new(), lease: Some(session.lease.clone()), previous: false };
-    let claim = session.has_delay.then(|| claim_of(&keys.waiter));
-    let deletions = [keys.waiter].into_iter().chain(claim).map(|key| Op::Delete { key, previous: false });
-    Batch { guards: Vec::new(), ops: [put].into_iter().chain(deletions).collect() }
 }

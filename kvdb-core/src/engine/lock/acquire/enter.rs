@@ -1,0 +1,221 @@
+//! Entering the queue of a lock, and settling each attempt that has no clear outcome.
+
+use super::{Request, Waiter};
+use crate::engine::deadline::Deadline;
+use crate::engine::keys::mismatched_reply;
+use crate::engine::lease::{SessionUse, delete_stray};
+use crate::engine::lock::Locks;
+use crate::engine::lock::delay::claim_of;
+use crate::engine::lock::queue::{WaiterKeys, lease_lost};
+use crate::engine::lock::tail::View;
+use crate::types::LockPurpose;
+use crate::{
+    Batch, Bytes, Capabilities, Entry, Error, ErrorKind, Fetched, Guard, LockLayout, NativeOp, NativeResult, NativeTxn,
+    Op, OpResult, Outcome, Result, Retry, Revision, Scan,
+};
+
+/// How often a shared lease may expire before the waiter's key is written. A TTL shorter than a round trip never lasts.
+const LEASES: u32 = 3;
+
+/// One attempt to write a waiter's key.
+struct Attempt {
+    session: SessionUse,
+    keys: WaiterKeys,
+    /// The revision of the last waiter with this id.
+    used: Revision,
+}
+
+/// How an attempt has ended.
+enum Entering {
+    /// `view` is the queue, if the store has listed it in the same step.
+    Entered {
+        entry: Entry,
+        view: Option<View>,
+    },
+    /// A key with this id exists already.
+    IdInUse,
+    /// It has failed with a lease of its own.
+    FailedWithOwnLease(Error),
+    /// The shared lease has expired.
+    LeaseExpired,
+    /// It got no reply, and may still be on its way.
+    Unknown(Error),
+    Refused(Error),
+}
+
+impl Request {
+    /// Enters the queue. After an error the waiter's key does not exist, and no attempt can create it any more.
+    pub(super) async fn enter(&self) -> Result<(Waiter, Option<View>)> {
+        let mut deadline = Deadline::new(self.timeout);
+        let mut expiries = 0;
+        let claim = self.claim()?;
+        loop {
+            let attempt = self.prepare(&mut deadline).await?;
+            let written = self.write(&attempt, claim.as_ref(), &mut deadline).await;
+            match written.unwrap_or_else(|error| self.classify(&attempt, error)) {
+                Entering::Entered { entry, view } => return Ok((Waiter { entry, session: attempt.session }, view)),
+                Entering::IdInUse => self.remove_stray(&attempt, &mut deadline).await?,
+                Entering::FailedWithOwnLease(error) => self.end_own_lease(&attempt, error, &mut deadline).await?,
+                Entering::LeaseExpired => {
+                    expiries += 1;
+                    deadline = replace_lease(&attempt, expiries, deadline)?;
+                }
+                Entering::Unknown(error) => {
+                    if let Some(entry) = self.settle(&attempt, error, &mut deadline).await? {
+                        return Ok((Waiter { entry, session: attempt.session }, None));
+                    }
+                }
+                Entering::Refused(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns the value of the waiter's claim, if the lock has a delay.
+    fn claim(&self) -> Result<Option<Bytes>> {
+        // A claim has the released form: no value and no purpose. That of a shard has one, so that lists can group it.
+        let purpose = Some(self.purpose).filter(|purpose| *purpose == LockPurpose::Shard).unwrap_or_default();
+        let record = || self.directory.record(&self.id, self.mode, purpose, &Bytes::new(), self.locks.core.now());
+        self.delay.map(|_| record()).transpose()
+    }
+
+    async fn prepare(&self, deadline: &mut Deadline) -> Result<Attempt> {
+        let Locks { core, leases, waiter_ids, .. } = &*self.locks;
+        if self.layout != LockLayout::Kvdb {
+            let session = leases.dedicated_session(self.ttl, self.delay, deadline).await?;
+            let keys = self.directory.keys_of(&session.lease, &core.random);
+            return Ok(Attempt { session, keys, used: Revision::ZERO });
+        }
+        let session = leases.session(self.ttl, self.delay, deadline).await?;
+        let id = waiter_ids.take(&core.random);
+        let keys = WaiterKeys::new(self.directory.prefix(), &id.id);
+        Ok(Attempt { session: session.with_key(&keys.waiter), keys, used: id.used })
+    }
+
+    async fn write(&self, attempt: &Attempt, claim: Option<&Bytes>, deadline: &mut Deadline) -> Result<Entering> {
+        let Attempt { session, keys, .. } = attempt;
+        let lease = Some(session.lease.clone());
+        let mut batch = Batch {
+            guards: vec![Guard::Absent(keys.waiter.clone()), Guard::Absent(keys.cancel.clone())],
+            ops: vec![Op::Put { key: keys.waiter.clone(), value: self.record.clone(), lease, previous: false }],
+        };
+        if let Some(value) = claim {
+            let key = claim_of(&keys.waiter);
+            self.locks.leases.claims.note(keys.waiter.clone(), key.clone(), session.lease.clone());
+            batch.guards.push(Guard::Absent(key.clone()));
+            batch.ops.push(Op::Put { key, value: value.clone(), lease: None, previous: false });
+        }
+        let entering = if self.locks.core.has(Capabilities::NATIVE_TXN) {
+            self.commit_and_list(batch, deadline).await?
+        } else {
+            self.commit(&batch, deadline).await?
+        };
+        match entering {
+            // No earlier waiter had the keys of a new lease.
+            Entering::IdInUse if session.is_dedicated => Err(mismatched_reply()),
+            entering => Ok(entering),
+        }
+    }
+
+    async fn commit(&self, batch: &Batch, deadline: &mut Deadline) -> Result<Entering> {
+        match deadline.write(|| self.locks.core.backend.commit(batch)).await? {
+            Outcome::Committed { results, .. } => match results.into_iter().next() {
+                Some(OpResult::Put { entry, .. }) => Ok(Entering::Entered { entry, view: None }),
+                _ => Err(mismatched_reply()),
+            },
+            Outcome::Conflict => Ok(Entering::IdInUse),
+        }
+    }
+
+    async fn commit_and_list(&self, batch: Batch, deadline: &mut Deadline) -> Result<Entering> {
+        let Self { locks, directory, tail, .. } = self;
+        let compares = batch.guards.iter().map(Into::into).collect();
+        let scan = tail.map_or_else(Scan::default, |tail| tail.scan(Revision::MAX));
+        let list = NativeOp::List { range: directory.range(), scan };
+        let then = batch.ops.into_iter().map(NativeOp::Write).chain([list]).collect();
+        let txn = NativeTxn { compares, then, otherwise: Vec::new() };
+        let reply = deadline.write(|| locks.core.backend.native_txn(&txn)).await?;
+        locks.core.saw(reply.revision);
+        if !reply.succeeded {
+            return Ok(Entering::IdInUse);
+        }
+        let mut results = reply.results.into_iter();
+        match (results.next(), results.next_back()) {
+            (Some(NativeResult::Written(OpResult::Put { entry, .. })), Some(NativeResult::List(page))) => {
+                let view = View::new(*tail, directory, &entry, (page.entries, reply.revision));
+                Ok(Entering::Entered { entry, view: Some(view) })
+            }
+            _ => Err(mismatched_reply()),
+        }
+    }
+
+    /// Names the outcome of a failed write, and forgets its claim if that was not written.
+    fn classify(&self, attempt: &Attempt, error: Error) -> Entering {
+        if error.retry() != Retry::Ambiguous {
+            self.locks.leases.claims.forget(&attempt.keys.waiter);
+        }
+        match (error.kind(), error.retry()) {
+            _ if attempt.session.is_dedicated => Entering::FailedWithOwnLease(error),
+            (ErrorKind::LeaseNotFound, _) => Entering::LeaseExpired,
+            (_, Retry::Ambiguous) => Entering::Unknown(error),
+            _ => Entering::Refused(error),
+        }
+    }
+
+    /// No other client knows the keys of an attempt. So the store has lost the release of the last waiter with this id.
+    async fn remove_stray(&self, attempt: &Attempt, deadline: &mut Deadline) -> Result<()> {
+        let Locks { core, leases, .. } = &*self.locks;
+        leases.claims.forget(&attempt.keys.waiter);
+        if let Some(stray) = core.fetch(&attempt.keys.waiter, deadline).await?.entry {
+            let batch = delete_stray(&stray, core.backend.lock_delay().is_some());
+            deadline.harmless(|| core.backend.commit(&batch)).await?;
+        }
+        let message = "the store has lost the last release of the lock; take the lock again";
+        deadline.pause(Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe)).await
+    }
+
+    /// Without its lease the attempt fails, also if it is still on its way. Returns the error unless another attempt can help.
+    async fn end_own_lease(&self, attempt: &Attempt, error: Error, deadline: &mut Deadline) -> Result<()> {
+        self.locks.end_later(&attempt.session);
+        match (error.kind(), error.retry()) {
+            (ErrorKind::Timeout, _) => Err(error),
+            (ErrorKind::LeaseNotFound, _) | (_, Retry::Ambiguous) => deadline.pause(error).await,
+            _ => Err(error),
+        }
+    }
+
+    /// Returns the waiter's entry if an attempt without a reply was applied. Otherwise it cancels the attempt.
+    async fn settle(&self, attempt: &Attempt, error: Error, deadline: &mut Deadline) -> Result<Option<Entry>> {
+        let Locks { core, leases, .. } = &*self.locks;
+        let Attempt { session, keys, used } = attempt;
+        let has_time = error != ErrorKind::Timeout;
+        // An older entry, or one with another record, is that of an earlier waiter, whose release the store has lost.
+        if has_time
+            && let Ok(Fetched { entry: Some(entry), .. }) = core.fetch(&keys.waiter, deadline).await
+            && entry.value == self.record
+            && entry.created > *used
+        {
+            return Ok(Some(entry));
+        }
+        // The attempt may still be on its way. Its cancel key makes it fail; the next one has other keys.
+        session.keep_key(keys.cancel.clone());
+        leases.cleanup.commit(cancel(keys.clone(), session));
+        // That fails if the lease has ended, which leaves the claim.
+        leases.cleanup.delete_claim(keys.waiter.clone());
+        if has_time { deadline.pause(error).await.map(|()| None) } else { Err(error) }
+    }
+}
+
+/// Gives up a shared lease that has expired, so that the next attempt gets a new one. Returns the deadline of that attempt.
+fn replace_lease(attempt: &Attempt, expiries: u32, deadline: Deadline) -> Result<Deadline> {
+    attempt.session.lose();
+    if expiries == LEASES { Err(lease_lost()) } else { Ok(deadline.renewed()) }
+}
+
+/// Creates the cancel key of an attempt to enter, and deletes the waiter's key if the attempt was applied. The cancel key
+/// ends with the waiter's lease: without that lease, the attempt fails anyway.
+fn cancel(keys: WaiterKeys, session: &SessionUse) -> Batch {
+    let put = Op::Put { key: keys.cancel, value: Bytes::new(), lease: Some(session.lease.clone()), previous: false };
+    let claim = session.has_delay.then(|| claim_of(&keys.waiter));
+    let deletions = [keys.waiter].into_iter().chain(claim).map(|key| Op::Delete { key, previous: false });
+    Batch { guards: Vec::new(), ops: [put].into_iter().chain(deletions).collect() }
+}
