@@ -205,6 +205,9 @@ pub struct LockOptions {
     pub(crate) purpose: super::LockPurpose,
     /// A wait that ends in a recovery delay returns `Recovering` instead of `LockTimeout`.
     pub(crate) reports_recovery: bool,
+    /// If a periodic job holds the lock alone, the call waits outside of the queue, and returns `LockTimeout` when that holder has
+    /// left. It queues as usual in every other case, and without NATIVE_TXN.
+    pub(crate) stands_by: bool,
     /// Is raised when the waiter directly before this one runs 0.1.3 or earlier.
     pub(crate) behind_older_release: Signal,
 }

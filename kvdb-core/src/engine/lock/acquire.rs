@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
+use self::enter::Place;
 use super::Locks;
 use super::cancel::{Dropped, ToTheEnd};
 use super::guard::{Held, LockGuard};
@@ -65,6 +66,7 @@ pub(crate) struct Request {
     record: Bytes,
     cancellation: Cancellation,
     reports_recovery: bool,
+    stands_by: bool,
     behind_older_release: Signal,
 }
 
@@ -117,6 +119,7 @@ impl Locks {
             tail: Tail::of(options.mode).filter(|_| reads_tail && self.core.has(Capabilities::NATIVE_TXN)),
             cancellation: options.cancellation,
             reports_recovery: options.reports_recovery,
+            stands_by: options.stands_by && layout == LockLayout::Kvdb && reads_tail,
             behind_older_release: options.behind_older_release,
         };
         let longest = WaiterKeys::new(request.directory.prefix(), &self.core.random.unique_id()).cancel;
@@ -131,7 +134,8 @@ impl Request {
         let epoch = held_keys.epoch();
         let (mut waiter, queue) = loop {
             match self.enter().await {
-                Ok(entered) => break entered,
+                Ok(Place::InQueue { waiter, view }) => break (waiter, view),
+                Ok(Place::Beside(holder)) => return Err(self.stand_by(&holder, &mut dropped).await),
                 Err(error) => self.wait_for_recovery(error, &mut dropped).await?,
             }
         };
@@ -155,6 +159,17 @@ impl Request {
                 Err(failed) if self.cancellation.is_cancelled() => Err(failed),
                 _ => Err(error),
             },
+        }
+    }
+
+    /// Waits until the holder has left, without a place in the queue.
+    async fn stand_by(&self, queue: &Queue, dropped: &mut Dropped) -> Error {
+        let Some(holder) = queue.waiters.first() else { return self.taken(queue) };
+        tokio::select! {
+            biased;
+            error = self.until_given_up(dropped) => error,
+            // Boxed, so that other locks do not pay for its size.
+            () = Box::pin(self.locks.until_changed(&holder.key, holder.modified, queue.revision)) => self.taken(queue),
         }
     }
 

@@ -174,7 +174,7 @@ impl Once {
         let is_due = || !supervisor.is_stopping() && (Duration::from_secs(number)..ends).contains(&self.unix_time());
         let mut backoff = RetryDelay::DEFAULT;
         while is_due() {
-            let (lock, mut turn) = match supervisor.retry(|| self.take_turn(number, options.clone())).await? {
+            let (lock, mut turn) = match supervisor.retry(|| self.stand_by(number, &options)).await? {
                 Some(Waited::Turn { lock, turn }) => (lock, turn),
                 Some(Waited::Done(record)) => return Ok(Some(record.number)),
                 None => break,
@@ -203,6 +203,16 @@ impl Once {
             supervisor.pause(backoff.next_pause().min(self.pause_until(Some(ends)))).await?;
         }
         Ok(None)
+    }
+
+    /// Waits for the replica that runs the period, without a write. If that one fails, the others queue up, so that each gets a turn.
+    async fn stand_by(&self, number: u64, options: &LockOptions) -> Result<Waited> {
+        match self.take_turn(number, LockOptions { stands_by: true, ..options.clone() }).await {
+            Err(error) if error.is_lock_busy() && !options.cancellation.is_cancelled() => {
+                self.take_turn(number, options.clone()).await
+            }
+            waited => waited,
+        }
     }
 
     fn unix_time(&self) -> Duration {

@@ -6,16 +6,24 @@ use crate::engine::keys::mismatched_reply;
 use crate::engine::lease::{SessionUse, delete_stray};
 use crate::engine::lock::Locks;
 use crate::engine::lock::delay::claim_of;
-use crate::engine::lock::queue::{WaiterKeys, lease_lost};
+use crate::engine::lock::queue::{Queue, WaiterKeys, lease_lost};
 use crate::engine::lock::tail::View;
 use crate::types::LockPurpose;
 use crate::{
-    Batch, Bytes, Capabilities, Entry, Error, ErrorKind, Fetched, Guard, LockLayout, NativeOp, NativeResult, NativeTxn,
-    Op, OpResult, Outcome, Result, Retry, Revision, Scan,
+    Batch, Bytes, Capabilities, Comparison, Entry, Error, ErrorKind, Fetched, Guard, LockLayout, NativeCompare,
+    NativeOp, NativeResult, NativeSubject, NativeTxn, Op, OpResult, Outcome, Result, Retry, Revision, Scan,
 };
 
 /// How often a shared lease may expire before the waiter's key is written. A TTL shorter than a round trip never lasts.
 const LEASES: u32 = 3;
+
+/// Where a call waits.
+pub(super) enum Place {
+    /// `view` is the queue, if the store has listed it in the same step.
+    InQueue { waiter: Waiter, view: Option<View> },
+    /// Outside of this queue, which has only its holder.
+    Beside(Queue),
+}
 
 /// One attempt to write a waiter's key.
 struct Attempt {
@@ -27,11 +35,12 @@ struct Attempt {
 
 /// How an attempt has ended.
 enum Entering {
-    /// `view` is the queue, if the store has listed it in the same step.
     Entered {
         entry: Entry,
         view: Option<View>,
     },
+    /// The attempt wanted an empty directory, which has these newest keys instead.
+    Occupied(Queue),
     /// A key with this id exists already.
     IdInUse,
     /// It has failed with a lease of its own.
@@ -45,15 +54,20 @@ enum Entering {
 
 impl Request {
     /// Enters the queue. After an error the waiter's key does not exist, and no attempt can create it any more.
-    pub(super) async fn enter(&self) -> Result<(Waiter, Option<View>)> {
+    pub(super) async fn enter(&self) -> Result<Place> {
         let mut deadline = Deadline::new(self.timeout);
         let mut expiries = 0;
+        let mut only_if_empty = self.stands_by;
         let claim = self.claim()?;
         loop {
             let attempt = self.prepare(&mut deadline).await?;
-            let written = self.write(&attempt, claim.as_ref(), &mut deadline).await;
+            let written = self.write(&attempt, claim.as_ref(), only_if_empty, &mut deadline).await;
             match written.unwrap_or_else(|error| self.classify(&attempt, error)) {
-                Entering::Entered { entry, view } => return Ok((Waiter { entry, session: attempt.session }, view)),
+                Entering::Entered { entry, view } => {
+                    return Ok(Place::InQueue { waiter: Waiter { entry, session: attempt.session }, view });
+                }
+                Entering::Occupied(queue) if self.has_only_a_job(&attempt, &queue) => return Ok(Place::Beside(queue)),
+                Entering::Occupied(_) => only_if_empty = false,
                 Entering::IdInUse => self.remove_stray(&attempt, &mut deadline).await?,
                 Entering::FailedWithOwnLease(error) => self.end_own_lease(&attempt, error, &mut deadline).await?,
                 Entering::LeaseExpired => {
@@ -62,7 +76,7 @@ impl Request {
                 }
                 Entering::Unknown(error) => {
                     if let Some(entry) = self.settle(&attempt, error, &mut deadline).await? {
-                        return Ok((Waiter { entry, session: attempt.session }, None));
+                        return Ok(Place::InQueue { waiter: Waiter { entry, session: attempt.session }, view: None });
                     }
                 }
                 Entering::Refused(error) => return Err(error),
@@ -91,7 +105,13 @@ impl Request {
         Ok(Attempt { session: session.with_key(&keys.waiter), keys, used: id.used })
     }
 
-    async fn write(&self, attempt: &Attempt, claim: Option<&Bytes>, deadline: &mut Deadline) -> Result<Entering> {
+    async fn write(
+        &self,
+        attempt: &Attempt,
+        claim: Option<&Bytes>,
+        only_if_empty: bool,
+        deadline: &mut Deadline,
+    ) -> Result<Entering> {
         let Attempt { session, keys, .. } = attempt;
         let lease = Some(session.lease.clone());
         let mut batch = Batch {
@@ -105,7 +125,7 @@ impl Request {
             batch.ops.push(Op::Put { key, value: value.clone(), lease: None, previous: false });
         }
         let entering = if self.locks.core.has(Capabilities::NATIVE_TXN) {
-            self.commit_and_list(batch, deadline).await?
+            self.commit_and_list(batch, only_if_empty, deadline).await?
         } else {
             self.commit(&batch, deadline).await?
         };
@@ -126,26 +146,37 @@ impl Request {
         }
     }
 
-    async fn commit_and_list(&self, batch: Batch, deadline: &mut Deadline) -> Result<Entering> {
+    async fn commit_and_list(&self, batch: Batch, only_if_empty: bool, deadline: &mut Deadline) -> Result<Entering> {
         let Self { locks, directory, tail, .. } = self;
         let compares = batch.guards.iter().map(Into::into).collect();
         let scan = tail.map_or_else(Scan::default, |tail| tail.scan(Revision::MAX));
         let list = NativeOp::List { range: directory.range(), scan };
+        let otherwise = Vec::from_iter(only_if_empty.then(|| list.clone()));
         let then = batch.ops.into_iter().map(NativeOp::Write).chain([list]).collect();
-        let txn = NativeTxn { compares, then, otherwise: Vec::new() };
+        let mut txn = NativeTxn { compares, then, otherwise };
+        if only_if_empty {
+            let subject = NativeSubject::Created(Revision::ZERO);
+            txn.compares.push(NativeCompare { range: directory.range(), comparison: Comparison::Equal, subject });
+        }
         let reply = deadline.write(|| locks.core.backend.native_txn(&txn)).await?;
         locks.core.saw(reply.revision);
-        if !reply.succeeded {
-            return Ok(Entering::IdInUse);
-        }
         let mut results = reply.results.into_iter();
         match (results.next(), results.next_back()) {
             (Some(NativeResult::Written(OpResult::Put { entry, .. })), Some(NativeResult::List(page))) => {
                 let view = View::new(*tail, directory, &entry, (page.entries, reply.revision));
                 Ok(Entering::Entered { entry, view: Some(view) })
             }
+            (Some(NativeResult::List(page)), None) => {
+                Ok(Entering::Occupied(Queue::new(directory, page.entries, reply.revision)))
+            }
+            (None, None) if !reply.succeeded => Ok(Entering::IdInUse),
             _ => Err(mismatched_reply()),
         }
+    }
+
+    /// Returns whether another replica of a periodic job is alone in the queue. Waiting outside of a longer one could take for ever.
+    fn has_only_a_job(&self, attempt: &Attempt, queue: &Queue) -> bool {
+        matches!(&queue.waiters[..], [holder] if holder.key != attempt.keys.waiter && self.directory.is_job(holder))
     }
 
     /// Names the outcome of a failed write, and forgets its claim if that was not written.
