@@ -1,6 +1,6 @@
 //! Servers with little memory: kvdb is not what keeps them full.
 
-use kvdb_core::recipes::Queue;
+use kvdb_core::recipes::{Queue, RunningJob};
 use kvdb_core::{ListOptions, Target};
 
 use super::*;
@@ -88,6 +88,23 @@ async fn a_queue_drains_on_a_full_server_that_refuses_new_data() {
     };
     let (job, ()) = tokio::try_join!(queue.next(), give_back).unwrap();
     assert_eq!(job.finish_with([txn::put("result", vec![7; 100_000])]).await.unwrap_err(), ErrorKind::StorageFull);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
+async fn batches_retries_and_delayed_jobs_drain_on_a_full_server() {
+    let server = Server::start(&[]);
+    let kv = connect(&server.endpoint, &plain()).await;
+    let queue = Queue::new(&kv, "mail").concurrency(8).ttl(LONG).backoff(Duration::ZERO, Duration::ZERO);
+    for _ in 0..20 {
+        queue.put(vec![7; 10_000]).await.unwrap();
+        queue.at(std::time::UNIX_EPOCH).put(vec![7; 10_000]).await.unwrap();
+    }
+    server.run("CONFIG SET maxmemory 1");
+    let drained = until("the queue is empty", async || queue.is_empty().await.unwrap());
+    let fail_once = async |job: RunningJob| if job.attempt == 1 { Err("it fails once") } else { Ok(()) };
+    queue.run_until(drained, fail_once).await.unwrap();
+    assert_eq!(kv.count("mail").await.unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

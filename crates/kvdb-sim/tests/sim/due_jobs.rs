@@ -262,7 +262,9 @@ fn a_clock_that_is_ahead_parks_no_retry_for_longer_than_its_backoff() {
                 let before = lead.swap(0, Ordering::Relaxed);
                 let queue = Queue::new(next, "mail");
                 queue.run_until(until_left(&queue, 0), |_| ready(Ok::<_, Error>(()))).await?;
-                assert!(began.elapsed() < 2 * TTL + 4 * SECOND, "{:?} with {before} s", began.elapsed());
+                // A lead below the backoff looks like a later failure.
+                let unnoticed = if before < 32 { Duration::from_secs(before) } else { Duration::ZERO };
+                assert!(began.elapsed() < 2 * TTL + 4 * SECOND + unnoticed, "{:?} with {before} s", began.elapsed());
                 lead.store(before, Ordering::Relaxed);
             }
             Ok(())

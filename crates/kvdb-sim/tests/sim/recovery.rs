@@ -38,7 +38,7 @@ impl Transport for Probe {
         let mut holds_replies = self.holds_replies.subscribe();
         Box::pin(async move {
             request.await;
-            if matches!(call, Call::NativeTxn(txn) if !txn.compares.is_empty()) {
+            if matches!(call, Call::NativeTxn(txn) if !txn.compares.is_empty() && !txn.then.is_empty()) {
                 let _ = holds_replies.wait_for(|holds| !holds).await;
             }
             Ok(())

@@ -162,14 +162,14 @@ impl Request {
         }
     }
 
-    /// Waits until the holder has left, without a place in the queue.
+    /// Waits until the holder has left, without a place in the queue. No lease would end that wait, so a broken watch does.
     async fn stand_by(&self, queue: &Queue, dropped: &mut Dropped) -> Error {
         let Some(holder) = queue.waiters.first() else { return self.taken(queue) };
         tokio::select! {
             biased;
             error = self.until_given_up(dropped) => error,
             // Boxed, so that other locks do not pay for its size.
-            () = Box::pin(self.locks.until_changed(&holder.key, holder.modified, queue.revision)) => self.taken(queue),
+            () = Box::pin(self.locks.until_changed_or_unknown(&holder.key, holder.modified, queue.revision)) => self.taken(queue),
         }
     }
 

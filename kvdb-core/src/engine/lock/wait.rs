@@ -82,6 +82,11 @@ impl Locks {
         self.until_cleared(Blockers::one(key.clone(), written), after, None).await;
     }
 
+    /// As [`Locks::until_changed`], but also resolves when its watch breaks.
+    pub(super) async fn until_changed_or_unknown(&self, key: &Key, written: Revision, after: Revision) {
+        let _ = self.follow(&mut Blockers::one(key.clone(), written), Some(after), None).await;
+    }
+
     /// Resolves when enough blockers have left, or the store has lost the key of `waiter`. All blockers must have existed
     /// at the revision `after`.
     pub(super) async fn until_cleared(

@@ -12,7 +12,7 @@ use super::{Once, OnceTurn, Waited};
 use crate::monitor::Report;
 use crate::recipes::supervisor::{Ended, Failure, JobTimeout, OnFailure, RetryDelay, Supervisor};
 use crate::types::LockPurpose;
-use crate::{Error, Kvdb as _, LockOptions, Result};
+use crate::{Error, LockOptions, Result};
 
 /// How often a wait reads the wall clock, which can be set and goes on while a machine is suspended.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -111,7 +111,7 @@ impl Once {
         let periods = async {
             let mut done = supervisor.start(|| self.last()).await?.flatten().map(|last| last.number);
             if due_after(done)?.is_none_or(|due| due > self.unix_time()) {
-                supervisor.check_writes(&self.name, self.lock_options(Instant::now())).await?;
+                Box::pin(supervisor.check_writes(&self.name, self.lock_options(Instant::now()))).await?;
             }
             while !supervisor.is_stopping() {
                 let now = self.unix_time();
@@ -174,7 +174,7 @@ impl Once {
         let is_due = || !supervisor.is_stopping() && (Duration::from_secs(number)..ends).contains(&self.unix_time());
         let mut backoff = RetryDelay::DEFAULT;
         while is_due() {
-            let (lock, mut turn) = match supervisor.retry(|| self.stand_by(number, &options)).await? {
+            let (lock, mut turn) = match supervisor.retry(|| Box::pin(self.stand_by(number, &options))).await? {
                 Some(Waited::Turn { lock, turn }) => (lock, turn),
                 Some(Waited::Done(record)) => return Ok(Some(record.number)),
                 None => break,

@@ -379,7 +379,7 @@ impl Queue {
                     next_spread = ask.spread;
                     *overtaken() = Some(Instant::now());
                     conflicts += 1;
-                    if conflicts % CONFLICTS_PER_LOOK == 0 {
+                    if conflicts.is_multiple_of(CONFLICTS_PER_LOOK) {
                         ask.ticket = self.shared.draw_tickets(1);
                     }
                 }

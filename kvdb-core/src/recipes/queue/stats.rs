@@ -47,7 +47,11 @@ impl Queue {
         let ops = match txn.then.as_slice() {
             // A batch of a dispatcher.
             parts if txn.compares.is_empty() => {
-                return parts.iter().all(|part| matches!(part, NativeOp::Txn(part) if Self::is_worker_step(part)));
+                let only_reads = |part: &NativeTxn| {
+                    part.then.iter().chain(&part.otherwise).all(|op| matches!(op, NativeOp::Get { .. }))
+                };
+                let is_step = |part: &NativeTxn| only_reads(part) || Self::is_worker_step(part);
+                return parts.iter().all(|part| matches!(part, NativeOp::Txn(part) if is_step(part)));
             }
             [NativeOp::Txn(fenced)] if fenced.compares.is_empty() => &fenced.then,
             _ => &txn.then,

@@ -184,8 +184,11 @@ impl Queue {
         let work = Mutex::new(work);
         let (starts, mut started) = mpsc::unbounded_channel();
         let (ends, ended) = mpsc::unbounded_channel();
-        let slots = stream::poll_fn(|context| started.poll_recv(context))
-            .for_each_concurrent(None, |job| queue.work(job, &supervisor, &work).map(|end| drop(ends.send(end))));
+        let slots = async {
+            let run = |job| queue.work(job, &supervisor, &work).map(|end| drop(ends.send(end)));
+            stream::poll_fn(|context| started.poll_recv(context)).for_each_concurrent(None, run).await;
+            Ok(())
+        };
         let dispatching = async {
             supervisor.start(|| self.kv.get(&probe).into_future()).await?;
             // Only the server knows its bounds of a TTL. The first job gets this lease.
@@ -194,8 +197,8 @@ impl Queue {
             }
             Dispatcher::new(&queue, &supervisor, starts, ended).run().await
         };
-        // The dispatcher is polled first, because busy work uses up the task's budget.
-        supervisor.run(stop, try_join(dispatching, slots.map(Ok)).map(|ended| ended.map(drop))).await
+        // The dispatcher is polled first, because busy work uses up the task's budget. Its future is large.
+        supervisor.run(stop, try_join(Box::pin(dispatching), slots).map(|ended| ended.map(drop))).await
     }
 
     /// Runs one attempt of a job.

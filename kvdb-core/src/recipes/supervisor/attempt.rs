@@ -35,9 +35,14 @@ impl JobTimeout {
     }
 
     /// Runs an attempt, and drops it at the limit.
-    pub(crate) async fn apply(self, attempt: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    pub(crate) fn apply(
+        self,
+        attempt: impl Future<Output = Result<(), Failure>>,
+    ) -> impl Future<Output = Result<(), Failure>> {
+        // Boxed, because each future around it would have another copy of its size.
+        let attempt = Box::pin(attempt);
         // Busy work can have used up the task's budget, which the timer would wait for.
-        select(pin!(attempt), pin!(unconstrained(self.expiry().map(Err)))).await.factor_first().0
+        async move { select(attempt, pin!(unconstrained(self.expiry().map(Err)))).await.factor_first().0 }
     }
 
     async fn expiry(self) -> Failure {
