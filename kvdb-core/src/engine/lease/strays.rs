@@ -38,6 +38,17 @@ struct State {
     in_use: HashMap<Key, usize>,
     /// The directories in which a key was given up; at most one more than [`DIRECTORIES`].
     directories: BTreeSet<Vec<u8>>,
+    /// The keys that were given up and are not in use again, such as by a waiter with the same id. Only these can be strays.
+    given_up: BTreeSet<Key>,
+    /// Whether there were too many of them to keep.
+    has_given_up_many: bool,
+}
+
+impl State {
+    fn suspect_directories(&self) -> Vec<KeyRange> {
+        let has_suspects = self.has_given_up_many || !self.given_up.is_empty();
+        self.directories.iter().filter(|_| has_suspects).map(|directory| KeyRange::prefix(directory)).collect()
+    }
 }
 
 impl LeaseKeys {
@@ -47,7 +58,9 @@ impl LeaseKeys {
 
     /// Notes that a key is in use. Call this before the key is written.
     pub(super) fn attach(&self, key: Key) {
-        *self.state.lock().in_use.entry(key).or_default() += 1;
+        let mut state = self.state.lock();
+        state.given_up.remove(&key);
+        *state.in_use.entry(key).or_default() += 1;
     }
 
     /// Notes that a user of a key has ended.
@@ -56,6 +69,10 @@ impl LeaseKeys {
         match state.in_use.get_mut(key) {
             Some(users) if *users > 1 => *users -= 1,
             _ => drop(state.in_use.remove(key)),
+        }
+        state.has_given_up_many |= state.given_up.len() >= DIRECTORIES;
+        if !state.has_given_up_many && !state.in_use.contains_key(key) {
+            state.given_up.insert(key.clone());
         }
         let directory = directory_of(key);
         if state.directories.len() <= DIRECTORIES && !state.directories.contains(directory) {
@@ -93,10 +110,9 @@ impl LeaseKeys {
         Ok(())
     }
 
-    /// Reads entries that include all strays. Sends nothing if no key was ever given up.
+    /// Reads entries that include all strays. Sends nothing if no key can be one.
     async fn candidates(&self, core: &Arc<Core>) -> Result<Vec<Entry>> {
-        let mut directories: Vec<KeyRange> =
-            self.state.lock().directories.iter().map(|it| KeyRange::prefix(it)).collect();
+        let mut directories = self.state.lock().suspect_directories();
         let mut entries = Vec::new();
         if !directories.is_empty() && core.has(Capabilities::LEASE_INFO) {
             for key in core.deadline(None).read(|| core.backend.lease_info(&self.lease)).await?.keys {
