@@ -52,11 +52,13 @@ fn calls_and_retries_are_counted_and_open_watches_and_locks_too() {
                     ("kvdb_calls_total lock ok".to_owned(), 1.0),
                     ("kvdb_calls_total watch ok".to_owned(), 1.0),
                     ("kvdb_held_locks".to_owned(), 1.0),
+                    ("kvdb_losses_total  lock".to_owned(), 0.0),
                     ("kvdb_open_watches".to_owned(), 1.0),
                     ("kvdb_retries_total create".to_owned(), 1.0),
                     ("kvdb_retries_total lock".to_owned(), 0.0),
                     ("kvdb_retries_total watch".to_owned(), 0.0),
                     ("kvdb_store_reachable".to_owned(), 1.0),
+                    ("kvdb_unusable_values".to_owned(), 0.0),
                 ]
             );
             drop((watch, lock));

@@ -1,31 +1,91 @@
-# Prometheus rules for a service on kvdb. They need a running replica, so also alert on `up`.
+# Prometheus rules for a service like the example. They expect a scrape at least once a minute, and jobs that take less than five
+# minutes. `docs/monitoring.md` explains them.
 groups:
   - name: kvdb
     rules:
+      # The averages keep one good scrape from resetting an alert.
       - alert: KvdbNoLeader
-        expr: max by (job, name) (kvdb_leader) == 0
-        for: 2m
+        expr: avg_over_time(max by (cluster, namespace, job, name) (kvdb_leader)[3m:15s]) < 0.5
+        for: 1m
         annotations:
           summary: "Nobody leads the election {{ $labels.name }}"
       - alert: KvdbShardsWithoutOwner
-        expr: sum by (job, name) (kvdb_owned_shards) < max by (job, name) (kvdb_shards)
+        expr: |
+          avg_over_time((
+            sum by (cluster, namespace, job, name) (kvdb_owned_shards) < bool max by (cluster, namespace, job, name) (kvdb_shards)
+          )[6m:15s]) > 0.5
         for: 2m
         annotations:
           summary: "Shards of {{ $labels.name }} have no owner"
+      # `for` is longer than the range, so a single event fires nothing.
+      - alert: KvdbWorkFails
+        expr: sum by (cluster, namespace, job, name) (increase(kvdb_work_failures_total[10m])) > 0
+        for: 15m
+        annotations:
+          summary: "The work of {{ $labels.name }} keeps failing"
+      - alert: KvdbRepeatedLosses
+        expr: sum by (cluster, namespace, job, name) (increase(kvdb_losses_total[10m])) > 0
+        for: 15m
+        annotations:
+          summary: "The service keeps losing its locks or jobs {{ $labels.name }}"
+      - alert: KvdbNoProgress
+        expr: sum by (cluster, namespace, job, name, shard) (increase(kvdb_work_progress_total[10m])) == 0
+        for: 5m
+        annotations:
+          summary: "The work of {{ $labels.name }} {{ $labels.shard }} makes no progress"
       - alert: KvdbJobOverdue
+        expr: time() - min by (cluster, namespace, job, name) (kvdb_job_due_timestamp_seconds) > 15 * 60
+        for: 5m
+        annotations:
+          summary: "The periodic job {{ $labels.name }} is overdue, or has a record in the future"
+      - alert: KvdbJobsFail
         expr: |
-          max by (job, name) (kvdb_job_period_seconds)
-          unless time() - max by (job, name) (kvdb_job_last_success_timestamp_seconds) < 1.5 * max by (job, name) (kvdb_job_period_seconds)
+          sum by (cluster, namespace, job, name) (increase(kvdb_jobs_total{outcome=~"failed|dead|lost"}[12m]))
+            > sum by (cluster, namespace, job, name) (increase(kvdb_jobs_total{outcome="finished"}[12m]))
+        for: 13m
+        annotations:
+          summary: "Most attempts of {{ $labels.name }} fail"
+      - alert: KvdbQueueStalled
+        expr: |
+          max by (cluster, namespace, job, name) (
+            sum without (state) (kvdb_queue_jobs{state=~"waiting|claimed"}) - kvdb_queue_retrying_jobs
+          ) > 0
+          unless sum by (cluster, namespace, job, name) (increase(kvdb_jobs_total{outcome=~"finished|snoozed"}[10m])) > 0
         for: 10m
         annotations:
-          summary: "The periodic job {{ $labels.name }} is overdue, or has never succeeded"
+          summary: "The queue {{ $labels.name }} has due jobs, and none is finished"
       - alert: KvdbDeadJobs
-        expr: max by (job, name) (kvdb_queue_jobs{state="dead"}) > 0
+        expr: max by (cluster, namespace, job, name) (kvdb_queue_jobs{state="dead"}) > 0
         for: 1m
         annotations:
           summary: "The queue {{ $labels.name }} has dead jobs"
+      - alert: KvdbUnusableConfiguration
+        expr: max by (cluster, namespace, job) (kvdb_unusable_values) > 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.job }} cannot use a live value"
       - alert: KvdbStoreUnreachable
         expr: kvdb_store_reachable == 0
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} cannot reach its store"
+      - alert: KvdbNotStarted
+        expr: kvdb_service_started == 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} still waits for its store"
+      # The next two know a service by the metrics that it has exported within a day.
+      - alert: KvdbServiceDown
+        expr: |
+          count by (cluster, namespace, job) (last_over_time(kvdb_service_started[1d]) or last_over_time(kvdb_store_reachable[1d]))
+          unless count by (cluster, namespace, job) (kvdb_service_started or kvdb_store_reachable)
+        for: 5m
+        annotations:
+          summary: "No replica of {{ $labels.job }} is running"
+      - alert: KvdbReplicaCrashes
+        expr: |
+          (changes(process_start_time_seconds[15m]) > 3 or (avg_over_time(up[10m]) < 0.5 and up))
+          and on (cluster, namespace, job) last_over_time(kvdb_store_reachable[1d])
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} is down, or in a crash loop"

@@ -1,30 +1,40 @@
 //! A whole service: a leader, a periodic job, queue workers, shards and live configuration. `docs/service.md` explains it.
 
 #[cfg(all(test, feature = "sim"))]
+mod incidents;
+#[cfg(all(test, feature = "sim"))]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use kvdb::prelude::*;
 use kvdb::recipes::{Election, Once, OnceTurn, Queue, QueueStats, RunningJob, Shard, Shards, Term, shard_of};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const SHARDS: u32 = 12;
-const REPORT_PERIOD: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_secs(2);
+const JOB_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The bounds of the histograms, in seconds.
+const BUCKETS: [f64; 8] = [0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0];
 
 /// One replica.
 #[derive(Clone)]
 struct Service {
     kv: Handle,
     mail: Queue,
+    /// The pace of the work.
+    tick: Duration,
     /// The JSON string in the key `config/greeting`.
     greeting: watch::Receiver<String>,
     /// The shards that this replica owns or has owned.
@@ -32,21 +42,35 @@ struct Service {
 }
 
 impl Service {
-    async fn new(kv: Handle) -> kvdb::Result<Self> {
-        let greeting = kv.live_value_with_default("config/greeting", "hello".to_owned()).await?;
-        let mail = Queue::new(&kv, "mail").concurrency(8);
-        Ok(Self { kv, mail, greeting, shards: watch::Sender::default() })
+    /// Waits through an outage, because the first read of the configuration needs the store.
+    async fn start(kv: Handle) -> kvdb::Result<Self> {
+        kv.add_wrapper("metrics", &Options::new())?;
+        let greeting = through_outages(|| kv.live_value_with_default("config/greeting", "hello".to_owned())).await?;
+        let mail = Queue::new(&kv, "mail").concurrency(8).job_timeout(JOB_TIMEOUT);
+        gauge!("kvdb_service_started").set(1);
+        Ok(Self { kv, mail, tick: TICK, greeting, shards: watch::Sender::default() })
     }
 
     /// Returns after a graceful shutdown, or with an error that retrying cannot solve.
+    ///
+    /// The jobs stay on the thread of `main`, and the other work runs on the runtime's threads. So a job that blocks stops only jobs.
     async fn run(&self, address: &str, stop: &CancellationToken) -> kvdb::Result<()> {
-        let election = Election::new(&self.kv, "scheduler").address(address);
-        let report = Once::new(&self.kv, "report").every(REPORT_PERIOD);
-        let shards = Shards::new(&self.kv, "tenants", SHARDS).address(address);
+        let report = Once::new(&self.kv, "report").every(5 * self.tick).job_timeout(JOB_TIMEOUT);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(self.clone().lead_and_consume(address.to_owned(), stop.clone()));
         tokio::try_join!(
-            election.run_until(stop.cancelled(), |term| self.schedule(term)),
             report.run_until(stop.cancelled(), |turn| self.report(turn)),
             self.mail.run_until(stop.cancelled(), |job| self.send(job)),
+            async { tasks.join_all().await.into_iter().collect::<kvdb::Result<()>>() },
+        )?;
+        Ok(())
+    }
+
+    async fn lead_and_consume(self, address: String, stop: CancellationToken) -> kvdb::Result<()> {
+        let election = Election::new(&self.kv, "scheduler").address(&address);
+        let shards = Shards::new(&self.kv, "tenants", SHARDS).address(&address);
+        tokio::try_join!(
+            election.run_until(stop.cancelled(), |term| self.schedule(term)),
             shards.run_until(stop.cancelled(), |shard| self.consume(shard)),
         )?;
         Ok(())
@@ -54,6 +78,7 @@ impl Service {
 
     /// The leader adds numbered jobs. The counter and the job are one transaction, so no number is lost or repeated.
     async fn schedule(&self, term: Term) -> anyhow::Result<()> {
+        let progress = counter!("kvdb_work_progress_total", "name" => "scheduler");
         while !term.is_leaving() {
             let add = self.kv.run_transaction(async |tx| {
                 let number = tx.get_value("scheduled").await?.unwrap_or(0_u64) + 1;
@@ -62,7 +87,8 @@ impl Service {
                 anyhow::Ok(())
             });
             add.fenced_by(&term).await?;
-            let _ = timeout(TICK, term.leaving()).await;
+            progress.increment(1);
+            let _ = timeout(self.tick, term.leaving()).await;
         }
         Ok(())
     }
@@ -82,13 +108,15 @@ impl Service {
 
     /// Processes one batch after another. A running batch is finished and recorded before the shard moves.
     async fn consume(&self, shard: Shard) -> anyhow::Result<()> {
+        let progress = counter!("kvdb_work_progress_total", "name" => "tenants", "shard" => shard.number().to_string());
         let key = format!("offsets/{}", shard.number());
         let mut offset: u64 = self.kv.get_value(&key).await?.unwrap_or(0);
         self.shards.send_modify(|shards| drop(shards.insert(shard.number(), shard.clone())));
         while !shard.is_leaving() {
-            tokio::time::sleep(TICK).await; // your batch
+            sleep(self.tick).await; // your batch
             offset += 1;
             self.kv.put_value(&key, &offset).fenced_by(&shard).await?;
+            progress.increment(1);
         }
         Ok(())
     }
@@ -98,27 +126,76 @@ impl Service {
     }
 }
 
-/// A router's list of owners can be out of date, so a replica refuses the tenants of other replicas.
-async fn serve_tenant(State(service): State<Service>, Path(tenant): Path<String>) -> Result<String, StatusCode> {
-    if !service.owns(&tenant) {
-        return Err(StatusCode::MISDIRECTED_REQUEST);
+/// Repeats a call while the store is unreachable.
+async fn through_outages<T, F: Future<Output = kvdb::Result<T>>>(call: impl Fn() -> F) -> kvdb::Result<T> {
+    loop {
+        match call().await {
+            Err(error) if error.is_transient() => tracing::warn!(%error, "waiting for the store"),
+            result => return result,
+        }
+        sleep(TICK).await;
     }
+}
+
+/// Empty until the service has read its configuration.
+type Started = Arc<OnceLock<Service>>;
+
+async fn ready(State(started): State<Started>) -> StatusCode {
+    match started.get() {
+        Some(service) if service.kv.check().await.is_ok() => StatusCode::OK,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}
+
+/// A router's list of owners can be out of date, so a replica refuses the tenants of other replicas.
+async fn serve_tenant(State(started): State<Started>, Path(tenant): Path<String>) -> Result<String, StatusCode> {
+    let service = started.get().filter(|service| service.owns(&tenant)).ok_or(StatusCode::MISDIRECTED_REQUEST)?;
     Ok(format!("{}, {tenant}", *service.greeting.borrow()))
+}
+
+fn exporter() -> Result<PrometheusBuilder, BuildError> {
+    PrometheusBuilder::new().set_buckets(&BUCKETS)
+}
+
+/// Describes the metrics that this program adds to those of kvdb, and exports the ones that need no store.
+fn start_metrics() {
+    describe_counter!("kvdb_work_progress_total", "Steps that a leader or a shard has completed");
+    describe_gauge!("kvdb_queue_jobs", "The jobs of a queue, by their state");
+    describe_gauge!("kvdb_queue_retrying_jobs", "Those of the claimed jobs that wait for a retry");
+    describe_gauge!("kvdb_service_started", "0 while the process waits for the store at its start");
+    describe_gauge!("process_start_time_seconds", "When the process was started");
+    gauge!("kvdb_service_started").set(0);
+    gauge!("process_start_time_seconds").set(UNIX_EPOCH.elapsed().unwrap_or_default());
 }
 
 /// The depth of a queue costs requests, so the app decides how often it is read.
 async fn measure_queue(mail: Queue, prometheus: PrometheusHandle) {
     loop {
-        if let Ok(stats) = mail.stats().await {
-            let QueueStats { waiting, claimed, scheduled, dead, .. } = stats;
-            for (state, jobs) in [("waiting", waiting), ("claimed", claimed), ("scheduled", scheduled), ("dead", dead)]
-            {
-                metrics::gauge!("kvdb_queue_jobs", "name" => "mail", "state" => state).set(jobs as f64);
+        if let Ok(QueueStats { waiting, claimed, retrying, scheduled, dead, .. }) = mail.stats().await {
+            let states = [("waiting", waiting), ("claimed", claimed), ("scheduled", scheduled), ("dead", dead)];
+            for (state, jobs) in states {
+                gauge!("kvdb_queue_jobs", "name" => "mail", "state" => state).set(jobs as f64);
             }
+            gauge!("kvdb_queue_retrying_jobs", "name" => "mail").set(retrying as f64);
         }
         prometheus.run_upkeep();
-        tokio::time::sleep(Duration::from_secs(15)).await;
+        sleep(Duration::from_secs(15)).await;
     }
+}
+
+/// Starts the HTTP server, and returns its address.
+async fn serve(started: Started, prometheus: PrometheusHandle) -> std::io::Result<String> {
+    let listen = std::env::var("LISTEN").unwrap_or_else(|_| "127.0.0.1:0".to_owned());
+    let listener = tokio::net::TcpListener::bind(listen).await?;
+    let address = listener.local_addr()?.to_string();
+    let routes = axum::Router::new()
+        .route("/tenants/{tenant}", get(serve_tenant))
+        .route("/metrics", get(move || std::future::ready(prometheus.render())))
+        .route("/ready", get(ready))
+        .route("/live", get(|| async {}));
+    tokio::spawn(axum::serve(listener, routes.with_state(started)).into_future());
+    tracing::info!("listening on {address}");
+    Ok(address)
 }
 
 #[tokio::main]
@@ -132,24 +209,19 @@ async fn main() -> anyhow::Result<()> {
         cancel.cancel();
     });
 
-    let store = std::env::var("STORE").unwrap_or_else(|_| "redb:kvdb.redb?domain=service&shared=true".to_owned());
-    let kv = kvdb::connect(&store).await?;
-    let prometheus = PrometheusBuilder::new().install_recorder()?;
-    kv.add_wrapper("metrics", &Options::new())?;
-    let service = Service::new(kv.clone()).await?;
-    tokio::spawn(measure_queue(service.mail.clone(), prometheus.clone()));
+    let prometheus = exporter()?.install_recorder()?;
+    start_metrics();
+    let started = Started::default();
+    let address = serve(Arc::clone(&started), prometheus.clone()).await?;
 
-    let listen = std::env::var("LISTEN").unwrap_or_else(|_| "127.0.0.1:0".to_owned());
-    let listener = tokio::net::TcpListener::bind(listen).await?;
-    let address = listener.local_addr()?.to_string();
-    let routes = axum::Router::new()
-        .route("/tenants/{tenant}", get(serve_tenant))
-        .route("/metrics", get(move || std::future::ready(prometheus.render())));
-    tokio::spawn(axum::serve(listener, routes.with_state(service.clone())).into_future());
-    tracing::info!("listening on {address}");
+    let store = std::env::var("STORE").unwrap_or_else(|_| "redb:kvdb.redb?domain=service&shared=true".to_owned());
+    let starting = async { Service::start(through_outages(|| kvdb::connect(&store)).await?).await };
+    let Some(service) = stop.run_until_cancelled(starting).await.transpose()? else { return Ok(()) };
+    let service = started.get_or_init(|| service);
+    tokio::spawn(measure_queue(service.mail.clone(), prometheus));
 
     let ended = service.run(&address, &stop).await;
-    if let Err(error) = kv.close().await {
+    if let Err(error) = service.kv.close().await {
         tracing::warn!(%error, "the locks of this replica expire with their TTL");
     }
     Ok(ended?)

@@ -1,8 +1,6 @@
 //! Run it with `cargo test -p kvdb-client --example service --features sim,metrics`.
 
 use kvdb::sim::{Profile, Seeds};
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::*;
 
@@ -16,7 +14,7 @@ fn every_replica_survives_the_faults_and_all_work_goes_on() {
             let mut services = Vec::new();
             let mut replicas = JoinSet::new();
             for name in ["a", "b", "c"] {
-                let service = Service::new(sim.client(name)?).await?;
+                let service = Service::start(sim.client(name)?).await?;
                 services.push(service.clone());
                 let stop = stop.clone();
                 replicas.spawn(async move { service.run(name, &stop).await });

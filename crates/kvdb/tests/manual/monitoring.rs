@@ -252,3 +252,165 @@ fn a_lost_lock_is_logged_but_not_that_of_an_idle_worker() {
         Ok(())
     });
 }
+
+#[test]
+fn work_that_hangs_or_blocks_is_logged_with_its_span() {
+    observe(Profile::Etcd, async |scene| {
+        let queue = Queue::new(&scene.kv, "mail");
+        queue.put("canary").await?;
+        let steps = async {
+            sleep(599 * SECOND).await;
+            assert_log(&["WARN work_blocked job{queue=\"mail\" spawn_blocking"]);
+            sleep(3000 * SECOND).await;
+            assert_log(&["WARN work_slow job{queue=\"mail\" lasted=600s", "lasted=1200s", "lasted=2400s"]);
+        };
+        let work = async |_| {
+            for _ in 0..2 {
+                std::thread::sleep(SECOND + SECOND / 10);
+                tokio::task::yield_now().await;
+            }
+            forever(()).await
+        };
+        queue.run_until(steps, work).await
+    });
+}
+
+#[test]
+fn the_counters_of_a_recipe_start_at_zero_and_count_failed_work() {
+    observe(Profile::Etcd, async |scene| {
+        let fail_soon = async || {
+            sleep(5 * SECOND).await;
+            Err::<(), _>("cause")
+        };
+        let steps = async {
+            sleep(SECOND).await;
+            for counter in ["losses_total boss", "losses_total ingest", "losses_total mail", "losses_total lock"] {
+                scene.assert_metric(counter, "0");
+            }
+            for counter in ["work_failures_total boss", "jobs_total mail dead", "jobs_total mail snoozed"] {
+                scene.assert_metric(counter, "0");
+            }
+            sleep(5 * SECOND).await;
+            scene.assert_metric("kvdb_work_failures_total boss election", "1");
+            scene.assert_metric("kvdb_work_failures_total ingest shards", "4");
+        };
+        let election = Election::new(&scene.kv, "boss");
+        let shards = Shards::new(&scene.kv, "ingest", 4);
+        let queue = Queue::new(&scene.kv, "mail");
+        tokio::try_join!(
+            election.run_until(steps, |_| fail_soon()),
+            shards.run_until(sleep(7 * SECOND), |_| fail_soon()),
+            queue.run_until(sleep(7 * SECOND), forever),
+        )?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_value_counts_as_unusable_until_it_is_mended() {
+    observe(Profile::Etcd, async |scene| {
+        scene.kv.put("workers", "many").await?;
+        let workers = scene.kv.live_value_with_default("workers", 1).await?;
+        for (value, unusable) in [("some", "1"), ("2", "0"), ("few", "1")] {
+            scene.assert_metric("kvdb_unusable_values", if value == "few" { "0" } else { "1" });
+            scene.kv.put("workers", value).await?;
+            sleep(SECOND).await;
+            scene.assert_metric("kvdb_unusable_values", unusable);
+        }
+        drop(workers);
+        sleep(SECOND).await;
+        scene.assert_metric("kvdb_unusable_values", "0");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_due_time_is_that_of_the_oldest_undone_period() {
+    observe(Profile::Etcd, async |scene| {
+        let report = Once::new(&scene.kv, "report").every(60 * SECOND);
+        let steps = async {
+            sleep(SECOND).await;
+            scene.assert_metric("kvdb_job_due_timestamp_seconds", "1893456060");
+            sleep(300 * SECOND).await;
+            scene.assert_metric("kvdb_job_due_timestamp_seconds", "1893456060");
+            take_log();
+            report.reset(Some(2_000_000_000)).await.unwrap();
+            sleep(300 * SECOND).await;
+            scene.assert_metric("kvdb_job_due_timestamp_seconds", "0");
+            assert_log(&["WARN job_skipped once/report"]);
+            report.reset(None).await.unwrap();
+            sleep(60 * SECOND).await;
+            scene.assert_metric("kvdb_job_due_timestamp_seconds", "1893456720");
+        };
+        report.run_until(steps, |turn| ready(turn.last().map_or(Ok(()), |_| Err("cause")))).await
+    });
+}
+
+#[test]
+fn a_standby_of_a_periodic_job_logs_only_a_wait_for_another_holder() {
+    for profile in Profile::ALL {
+        observe(*profile, async |scene| {
+            let report = Once::new(&scene.kv, "report").every(3600 * SECOND);
+            let work = async |_| {
+                sleep(200 * SECOND).await;
+                anyhow::Ok(())
+            };
+            futures_util::future::try_join_all((0..40).map(|_| report.run_until(sleep(300 * SECOND), work))).await?;
+            assert_log(&[]);
+
+            report.reset(None).await?;
+            let _held = scene.kv.lock("report").id("backup").await?;
+            report.run_until(sleep(300 * SECOND), work).await?;
+            assert_log(&["WARN lock_wait report holder=\"backup\""]);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn an_idle_handle_notices_the_end_of_an_outage() {
+    observe(Profile::Etcd, async |scene| {
+        scene.sim.outage();
+        scene.kv.get("a").await.unwrap_err();
+        scene.assert_metric("kvdb_store_reachable", "0");
+        scene.sim.recover();
+        sleep(5 * SECOND).await;
+        scene.assert_metric("kvdb_store_reachable", "1");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_last_attempt_counts_only_as_dead() {
+    observe(Profile::Etcd, async |scene| {
+        let queue = Queue::new(&scene.kv, "mail").tries(1);
+        queue.put("canary").await?;
+        queue.next().await?.fail();
+        sleep(SECOND).await;
+        assert_log(&["WARN job_dead"]);
+        scene.assert_metric("kvdb_jobs_total failed", "0");
+        scene.assert_metric("kvdb_jobs_total dead", "1");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_finished_job_whose_reply_is_lost_counts_as_finished() {
+    for profile in Profile::ALL {
+        observe(*profile, async |scene| {
+            let queue = Queue::new(&scene.kv, "mail");
+            queue.put("plain").await?;
+            queue.put("with results").await?;
+            let work = async |job: RunningJob| {
+                sleep(SECOND).await;
+                scene.sim.lose_next_reply("a");
+                if job.value == "plain" { Ok(()) } else { job.finish_with([txn::put("sent", "")]).await }
+            };
+            queue.run_until(sleep(60 * SECOND), work).await?;
+            let log = take_log();
+            assert!(!log.contains("job_lost") && !log.contains("work_failed"), "{profile:?}: {log}");
+            scene.assert_metric("kvdb_jobs_total finished", "2");
+            Ok(())
+        });
+    }
+}

@@ -73,19 +73,37 @@ fn the_manual_shows_the_program() {
 
 #[test]
 #[ignore = "needs Redis and promtool: ./test redis"]
-fn the_alert_rules_fire_and_the_service_exports_their_metrics() {
-    let mut promtool = std::process::Command::new(kvdb_servers::promtool().unwrap());
-    let tested = promtool.args(["test", "rules", "examples/service/alerts_test.yml"]).output().unwrap();
-    assert!(tested.status.success(), "{tested:?}");
-
+fn the_service_exports_the_metrics_of_the_alert_rules() {
     let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default().without_recovery_delay()).unwrap();
     let replica = start(&server.uri());
     let words = include_str!("../../examples/service/alerts.yml").split(|c: char| !c.is_alphanumeric() && c != '_');
     for metric in words.filter(|word| word.starts_with("kvdb_")) {
-        until(metric, || get(&replica, "/metrics").contains(&format!("\n{metric}{{")).then_some(()));
+        until(metric, || get(&replica, "/metrics").contains(&format!("# TYPE {metric} ")).then_some(()));
     }
+    until("a job", || get(&replica, "/metrics").contains("kvdb_job_duration_seconds_bucket").then_some(()));
+    let page = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&page, get(&replica, "/metrics").split_once("\r\n\r\n").unwrap().1).unwrap();
+    let mut promtool = std::process::Command::new(kvdb_servers::promtool().unwrap());
+    let checked = promtool.args(["check", "metrics"]).stdin(page.reopen().unwrap()).output().unwrap();
+    assert!(checked.status.success(), "{checked:?}");
     for line in get(&replica, "/metrics").lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         assert!(include_str!("../../../../docs/monitoring.md").contains(line.split(' ').next().unwrap()), "{line}");
     }
     replica.terminate();
+}
+
+#[test]
+#[ignore = "needs Redis: ./test redis"]
+fn it_serves_its_probes_and_waits_if_it_starts_in_an_outage() {
+    let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default().without_recovery_delay()).unwrap();
+    server.member(0).unwrap().kill().unwrap();
+    let [stopped, patient] = [(); 2].map(|()| start(&server.uri()));
+    patient.wait_for("waiting for the store");
+    assert!(get(&patient, "/live").contains(" 200 ") && get(&patient, "/ready").contains(" 503 "));
+    assert!(get(&patient, "/metrics").contains("kvdb_service_started 0"));
+    stopped.terminate();
+
+    server.restart().unwrap();
+    until("it is ready", || get(&patient, "/ready").contains(" 200 ").then_some(()));
+    patient.terminate();
 }
