@@ -101,6 +101,10 @@ fn a_queue_without_jobs_gets_a_note_on_where_kvdb_looked() {
     kvdb.ok(&work);
     assert_eq!(run(&["dead", "mail"]).err, "");
     assert_eq!(run(&["stats", "mial", "--json"]).err, "");
+    let inside = format!("{} queue stats idle", binary().display());
+    let beside_a_worker =
+        kvdb.run(&["--store", "redb:s.redb?shared=true", "lock", "idle/turn", "--", "sh", "-c", &inside]);
+    assert_eq!((beside_a_worker.code, beside_a_worker.err.as_str()), (0, ""));
 }
 
 #[test]

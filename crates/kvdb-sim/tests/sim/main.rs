@@ -1,6 +1,8 @@
 //! Tests of the simulator, and of the engine under seeded faults.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
+mod bounds;
+mod calendars;
 mod conflicts;
 mod damage;
 mod dispatcher;

@@ -16,7 +16,7 @@ use crate::fleet::SECOND;
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
 /// The Unix second at which a simulation starts.
-const START: u64 = 1_893_456_000;
+pub(crate) const START: u64 = 1_893_456_000;
 
 thread_local! {
     static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
