@@ -10,14 +10,14 @@ use futures_util::TryStreamExt;
 use kvdb::backend::{Backend, Batch, KeyRange, Op, Page, Scan};
 use kvdb::prelude::*;
 use kvdb::recipes::{
-    Election, ElectionOptions, LockInspector, Mirror, MirrorStage, Once, OnceOutcome, Queue, RwLock, Semaphore, Shard,
-    Shards,
+    Election, ElectionOptions, LockInspector, Mirror, MirrorStage, Once, OnceOutcome, Queue, RunningJob, RwLock,
+    Semaphore, Shard, Shards,
 };
 use kvdb_memory::{MemoryBackend, MemoryConfig};
 use serde::{Deserialize, Serialize};
 
 /// The releases that have a fixture, oldest first.
-const RELEASES: [&str; 4] = ["439cbd7", "48c1b1e", "0.1.2", "0.1.3"];
+const RELEASES: [&str; 5] = ["439cbd7", "48c1b1e", "0.1.2", "0.1.3", "parked-jobs"];
 
 /// A key as the backend has it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -168,6 +168,41 @@ async fn write_retrying_job() -> Result<Vec<Row>> {
     Ok(store.rows().await)
 }
 
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// The random factor leaves a pause of two hours its number of digits.
+async fn write_parked_jobs() -> Result<Vec<Row>> {
+    let store = Store::new();
+    let queue = Queue::new(&store.kv, "mail").backoff(2 * HOUR, 2 * HOUR);
+    queue.put("given back").await?;
+    for _ in 0..2 {
+        queue.next().await?.fail();
+        store.kv.revoke(&store.kv.list("mail/claims").await?[0].lease.clone().unwrap()).await?;
+    }
+    let given_back = queue.next().await?;
+    queue.after(HOUR).put("delayed").await?;
+    queue.put("failed").await?;
+    queue.put("snoozed").await?;
+    let work = async |job: RunningJob| {
+        if job.value == "snoozed" { job.snooze(HOUR).await } else { Err(Error::invalid("no mailbox")) }
+    };
+    let snoozed = async {
+        while queue.stats().await.unwrap().scheduled < 2 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    queue.run_until(snoozed, work).await?;
+    given_back.give_back().await?;
+    Ok(store.rows().await)
+}
+
+async fn write_periodic_job() -> Result<Vec<Row>> {
+    let store = Store::new();
+    let report = Once::new(&store.kv, "report").id("runner").every(HOUR);
+    let running = report.run_until(std::future::pending::<()>(), |_| std::future::pending::<Result<()>>());
+    Ok(store.rows_during(running, 1).await)
+}
+
 async fn write_once() -> Result<Vec<Row>> {
     let store = Store::new();
     Once::new(&store.kv, "report").id("runner").run(7, async |_| Ok::<_, Error>(())).await?;
@@ -229,6 +264,8 @@ async fn written() -> Result<Layouts> {
         ("once".into(), write_once().await?),
         ("shards".into(), write_shards().await?),
         ("second member".into(), write_second_member().await?),
+        ("parked jobs".into(), Box::pin(write_parked_jobs()).await?),
+        ("periodic job".into(), Box::pin(write_periodic_job()).await?),
     ]))
 }
 
@@ -311,6 +348,20 @@ async fn a_released_leader_and_candidate_lead_first() -> Result<()> {
         store.expire_first().await?;
     }
     soon(campaign.elected()).await.map(drop)
+}
+
+#[tokio::test]
+async fn released_parked_jobs_are_delivered_with_their_attempts() -> Result<()> {
+    let store = Store::load(&released()["parked jobs"]).await?;
+    store.kv.engine().set_clock(|| SystemTime::now() + 24 * HOUR);
+    let queue = Queue::new(&store.kv, "mail");
+    for (value, attempt) in [("given back", 3), ("delayed", 1), ("snoozed", 1), ("failed", 2)] {
+        let job = soon(queue.next()).await?;
+        assert_eq!((job.text(), job.attempt), (Some(value), attempt));
+        job.finish().await?;
+    }
+    assert_eq!(store.kv.count("mail").await?, 0);
+    Ok(())
 }
 
 #[tokio::test]

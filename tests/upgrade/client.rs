@@ -16,7 +16,7 @@ pub(crate) enum Version {
 
 /// A running peer. Dropping it kills the process, which releases nothing.
 pub(crate) struct Client {
-    version: Version,
+    pub(crate) version: Version,
     process: Child,
     answers: Receiver<String>,
 }

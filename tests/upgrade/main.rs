@@ -44,8 +44,10 @@ const SINCE_0_1_2: &[(&str, Scenario)] = &[
     ("a failed job waits for its next attempt, which the other makes", scenarios::retrying_job),
 ];
 
-const SINCE_0_1_3: &[(&str, Scenario)] =
-    &[("a join soon after that of the other's member is delayed", scenarios::delayed_join)];
+const SINCE_0_1_3: &[(&str, Scenario)] = &[
+    ("a join soon after that of the other's member is delayed", scenarios::delayed_join),
+    ("workers of both share a queue with delayed and failing jobs", scenarios::mixed_workers),
+];
 
 type RedisScenario = fn(Version, Version);
 

@@ -193,6 +193,31 @@ impl Peer {
                 serde_json::from_slice::<serde_json::Value>(&record)?["peers"].to_string()
             }
 
+            // From 0.1.3 on, up to the next empty line.
+            ["work"] => {
+                let kv = kv.clone();
+                let queue = queue.concurrency(4).ttl(kv.limits().ttl_min.max(Duration::from_secs(4)));
+                // The key of an attempt can be created only once.
+                let work = move |job: kvdb::recipes::RunningJob| {
+                    let kv = kv.clone();
+                    async move {
+                        if let Err(error) = kv.create(&format!("attempts/{}/{}", job.id, job.attempt), "").await {
+                            println!("error: {error}");
+                        }
+                        if job.value == "fails-once" && job.attempt == 1 {
+                            return Err(Error::invalid("it fails once"));
+                        }
+                        kv.put(&format!("done/{}/{}", job.value.escape_ascii(), job.id), "").await.map(drop)
+                    }
+                };
+                ok(tokio::spawn(async move { queue.run_until(std::future::pending::<()>(), work).await.unwrap() }))
+            }
+            ["count", directory] => kv.count(directory).await?.to_string(),
+            ["jobs"] => queue.len().await?.to_string(),
+
+            // From 0.1.4 on, up to the next empty line.
+            ["add-job-in", seconds, value] => ok(queue.after(Duration::from_secs(seconds.parse()?)).put(value).await?),
+
             ["add-job", value] => ok(queue.put(value).await?),
             ["claim"] => {
                 let job = self.job.insert(queue.next().await?);

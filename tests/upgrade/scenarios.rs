@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::Client;
+use crate::client::{Client, Version};
 
 /// `a` has opened a new store. It holds, watches and writes while `b` opens it, and maybe migrates it.
 pub(crate) fn opening(a: Client, open: impl FnOnce() -> Client) {
@@ -300,4 +300,27 @@ pub(crate) fn empty_restart(a: Client, b: Client, restart: impl FnOnce()) {
     assert!(before.elapsed().as_secs() >= 16 && b.number("token") > token);
     a.says("put-fenced", "lock lost");
     hand_over(&b, &a);
+}
+
+/// The released worker is the first idle one, and does not know delayed jobs.
+pub(crate) fn mixed_workers(a: Client, b: Client) {
+    let (old, new) = if matches!(a.version, Version::Released) { (a, b) } else { (b, a) };
+    new.does("add-job-in 3600 distant");
+    old.does("work");
+    old.does("add-job plain");
+    old.eventually_says("count done/plain", "1");
+    new.does("work");
+    new.does("add-job-in 2 delayed");
+    new.eventually_says("count done/delayed", "1");
+    for _ in 0..5 {
+        old.does("add-job fails-once");
+        for _ in 0..8 {
+            new.does("add-job plain");
+        }
+    }
+    old.eventually_says("count done/plain", "41");
+    old.eventually_says("count done/fails-once", "5");
+    new.eventually_says("jobs", "1");
+    old.says("jobs", "0");
+    new.says("count done/distant", "0");
 }
