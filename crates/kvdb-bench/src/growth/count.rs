@@ -1,5 +1,7 @@
 //! Counts bytes at a proxy, and requests at the proxy or the server.
 
+mod fleet;
+
 use std::time::Duration;
 
 use kvdb_core::backend::BackendFactory;
@@ -43,19 +45,22 @@ struct Counted {
 
 /// Counts the curve `PLOT/CURVE`. Prints all points so far after each size, so that a time limit only loses the larger ones.
 ///
-/// `idle/STORE` is no curve. It prints the bytes of an idle member with few and with many shards.
+/// `idle/STORE` is no curve. It prints the bytes of an idle member with few and with many shards. Neither is
+/// `fleet/STORE`, see [`fleet`].
 pub(crate) fn count(name: &str) -> Result<(), Failure> {
     let unknown = || format!("no curve is called `{}`", name.escape_debug());
     let (plot, curve) = name.split_once('/').ok_or_else(unknown)?;
     let server = match (plot, curve) {
-        ("waiters", "lock" | "semaphore") | ("queue" | "shards" | "idle", "etcd") => {
+        ("waiters", "lock" | "semaphore") | ("queue" | "shards" | "idle" | "fleet", "etcd") => {
             Server::Etcd(Etcd::start(EtcdSetup::default())?)
         }
         // A server in memory would indent its JSON.
         ("queue" | "shards" | "idle", "Consul") => Server::Consul(Consul::start(ConsulSetup::default().durable())?),
         ("queue" | "shards" | "idle", "ZooKeeper") => Server::ZooKeeper(ZooKeeper::start(ZooKeeperSetup::default())?),
-        ("queue" | "shards" | "idle", "PostgreSQL") => Server::Postgres(Postgres::start(PostgresSetup::default())?),
-        ("queue" | "shards" | "idle", "Redis") => Server::Redis(Redis::start(RedisSetup::default())?),
+        ("queue" | "shards" | "idle" | "fleet", "PostgreSQL") => {
+            Server::Postgres(Postgres::start(PostgresSetup::default())?)
+        }
+        ("queue" | "shards" | "idle" | "fleet", "Redis") => Server::Redis(Redis::start(RedisSetup::default())?),
         _ => return Err(unknown().into()),
     };
     let most_shards = if matches!(server, Server::Consul(_) | Server::ZooKeeper(_)) { FEW_SHARDS } else { 1_024 };
@@ -66,6 +71,9 @@ pub(crate) fn count(name: &str) -> Result<(), Failure> {
         _ => vec![4, most_shards],
     };
     let counted = Counted { proxy: Proxy::start(server.parts().0.member(0)?.port())?, server };
+    if plot == "fleet" {
+        return Runtime::new()?.block_on(counted.fleet());
+    }
     Runtime::new()?.block_on(async {
         let mut points = Vec::new();
         for size in sizes {
@@ -99,23 +107,39 @@ impl Server {
 }
 
 impl Counted {
-    async fn connect(&self) -> Result<Handle, Failure> {
-        let (cluster, factory) = self.server.parts();
-        let member = cluster.member(0)?;
-        let endpoint = member.endpoint().replace(&format!(":{}", member.port()), &format!(":{}", self.proxy.port()));
-        let options = match self.server {
+    fn endpoint(&self) -> Result<String, Failure> {
+        let member = self.server.parts().0.member(0)?;
+        Ok(member.endpoint().replace(&format!(":{}", member.port()), &format!(":{}", self.proxy.port())))
+    }
+
+    fn options(&self) -> Options {
+        match self.server {
             Server::Postgres(_) => Options::new().username(Postgres::OWNER.0).set("database", "postgres"),
             Server::Redis(_) => Options::new().set("recovery_delay", "0s"),
             _ => Options::new(),
-        };
-        let kv = Handle::connect(factory, vec![endpoint], "bench", &options).await?;
+        }
+    }
+
+    async fn connect(&self) -> Result<Handle, Failure> {
+        let kv = Handle::connect(self.server.parts().1, vec![self.endpoint()?], "bench", &self.options()).await?;
         kv.check().await?;
         Ok(kv)
     }
 
     /// The bytes and the requests so far.
     async fn totals(&self) -> Result<[f64; 2], Failure> {
-        let requests = match &self.server {
+        if let Server::Postgres(server) = &self.server {
+            // A session may keep its counts to itself until it ends.
+            let sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'postgres'";
+            while server.psql(0, "template1", sessions)?.trim() != "0" {
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        Ok([self.bytes(), self.requests()?])
+    }
+
+    fn requests(&self) -> Result<f64, Failure> {
+        Ok(match &self.server {
             Server::Etcd(server) => server.member(0)?.metric_sum("grpc_server_msg_received_total", &[])?,
             Server::Consul(_) => {
                 ["GET", "PUT", "DELETE"].iter().map(|method| self.proxy.requests(method, "/") as f64).sum()
@@ -125,11 +149,6 @@ impl Counted {
                 status.lines().find_map(|line| line.strip_prefix("Received: ")).ok_or("`srvr` has no count")?.parse()?
             }
             Server::Postgres(server) => {
-                // A session may keep its counts to itself until it ends.
-                let sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'postgres'";
-                while server.psql(0, "template1", sessions)?.trim() != "0" {
-                    tokio::time::sleep(POLL).await;
-                }
                 let sum = "SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = 'postgres'";
                 server.psql(0, "template1", sum)?.trim().parse()?
             }
@@ -142,8 +161,7 @@ impl Counted {
                 };
                 ["evalsha", "xread"].into_iter().filter_map(calls).sum()
             }
-        };
-        Ok([self.bytes(), requests])
+        })
     }
 
     fn bytes(&self) -> f64 {
