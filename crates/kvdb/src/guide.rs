@@ -56,11 +56,16 @@ pub mod blocking {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("recipes.md"))]
 ///
-/// In the reference: [`Election`], [`Membership`], [`Queue`], [`Job`], [`live_value`](crate::Handle::live_value),
+/// In the reference: [`Election`], [`Membership`], [`Once`], [`live_value`](crate::Handle::live_value),
 /// [`watch_value`](crate::Handle::watch_value), [`watch_prefix`], [`KeptLease`], [`PersistentLease`], [`TempKey`], [`RwLock`],
 /// [`Semaphore`], [`KvdbExt::run_transaction`], [`wait_for`], [`LockManager`], [`Mirror`], [`Diff`], [`CallbackWatch`],
 /// [`UpdatesCollector`], [`Handle`], [`Engine`].
 pub mod recipes {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("queues.md"))]
+///
+/// In the reference: [`Queue`], [`RunningJob`], [`Job`].
+pub mod queues {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("shards.md"))]
 ///
