@@ -63,6 +63,10 @@ impl MonitorSlot {
         self.monitor.lock().as_ref()?.upgrade()
     }
 
+    pub(crate) fn is_filled(&self) -> bool {
+        self.get().is_some()
+    }
+
     pub(crate) fn fill(&self, monitor: &Arc<dyn Monitor>) {
         if self.get().is_none() {
             *self.monitor.lock() = Some(Arc::downgrade(monitor));

@@ -116,7 +116,8 @@ impl Outages {
     }
 
     fn probe_until_reachable(&self) {
-        if let Some(probe) = self.probe.get() {
+        let is_observed = self.callback.is_some() || self.monitor.get().is_some_and(|monitor| monitor.is_filled());
+        if let Some(probe) = self.probe.get().filter(|_| is_observed) {
             probe();
         }
     }
