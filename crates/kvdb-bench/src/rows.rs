@@ -76,6 +76,11 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    /// The rows of queues take minutes. Their figures are in `page/apart.md`.
+    pub(crate) fn is_in_report(&self) -> bool {
+        self.server != ALL_SERVERS
+    }
+
     fn is_called(&self, name: &str) -> bool {
         self.name.eq_ignore_ascii_case(name) || self.alias.is_some_and(|alias| alias.eq_ignore_ascii_case(name))
     }

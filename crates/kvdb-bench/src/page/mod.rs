@@ -49,8 +49,7 @@ pub(crate) fn write(
     for plot in [&QUEUE, &WAITERS, &SHARDS] {
         run.count_curves(plot, setup.dir, limit())?;
     }
-    // The rows of queues take minutes. Their figures are in `apart.md`.
-    for row in rows.iter().filter(|row| !row.name.starts_with("queue-")) {
+    for row in rows.iter().filter(|row| row.is_in_report()) {
         let arguments = [row.name, "--json", "--short", "--pairs", &rounds.to_string()];
         let child = Child::start(setup.dir, row.name, &arguments)?;
         let (pairs, problem) = child.finish(limit())?;

@@ -335,7 +335,7 @@ mod tests {
 
     #[test]
     fn every_row_belongs_to_a_store() {
-        for row in crate::rows::ROWS {
+        for row in crate::rows::ROWS.iter().filter(|row| row.is_in_report()) {
             assert!(STORES.iter().any(|(store, ..)| row.name.starts_with(store)), "{}", row.name);
         }
     }
