@@ -115,7 +115,7 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
             let _ = poll!(call);
         }
     }
-    // The reply to a notification is not awaited. A watch that misses one reads the log every 5 s anyway.
+    // The reply to a notification is not awaited. If a handle misses one, its poll finds the change within 5 s.
     let payload = notification.payload();
     let notify = || {
         if !payload.is_empty() {
