@@ -193,9 +193,19 @@ impl Election {
         &self,
         value: impl IntoValue,
         options: ElectionOptions,
+        work: impl FnMut(Fence) -> W,
+    ) -> Result<T> {
+        self.repeat_after_losses(value.into_value(), options, work).await
+    }
+
+    /// Runs `work` in one term after another, until it ends in time with a result other than `LockLost`.
+    async fn repeat_after_losses<T, W: IntoFuture<Output = Result<T>>>(
+        &self,
+        value: Bytes,
+        options: ElectionOptions,
         mut work: impl FnMut(Fence) -> W,
     ) -> Result<T> {
-        let (value, mut backoff) = (value.into_value(), Backoff::new());
+        let mut backoff = Backoff::new();
         loop {
             let mut campaign = self.campaign(value.clone(), options.clone()).await?;
             let fence = campaign.elected().await?;
@@ -256,8 +266,7 @@ impl Election {
         options: ElectionOptions,
         mut work: impl FnMut(Fence) -> W,
     ) -> Result<T, E> {
-        #[expect(deprecated, reason = "both calls share this loop")]
-        let led = self.lead(value, options, |fence: Fence| {
+        let led = self.repeat_after_losses(value.into_value(), options, |fence: Fence| {
             let done = work(fence.clone()).into_future();
             async move {
                 let done = done.await;
