@@ -42,16 +42,28 @@ pub use term::Term;
 /// Elects one leader among any number of candidates. The first candidate leads; the others follow in their order. A
 /// candidate that dies keeps its position until its TTL is over, even if it was only waiting.
 ///
+/// Every replica of a service calls [`run_until`](Self::run_until). It runs the work while this process leads, and campaigns
+/// again after a failure or a loss:
+///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
 /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-/// use kvdb::recipes::{Election, ElectionOptions};
+/// # let stop = kvdb::recipes::wait_for(&kv, "schedule", kvdb::recipes::Condition::Exists);
+/// use kvdb::recipes::{Election, Term};
 ///
-/// let election = Election::new(&kv, "scheduler");
-/// let work = async |fence| kv.put("schedule", "now").fenced_by(&fence).await; // fails if another one leads
-/// election.run("10.0.0.7:80", ElectionOptions::new().id("node-7"), work).await?;
+/// async fn lead(kv: &Handle, term: Term) -> kvdb::Result<()> {
+///     kv.put("schedule", "12:00").fenced_by(&term).await?; // refused if another process leads
+///     term.leaving().await; // an app works until then
+///     Ok(())
+/// }
+///
+/// let election = Election::new(&kv, "scheduler").address("10.0.0.7:80");
+/// election.run_until(stop, |term| lead(&kv, term)).await?;
+/// assert_eq!(election.leader().await?, None); // it has resigned
 /// # Ok(()) }
 /// ```
+///
+/// [`run`](Self::run) leads for one piece of work, and returns its result. [`campaign`](Self::campaign) shows each step.
 ///
 /// An election uses the exclusive lock with its name, so a holder of that lock is the leader, too. With the option
 /// `lock_layout=etcd`, `etcdctl elect` and Go's `concurrency.Election` take part. The value of a candidate is then stored

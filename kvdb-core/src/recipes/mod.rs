@@ -1,12 +1,13 @@
 //! Ready-made building blocks: locks, elections, membership, mirrors and more. All of them work on every store.
 //!
 //! An app holds a [`Handle`](crate::Handle), which `kvdb::connect` returns, and passes it to a recipe.
+//! A service runs an [`Election`], a [`Once`], a [`Queue`] and [`Shards`] in the same way: with `run_until(stop, work)`.
 //! To write your own recipe, use the verbs of a [`Handle`](crate::Handle), and its [`Engine`].
 //!
 //! | job | recipes |
 //! |---|---|
 //! | limit who runs | [`Election`] for one leader, [`RwLock`], [`Semaphore`], [`LockManager`]; [`LockInspector`] lists and breaks locks |
-//! | run a job once across replicas | [`Once`] |
+//! | run a job once across replicas, also periodically | [`Once`] |
 //! | share partitions among replicas | [`Shards`] |
 //! | know who is alive | [`Membership`], and the table below |
 //! | hand out work | [`Queue`] |

@@ -62,18 +62,7 @@ impl Election {
     /// The work should run until [`Term::leaving`]. If it ends earlier, that is a failure: the leader resigns so that another
     /// host can try, and campaigns again after a backoff of 1 s to 30 s. At a loss the work is dropped.
     ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::{prelude::*, recipes::*}; use std::time::Duration; let kv = kvdb::connect("mem:").await?;
-    /// # let stop = tokio::time::sleep(Duration::from_millis(50));
-    /// async fn lead(kv: &Handle, term: Term) -> kvdb::Result<()> {
-    ///     kv.put("schedule", "12:00").fenced_by(&term).await?;
-    ///     term.leaving().await;
-    ///     Ok(())
-    /// }
-    /// Election::new(&kv, "boss").address("10.0.0.7:80").run_until(stop, |term| lead(&kv, term)).await
-    /// # }
-    /// ```
+    /// [`Election`] opens with an example.
     ///
     /// # Errors
     /// A wrong configuration, at the start. Later only errors that cannot pass, see [contract 13.31](crate::contract#13.31).

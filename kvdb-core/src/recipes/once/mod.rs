@@ -33,9 +33,28 @@ use crate::{
 /// How long a call waits for the lock before it also watches the record.
 const UNWATCHED: Duration = Duration::from_millis(200);
 
-/// Runs a job on one of several replicas, once for each number. Every replica makes the same call.
+/// Runs a job on one of several replicas: once in each period, or once for each number. Every replica makes the same call.
 ///
-/// The number comes from the app: the tick of its scheduler, the day, or the version of a schema.
+/// [`run_until`](Self::run_until) runs a periodic job, and retries it until its period is done or over:
+///
+/// ```
+/// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+/// # use kvdb::prelude::*; use std::time::Duration; let kv = kvdb::connect("mem:").await?;
+/// # let stop = kvdb::recipes::wait_for(&kv, "once/report", kvdb::recipes::Condition::Exists);
+/// use kvdb::recipes::{Once, OnceTurn};
+///
+/// async fn send(turn: OnceTurn) -> anyhow::Result<()> {
+///     println!("the report of the day that began at {}", turn.number());
+///     Ok(()) // records the day as done
+/// }
+///
+/// let report = Once::new(&kv, "report").every(Duration::from_secs(24 * 3600));
+/// report.run_until(stop, send).await?;
+/// assert!(report.last().await?.is_some());
+/// # Ok(()) }
+/// ```
+///
+/// [`run`](Self::run) takes the number from the app, such as the version of a schema, and returns when that number is done.
 /// [Contract 13.22](crate::contract#13.22) has the promise.
 ///
 /// ```
@@ -43,10 +62,10 @@ const UNWATCHED: Duration = Duration::from_millis(200);
 /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
 /// use kvdb::recipes::{Once, OnceOutcome};
 ///
-/// let report = Once::new(&kv, "report");
-/// let send = async |_| anyhow::Ok("sent");
-/// assert!(matches!(report.run(7, send).await?, OnceOutcome::Ran("sent")));
-/// assert!(matches!(report.run(7, send).await?, OnceOutcome::Done(_)));
+/// let schema = Once::new(&kv, "schema");
+/// let migrate = async |_| anyhow::Ok("migrated");
+/// assert!(matches!(schema.run(7, migrate).await?, OnceOutcome::Ran("migrated")));
+/// assert!(matches!(schema.run(7, migrate).await?, OnceOutcome::Done(_)));
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]

@@ -74,17 +74,7 @@ impl Once {
     /// [`OnceTurn::leaving`]. After a failure another replica tries, and this one tries again after a backoff of 1 s to 30 s,
     /// until the period is done or over. Running work may outlast its period. Missed periods are skipped.
     ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::{prelude::*, recipes::*}; use std::time::Duration; let kv = kvdb::connect("mem:").await?;
-    /// # let stop = tokio::time::sleep(Duration::from_millis(50));
-    /// async fn report(turn: OnceTurn) -> anyhow::Result<()> {
-    ///     println!("the report of the day that began at {}", turn.number());
-    ///     Ok(())
-    /// }
-    /// Once::new(&kv, "report").every(Duration::from_secs(24 * 3600)).run_until(stop, report).await
-    /// # }
-    /// ```
+    /// [`Once`] opens with an example.
     ///
     /// # Errors
     /// A wrong configuration, at the start. `InvalidArgument` for a tick that is not after the argument of the schedule. Later only

@@ -70,32 +70,38 @@ const SPREAD_LASTS: Duration = Duration::from_secs(1);
 /// After so many claims that others won, a worker looks at the head again.
 const CONFLICTS_PER_LOOK: u32 = 3;
 
-/// A work queue. Many workers can work at the same time, and each job is given to one of them.
+/// A work queue with at-least-once delivery. Many workers can work at the same time, and each job is given to one of them.
+///
+/// Every worker process calls [`run_until`](Self::run_until). It retries failed jobs with a backoff, outlasts outages, and
+/// shuts down gracefully:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-/// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-/// use kvdb::recipes::Queue;
+/// # use kvdb::prelude::*; use std::time::Duration; let kv = kvdb::connect("mem:").await?;
+/// # let stop = kvdb::recipes::wait_for(&kv, "sent/ann", kvdb::recipes::Condition::Exists);
+/// use kvdb::recipes::{Queue, RunningJob};
 ///
-/// let emails = Queue::new(&kv, "emails");
-/// emails.put("welcome user 7").await?;
+/// async fn send(job: RunningJob) -> kvdb::Result<()> {
+///     match job.json::<String>() {
+///         Ok(user) => job.finish_with([txn::put(format!("sent/{user}"), "yes")]).await,
+///         Err(error) => job.dead_letter(&error.to_string()).await,
+///     }
+/// }
 ///
-/// // In each worker, usually in a loop:
-/// let job = emails.next().await?;
-/// println!("sending: {:?}", job.value);
-/// job.finish().await?;
+/// let emails = Queue::new(&kv, "emails").concurrency(8).job_timeout(Duration::from_secs(60));
+/// emails.put_value("ann").await?; // in any process
+/// emails.run_until(stop, send).await?;
+/// assert!(emails.is_empty().await?);
 /// # Ok(()) }
 /// ```
 ///
-/// A job whose worker dies, drops it or loses it is given to another one. So a job can be done twice, also because its
-/// worker died after the work and before [`Job::finish`]. [`Job::finish_with`] writes the result and removes the job in one
-/// step, so that each result is there once.
+/// A job whose worker dies or loses it is given to another one. So a job can be done twice, also because its worker died
+/// just after the work. [`RunningJob::finish_with`] writes the result and removes the job in one step, so that each result
+/// is there once. A job that hangs stays with its worker, unless there is a [`job_timeout`](Self::job_timeout).
 ///
-/// A job that was dropped because its work failed is retried after the TTL, 16 s by default. So a short outage of something
-/// that the work needs does not use up all attempts. [`Job::give_back`] lets another worker have it immediately.
+/// [`after`](Self::after) and [`at`](Self::at) delay a job. [`next`](Self::next) claims a single job, for a loop of your own.
 ///
-/// A job that hangs stays with its worker: use `tokio::time::timeout` for the work. If a worker is killed while it waits for a
-/// job, the others that wait get none for about 5 s; on Consul it takes longer.
+/// If a worker is killed while it waits for a job, the others that wait get none for about 5 s; on Consul it takes longer.
 ///
 /// Keep the queue, and give clones of it to the tasks of a process: they share what they have read. On Consul and ZooKeeper a new
 /// `Queue` reads the ids of all jobs for its first one.
@@ -268,7 +274,22 @@ impl Queue {
     }
 
     /// Waits for a job and claims it. Several workers that wait get jobs in FIFO order. They can also be
-    /// tasks of one process, with clones of this queue.
+    /// tasks of one process, with clones of this queue. A service uses [`run_until`](Self::run_until) instead.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// let emails = kvdb::recipes::Queue::new(&kv, "emails");
+    /// emails.put("welcome user 7").await?;
+    /// let job = emails.next().await?;
+    /// assert_eq!(job.value, "welcome user 7");
+    /// job.finish().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// A job that is dropped because its work failed is retried after the [TTL](Self::ttl). So a short outage of something that
+    /// the work needs does not use up all attempts. [`Job::give_back`] lets another worker have it immediately. Limit work that
+    /// can hang with `tokio::time::timeout`.
     ///
     /// Poll the future until it returns, or drop it. If it is not polled for 5 s, for example because another branch of the same
     /// `select!` is awaiting something long, it loses its position among the waiting workers. If it was the first, the other workers get no

@@ -139,19 +139,7 @@ impl Queue {
     /// before. It is retried for more than an hour, unless [`tries`](Self::tries) or the backoff is set. A job that fails or is dropped
     /// during the drain is given back without a counted attempt. So return an error to abandon a job at [`RunningJob::leaving`].
     ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::{prelude::*, recipes::*}; use std::time::Duration; let kv = kvdb::connect("mem:").await?;
-    /// # let stop = tokio::time::sleep(Duration::from_millis(50));
-    /// async fn send(job: RunningJob) -> kvdb::Result<()> {
-    ///     match job.json::<String>() {
-    ///         Ok(user) => job.finish_with([txn::put(format!("sent/{user}"), "yes")]).await,
-    ///         Err(error) => job.dead_letter(&error.to_string()).await,
-    ///     }
-    /// }
-    /// Queue::new(&kv, "mail").concurrency(8).run_until(stop, send).await
-    /// # }
-    /// ```
+    /// [`Queue`] opens with an example.
     ///
     /// # Errors
     /// A wrong configuration, at the start. Later only errors that cannot pass, see [contract 13.31](crate::contract#13.31).

@@ -40,12 +40,12 @@ const MOST_SHARDS: u32 = 65_536;
 /// ```
 /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
 /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-/// # let stop = tokio::time::sleep(std::time::Duration::from_millis(50));
+/// # let stop = async { while kv.count("offsets").await.unwrap() < 64 { tokio::task::yield_now().await } };
 /// use kvdb::recipes::{Shard, Shards};
 ///
 /// async fn consume(kv: Handle, shard: Shard) -> anyhow::Result<()> {
-///     shard.leaving().await; // an app works until then
 ///     kv.put_value(&format!("offsets/{}", shard.number()), &42).fenced_by(&shard).await?;
+///     shard.leaving().await; // an app works until then
 ///     Ok(()) // returning hands the shard over
 /// }
 ///
@@ -129,32 +129,22 @@ impl Shards {
         self
     }
 
-    /// Joins the set, and runs `work` for each shard that this member owns. It goes on through outages.
+    /// Joins the set, and runs `work` for each shard that this member owns, until `stop` resolves. It then drains and releases
+    /// all shards, so others take them immediately. It goes on through outages.
     ///
     /// Work that ends before [`Shard::leaving`] is reported to [`on_failure`](Self::on_failure). The member keeps the
     /// shard, and starts the work again after a pause that grows from 1 s to 30 s.
     ///
     /// All work runs inside of this future, like the branches of a `select!`. Move blocking work to another thread.
     ///
+    /// [`Shards`] opens with an example.
+    ///
     /// # Errors
     /// `InvalidArgument` if the set has another number of shards. A wrong configuration, at the start. Later only errors that
-    /// cannot pass, see [contract 13.31](crate::contract#13.31).
+    /// cannot pass, see [contract 13.31](crate::contract#13.31). A handle that is closed during the drain drops the work immediately.
     ///
     /// # Cancel safety
     /// If the future is dropped, all work is dropped without a drain, and the shards are released in the background.
-    /// [`run_until`](Self::run_until) stops gracefully.
-    pub async fn run<W, E>(&self, work: impl FnMut(Shard) -> W) -> Result<()>
-    where
-        W: Future<Output = Result<(), E>>,
-        E: Into<Failure>,
-    {
-        self.run_until(std::future::pending::<()>(), work).await
-    }
-
-    /// As [`run`](Self::run), until `stop` resolves. It then drains and releases all shards, so others take them immediately.
-    ///
-    /// # Errors
-    /// As [`run`](Self::run). Also if the handle is closed during the drain, which drops the work immediately.
     pub async fn run_until<W, E>(&self, stop: impl Future, work: impl FnMut(Shard) -> W) -> Result<()>
     where
         W: Future<Output = Result<(), E>>,
@@ -169,6 +159,18 @@ impl Shards {
             never = work.log.keep_flushing() => match never {},
             ended = supervisor.run(stop, member::run(self, &supervisor, &work)) => ended,
         }
+    }
+
+    /// As [`run_until`](Self::run_until), but without a graceful shutdown: it ends only with an error, or when it is dropped.
+    ///
+    /// # Errors
+    /// As [`run_until`](Self::run_until).
+    pub async fn run<W, E>(&self, work: impl FnMut(Shard) -> W) -> Result<()>
+    where
+        W: Future<Output = Result<(), E>>,
+        E: Into<Failure>,
+    {
+        self.run_until(std::future::pending::<()>(), work).await
     }
 
     /// Returns the owner of each shard, by its number. A shard has none while it moves, or if no member runs.
@@ -217,7 +219,7 @@ impl ShardOwners {
     /// through outages.
     ///
     /// # Errors
-    /// As [`Shards::run`]. A call after an error starts again with the present owners.
+    /// As [`Shards::run_until`]. A call after an error starts again with the present owners.
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
