@@ -1,7 +1,6 @@
 //! A test that is written as the manual teaches finds the classic bugs of a small service, and passes the correct one.
 //!
 //! `KVDB_SEEDS` sets how many seeds the correct service runs. `./test sim` runs 1,000.
-#![expect(deprecated, reason = "`transact` must keep working")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -65,9 +64,9 @@ async fn book(kv: &Handle, lock: &LockGuard, bug: Bug) {
                 tx.put_value("paid", &(tx.get_value("paid").await?.unwrap_or(0_u64) + 1))?;
                 tx.put(&receipt, "")?;
             }
-            Ok(())
+            Ok::<_, kvdb_core::Error>(())
         };
-        while kv.transact(&pay).fenced_by(lock).await.is_err() {
+        while kv.run_transaction(&pay).fenced_by(lock).await.is_err() {
             sleep(SECOND).await;
         }
         sleep(3 * SECOND).await;

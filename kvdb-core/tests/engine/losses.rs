@@ -1,5 +1,4 @@
 //! What follows the loss of a lock: its holder gets the error, and its key blocks nobody.
-#![expect(deprecated, reason = "`lead` must keep working")]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -47,7 +46,7 @@ async fn after_an_outage_a_candidate_leads_without_waiting_for_a_ttl() {
                 kv.put_value("token", &fence.token().get()).fenced_by(fence).await?;
                 std::future::pending::<Result<()>>().await
             };
-            Election::new(&kv, "boss").lead(name, ElectionOptions::new(), work).await
+            Election::new(&kv, "boss").run(name, ElectionOptions::new(), work).await
         });
     }
     let observer = sim.client("observer").unwrap();

@@ -1,4 +1,3 @@
-#![expect(deprecated, reason = "`transact` must keep working")]
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -7,11 +6,28 @@ use kvdb_core::txn::{absent, get, modified, present, put, value};
 
 use crate::common::{Plan, ShortLeases, lacking, open, store};
 
+#[tokio::test]
+#[expect(deprecated, reason = "`transact` must keep working")]
+async fn transact_repeats_its_closure_after_a_conflict_and_needs_no_error_type() {
+    let kv = store();
+    let runs = AtomicUsize::new(0);
+    let raised = kv.transact(async |tx| {
+        let count = tx.get_value::<u32>("count").await?.unwrap_or(0) + 1;
+        if runs.fetch_add(1, Ordering::SeqCst) == 0 {
+            kv.put("count", "6").await?;
+        }
+        tx.put_value("count", &count)?;
+        Ok(count)
+    });
+    assert_eq!(raised.await.unwrap(), 7);
+    assert_eq!(kv.get_value("count").await.unwrap(), Some(7));
+}
+
 #[tokio::test(start_paused = true)]
-async fn the_deadline_of_transact_counts_from_its_call() {
+async fn the_deadline_of_a_transaction_counts_from_its_call() {
     let (kv, runs) = (store(), AtomicUsize::new(0));
     let error = kv
-        .transact(|tx| {
+        .run_transaction(|tx| {
             let (run, kv) = (runs.fetch_add(1, Ordering::SeqCst), &kv);
             async move {
                 tx.get("k").await?;
@@ -81,7 +97,7 @@ async fn without_native_transactions_only_the_necessary_keys_are_read() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_first_run_does_not_use_up_the_default_timeout() {
     let kv = kvdb::connect("mem:").await.unwrap();
-    let raised = kv.transact(async |tx| {
+    let raised = kv.run_transaction(async |tx| {
         if tx.get("a").await?.is_none() {
             kv.put("a", "of another writer").await?;
             tokio::time::sleep(std::time::Duration::from_secs(11)).await;

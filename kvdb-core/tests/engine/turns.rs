@@ -1,5 +1,4 @@
 //! Contract 4.11 in simulated time: a turn saves runs, and never holds up other calls for long.
-#![expect(deprecated, reason = "`transact` must keep working")]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -52,7 +51,7 @@ async fn a_closure_can_wait_for_a_lock_whose_holder_transacts() {
                 let _held = lock().await?;
                 return add_one(&kv).await;
             }
-            let inside = kv.transact(async |tx| {
+            let inside = kv.run_transaction(async |tx| {
                 if reads_first {
                     tx.get("count").await?;
                 }
@@ -72,12 +71,12 @@ async fn a_closure_can_wait_for_a_lock_whose_holder_transacts() {
 async fn runs_of_200(kv: &Handle, keys: impl Fn(usize) -> Vec<String>) -> usize {
     let runs = AtomicUsize::new(0);
     let call = async |keys: Vec<String>| {
-        let raised = kv.transact(async |tx| {
+        let raised = kv.run_transaction(async |tx| {
             runs.fetch_add(1, Ordering::SeqCst);
             for key in &keys {
                 raise(&tx, key).await?;
             }
-            Ok(())
+            Ok::<_, kvdb_core::Error>(())
         });
         raised.await
     };
@@ -133,16 +132,16 @@ async fn quick_calls_in_a_loop_do_not_starve_a_slow_one() {
         let raise_in = async |tx: Tx<'_, Handle>, millis: u64| {
             raise(&tx, "count").await?;
             sleep(Duration::from_millis(millis)).await;
-            Ok(())
+            Ok::<_, kvdb_core::Error>(())
         };
         let runs = AtomicUsize::new(0);
         let next_run = || case.runs[runs.fetch_add(1, Ordering::SeqCst).min(case.runs.len() - 1)];
-        let mut slow = kv.transact(|tx| raise_in(tx, next_run()));
+        let mut slow = kv.run_transaction(|tx| raise_in(tx, next_run()));
         if let Some(millis) = case.timeout {
             slow = slow.timeout(Duration::from_millis(millis));
         }
         let quick = async |_| loop {
-            kv.transact(|tx| raise_in(tx, 2)).await.unwrap();
+            kv.run_transaction(|tx| raise_in(tx, 2)).await.unwrap();
         };
         tokio::select! {
             biased;

@@ -1,5 +1,4 @@
 //! Tests of the option `trim_slashes`.
-#![expect(deprecated, reason = "`transact` must keep working")]
 
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Diff, Queue};
@@ -41,7 +40,7 @@ async fn keys(ctx: Ctx) -> Proof {
 
 async fn transaction(ctx: Ctx) -> Proof {
     let (kv, exact) = handles(&ctx).await?;
-    let seen = kv.transact(|tx| async move {
+    let seen = kv.run_transaction(|tx| async move {
         tx.put("/a/b", "first")?;
         tx.put("a//b", "second")?;
         tx.get("a/b/").await

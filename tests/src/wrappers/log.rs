@@ -1,4 +1,3 @@
-#![expect(deprecated, reason = "`transact` must keep working")]
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -176,7 +175,7 @@ pub(super) async fn canary(on: On) -> Proof {
     kv.put_value("json", &vec![CANARY; 3]).await?;
     kv.get_value::<u32>("json").await.err();
     kv.import(&[KvPair::new("imported", CANARY)]).await?;
-    kv.transact(|tx| async move {
+    kv.run_transaction(|tx| async move {
         tx.get("json").await?;
         tx.put("json", CANARY)
     })

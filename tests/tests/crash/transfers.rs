@@ -1,7 +1,6 @@
 //! The process is killed while it moves money between accounts and changes who is on a shift.
 //! After each restart, also at past revisions, the sum of the accounts must be unchanged, and each shift must have
 //! somebody on it. Every acknowledged transfer must be counted.
-#![expect(deprecated, reason = "`transact` must keep working")]
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -83,7 +82,7 @@ async fn transfers(kv: &Handle, task: usize) -> Result<()> {
         let (from, to) = (&format!("account/{from}"), &format!("account/{to}"));
         let amount = (n % 90) as i64;
         let done = kv
-            .transact(move |tx| async move {
+            .run_transaction(move |tx| async move {
                 let source: i64 = tx.get_value(from).await?.unwrap_or_default();
                 let target: i64 = tx.get_value(to).await?.unwrap_or_default();
                 let counted: u64 = tx.get_value(count).await?.unwrap_or_default();
@@ -92,7 +91,7 @@ async fn transfers(kv: &Handle, task: usize) -> Result<()> {
                     tx.put_value(to, &(target + amount))?;
                 }
                 tx.put_value(count, &(counted + 1))?;
-                Ok(counted + 1)
+                Ok::<_, kvdb::Error>(counted + 1)
             })
             .timeout(LONG);
         let done = done.await?;
@@ -106,7 +105,7 @@ async fn shifts(kv: &Handle, task: usize) -> Result<()> {
     let (shift, place) = (task / 4, task / 2 % 2);
     let (mine, theirs) = (&format!("shift/{shift}/{place}"), &format!("shift/{shift}/{}", 1 - place));
     loop {
-        kv.transact(move |tx| async move {
+        kv.run_transaction(move |tx| async move {
             let on = |pair: Option<KvPair>| pair.is_some_and(|pair| pair.value == "on");
             let other_stays = on(tx.get(theirs).await?);
             match on(tx.get(mine).await?) {
@@ -114,7 +113,7 @@ async fn shifts(kv: &Handle, task: usize) -> Result<()> {
                 true => {}
                 false => drop(tx.put(mine, "on")?),
             }
-            Ok(())
+            Ok::<_, kvdb::Error>(())
         })
         .timeout(LONG)
         .await?;

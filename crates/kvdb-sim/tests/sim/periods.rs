@@ -1,5 +1,4 @@
 //! Three ways to run a job in each of 100 periods on one of three processes, and how often each repeats or loses it.
-#![expect(deprecated, reason = "`transact` must keep working")]
 
 use std::cell::RefCell;
 use std::io::Write as _;
@@ -55,12 +54,12 @@ impl Way {
                 Err(error) => Err(error),
             },
             Self::AtMostOnce => {
-                let is_due = kv.transact(async |tx| {
+                let is_due = kv.run_transaction(async |tx| {
                     let is_due = tx.get_value::<u32>("last").await?.is_none_or(|last| last < period);
                     if is_due {
                         tx.put_value("last", &period)?;
                     }
-                    Ok(is_due)
+                    Ok::<_, kvdb_core::Error>(is_due)
                 });
                 if is_due.await? { job.await } else { Ok(()) }
             }

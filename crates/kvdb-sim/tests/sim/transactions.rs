@@ -1,5 +1,4 @@
 //! Transactions in code (contract 4.5, 4.7, 4.8), and their way through a mirror.
-#![expect(deprecated, reason = "`transact` must keep working")]
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -48,7 +47,7 @@ async fn transfer(client: &Client) -> Result<()> {
     let from = within(0..ACCOUNTS.len());
     let began = Instant::now();
     ledger.commits.most_transfers.update(|most| most + 1);
-    let sum = client.kv.transact(async |tx| {
+    let sum = client.kv.run_transaction(async |tx| {
         let mut sum = 0;
         for (index, account) in ACCOUNTS.into_iter().enumerate() {
             let balance = tx.get_value::<i64>(account).await?.unwrap_or(0);
@@ -57,7 +56,7 @@ async fn transfer(client: &Client) -> Result<()> {
         }
         let count = tx.get_value::<usize>("transfers").await?.unwrap_or(0);
         tx.put_value("transfers", &(count + 1))?;
-        Ok(sum)
+        Ok::<_, kvdb_core::Error>(sum)
     });
     let sum = sum.await.inspect_err(|error| {
         ledger.commits.most_transfers.update(|most| most - usize::from(error.retry() != Retry::Ambiguous));
@@ -94,13 +93,13 @@ async fn draw_ticket(client: &Client) -> Result<()> {
     let ledger = &client.ledger;
     let written = COUNTERS[within(0..COUNTERS.len())];
     let began = Instant::now();
-    let ticket = client.kv.transact(async |tx| {
+    let ticket = client.kv.run_transaction(async |tx| {
         let mut highest = 0;
         for counter in COUNTERS {
             highest = tx.get_value::<u64>(counter).await?.unwrap_or(0).max(highest);
         }
         tx.put_value(written, &(highest + 1))?;
-        Ok(highest + 1)
+        Ok::<_, kvdb_core::Error>(highest + 1)
     });
     let ticket = ticket.await?;
     client.note(format_args!("drew the ticket {ticket}"));

@@ -1,4 +1,3 @@
-#![expect(deprecated, reason = "`transact` must keep working")]
 use std::sync::Arc;
 
 use kvdb_core::prelude::*;
@@ -124,7 +123,9 @@ pub(super) async fn every_read(ctx: Ctx) -> Proof {
         ensure!(reply.succeeded, "{kind}: compares show another state");
         ensure_eq!(reply.results[0].pair().and_then(KvPair::text), Some("2"), "{kind}");
         ensure_eq!(reply.results[1], TxnResult::Get(None), "{kind}");
-        let read = snapshot.transact(|tx| async move { Ok(tx.get("d/3").await?.map(|pair| pair.value)) }).await?;
+        let read = snapshot
+            .run_transaction(|tx| async move { Ok::<_, kvdb_core::Error>(tx.get("d/3").await?.map(|pair| pair.value)) })
+            .await?;
         ensure_eq!(read, Some("3".into()), "{kind}");
         // A snapshot of a snapshot is the same.
         let again = snapshot.snapshot(&["d"]).await?;

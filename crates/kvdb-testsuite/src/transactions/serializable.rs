@@ -1,4 +1,3 @@
-#![expect(deprecated, reason = "`transact` must keep working")]
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -23,7 +22,7 @@ fn account(n: usize) -> String {
 /// Moves some money, if there is enough of it.
 async fn transfer(kv: &Handle, from: usize, to: usize, amount: i64) -> kvdb_core::Result<bool> {
     let (from, to) = (&account(from), &account(to));
-    kv.transact(|tx| async move {
+    kv.run_transaction(|tx| async move {
         let source: i64 = tx.get_value(from).await?.unwrap_or_default();
         tokio::task::yield_now().await;
         let target: i64 = tx.get_value(to).await?.unwrap_or_default();
@@ -147,14 +146,14 @@ pub(super) async fn write_skew(ctx: Ctx) -> Proof {
                 let (mine, theirs) = (&mine, &theirs);
                 barrier.wait().await;
                 let left = kv
-                    .transact(|tx| async move {
+                    .run_transaction(|tx| async move {
                         let other_stays = tx.get(theirs).await?.is_some_and(|pair| pair.value == "on");
                         let here = tx.get(mine).await?.is_some_and(|pair| pair.value == "on");
                         tokio::task::yield_now().await;
                         if other_stays && here {
                             tx.put(mine, "off")?;
                         }
-                        Ok(other_stays && here)
+                        Ok::<_, Error>(other_stays && here)
                     })
                     .timeout(LONG)
                     .await?;

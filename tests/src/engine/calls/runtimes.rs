@@ -1,5 +1,4 @@
 //! Calls on threads and in runtimes that are not the handle's.
-#![expect(deprecated, reason = "`lead` and `transact` must keep working")]
 
 use std::future::Future;
 use std::sync::Arc;
@@ -67,7 +66,7 @@ pub(super) async fn without(ctx: Ctx) -> Proof {
             kv.delete("d/a").await?;
             // Calls that pause or have a time limit.
             let runs = AtomicUsize::new(0);
-            kv.transact(|tx| {
+            kv.run_transaction(|tx| {
                 let (run, kv) = (runs.fetch_add(1, Ordering::SeqCst), &kv);
                 async move {
                     tx.get("e").await?;
@@ -142,7 +141,8 @@ pub(super) async fn idle(ctx: Ctx) -> Proof {
             names_the_cause(soon("a list", kv.list("").timeout(short)).await?)?;
             names_the_cause(soon("a lock", kv.lock("job").wait(short).timeout(short)).await?)?;
             let election = Election::new(&kv, "boss");
-            let lead = election.lead("", kvdb_core::recipes::ElectionOptions::new(), |_| async { Ok(()) });
+            let lead = election
+                .run("", kvdb_core::recipes::ElectionOptions::new(), |_| async { Ok::<_, kvdb_core::Error>(()) });
             let waits = async { tokio::join!(lead, watch.next(), lock.lost()) };
             let (led, event, lost) = soon("the end of the waits", waits).await?;
             ensure!(led.is_err() && event.as_ref().is_some_and(Result::is_err), "{led:?} {event:?}");

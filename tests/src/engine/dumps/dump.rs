@@ -1,4 +1,3 @@
-#![expect(deprecated, reason = "`transact` must keep working")]
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -180,7 +179,7 @@ async fn history(kv: &Handle) -> Proof {
             2 => drop(kv.txn().then(put(&key, vec![round, 0xff])).then(put("last", format!("{round}"))).await?),
             3 => drop(kv.test_and_set(&key, "made", "set").await?),
             _ => {
-                kv.transact(async |tx| {
+                kv.run_transaction(async |tx| {
                     let count = tx.get_value::<u32>("count").await?.unwrap_or(0);
                     tx.put_value("count", &(count + 1))
                 })

@@ -1,4 +1,3 @@
-#![expect(deprecated, reason = "`lead` must keep working")]
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -69,6 +68,7 @@ pub(super) async fn hands_over(ctx: Ctx) -> Proof {
     Ok(())
 }
 
+#[expect(deprecated, reason = "`lead` must keep working")]
 pub(super) async fn work_of_the_leader(ctx: Ctx) -> Proof {
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
     let election = Election::new(&kv, "job");

@@ -1,4 +1,3 @@
-#![expect(deprecated, reason = "`transact` must keep working")]
 use kvdb_core::prelude::*;
 use kvdb_core::txn::{delete, get, present, put};
 use kvdb_core::{CallOptions, Fence};
@@ -53,6 +52,7 @@ pub(super) async fn decides(ctx: Ctx) -> Proof {
     Ok(())
 }
 
+#[expect(deprecated, reason = "`.fence(&lock)` must keep working")]
 pub(super) async fn refuses(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     kv.put("a", "1").await?;
@@ -62,13 +62,13 @@ pub(super) async fn refuses(ctx: Ctx) -> Proof {
     ensure!(fenced(lock.fence()).await?.succeeded);
     let absent = kv.txn().fence(&lock).when(present("b")).then(put("a", "then")).otherwise(get("a")).await?;
     ensure_eq!((absent.succeeded, absent.results.len()), (false, 1));
-    let counted = kv.transact(async |tx| tx.put("count", "1")).fence(&lock).await;
+    let counted = kv.run_transaction(async |tx| tx.put("count", "1")).fence(&lock).await;
     ensure!(counted.is_ok(), "{counted:?}");
     lock.release().await?;
     // Neither branch runs, whether or not there is a new holder.
     for _ in 0..2 {
         expect_kind(fenced(lock.fence()).await, &ErrorKind::LockLost)?;
-        let late = kv.transact(async |tx| tx.put("count", "2")).fenced_by(lock.fence()).await;
+        let late = kv.run_transaction(async |tx| tx.put("count", "2")).fenced_by(lock.fence()).await;
         expect_kind(late, &ErrorKind::LockLost)?;
         let _next = other.lock("job").await?;
     }

@@ -1,4 +1,4 @@
-//! Tests of transactions: those that the store or the engine evaluates, [`kvdb::Tx`] and `transact`.
+//! Tests of transactions: those that the store or the engine evaluates, [`kvdb::Tx`] and `run_transaction`.
 
 mod emulated;
 mod fence;
@@ -34,7 +34,7 @@ tests! {
         "4.5 without NATIVE_TXN a commit is Modified when what was read has changed", lacks(NATIVE_TXN) => tx::conflicts;
         "4.6 prepare keeps to the limits of the commit" => tx::prepare_limits;
         "4.6 after commit or abort every call is InvalidArgument" => tx::ended;
-        "4.7 transact: 64 tasks raise one counter and lose nothing" => transact::counter;
+        "4.7 run_transaction: 64 tasks raise one counter and lose nothing" => transact::counter;
         "4.11 a transaction that has its turn delays none on other keys" => transact::other_keys;
         "4.11 a transaction inside of another one does not wait for it" => transact::nested;
         "4.7 a closure that always conflicts is Contention within its time" => transact::always_conflicts;

@@ -1,4 +1,3 @@
-#![expect(deprecated, reason = "`transact` must keep working")]
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -26,14 +25,14 @@ pub(super) async fn counter(ctx: Ctx) -> Proof {
             let mut results = Vec::new();
             for _ in 0..EACH {
                 results.push(
-                    kv.transact(|tx| {
+                    kv.run_transaction(|tx| {
                         runs.fetch_add(1, Ordering::SeqCst);
                         async move {
                             let count: u64 = tx.get_value("count").await?.unwrap_or_default();
                             // Other tasks can run between the read and the write.
                             tokio::task::yield_now().await;
                             tx.put_value("count", &(count + 1))?;
-                            Ok(count + 1)
+                            Ok::<_, Error>(count + 1)
                         }
                     })
                     .timeout(LONG)
@@ -62,7 +61,7 @@ pub(super) async fn always_conflicts(ctx: Ctx) -> Proof {
     loop {
         let (runs, began) = (AtomicUsize::new(0), Instant::now());
         let outcome = kv
-            .transact(|tx| {
+            .run_transaction(|tx| {
                 let run = runs.fetch_add(1, Ordering::SeqCst);
                 let other = &other;
                 async move {
@@ -101,7 +100,7 @@ pub(super) async fn own_error(ctx: Ctx) -> Proof {
     // does not count.
     let runs = AtomicUsize::new(0);
     ensure_eq!(
-        kv.transact(|tx| {
+        kv.run_transaction(|tx| {
             let run = runs.fetch_add(1, Ordering::SeqCst);
             let other = &other;
             async move {
@@ -114,7 +113,7 @@ pub(super) async fn own_error(ctx: Ctx) -> Proof {
                     return Err(Error::new(ErrorKind::Internal, "the two differ"));
                 }
                 tx.put("equal", x.unwrap_or_default())?;
-                Ok(run)
+                Ok::<_, Error>(run)
             }
         })
         .await?,
@@ -125,7 +124,7 @@ pub(super) async fn own_error(ctx: Ctx) -> Proof {
     // If the reads are consistent, the error is returned at once, and nothing is written.
     let runs = AtomicUsize::new(0);
     let error = expect_kind(
-        kv.transact(|tx| {
+        kv.run_transaction(|tx| {
             runs.fetch_add(1, Ordering::SeqCst);
             async move {
                 tx.get("x").await?;
@@ -140,7 +139,7 @@ pub(super) async fn own_error(ctx: Ctx) -> Proof {
     ensure_eq!((runs.load(Ordering::SeqCst), kv.get("left").await?), (1, None), "runs, and what they left");
     // If the reads change all the time, a closure that always fails is not repeated for ever.
     let within = kv
-        .transact(|tx| {
+        .run_transaction(|tx| {
             let other = &other;
             async move {
                 tx.get("x").await?;
@@ -157,15 +156,15 @@ pub(super) async fn own_error(ctx: Ctx) -> Proof {
 pub(super) async fn ends_itself(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let aborted = kv
-        .transact(|tx| async move {
+        .run_transaction(|tx| async move {
             tx.put("aborted", "1")?;
             tx.abort()?;
-            Ok(7)
+            Ok::<_, Error>(7)
         })
         .await?;
     ensure_eq!((aborted, kv.get("aborted").await?), (7, None));
     let revision = kv
-        .transact(|tx| async move {
+        .run_transaction(|tx| async move {
             tx.put("committed", "1")?;
             tx.commit().await
         })
@@ -174,7 +173,7 @@ pub(super) async fn ends_itself(ctx: Ctx) -> Proof {
     // A closure that commits itself and has a conflict is repeated, like one without its own commit.
     let (other, runs) = (ctx.open().await?, AtomicUsize::new(0));
     let last = kv
-        .transact(|tx| {
+        .run_transaction(|tx| {
             let (run, other) = (runs.fetch_add(1, Ordering::SeqCst), &other);
             async move {
                 tx.get("k").await?;
@@ -183,14 +182,14 @@ pub(super) async fn ends_itself(ctx: Ctx) -> Proof {
                 }
                 tx.put("own", format!("{run}"))?;
                 tx.commit().await?;
-                Ok(run)
+                Ok::<_, Error>(run)
             }
         })
         .await?;
     ensure_eq!((last, kv.get("own").await?.map(|pair| pair.value)), (1, Some("1".into())));
     // A closure that uses the transaction after its end gets an error.
     let late = kv
-        .transact(|tx| async move {
+        .run_transaction(|tx| async move {
             tx.abort()?;
             tx.put("late", "1")
         })
@@ -223,7 +222,7 @@ pub(super) async fn take_turns(ctx: Ctx) -> Proof {
     for _ in 0..TASKS {
         let (kv, runs) = (kv.clone(), Arc::clone(&runs));
         tasks.spawn(async move {
-            let raised = kv.transact(async |tx| {
+            let raised = kv.run_transaction(async |tx| {
                 runs.fetch_add(1, Ordering::SeqCst);
                 raise(&tx, "count").await
             });
@@ -242,7 +241,7 @@ where
     W: Future<Output = Result<()>> + Send,
 {
     let runs = AtomicUsize::new(0);
-    let raised = kv.transact(async |tx| {
+    let raised = kv.run_transaction(async |tx| {
         tx.get("settings").await?;
         raise(&tx, key).await?;
         match runs.fetch_add(1, Ordering::SeqCst) {
@@ -259,7 +258,7 @@ pub(super) async fn other_keys(ctx: Ctx) -> Proof {
     let in_another_task = async || {
         let (kv, runs) = (kv.clone(), Arc::clone(&runs));
         let task = tokio::spawn(async move {
-            let raised = kv.transact(async |tx| {
+            let raised = kv.run_transaction(async |tx| {
                 runs.fetch_add(1, Ordering::SeqCst);
                 tx.get("settings").await?;
                 raise(&tx, "b").await
@@ -276,7 +275,7 @@ pub(super) async fn other_keys(ctx: Ctx) -> Proof {
 pub(super) async fn nested(ctx: Ctx) -> Proof {
     let (kv, runs) = (ctx.open().await?, AtomicUsize::new(0));
     let inner = || {
-        let raised = kv.transact(async |tx| {
+        let raised = kv.run_transaction(async |tx| {
             runs.fetch_add(1, Ordering::SeqCst);
             raise(&tx, "a").await
         });
