@@ -16,10 +16,13 @@ const MACHINE: &str = r#"
     done >programs.json
     export ROOT_OF_TEST=$PWD
     printf 'test %s ... ignored, why: ./test %s\n' usual consul timed 'soak consul' slow deployments >consul.ignored
-    printf 'test %s ... ignored, why: ./test %s\n' root command mac redb flood 'soak redb' outage soak >cli.ignored
+    printf 'test %s ... ignored, why: ./test %s\n' served command mac redb flood 'soak redb' outage soak >cli.ignored
+    printf 'test %s ... ignored, needs %s: ./test command\n' users root disk 'a disk, by unshare' >>cli.ignored
     mkdir tests/upgrade; stub tests/upgrade/run 'echo "upgrade: $*."'
     stub bin/cargo 'echo "cargo [$KVDB_TEST_STORES] $*"; grep -v "${UNBUILT:-^$}" programs.json'
     stub bin/flock :; stub bin/setpriv :
+    stub bin/id 'echo "${USER_ID:-0}"'
+    stub bin/unshare '[ "$LACKS" != unshare ]'
     stub bin/uname 'echo "${SYSTEM:-Linux}"'
     stub crates/kvdb-servers/fetch.sh 'for x; do [ $x != "$LACKS" ] || { echo "Install $x" >&2; exit 1; }; echo "$x 1.0"; done'
     PATH=$PWD/bin:$PATH
@@ -59,8 +62,11 @@ fn a_backend_runs_its_ignored_tests_on_servers_and_its_other_tests_without() {
 #[test]
 fn the_reason_of_an_ignored_test_selects_its_run() {
     for (command, lines) in [
-        ("./test", &["--exact usual:", "--exact root mac:", "cargo [] test --no-fail-fast --\n", "--doc"][..]),
-        ("./test command", &["--exact root mac:"]),
+        (
+            "./test",
+            &["--exact usual:", "--exact served mac users disk:", "cargo [] test --no-fail-fast --\n", "--doc"][..],
+        ),
+        ("./test command", &["--exact served mac users disk:"]),
         ("./test redb", &["--exact mac:"]),
         ("./test soak", &["--exact timed slow:", "--exact flood outage:", "set KVDB_SEED="]),
         ("./test soak memory redb consul", &["--exact timed slow:", "--exact flood:", "upgrade: redb consul."]),
@@ -142,6 +148,22 @@ fn a_store_without_a_server_is_skipped() {
     {
         assert!(said.contains(text), "{text}: {said}");
     }
+}
+
+#[test]
+fn tests_that_need_a_missing_privilege_are_left_out_and_named() {
+    let all = "passed on memory redb etcd consul zookeeper postgres redis";
+    for (lack, what, rest) in [("USER_ID=1000", "root", "disk"), ("LACKS=unshare", "unshare", "users")] {
+        for (command, passed) in [("./test", all), ("UNBUILT=name.:.con ./test command", "passed")] {
+            let said = run(&format!("{lack} {command}"), 0, &format!("{passed}; SKIPPED the tests that need: {what}"));
+            assert!(said.contains(&format!("--exact served mac {rest}:")), "{said}");
+            assert!(said.contains(&format!("SKIPPED {what}: ")), "{said}");
+        }
+    }
+    run("USER_ID=1000 ./test redb", 0, "all green on redb only");
+    run("LACKS=unshare ./test redb", 0, "passed on redb; SKIPPED the tests that need: unshare");
+    run("USER_ID=1000 KVDB_TEST_REQUIRE=all ./test", 1, "FAILED: servers");
+    run("USER_ID=1000 KVDB_TEST_REQUIRE=all ./test command", 1, "FAILED: privileges");
 }
 
 #[test]

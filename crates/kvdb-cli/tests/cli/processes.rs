@@ -126,9 +126,7 @@ fn a_file_of_mode_0400_is_read_and_not_written() {
 #[ignore = "needs root, to be several users: ./test command"]
 fn users_share_a_file_that_they_may_write_and_trust_no_other_listener() {
     let (kvdb, (alice, bob, stranger)) = (Kvdb::new(), ((60_001, 60_000), (60_002, 60_000), (60_003, 60_003)));
-    if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: only root can be several users");
-    }
+    assert!(rustix::process::geteuid().is_root(), "only root can be several users");
     let put = |user| of_user(&kvdb, user, &["put", "a", "2"]).output().unwrap();
     kvdb.ok(&["put", "a", "1"]);
     chown(kvdb.path("kvdb.redb"), Some(0), Some(60_000)).unwrap();

@@ -298,11 +298,8 @@ struct Users {
 }
 
 impl Users {
-    fn new(store: &'static str, directory_user: u32, directory_mode: u32) -> Option<Self> {
-        if !geteuid().is_root() {
-            eprintln!("skipped: only root can be several users");
-            return None;
-        }
+    fn new(store: &'static str, directory_user: u32, directory_mode: u32) -> Self {
+        assert!(geteuid().is_root(), "only root can be several users");
         let users = Self { kvdb: Kvdb::new(), store };
         // Another process copies it, because a file cannot be run while a thread of this one has it open for writing.
         assert!(Command::new("cp").arg(binary()).arg(users.kvdb.path("kvdb")).status().unwrap().success());
@@ -313,7 +310,7 @@ impl Users {
         users.set_mode("data/kvdb.redb", 0o660);
         chown(users.kvdb.path("data"), Some(directory_user), None).unwrap();
         users.set_mode("data", directory_mode);
-        Some(users)
+        users
     }
 
     fn file(&self) -> PathBuf {
@@ -358,7 +355,7 @@ impl Users {
 #[test]
 #[ignore = "needs root, to be several users: ./test command"]
 fn users_share_beside_the_socket_of_a_killed_owner_in_a_sticky_directory() {
-    let Some(users) = Users::new(AUTO, 0, 0o1777) else { return };
+    let users = Users::new(AUTO, 0, 0o1777);
     users.watch(ALICE).end_by(Signal::KILL);
     assert_eq!(users.socket().metadata().unwrap().uid(), ALICE);
     let (mut bob, mut carol) = (users.watch(BOB), users.watch(CAROL));
@@ -395,7 +392,7 @@ fn app_restarts(users: &Users, signal: Signal, peer: &[&str]) -> (Process, Proce
 #[ignore = "needs root, to be several users: ./test command"]
 fn a_watch_that_cannot_write_the_directory_lets_the_restarted_app_in() {
     for (store, signal) in [(AUTO, Signal::TERM), (SHARED, Signal::TERM), (SHARED, Signal::KILL)] {
-        let Some(users) = Users::new(store, ALICE, 0o755) else { return };
+        let users = Users::new(store, ALICE, 0o755);
         let (mut app, mut peer) = app_restarts(&users, signal, &WATCH);
         users.put(CAROL, "k/1", [&mut app, &mut peer]);
         // A short command gets in, too, and the file comes back after it.
@@ -408,7 +405,7 @@ fn a_watch_that_cannot_write_the_directory_lets_the_restarted_app_in() {
 #[test]
 #[ignore = "needs root, to be several users: ./test command"]
 fn a_lock_that_cannot_write_the_directory_is_held_through_a_restart_of_the_app() {
-    let Some(users) = Users::new(SHARED, ALICE, 0o755) else { return };
+    let users = Users::new(SHARED, ALICE, 0o755);
     let job = r#"echo held; read -r _; "$0" put k/fenced v --fenced >/dev/null && echo written"#;
     let lock = ["lock", "job", "--", "sh", "-c", job, "../kvdb"];
     let (mut app, mut peer) = app_restarts(&users, Signal::KILL, &lock);
@@ -422,7 +419,7 @@ fn a_lock_that_cannot_write_the_directory_is_held_through_a_restart_of_the_app()
 #[test]
 #[ignore = "needs root, to be several users: ./test command"]
 fn several_peers_that_cannot_write_the_directory_let_the_restarted_app_in() {
-    let Some(users) = Users::new(AUTO, ALICE, 0o755) else { return };
+    let users = Users::new(AUTO, ALICE, 0o755);
     let (mut app, mut peers) = (users.watch(ALICE), [BOB, BOB, BOB, CAROL, CAROL, CAROL].map(|user| users.watch(user)));
     for key in ["k/1", "k/2", "k/3"] {
         app.end_by(Signal::TERM);
@@ -435,7 +432,7 @@ fn several_peers_that_cannot_write_the_directory_let_the_restarted_app_in() {
 #[test]
 #[ignore = "needs root, to be several users: ./test command"]
 fn errors_name_the_directory_that_nobody_can_write_and_sharing_begins_when_one_can() {
-    let Some(mut users) = Users::new(SHARED, 0, 0o755) else { return };
+    let mut users = Users::new(SHARED, 0, 0o755);
     let refusal = |users: &Users| String::from_utf8(users.run(BOB, &["put", "k/0", "v"]).stderr).unwrap();
     let err = refusal(&users);
     assert!(err.contains("Make the directory writable, or use `shared=auto`"), "{err}");
@@ -450,7 +447,7 @@ fn errors_name_the_directory_that_nobody_can_write_and_sharing_begins_when_one_c
 #[test]
 #[ignore = "needs root, to be several users: ./test command"]
 fn a_user_gets_in_who_may_write_the_file_only_since_the_owner_has_started() {
-    let Some(users) = Users::new(AUTO, ALICE, 0o755) else { return };
+    let users = Users::new(AUTO, ALICE, 0o755);
     chown(users.file(), Some(ALICE), None).unwrap();
     users.set_mode("data/kvdb.redb", 0o600);
     let mut owner = users.watch(ALICE);
@@ -479,7 +476,7 @@ fn has_retried(process: &mut Process) {
 #[ignore = "needs root, to be several users: ./test command"]
 fn a_peer_outlives_a_take_over_without_rights() {
     for (name, closed, open) in [("data/kvdb.redb", 0o440, 0o660), ("data", 0o700, 0o777)] {
-        let Some(users) = Users::new(AUTO, 0, 0o777) else { return };
+        let users = Users::new(AUTO, 0, 0o777);
         let (owner, mut peer) = (users.watch(0), users.watch(BOB));
         users.set_mode(name, closed);
         owner.end_by(Signal::TERM);

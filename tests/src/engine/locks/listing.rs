@@ -67,15 +67,16 @@ async fn end_lease(ctx: &Ctx, name: &str) -> Proof {
 pub(super) async fn lock_delay(ctx: Ctx) -> Proof {
     let ttl = ctx.short_ttl();
     let delay = super::delay(&ctx, ttl).await?;
-    if delay.is_zero() {
-        return Ok(());
-    }
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     let inspector = LockInspector::new(&other);
     let _lock = kv.lock("job").id("gone").ttl(ttl).await?;
     let _permit = Semaphore::new(&kv, "pool", 2)?.acquire().id("gone").ttl(ttl).await?;
     end_lease(&ctx, "job").await?;
     let all = inspector.list().await?;
+    if delay.is_zero() {
+        ensure!(all.iter().all(|lock| lock.delayed.is_empty()), "a store without a lock delay lists one: {all:?}");
+        return Ok(());
+    }
     ensure_eq!(all.len(), 2);
     ensure!(all[0].holders.is_empty() && all[0].waiters.is_empty());
     ensure_eq!((&*all[0].delayed[0].id, all[0].kind(), all[1].kind()), ("gone", "lock", "semaphore"));

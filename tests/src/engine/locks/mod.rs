@@ -64,7 +64,7 @@ tests! {
         "8.8 the fatal callback may call anything", needs(LEASES) => hold::may_call_anything;
         "8.17 a released key that comes back is found after many locks without lease_info", needs(LEASES) => lost_writes::release_after_many;
         "8.14 the domains with locks inside of a domain are found", needs(LEASES) => listing::other_domains;
-        "8.14 a lock is listed while its lock delay runs", needs(LEASES) => listing::lock_delay;
+        "8.14 a lock is listed while its lock delay runs", needs(LEASES | SHARED_LEASES) => listing::lock_delay;
     }
     Simulator {
         "8.3 a dead store returns Unavailable, not LockTimeout", needs(LEASES) => wait::dead_store;
