@@ -1,4 +1,4 @@
-//! How to do things with kvdb, page by page. All examples are compiled.
+//! How to do things with kvdb, page by page. The tests run its examples.
 
 // Only rustdoc reads the pages, so that the library builds in a checkout without symbolic links.
 #![allow(missing_docs)]

@@ -52,40 +52,38 @@ fn on_etcd() {
     let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
     let endpoint = server.endpoints().remove(0);
     run_all_twice(&[&endpoint], &[&server.uri()]);
-    assert_eq!(run(Path::new("."), "fenced_lock", &[&endpoint]), ["wrote version"]);
     let version = kvdb::portworx::version("etcd-kv", &endpoint, kvdb::Options::new());
     assert_eq!(tokio::runtime::Runtime::new().unwrap().block_on(version).unwrap().api, "etcdv3");
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+#[ignore = "needs etcd: ./test etcd"]
+fn the_program_of_the_readme_writes_only_under_its_lock() {
+    use kvdb::prelude::*;
+
+    let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
+    let endpoint = server.endpoints().remove(0);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let options = Options::new().timeout(std::time::Duration::from_secs(60));
+    let kv = runtime.block_on(kvdb::new("etcdv3", "myapp", &[&endpoint], options)).unwrap();
+    let locks = || runtime.block_on(kvdb::recipes::LockInspector::new(&kv).list()).unwrap();
+    let version = || runtime.block_on(kv.get("version").into_future()).unwrap();
+
+    let held = runtime.block_on(kv.lock("deploy").into_future()).unwrap();
+    std::thread::scope(|scope| {
+        let program = scope.spawn(|| run(Path::new("."), "fenced_lock", &[&endpoint]));
+        crate::process::until("the program waits", || locks().first()?.waiters.first().map(drop));
+        assert_eq!(version(), None);
+        runtime.block_on(held.release()).unwrap();
+        assert_eq!(program.join().unwrap(), ["wrote version"]);
+    });
+    assert_eq!(version().unwrap().value, "1.4");
+    assert!(locks().is_empty());
 }
 
 #[test]
 fn the_readme_shows_an_example() {
     let (_header, program) = include_str!("../../examples/fenced_lock.rs").split_once("\n\n").unwrap();
     assert!(include_str!("../../../../README.md").contains(&format!("```rust\n{program}```\n")));
-}
-
-/// The README's second block.
-#[expect(dead_code, reason = "it only has to compile")]
-async fn jobs(kv: kvdb::Handle, stop: tokio_util::sync::CancellationToken) -> kvdb::Result<()> {
-    use kvdb::recipes::*;
-    const DAY: std::time::Duration = std::time::Duration::from_secs(86_400);
-    let write = async |kv: kvdb::Handle, fence| kvdb::KvdbExt::put(&kv, "done", "yes").fenced_by(fence).await.map(drop);
-    let lead = |term: Term| write(kv.clone(), term.fence());
-    let report = |turn: OnceTurn| write(kv.clone(), turn.fence());
-    let send = |job: RunningJob| write(kv.clone(), job.fence());
-    let consume = |shard: Shard| write(kv.clone(), shard.fence());
-    Election::new(&kv, "boss").run_until(stop.cancelled(), lead).await?;
-    Once::new(&kv, "report").every(DAY).run_until(stop.cancelled(), report).await?;
-    Queue::new(&kv, "mail").concurrency(8).run_until(stop.cancelled(), send).await?;
-    Shards::new(&kv, "ingest", 64).run_until(stop.cancelled(), consume).await?;
-    Ok(())
-}
-
-#[test]
-fn the_calls_in_the_readme_compile_as_typed() {
-    let calls =
-        Vec::from_iter(include_str!("../../../../README.md").lines().filter(|line| line.contains(".run_until(")));
-    assert_eq!(calls.len(), 4, "{calls:?}");
-    for call in calls {
-        assert!(include_str!("examples.rs").contains(call), "`jobs` lacks {call}");
-    }
 }

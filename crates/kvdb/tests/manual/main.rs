@@ -9,5 +9,7 @@ mod links;
 #[cfg(all(feature = "sim", feature = "metrics"))]
 mod monitoring;
 mod options;
+#[cfg(all(feature = "sim", feature = "memory"))]
+mod pages;
 mod process;
 mod service;

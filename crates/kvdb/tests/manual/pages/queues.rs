@@ -1,0 +1,431 @@
+//! `docs/queues.md`
+
+mod first {
+    use kvdb::prelude::*;
+    use kvdb::recipes::{Queue, RunningJob};
+    use std::time::Duration;
+
+    async fn work(kv: &Handle, stop: impl Future) -> kvdb::Result<()> {
+        let emails = Queue::new(kv, "emails").concurrency(8).job_timeout(Duration::from_secs(60));
+        emails.put_value("ann").await?; // in any process
+        emails.run_until(stop, send).await
+    }
+
+    async fn send(job: RunningJob) -> anyhow::Result<()> {
+        let Ok(user) = job.json::<String>() else { return Ok(job.dead_letter("not a name").await?) };
+        println!("welcome, {user}");
+        Ok(()) // finishes the job
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_good_job_is_finished_and_a_bad_one_is_dead() -> anyhow::Result<()> {
+        let kv = kvdb::sim::Sim::new().client("a")?;
+        let emails = Queue::new(&kv, "emails");
+        emails.put("no JSON").await?;
+        work(&kv, tokio::time::sleep(Duration::from_secs(1))).await?;
+        assert!(emails.is_empty().await?);
+        let reasons = Vec::from_iter(emails.dead_jobs().await?.into_iter().filter_map(|job| job.reason));
+        assert_eq!(reasons, ["not a name"]);
+        Ok(())
+    }
+}
+
+mod payment {
+    use kvdb::prelude::*;
+    use kvdb::recipes::RunningJob;
+
+    async fn book(kv: &Handle, job: RunningJob) -> kvdb::Result<()> {
+        let Ok(amount) = job.json::<u64>() else { return job.dead_letter("not an amount").await };
+        let booked = format!("booked/{}", job.id);
+        let booking = kv.run_transaction(async |tx| {
+            if tx.get(&booked).await?.is_none() {
+                let balance: u64 = tx.get_value("balances/ann").await?.unwrap_or(0);
+                tx.put_value("balances/ann", &(balance + amount))?;
+                tx.put(&booked, "yes")?; // a later attempt finds this key
+            }
+            Ok::<_, kvdb::Error>(())
+        });
+        booking.fenced_by(&job).await?; // refused if another worker has the job by now
+        job.finish_with([txn::delete(&booked)]).await
+    }
+
+    #[test]
+    fn each_payment_is_booked_once_although_work_is_repeated() {
+        use kvdb::recipes::Queue;
+        use kvdb::sim::{Fault, Profile, Seeds};
+        use std::cell::Cell;
+        use tokio_util::sync::CancellationToken;
+
+        use crate::pages::{SECOND, until};
+
+        let repeated_bookings = Cell::new(0);
+        for profile in [Profile::Etcd, Profile::Consul] {
+            Seeds::new(profile).count(4).run(async |sim| {
+                let observer = sim.client("observer")?;
+                sim.spare("observer");
+                let payments = Queue::new(&observer, "payments");
+                for second in 0..100 {
+                    payments.after(second * SECOND).put("5").await?;
+                }
+                let stop = CancellationToken::new();
+                let worker = async |name| {
+                    let kv = sim.client(name)?;
+                    let work = async |job: RunningJob| {
+                        let is_booked = observer.get(&format!("booked/{}", job.id)).await?.is_some();
+                        repeated_bookings.set(repeated_bookings.get() + u32::from(is_booked));
+                        book(&kv, job).await
+                    };
+                    Queue::new(&kv, "payments").run_until(stop.cancelled(), work).await
+                };
+                let faults = async {
+                    let kinds = [Fault::Cut, Fault::LostReply, Fault::Delay, Fault::EndedLeases];
+                    sim.random_faults(&kinds, 100 * SECOND).await;
+                    until(async || payments.is_empty().await).await;
+                    stop.cancel();
+                    Ok(())
+                };
+                tokio::try_join!(worker("a"), worker("b"), faults)?;
+                assert_eq!(observer.get_value("balances/ann").await?, Some(500));
+                assert_eq!(observer.count("booked").await?, 0);
+                Ok::<_, kvdb::Error>(())
+            });
+        }
+        assert!(repeated_bookings.get() > 0, "no fault came between a booking and the end of its job");
+    }
+}
+
+mod retries {
+    use kvdb::prelude::*;
+    use kvdb::recipes::{Queue, RunningJob};
+    use std::time::Duration;
+
+    enum Reply {
+        Accepted,
+        RetryAfter(Duration),
+    }
+
+    trait Client {
+        async fn post(&self, body: &[u8]) -> anyhow::Result<Reply>;
+    }
+
+    async fn deliver(kv: &Handle, client: &impl Client, stop: impl Future) -> kvdb::Result<()> {
+        let hooks = Queue::new(kv, "hooks").backoff(Duration::from_secs(1), Duration::from_secs(3600));
+        hooks.run_until(stop, |job| call(client, job)).await
+    }
+
+    async fn call(client: &impl Client, job: RunningJob) -> anyhow::Result<()> {
+        if let Reply::RetryAfter(pause) = client.post(&job.value).await? {
+            job.snooze(pause).await?;
+        }
+        Ok(())
+    }
+
+    /// It fails, asks for a pause of a minute, and then accepts.
+    #[derive(Default)]
+    struct Server {
+        calls: std::cell::RefCell<Vec<tokio::time::Instant>>,
+    }
+
+    impl Client for Server {
+        async fn post(&self, _: &[u8]) -> anyhow::Result<Reply> {
+            self.calls.borrow_mut().push(tokio::time::Instant::now());
+            match self.calls.borrow().len() {
+                1 => anyhow::bail!("503"),
+                2 => Ok(Reply::RetryAfter(Duration::from_secs(60))),
+                _ => Ok(Reply::Accepted),
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failure_gets_the_backoff_and_a_refusal_its_pause() -> anyhow::Result<()> {
+        let kv = kvdb::sim::Sim::new().client("a")?;
+        let hooks = Queue::new(&kv, "hooks");
+        hooks.put("paid").await?;
+        let server = Server::default();
+        deliver(&kv, &server, crate::pages::until(async || hooks.is_empty().await)).await?;
+        let [failed, refused, accepted] = server.calls.take()[..] else { anyhow::bail!("not three calls") };
+        assert!((1..=2).contains(&(refused - failed).as_secs()));
+        assert_eq!((accepted - refused).as_secs(), 60);
+        Ok(())
+    }
+}
+
+mod unique {
+    use kvdb::prelude::*;
+    use kvdb::recipes::{Queue, RunningJob};
+
+    /// Returns false if an export of this user is queued or running already.
+    async fn request_export(kv: &Handle, exports: &Queue, user: &str) -> kvdb::Result<bool> {
+        let marker = format!("exporting/{user}");
+        let add = kv.txn().when(txn::absent(&marker)).then(txn::put(&marker, "yes")).then(exports.put_op(user));
+        Ok(add.await?.succeeded)
+    }
+
+    async fn export(job: RunningJob) -> kvdb::Result<()> {
+        let Some(user) = job.text() else { return job.dead_letter("not a name").await };
+        println!("exporting the data of {user}");
+        job.finish_with([txn::delete(format!("exporting/{user}"))]).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_has_one_job_until_it_is_finished() -> anyhow::Result<()> {
+        for profile in kvdb::sim::Profile::ALL {
+            let kv = kvdb::sim::Sim::like(*profile).client("a")?;
+            let exports = Queue::new(&kv, "exports");
+            let request = |user| request_export(&kv, &exports, user);
+            let (first, second) = tokio::try_join!(request("ann"), request("ann"))?;
+            assert!(first != second && request("bob").await?);
+            assert_eq!(exports.len().await?, 2);
+
+            exports.run_until(crate::pages::until(async || exports.is_empty().await), export).await?;
+            assert!(request("ann").await?);
+        }
+        Ok(())
+    }
+}
+
+mod priorities {
+    use kvdb::prelude::*;
+    use kvdb::recipes::{Queue, RunningJob};
+    use tokio_util::sync::CancellationToken;
+
+    async fn work(
+        kv: &Handle,
+        stop: &CancellationToken,
+        send: impl AsyncFn(RunningJob) -> anyhow::Result<()>,
+    ) -> kvdb::Result<()> {
+        let urgent = Queue::new(kv, "urgent-mail").concurrency(8);
+        let bulk = Queue::new(kv, "bulk-mail").concurrency(2);
+        tokio::try_join!(
+            urgent.run_until(stop.cancelled(), |job| send(job)),
+            bulk.run_until(stop.cancelled(), |job| send(job)),
+        )?;
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_urgent_job_does_not_wait_for_the_backlog() -> anyhow::Result<()> {
+        use crate::pages::SECOND;
+        use tokio::time::sleep;
+
+        let kv = kvdb::sim::Sim::new().client("a")?;
+        let bulk = Queue::new(&kv, "bulk-mail");
+        let urgent = Queue::new(&kv, "urgent-mail");
+        for _ in 0..100 {
+            bulk.put("news").await?;
+        }
+        let stop = CancellationToken::new();
+        let send = async |_| {
+            sleep(SECOND).await;
+            Ok(())
+        };
+        let check = async {
+            sleep(5 * SECOND).await;
+            urgent.put("your code").await?;
+            sleep(SECOND + SECOND / 10).await;
+            assert!(urgent.is_empty().await?);
+            assert!((85..95).contains(&bulk.len().await?));
+            stop.cancel();
+            Ok(())
+        };
+        tokio::try_join!(work(&kv, &stop, send), check)?;
+        Ok(())
+    }
+}
+
+mod rate_limit {
+    use kvdb::prelude::*;
+    use kvdb::recipes::{Election, Queue, RunningJob, Term};
+    use std::time::Duration;
+    use tokio::time::MissedTickBehavior;
+
+    /// Starts 10 jobs a second at most.
+    async fn work(
+        kv: &Handle,
+        stop: impl Future,
+        send: impl AsyncFn(RunningJob) -> anyhow::Result<()>,
+    ) -> kvdb::Result<()> {
+        let mut ticks = tokio::time::interval(Duration::from_millis(100));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay); // no burst after an idle time
+        let ticks = tokio::sync::Mutex::new(ticks);
+        let paced = async |job| {
+            ticks.lock().await.tick().await;
+            send(job).await
+        };
+        // The jobs must drain sooner than the leader, which has 10 s.
+        let texts = Queue::new(kv, "texts").concurrency(8).drain(Duration::from_secs(5));
+        let lead = async |term: Term| texts.run_until(term.leaving(), paced).await;
+        Election::new(kv, "text-sender").run_until(stop, lead).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_fleet_keeps_the_rate_through_an_idle_time_and_a_deploy() -> anyhow::Result<()> {
+        use crate::pages::SECOND;
+        use tokio::time::{Instant, sleep};
+
+        let sim = kvdb::sim::Sim::new();
+        let texts = Queue::new(&sim.client("producer")?, "texts");
+        let starts = std::cell::RefCell::new(Vec::new());
+        let send = async |_| {
+            starts.borrow_mut().push(Instant::now());
+            sleep(SECOND / 2).await;
+            Ok(())
+        };
+        // Every five seconds the oldest replica stops.
+        let replica = async |number: u32| {
+            sleep(number * SECOND / 100).await;
+            work(&sim.client(&number.to_string())?, sleep(5 * (number + 1) * SECOND), &send).await
+        };
+        let produce = async {
+            sleep(3 * SECOND).await;
+            for _ in 0..200 {
+                texts.put("hello").await?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(futures_util::future::try_join_all((0..40).map(replica)), produce)?;
+        let starts = starts.take();
+        assert_eq!(starts.len(), 200);
+        assert!(starts.iter().zip(starts.iter().skip(11)).all(|(first, twelfth)| *twelfth - *first >= SECOND));
+        assert!(*starts.last().unwrap() - *starts.first().unwrap() < 25 * SECOND);
+        Ok(())
+    }
+}
+
+mod outbox {
+    use kvdb::prelude::*;
+    use kvdb::recipes::{Election, Queue, Term};
+    use std::time::Duration;
+
+    #[derive(Clone, serde::Serialize, serde::Deserialize)]
+    struct Row {
+        id: i64,
+        job: String,
+    }
+
+    trait Outbox {
+        /// `SELECT id, job FROM outbox ORDER BY id LIMIT 1`
+        async fn oldest(&self) -> anyhow::Result<Option<Row>>;
+        /// `DELETE FROM outbox WHERE id = $1`
+        async fn delete(&self, id: i64) -> anyhow::Result<()>;
+    }
+
+    async fn relay(kv: &Handle, outbox: &impl Outbox, stop: impl Future) -> kvdb::Result<()> {
+        Election::new(kv, "outbox").run_until(stop, |term| move_rows(kv, outbox, term)).await
+    }
+
+    async fn move_rows(kv: &Handle, outbox: &impl Outbox, term: Term) -> anyhow::Result<()> {
+        let mail = Queue::new(kv, "mail");
+        while !term.is_leaving() {
+            match outbox.oldest().await? {
+                Some(row) => {
+                    kv.txn().fenced_by(&term).then(mail.put_value_op(&row)?).await?.or_err()?;
+                    outbox.delete(row.id).await?;
+                }
+                None => drop(tokio::time::timeout(Duration::from_secs(1), term.leaving()).await),
+            }
+        }
+        Ok(())
+    }
+
+    /// The first deletion of the row 2 fails.
+    struct Table {
+        rows: std::cell::RefCell<Vec<Row>>,
+        has_failed: std::cell::Cell<bool>,
+    }
+
+    impl Outbox for Table {
+        async fn oldest(&self) -> anyhow::Result<Option<Row>> {
+            Ok(self.rows.borrow().first().cloned())
+        }
+
+        async fn delete(&self, id: i64) -> anyhow::Result<()> {
+            anyhow::ensure!(id != 2 || self.has_failed.replace(true), "the connection broke");
+            self.rows.borrow_mut().retain(|row| row.id != id);
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_row_becomes_a_job_and_only_a_failure_repeats_one() -> anyhow::Result<()> {
+        let sim = kvdb::sim::Sim::new();
+        let rows = Vec::from_iter((1..=3).map(|id| Row { id, job: "welcome".to_owned() }));
+        let table = Table { rows: rows.into(), has_failed: false.into() };
+        let replica = async |name| relay(&sim.client(name)?, &table, tokio::time::sleep(Duration::from_secs(60))).await;
+        tokio::try_join!(replica("a"), replica("b"))?;
+        assert!(table.rows.borrow().is_empty());
+
+        let mail = Queue::new(&sim.client("worker")?, "mail");
+        let mut ids = Vec::new();
+        while !mail.is_empty().await? {
+            let job = mail.next().await?;
+            ids.push(job.json::<Row>()?.id);
+            job.finish().await?;
+        }
+        assert_eq!(ids, [1, 2, 2, 3]);
+        Ok(())
+    }
+}
+
+mod breaker {
+    use kvdb::prelude::*;
+    use kvdb::recipes::{Queue, RunningJob};
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
+    use tokio_util::sync::CancellationToken;
+
+    const MOST_FAILURES: u32 = 20;
+
+    async fn work(
+        kv: &Handle,
+        stop: &CancellationToken,
+        send: impl AsyncFn(RunningJob) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let failures = Arc::new(AtomicU32::new(0));
+        let give_up = stop.child_token();
+        let mail = Queue::new(kv, "mail").on_failure({
+            let failures = Arc::clone(&failures);
+            let give_up = give_up.clone();
+            move |_, _| {
+                if failures.fetch_add(1, Ordering::Relaxed) + 1 >= MOST_FAILURES {
+                    give_up.cancel();
+                }
+            }
+        });
+        let counted = async |job| send(job).await.inspect(|()| failures.store(0, Ordering::Relaxed));
+        mail.run_until(give_up.cancelled(), counted).await?;
+        anyhow::ensure!(stop.is_cancelled(), "{MOST_FAILURES} jobs in a row have failed");
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_failures_in_a_row_stop_the_worker_and_no_job_is_lost() -> anyhow::Result<()> {
+        let kv = kvdb::sim::Sim::new().client("a")?;
+        let mail = Queue::new(&kv, "mail");
+        for _ in 0..100 {
+            mail.put("ann").await?;
+        }
+        let stop = CancellationToken::new();
+        let attempts = std::cell::Cell::new(0);
+        let is_broken = std::cell::Cell::new(true);
+        let send = async |_| {
+            attempts.set(attempts.get() + 1);
+            anyhow::ensure!(!is_broken.get() && attempts.get() % 2 == 0, "no route to host");
+            Ok(())
+        };
+        let error = work(&kv, &stop, &send).await.unwrap_err();
+        assert_eq!(error.to_string(), "20 jobs in a row have failed");
+        assert_eq!(attempts.get(), 20);
+        assert_eq!(mail.len().await?, 100);
+
+        is_broken.set(false);
+        let drained = async {
+            crate::pages::until(async || Ok(mail.len().await? < 20)).await;
+            stop.cancel();
+            Ok(())
+        };
+        tokio::try_join!(work(&kv, &stop, &send), drained)?;
+        Ok(())
+    }
+}
