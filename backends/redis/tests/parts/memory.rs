@@ -109,6 +109,24 @@ async fn batches_retries_and_delayed_jobs_drain_on_a_full_server() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Redis: ./test redis"]
+async fn on_a_full_server_a_job_that_writes_ends_dead_unless_it_snoozes() {
+    let server = Server::start(&[]);
+    let kv = connect(&server.endpoint, &plain()).await;
+    let queue = Queue::new(&kv, "mail").tries(1).ttl(LONG);
+    queue.put("fails").await.unwrap();
+    queue.put("snoozes").await.unwrap();
+    server.run("CONFIG SET maxmemory 1");
+    let write = async |job: RunningJob| match kv.put("result", "1").await {
+        Err(error) if error == ErrorKind::StorageFull && job.value == "snoozes" => job.snooze(LONG).await,
+        written => written.map(drop),
+    };
+    let have_ended = async || queue.stats().await.map(|jobs| jobs.dead == 1 && jobs.scheduled == 1).unwrap();
+    queue.run_until(until("one job is dead and one snoozed", have_ended), write).await.unwrap();
+    assert_eq!(queue.dead_jobs().await.unwrap().remove(0).value, "fails");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
 async fn refused_puts_with_a_ttl_leave_no_leases() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &plain()).await;
