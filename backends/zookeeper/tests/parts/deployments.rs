@@ -51,10 +51,12 @@ async fn an_ensemble_survives_the_end_of_a_client_with_25000_leased_keys() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]
 async fn a_list_of_225_megabytes_is_read_in_parts() {
-    let (_own, neighbour, store) = start(ZooKeeperSetup::default()).await;
+    let (own, neighbour, store) = start(ZooKeeperSetup::default()).await;
+    // On a busy machine the server can pause for seconds while it grows.
+    let writer = open_at(&own.endpoints(), &patient()).await;
     let value = "v".repeat(50_000);
     for n in 0..4500 {
-        drop(written(&store, vec![], put(&key(n), &value)).await);
+        drop(written(&writer, vec![], put(&key(n), &value)).await);
     }
     let pages: Vec<_> = store.list(&KeyRange::prefix(b"d/"), &Scan::default()).try_collect().await.unwrap();
     assert_eq!(pages.iter().flat_map(|page| &page.entries).filter(|entry| entry.value == value).count(), 4500);

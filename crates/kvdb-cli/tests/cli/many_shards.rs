@@ -16,6 +16,9 @@ const MEMBERS: usize = 16;
 /// How long settling may take on an overloaded machine.
 const LIMIT: Duration = Duration::from_secs(300);
 
+/// One scenario at a time: five fleets and their servers starve each other, and late replies open further connections.
+static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 struct Scenario {
     shards: u32,
     budget: Budget,
@@ -71,6 +74,7 @@ struct Member {
 
 impl Scenario {
     async fn run(self, server: &Cluster) {
+        let _turn = TURN.lock().await;
         let workers = vec![Vec::new(); self.shards as usize];
         let ledger = Arc::new(Mutex::new(Ledger { workers, ..Ledger::default() }));
         let mut members = Vec::new();
@@ -156,7 +160,8 @@ mod deployments {
     #[ignore = "run by ./test deployments"]
     async fn many_shards_settle_on_consul() {
         let server = Consul::start(ConsulSetup::default().durable().default_sessions()).unwrap();
-        Scenario { shards: 256, budget: Budget::Always(28), options: Options::new() }.run(&server).await;
+        // A handle has 28. After a late reply it opens 3 more, and those that it replaces stay open for some seconds.
+        Scenario { shards: 256, budget: Budget::Always(2 * 28 + 3), options: Options::new() }.run(&server).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

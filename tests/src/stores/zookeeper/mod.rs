@@ -74,6 +74,8 @@ const SETUPS: &[Setup] = &[
         label: "zookeeper of three",
         tier: Tier::Soak,
         start: |_| Ok(ZooKeeper::start(shared_zookeeper().nodes(3))?.cluster),
+        // On a busy machine, three servers can need more than the default of 3 s for a write.
+        options: |_| Ok(vec![("dial_timeout", "15s".to_owned()), ("session_timeout", "30s".to_owned())]),
         backend: Coverage::EachStatement,
         engine: &[],
         runs: depends_on_members,
