@@ -1,5 +1,5 @@
 //! Runs one replica in the simulator, scrapes it, and passes the series to `promtool test rules`.
-#![allow(clippy::unwrap_used, reason = "tests")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -169,8 +169,11 @@ pub(super) fn assert_alerts(targets: &[Target], alerts: &[&str]) {
     let rules = std::path::absolute("examples/service/alerts.yml").unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, json!({ "rule_files": [rules], "tests": [test] }).to_string()).unwrap();
-    let mut promtool = Command::new(kvdb_servers::promtool().unwrap());
-    let tested = promtool.args(["test", "rules"]).arg(file.path()).output().unwrap();
+    // The package contains this file, so it cannot ask `kvdb-servers`, which is not published.
+    let servers = std::env::var("KVDB_SERVERS_DIR").unwrap_or_else(|_| "../../target/servers".to_owned());
+    let mut promtool = Command::new(format!("{servers}/promtool/usr/bin/promtool"));
+    let tested = promtool.args(["test", "rules"]).arg(file.path()).output();
+    let tested = tested.expect("promtool: run `crates/kvdb-servers/fetch.sh promtool`");
     let said = [tested.stdout, tested.stderr].concat();
     assert!(tested.status.success(), "{}", String::from_utf8_lossy(&said));
 }
