@@ -17,6 +17,7 @@ use crate::{CallOptions, Capabilities, Error, ErrorKind, Key, Lease, LeaseId, Le
 mod claims;
 mod cleanup;
 mod held_keys;
+mod refusal;
 mod replaced;
 mod session;
 mod strays;
@@ -26,6 +27,7 @@ use claims::Claims;
 use cleanup::Cleanup;
 pub(crate) use held_keys::HeldKey;
 use held_keys::HeldKeys;
+use refusal::LastRefusal;
 use replaced::TtlLeases;
 pub(crate) use session::{LeaseSession, SessionUse};
 use session::{Sessions, renew, until_due};
@@ -41,6 +43,7 @@ pub(crate) struct Leases {
     pub(crate) claims: Arc<Claims>,
     pub(crate) held_keys: Arc<HeldKeys>,
     sessions: Sessions,
+    last_refusal: LastRefusal,
     granted: Granted,
     ttl_leases: TtlLeases,
 }
@@ -97,6 +100,7 @@ impl Leases {
             cleanup,
             claims,
             sessions: Sessions::default(),
+            last_refusal: LastRefusal::default(),
             granted: Granted::default(),
             ttl_leases: TtlLeases::default(),
         }
@@ -168,7 +172,7 @@ impl Leases {
         let mut sent = Instant::now();
         let attempt = || {
             sent = Instant::now();
-            grant()
+            grant().inspect(|result| self.last_refusal.note(result))
         };
         // If a reply is lost, nobody knows its lease: it expires.
         let (lease, granted) = deadline.harmless(attempt).await?;

@@ -266,15 +266,19 @@ impl Leases {
         deadline: &mut Deadline,
     ) -> Result<SessionUse> {
         // The call that grants has its own deadline; waiting for it must not add up with this one.
-        let mut place = deadline.one(async { Ok(slot.lock().await) }).await?;
+        let limit = deadline.limit();
+        let explain = |error| self.last_refusal.explain(error, limit);
+        let mut place = deadline.one(async { Ok(slot.lock().await) }).await.map_err(explain)?;
         self.core.ensure_open()?;
         if let Some(session) = place.as_ref().filter(|session| session.is_alive()) {
             session.users.fetch_add(1, Ordering::AcqRel);
             return Ok(SessionUse::counted(Arc::clone(session)));
         }
         let (lease, granted, sent) = match delay {
-            Some(_) => self.grant_by(ttl, deadline, || self.core.backend.grant_with_delay(ttl)).await?,
-            None => self.grant(ttl, deadline).await?,
+            Some(_) => {
+                self.grant_by(ttl, deadline, || self.core.backend.grant_with_delay(ttl)).await.map_err(explain)?
+            }
+            None => self.grant(ttl, deadline).await.map_err(explain)?,
         };
         let granted = self.held_keys.validity(delay.map_or(granted, |longest| granted.min(longest)));
         let keys = LeaseKeys::new(lease.clone(), Key::from(self.core.domain.all_locks()), delay.is_some());
