@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use kvdb::prelude::*;
 use kvdb::txn::{put, value};
 use kvdb::{AdminRequest, Error, ErrorKind, KvFlags, Secret};
-use kvdb_testsuite::help::expect_kind;
 use kvdb_testsuite::{Failure, Proof, ensure, ensure_eq};
 use serde_json::Value;
 use tracing::field::{Field, Visit};
@@ -228,6 +227,6 @@ pub(super) async fn full(on: On) -> Proof {
     kv.add_wrapper("log", &Options::new().set("log_path", full.display()))?;
     kv.put("k", "1").await?;
     ensure!(kv.get("k").await?.is_some());
-    expect_kind(kv.create("k", "1").await, &ErrorKind::AlreadyExists)?;
+    kvdb_testsuite::help::expect_kind(kv.create("k", "1").await, &ErrorKind::AlreadyExists)?;
     Ok(())
 }
