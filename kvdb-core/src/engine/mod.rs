@@ -3,7 +3,8 @@
 //! Each part owns its state and uses only the parts before it:
 //!
 //! 1. `core`: the backend, the domain, and whether the handle is open. `deadline` has the time limits of calls and
-//!    retries before them. `retries` counts them. `idle` detects a runtime that does not run.
+//!    retries before them. `retries` counts them. `slot` lets calls share a request. `idle` detects a runtime that does
+//!    not run.
 //! 2. `keys`: reads and writes. **`keys::settle` handles lost replies; on Consul, the backend's `commit.rs` does so first.**
 //! 3. `feed`: watches. **`feed::resume` continues a watch after a broken connection.**
 //! 4. `lease`: leases, keep-alives, and clean-up in the background.
@@ -37,6 +38,7 @@ mod lease;
 mod lock;
 mod ready;
 mod retries;
+mod slot;
 mod snapshot;
 mod verbs;
 

@@ -102,22 +102,3 @@ async fn a_job_and_a_kept_lease_are_lost_after_the_runtime_was_blocked_beyond_th
     assert!(lease.is_lost());
     assert_eq!(job.valid_until(), None);
 }
-
-/// The locks of a handle share a lease, which only the first of several calls asks for.
-#[tokio::test(start_paused = true)]
-async fn in_an_outage_a_lock_that_waits_for_the_lease_of_another_call_is_unavailable() {
-    let sim = Sim::like(Profile::Etcd);
-    let kv = sim.client("a").unwrap();
-    sim.outage();
-    let first = kv.lock("first").into_future();
-    let hasty = kv.lock("hasty").timeout(Duration::from_secs(1)).into_future();
-    let (first, hasty) = tokio::join!(first, hasty);
-    assert_eq!(first.unwrap_err(), ErrorKind::Unavailable);
-    assert_eq!(hasty.unwrap_err(), ErrorKind::Unavailable);
-
-    // A silent store is a timeout, whatever it has refused earlier.
-    sim.recover();
-    sim.cut("a");
-    sleep(OUTAGE).await;
-    assert_eq!(kv.lock("later").await.unwrap_err(), ErrorKind::Timeout);
-}

@@ -9,6 +9,7 @@ mod losses;
 mod members;
 mod pairs;
 mod runtimes;
+mod shared_requests;
 mod text_files;
 mod transact;
 mod turns;

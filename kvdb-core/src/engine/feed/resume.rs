@@ -47,10 +47,13 @@ impl ResumingFeed {
     /// Opens a feed before the deadline, by default of everything from now on. Lost history is an error.
     pub(crate) async fn open(core: &Arc<Core>, spec: WatchSpec, deadline: &mut Deadline) -> Result<Self> {
         let feed = deadline.read(|| core.open_feed(&spec)).await?;
-        let mut opened = Self::new(core, spec, OnGap::Fail);
-        opened.spec.after.get_or_insert(feed.revision);
-        opened.feed = Some(feed);
-        Ok(opened)
+        Ok(Self::from_feed(core, spec, feed))
+    }
+
+    /// Follows a feed that was opened with `spec`. Lost history is an error.
+    pub(super) fn from_feed(core: &Arc<Core>, mut spec: WatchSpec, feed: Feed) -> Self {
+        spec.after.get_or_insert(feed.revision);
+        Self { feed: Some(feed), ..Self::new(core, spec, OnGap::Fail) }
     }
 
     /// Returns the revision reached so far. Every change at or below it was returned, or is older than the feed.

@@ -3,11 +3,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 
+use futures_util::FutureExt;
 use tokio::sync::broadcast;
 
 use super::resume::{ResumingFeed, Step, revision_of};
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
+use crate::engine::slot::Slot;
 use crate::types::{AbortOnDrop, Mutex};
 use crate::{Capabilities, Change, Changes, Entry, Error, ErrorKind, KeyRange, Result, Revision, WatchSpec};
 
@@ -46,10 +48,10 @@ pub(crate) struct Watches {
     pub(super) core: Arc<Core>,
     /// The feeds by range and by whether changes carry the previous entry. The map is never locked across an await. A slot
     /// is locked while its feed is being opened, so that two watches share one.
-    feeds: Mutex<HashMap<(KeyRange, bool), Slot>>,
+    feeds: Mutex<HashMap<(KeyRange, bool), FeedSlot>>,
 }
 
-type Slot = Arc<tokio::sync::Mutex<Weak<SharedFeed>>>;
+type FeedSlot = Arc<Slot<Weak<SharedFeed>>>;
 
 /// A feed and the task that reads it; both end with the last subscription.
 struct SharedFeed {
@@ -165,12 +167,12 @@ impl Watches {
         Self { core, feeds: Mutex::default() }
     }
 
-    fn slot(&self, key: (KeyRange, bool)) -> Slot {
+    fn slot(&self, key: (KeyRange, bool)) -> FeedSlot {
         let mut slots = self.feeds.lock();
         // Removing ended feeds when the map would grow keeps it no larger than twice the living ones.
         if slots.len() == slots.capacity() {
             slots.retain(|_, slot| {
-                Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|feed| feed.strong_count() > 0)
+                Arc::strong_count(slot) > 1 || slot.value.try_lock().is_ok_and(|feed| feed.strong_count() > 0)
             });
         }
         Arc::clone(slots.entry(key).or_default())
@@ -185,13 +187,15 @@ impl Watches {
         deadline: &mut Deadline,
     ) -> Result<(Subscription, bool)> {
         let slot = self.slot((range.clone(), previous));
-        // The call that opens the feed has its own deadline; waiting for it must not add up with this one.
-        let mut place = deadline.one(async { Ok(slot.lock().await) }).await?;
+        let mut place = slot.enter(deadline).await?;
         self.core.ensure_open()?;
         if let Some(subscription) = place.upgrade().and_then(|feed| feed.subscribe()) {
             return Ok((subscription, false));
         }
-        let feed = ResumingFeed::open(&self.core, WatchSpec::new(range.clone(), None, previous), deadline).await?;
+        let spec = WatchSpec::new(range.clone(), None, previous);
+        let open = || self.core.open_feed(&spec).inspect(|result| slot.note(result));
+        let feed = deadline.read(open).await.map_err(|error| slot.explain(error, deadline))?;
+        let feed = ResumingFeed::from_feed(&self.core, spec, feed);
         let backlog = match self.core.has(Capabilities::ORDERED_UPDATES) {
             true if range.as_single().is_some() => BACKLOG_OF_A_KEY,
             true => BACKLOG,

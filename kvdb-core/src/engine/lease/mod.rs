@@ -17,7 +17,6 @@ use crate::{CallOptions, Capabilities, Error, ErrorKind, Key, Lease, LeaseId, Le
 mod claims;
 mod cleanup;
 mod held_keys;
-mod refusal;
 mod replaced;
 mod session;
 mod strays;
@@ -27,7 +26,6 @@ use claims::Claims;
 use cleanup::Cleanup;
 pub(crate) use held_keys::HeldKey;
 use held_keys::HeldKeys;
-use refusal::LastRefusal;
 use replaced::TtlLeases;
 pub(crate) use session::{LeaseSession, SessionUse};
 use session::{Sessions, renew, until_due};
@@ -43,7 +41,6 @@ pub(crate) struct Leases {
     pub(crate) claims: Arc<Claims>,
     pub(crate) held_keys: Arc<HeldKeys>,
     sessions: Sessions,
-    last_refusal: LastRefusal,
     granted: Granted,
     ttl_leases: TtlLeases,
 }
@@ -100,7 +97,6 @@ impl Leases {
             cleanup,
             claims,
             sessions: Sessions::default(),
-            last_refusal: LastRefusal::default(),
             granted: Granted::default(),
             ttl_leases: TtlLeases::default(),
         }
@@ -172,7 +168,7 @@ impl Leases {
         let mut sent = Instant::now();
         let attempt = || {
             sent = Instant::now();
-            grant().inspect(|result| self.last_refusal.note(result))
+            grant()
         };
         // If a reply is lost, nobody knows its lease: it expires.
         let (lease, granted) = deadline.harmless(attempt).await?;

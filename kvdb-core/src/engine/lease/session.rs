@@ -19,6 +19,7 @@ use super::strays::LeaseKeys;
 use crate::engine::core::closed_error;
 use crate::engine::deadline::{Deadline, later, later_than};
 use crate::engine::latch::Latch;
+use crate::engine::slot::Slot;
 use crate::types::Mutex;
 use crate::{Error, ErrorKind, Key, LeaseId, Result};
 
@@ -44,9 +45,9 @@ pub(crate) struct LeaseSession {
 /// The map is never locked across an await.
 /// A slot is locked while its lease is being granted, so that two locks share one grant.
 #[derive(Default)]
-pub(super) struct Sessions(Mutex<BTreeMap<(Duration, u64), Slot>>);
+pub(super) struct Sessions(Mutex<BTreeMap<(Duration, u64), SessionSlot>>);
 
-type Slot = Arc<tokio::sync::Mutex<Option<Arc<LeaseSession>>>>;
+type SessionSlot = Arc<Slot<Option<Arc<LeaseSession>>>>;
 
 /// The use of a session by one lock. A session that nobody uses for a whole TTL ends.
 pub(crate) struct SessionUse {
@@ -135,7 +136,7 @@ impl LeaseSession {
     }
 
     /// Sends three keep-alives per TTL until the lease is lost or nobody has used it for a whole TTL.
-    async fn keep_alive(self: Arc<Self>, leases: Weak<Leases>, slot: Slot) {
+    async fn keep_alive(self: Arc<Self>, leases: Weak<Leases>, slot: SessionSlot) {
         let mut idle_since = None;
         loop {
             tokio::select! {
@@ -147,7 +148,7 @@ impl LeaseSession {
             if self.users.load(Ordering::Acquire) > 0 {
                 idle_since = None;
             } else if idle_since.get_or_insert_with(Instant::now).elapsed() >= self.ttl {
-                let mut slot = slot.lock().await;
+                let mut slot = slot.value.lock().await;
                 if self.users.load(Ordering::Acquire) == 0 {
                     slot.take_if(|session| Arc::ptr_eq(session, &self));
                     self.lose();
@@ -166,7 +167,7 @@ impl LeaseSession {
                 }
             }
         }
-        slot.lock().await.take_if(|session| Arc::ptr_eq(session, &self));
+        slot.value.lock().await.take_if(|session| Arc::ptr_eq(session, &self));
     }
 }
 
@@ -210,18 +211,20 @@ pub(super) async fn renew(keys: &HeldKeys, lease: &LeaseId, ttl: Duration, expir
 }
 
 impl Sessions {
-    fn slot(&self, ttl: Duration, number: u64) -> Slot {
+    fn slot(&self, ttl: Duration, number: u64) -> SessionSlot {
         let mut slots = self.0.lock();
         // Removes empty slots that only this map has: their TTLs are not used any more.
-        slots.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|session| session.is_some()));
+        slots.retain(|_, slot| {
+            Arc::strong_count(slot) > 1 || slot.value.try_lock().is_ok_and(|session| session.is_some())
+        });
         Arc::clone(slots.entry((ttl, number)).or_default())
     }
 
     /// Marks the session of a lease as lost, because the user has revoked the lease.
     pub(super) async fn lose(&self, lease: &LeaseId) {
-        let slots: Vec<Slot> = self.0.lock().values().cloned().collect();
+        let slots: Vec<SessionSlot> = self.0.lock().values().cloned().collect();
         for slot in slots {
-            if let Some(session) = slot.lock().await.as_ref().filter(|session| session.lease == *lease) {
+            if let Some(session) = slot.value.lock().await.as_ref().filter(|session| session.lease == *lease) {
                 session.lose();
             }
         }
@@ -230,7 +233,7 @@ impl Sessions {
     /// Removes all sessions and returns their leases, for the end of the handle.
     pub(super) fn drain(&self) -> Vec<LeaseId> {
         let slots = std::mem::take(&mut *self.0.lock());
-        slots.into_values().filter_map(|slot| Some(slot.try_lock().ok()?.take()?.lease.clone())).collect()
+        slots.into_values().filter_map(|slot| Some(slot.value.try_lock().ok()?.take()?.lease.clone())).collect()
     }
 }
 
@@ -259,27 +262,25 @@ impl Leases {
 
     async fn session_in(
         self: &Arc<Self>,
-        slot: Slot,
+        slot: SessionSlot,
         is_dedicated: bool,
         ttl: Duration,
         delay: Option<Duration>,
         deadline: &mut Deadline,
     ) -> Result<SessionUse> {
-        // The call that grants has its own deadline; waiting for it must not add up with this one.
-        let limit = deadline.limit();
-        let explain = |error| self.last_refusal.explain(error, limit);
-        let mut place = deadline.one(async { Ok(slot.lock().await) }).await.map_err(explain)?;
+        let mut place = slot.enter(deadline).await?;
         self.core.ensure_open()?;
         if let Some(session) = place.as_ref().filter(|session| session.is_alive()) {
             session.users.fetch_add(1, Ordering::AcqRel);
             return Ok(SessionUse::counted(Arc::clone(session)));
         }
-        let (lease, granted, sent) = match delay {
-            Some(_) => {
-                self.grant_by(ttl, deadline, || self.core.backend.grant_with_delay(ttl)).await.map_err(explain)?
-            }
-            None => self.grant(ttl, deadline).await.map_err(explain)?,
+        let grant = || {
+            let backend = &self.core.backend;
+            let attempt = if delay.is_some() { backend.grant_with_delay(ttl) } else { backend.grant(ttl) };
+            attempt.inspect(|result| slot.note(result))
         };
+        let (lease, granted, sent) =
+            self.grant_by(ttl, deadline, grant).await.map_err(|error| slot.explain(error, deadline))?;
         let granted = self.held_keys.validity(delay.map_or(granted, |longest| granted.min(longest)));
         let keys = LeaseKeys::new(lease.clone(), Key::from(self.core.domain.all_locks()), delay.is_some());
         let sweep = Arc::clone(&keys).sweep(Arc::downgrade(&self.core), granted);
