@@ -661,11 +661,13 @@ pub trait KvdbExt: Kvdb {
     ///
     /// Only stores in a file can do this. For other stores, use [`KvdbExt::serialize`].
     ///
-    /// ```no_run
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::prelude::*;
+    /// ```
+    /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
+    /// # use kvdb::prelude::*; let directory = tempfile::tempdir()?; std::env::set_current_dir(&directory)?;
     /// let kv = kvdb::connect("redb:app.redb").await?;
-    /// kv.backup("/backup/app.redb").await?;
+    /// kv.put("color", "red").await?;
+    /// kv.backup("copy.redb").await?;
+    /// assert!(kvdb::connect("redb:copy.redb").await?.get("color").await?.is_some());
     /// # Ok(()) }
     /// ```
     ///
@@ -684,13 +686,15 @@ pub trait KvdbExt: Kvdb {
     /// the file again; its calls go to a new owner, or wait. Its locks, leases and watches go on. Its snapshots work as long as
     /// the store keeps their history. The library installs no signal handler.
     ///
-    /// ```no_run
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// ```
+    /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
     /// # use kvdb::prelude::*; fn stop_this_process() {}
+    /// # let directory = tempfile::tempdir()?; std::env::set_current_dir(&directory)?;
     /// let kv = kvdb::connect("redb:app.redb?shared=true").await?;
     /// // After the app has received the signal TSTP:
     /// kv.hand_over().await?;
     /// stop_this_process();
+    /// # kvdb::connect("redb:app.redb").await?; // this fails while another handle owns the file
     /// # Ok(()) }
     /// ```
     ///
