@@ -1,6 +1,8 @@
 //! The examples run, and the links of the manual resolve. These tests read the repository, so they are not packaged.
 #![allow(clippy::unwrap_used)]
 
+#[cfg(all(feature = "memory", feature = "log", feature = "metrics", feature = "no-quorum"))]
+mod crates;
 #[cfg(all(feature = "redb", feature = "log", feature = "no-quorum"))]
 mod examples;
 #[cfg(feature = "sim")]
