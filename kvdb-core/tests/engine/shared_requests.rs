@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kvdb_core::prelude::*;
 use kvdb_sim::{Profile, Sim};
 use tokio::time::sleep;
@@ -26,12 +27,14 @@ impl Call {
 }
 
 async fn waiting_calls_are_unavailable(call: Call) {
-    let sim = Sim::like(Profile::Etcd);
-    let kv = sim.client("a").unwrap();
-    sim.outage();
-    let errors = tokio::join!(call.failure(&kv, USUAL), call.failure(&kv, SHORT), call.failure(&kv, USUAL));
-    for error in <[Error; 3]>::from(errors) {
-        assert_eq!(error, ErrorKind::Unavailable);
+    for &profile in Profile::ALL {
+        let sim = Sim::like(profile);
+        let kv = sim.client("a").unwrap();
+        sim.outage();
+        let timeouts = [USUAL, SHORT].into_iter().cycle().take(40);
+        for error in join_all(timeouts.map(|timeout| call.failure(&kv, timeout))).await {
+            assert_eq!(error, ErrorKind::Unavailable, "{profile:?}");
+        }
     }
 }
 
@@ -77,4 +80,43 @@ async fn an_old_refusal_does_not_pass_from_one_waiting_call_to_the_next() {
         assert_eq!(first, ErrorKind::Unavailable, "{call:?}");
         assert_eq!(late, ErrorKind::Timeout, "{call:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_calls_succeed_if_the_store_returns_in_time_although_it_is_slow() {
+    for &profile in Profile::ALL {
+        let sim = Sim::like(profile);
+        let kv = sim.client("a").unwrap();
+        sim.outage();
+        let kv = &kv;
+        let locks = join_all((0..40).map(|number| async move { kv.lock(&format!("job-{number}")).await }));
+        let watches = join_all((0..40).map(|_| kv.watch_key("config").into_future()));
+        let recovery = async {
+            sleep(SHORT).await;
+            sim.delay("a", SHORT / 2);
+            sim.recover();
+        };
+        let (locks, watches, ()) = tokio::join!(locks, watches, recovery);
+        let mut errors = locks.into_iter().filter_map(Result::err).chain(watches.into_iter().filter_map(Result::err));
+        assert_eq!(errors.next().map(|error| error.to_string()), None, "{profile:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_call_that_is_not_polled_holds_up_the_others_until_it_is_dropped() {
+    let sim = Sim::like(Profile::Etcd);
+    let kv = sim.client("a").unwrap();
+    sim.outage();
+    let mut lock = Box::pin(Call::Lock.failure(&kv, USUAL));
+    let mut watch = Box::pin(Call::Watch.failure(&kv, USUAL));
+    tokio::time::timeout(SHORT, async { tokio::join!(&mut lock, &mut watch) }).await.unwrap_err();
+    sim.recover();
+    sleep(USUAL).await;
+    assert_eq!(kv.lock("other").await.unwrap_err(), ErrorKind::Timeout);
+    assert_eq!(kv.watch_key("config").await.unwrap_err(), ErrorKind::Timeout);
+
+    drop(lock);
+    drop(watch);
+    kv.lock("other").await.unwrap().release().await.unwrap();
+    kv.watch_key("config").await.unwrap();
 }
