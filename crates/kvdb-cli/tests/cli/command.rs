@@ -14,6 +14,8 @@ pub(crate) use kvdb_test_helpers::until_some as until;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use crate::slow_replies::without_slow_replies;
+
 /// Longer than any wait in these tests takes on a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -61,6 +63,7 @@ pub(crate) struct Ran {
     pub(crate) signal: Option<Signal>,
     pub(crate) out: String,
     pub(crate) bytes: Vec<u8>,
+    /// Its stderr, without the reports of slow replies.
     pub(crate) err: String,
 }
 
@@ -173,7 +176,7 @@ fn finish(child: Child) -> Ran {
         signal: output.status.signal().and_then(Signal::from_named_raw),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         bytes: output.stdout,
-        err: String::from_utf8_lossy(&output.stderr).into_owned(),
+        err: without_slow_replies(&String::from_utf8_lossy(&output.stderr)),
     }
 }
 
@@ -207,7 +210,7 @@ impl Running {
         self.child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
         let code = status.code().unwrap_or(-1);
         let signal = status.signal().and_then(Signal::from_named_raw);
-        Ran { code, signal, out: String::from_utf8_lossy(&bytes).into_owned(), bytes, err }
+        Ran { code, signal, out: String::from_utf8_lossy(&bytes).into_owned(), bytes, err: without_slow_replies(&err) }
     }
 }
 

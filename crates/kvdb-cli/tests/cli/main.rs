@@ -42,6 +42,7 @@ mod settings;
 mod shards;
 mod slashes;
 mod slips;
+mod slow_replies;
 mod temp;
 mod txn;
 mod verbs;

@@ -12,6 +12,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tempfile::NamedTempFile;
 
 use crate::command::{Kvdb, binary, pid, until};
+use crate::slow_replies::without_slow_replies;
 
 pub(super) const STORE: &str = "redb:store.redb";
 
@@ -36,9 +37,9 @@ impl Started {
         Self { child: command.stdout(open()).stderr(open()).spawn().unwrap(), output }
     }
 
-    /// Its stdout and stderr so far.
+    /// Its stdout and stderr so far, without the reports of slow replies.
     pub(super) fn output(&self) -> String {
-        std::fs::read_to_string(self.output.path()).unwrap()
+        without_slow_replies(&std::fs::read_to_string(self.output.path()).unwrap())
     }
 
     pub(super) fn wait_for(&self, text: &str) {
