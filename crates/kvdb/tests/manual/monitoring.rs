@@ -29,7 +29,7 @@ impl std::io::Write for ThreadLog {
 }
 
 /// Returns the lines since the last call.
-fn take_log() -> String {
+fn take_whole_log() -> String {
     let log = String::from_utf8(LOG.take()).unwrap();
     for event in log.split("event=\"").skip(1).filter_map(|rest| rest.split('"').next()) {
         assert!(include_str!("../../../../docs/monitoring.md").contains(&format!("`{event}`")), "{event}");
@@ -38,10 +38,19 @@ fn take_log() -> String {
     log
 }
 
-/// Wants exactly one line for each pattern. A line matches if it contains all words of the pattern.
+/// Omits `work_blocked`, which follows the real clock: a stall of the machine can cause it in any test.
+fn take_log() -> String {
+    take_whole_log().split_inclusive('\n').filter(|line| !line.contains("work_blocked")).collect()
+}
+
 #[track_caller]
 fn assert_log(patterns: &[&str]) {
-    let log = take_log();
+    assert_lines(&take_log(), patterns);
+}
+
+/// Wants exactly one line for each pattern. A line matches if it contains all words of the pattern.
+#[track_caller]
+fn assert_lines(log: &str, patterns: &[&str]) {
     let matches = |pattern: &&str| log.lines().any(|line| pattern.split(' ').all(|word| line.contains(word)));
     assert!(log.lines().count() == patterns.len() && patterns.iter().all(matches), "{log}");
 }
@@ -260,7 +269,7 @@ fn work_that_hangs_or_blocks_is_logged_with_its_span() {
         queue.put("canary").await?;
         let steps = async {
             sleep(599 * SECOND).await;
-            assert_log(&["WARN work_blocked job{queue=\"mail\" spawn_blocking"]);
+            assert_lines(&take_whole_log(), &["WARN work_blocked job{queue=\"mail\" spawn_blocking"]);
             sleep(3000 * SECOND).await;
             assert_log(&["WARN work_slow job{queue=\"mail\" lasted=600s", "lasted=1200s", "lasted=2400s"]);
         };
