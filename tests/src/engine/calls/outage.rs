@@ -29,6 +29,11 @@ pub(super) async fn reported(ctx: Ctx) -> Proof {
     };
     let kv = ctx.open_over(options, |inner| Faulty::new(inner, plan)).await?;
     kv.put("k", "1").await?;
+    // The handle's own probe may be the call that reports the end, so the report can follow the return of another call.
+    let is_over = async || Ok(seen().len() % 2 == 0);
+    // On a busy machine, the first calls can be slow enough to count as outages.
+    eventually("no outage is under way", is_over).await?;
+    events.lock().unwrap_or_else(PoisonError::into_inner).clear();
     for (round, outage) in [REFUSES, STALLS, REFUSES].into_iter().enumerate() {
         state.store(outage, Ordering::SeqCst);
         let calls = async {
@@ -41,6 +46,7 @@ pub(super) async fn reported(ctx: Ctx) -> Proof {
         }
         state.store(WORKS, Ordering::SeqCst);
         ensure!(soon("a get", async { kv.get("k").await }).await??.is_some(), "the key is gone");
+        eventually("the end is reported", is_over).await?;
         ensure_eq!(seen(), ["began", "over"].repeat(round + 1));
     }
     Ok(())
