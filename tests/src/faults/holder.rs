@@ -9,7 +9,7 @@ use kvdb_servers::Proxy;
 use libtest_mimic::Failed;
 
 use super::cluster::{opener, proxies};
-use super::locks::is_outage;
+use super::outage::{is_outage, settled};
 use super::scenarios::Start;
 use crate::runtime;
 
@@ -18,17 +18,6 @@ const TTL: Duration = Duration::from_secs(2);
 /// How long anything here may take that must come.
 const COMES: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 3;
-
-/// Repeats a call until the store is in reach; returns how it ended.
-async fn settled<T, F: IntoFuture<Output = Result<T>>>(mut call: impl FnMut() -> F) -> Result<T> {
-    let began = Instant::now();
-    loop {
-        match call().await {
-            Err(error) if is_outage(&error) && began.elapsed() < COMES => {}
-            ended => return ended,
-        }
-    }
-}
 
 /// The present value of a key, which is there.
 async fn value_of(kv: &Handle, key: &str) -> Result<String, Failed> {
@@ -76,7 +65,7 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
                 return Err(format!("token {} after {}", next.fencing_token(), lock.fencing_token()).into());
             }
             for key in ["fenced", "unfenced"] {
-                new.put(key, "new").fenced_by(&next).await?;
+                settled(|| new.put(key, "new").fenced_by(&next)).await?;
             }
             proxies.iter().try_for_each(Proxy::heal)?;
             // The old holder wakes up and believes that the lock is its own.
@@ -91,7 +80,7 @@ pub(crate) fn cut_off(name: &str, start: Start, _seed: u64) -> Result<(), Failed
             if !next.is_held() {
                 return Err("the old holder's release took the lock from the next one".into());
             }
-            next.release().await?;
+            settled(|| next.release()).await?;
         }
         let gone = lease(&old, &new, &proxies).await?;
         println!(
@@ -126,6 +115,7 @@ async fn lease(old: &Handle, new: &Handle, proxies: &[Proxy]) -> Result<String, 
     if !old.capabilities().contains(Capabilities::LEASES) {
         return Ok("no leases".to_owned());
     }
+    let began = Instant::now();
     let mut tries = 0;
     let (mut watch, (lease, kept)) = loop {
         // Another key each time: the watch must not report the end of the one before.
@@ -135,6 +125,7 @@ async fn lease(old: &Handle, new: &Handle, proxies: &[Proxy]) -> Result<String, 
         match keep(old, &key).await {
             // A busy machine was late with a keep-alive.
             Err(error) if *error.kind() == ErrorKind::LeaseNotFound => {}
+            Err(error) if is_outage(&error) && began.elapsed() < COMES => {}
             kept => break (watch, kept?),
         }
     };

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use super::client::number;
 use super::load::{Load, Open};
+use super::outage::{is_outage, settled};
 
 /// The TTL of every lock here. Some of the faults last longer, others do not.
 const TTL: Duration = Duration::from_secs(3);
@@ -64,7 +65,7 @@ impl Lockers {
     /// Starts three clients that take turns with one lock, and two for another lock, which its holder keeps until it is
     /// lost. `kv` is for preparations and checks.
     pub(crate) async fn start(open: &Open, kv: Handle, load: &Arc<Load>, seed: u64) -> Result<Self> {
-        let start = kv.put(JOB, "0").await?.modified_index;
+        let start = settled(|| kv.put(JOB, "0")).await?.modified_index;
         let shared = Arc::new(Mutex::new(Shared::default()));
         let mut tasks = JoinSet::new();
         for (n, name) in [JOB, JOB, JOB, HELD, HELD].into_iter().enumerate() {
@@ -112,7 +113,7 @@ async fn by_history(
     broken: &mut Vec<String>,
 ) -> Result<()> {
     let mut watch = kv.watch_key(name).after(start).await?;
-    let end = kv.put(name, u64::MAX.to_string()).await?.modified_index;
+    let end = settled(|| kv.put(name, u64::MAX.to_string())).await?.modified_index;
     let mut last = 0;
     while let Some(event) = watch.next().await.transpose()? {
         let Some(pair) = event.pair() else { continue };
@@ -188,13 +189,4 @@ impl Locker {
     fn broken(&self, what: String) {
         lock(&self.shared).broken.push(what);
     }
-}
-
-/// Whether a store that is out of reach for a while may return this error.
-pub(crate) fn is_outage(error: &Error) -> bool {
-    error.retry() == Retry::Ambiguous
-        || matches!(
-            error.kind(),
-            ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::Timeout | ErrorKind::Contention
-        )
 }

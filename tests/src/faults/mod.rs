@@ -9,6 +9,7 @@ pub(crate) mod holder;
 pub(crate) mod load;
 mod local;
 mod locks;
+mod outage;
 pub(crate) mod quorum;
 mod run;
 pub(crate) mod scenarios;

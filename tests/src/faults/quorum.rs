@@ -8,6 +8,7 @@ use libtest_mimic::Failed;
 
 use super::cluster::{blocking, opener};
 use super::load::{HANGS, TIMEOUT};
+use super::outage::settled;
 use super::scenarios::Start;
 use crate::runtime;
 
@@ -39,7 +40,7 @@ pub(crate) fn lost(name: &str, start: Start, _seed: u64) -> Result<(), Failed> {
     runtime().block_on(async {
         let open = opener(&cluster, cluster.endpoints());
         let kv = open("quorum").await?;
-        let before = kv.put("key", "before").await?;
+        let before = settled(|| kv.put("key", "before")).await?;
         let mut watch = kv.watch_tree("").previous().await?;
 
         let members = cluster.endpoints().len();

@@ -12,6 +12,7 @@ use super::checks;
 use super::client::Client;
 use super::load::{Load, Open};
 use super::locks::{self, Lockers};
+use super::outage::settled;
 use super::watchers;
 
 /// The settings of one run.
@@ -39,8 +40,12 @@ pub(crate) async fn run(
     let load = Arc::new(Load::default());
     let observer = (plan.calm)("run").await?;
     // Whatever the store holds otherwise: the revision before the run.
-    let start = observer.put("start", "0").await?.modified_index;
-    observer.delete("start").await?;
+    let start = settled(|| observer.put("start", "0")).await?.modified_index;
+    match settled(|| observer.delete("start")).await {
+        // An earlier attempt has deleted it.
+        Err(error) if *error.kind() == ErrorKind::NotFound => {}
+        deleted => drop(deleted?),
+    }
     let start = observer.list("").listing().await?.revision.max(start);
     let watchers = watchers::open(&plan.open, start).await?;
     let lockers = Lockers::start(&plan.open, (plan.calm)(locks::DOMAIN).await?, &load, plan.seed).await?;

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{Servers, blocking, opener, proxies};
-use super::locks::is_outage;
+use super::outage::is_outage;
 use super::scenarios::Start;
 use crate::runtime;
 

@@ -17,7 +17,7 @@ use libtest_mimic::Trial;
 use super::{Place, Unit};
 use crate::Tier;
 use crate::engine::{FOR_ITS_KIND, IN_SIMULATED_TIME, ON_EVERY_STORE};
-use crate::network::{Servers, Setup, as_user, depends_on_members, depends_on_rights, without_kept_leases};
+use crate::network::{Login, Servers, Setup, as_user, depends_on_members, depends_on_rights, without_kept_leases};
 use crate::simulated::Simulation;
 
 pub(super) const UNIT: Unit = Unit {
@@ -60,7 +60,7 @@ const USUAL: Setup = Setup {
         "list_users",
         "defragment",
     ],
-    options: |_| Ok(Vec::new()),
+    options: |_| Ok(with_long_dial_timeout(Vec::new())),
     engine: FOR_ITS_KIND,
     denied: Capabilities::empty(),
     lock_layout: LockLayout::Kvdb,
@@ -84,7 +84,7 @@ const SETUPS: &[Setup] = &[
     // This user creates every znode for itself only.
     Setup {
         label: "zookeeper as a user",
-        options: |_| Ok(as_user()),
+        options: |_| Ok(with_long_dial_timeout(as_user())),
         backend: Coverage::EachStatement,
         engine: ON_EVERY_STORE,
         runs: depends_on_rights,
@@ -94,7 +94,7 @@ const SETUPS: &[Setup] = &[
     Setup {
         label: "zookeeper plain",
         tier: Tier::Soak,
-        options: |_| Ok(vec![("layout", "plain".to_owned())]),
+        options: |_| Ok(with_long_dial_timeout(vec![("layout", "plain".to_owned())])),
         backend: Coverage::EachStatement,
         engine: ON_EVERY_STORE,
         runs: |test| {
@@ -114,6 +114,12 @@ const SETUPS: &[Setup] = &[
         ..USUAL
     },
 ];
+
+/// Lets a connection survive a large write during a stall of the machine. The default `session_timeout` allows no more.
+fn with_long_dial_timeout(mut options: Login) -> Login {
+    options.push(("dial_timeout", "6s".to_owned()));
+    options
+}
 
 /// Many tests use this server at once, so it allows any number of connections. It keeps
 /// fewer than its last 500 writes in memory, since many tests write values of 1 MB.
