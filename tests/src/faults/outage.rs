@@ -8,7 +8,7 @@ use kvdb::prelude::*;
 /// How long a call is repeated.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Whether a store that is out of reach for a while may return this error.
+/// Returns whether an outage can cause this error.
 pub(crate) fn is_outage(error: &Error) -> bool {
     error.retry() == Retry::Ambiguous
         || matches!(
