@@ -249,12 +249,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         // The kernel keeps 15 bytes of it, which end in the middle of a character.
         let program = directory.path().join("backup-数据库备份");
-        std::fs::copy("/bin/sleep", &program).unwrap();
-        let mut command = Command::new(program).arg("600").process_group(0).spawn().unwrap();
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        let mut shell = Command::new(program);
+        shell.arg0("sh").args(["-c", "echo; read _"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut command = shell.spawn().unwrap();
+        BufReader::new(command.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
         let pid = Pid::from_child(&command);
+        let name = std::fs::read(format!("/proc/{}/comm", command.id())).unwrap();
         let found = Processes::new(Some(pid), rustix::process::getpid(), "none").find();
-        command.kill().unwrap();
         command.wait().unwrap();
+        assert!(String::from_utf8(name).is_err());
         assert!(found.contains(&pid), "{found:?}");
     }
 

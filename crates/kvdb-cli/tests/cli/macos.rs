@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -151,8 +150,10 @@ fn a_slow_search_for_processes_does_not_delay_the_kill() {
         here=${0%/*}
         if [ "$(pwd)" = / ] && ! mkdir "$here/searched"; then while [ -e "$here/macos.c" ]; do sleep 0.1; done; fi
         cat "$here/table""#;
-    fs::write(mac.kvdb.path("ps"), ps).unwrap();
-    fs::set_permissions(mac.kvdb.path("ps"), fs::Permissions::from_mode(0o755)).unwrap();
+    // Another process writes it: a child of another thread could inherit our open file, which then could not be run.
+    let mut writer = Command::new("sh");
+    writer.args(["-c", r#"printf %s "$0" >ps && chmod 755 ps"#, ps]).current_dir(mac.kvdb.path(""));
+    assert!(writer.status().unwrap().success());
     let script = r#"
         stay() { while [ -e macos.c ]; do sleep 0.1; done; }
         trap '' TERM; trap 'echo ordered' USR1
