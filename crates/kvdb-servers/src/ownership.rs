@@ -47,7 +47,7 @@ fn owns(pid: u32, socket: &Path) -> bool {
 mod tests {
     use super::*;
     use std::net::{Ipv4Addr, TcpListener, TcpStream};
-    use std::process::Command;
+    use std::process::{Command, Stdio};
 
     #[test]
     fn a_port_belongs_to_who_listens_and_a_connection_to_who_made_it() {
@@ -55,7 +55,11 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let client = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
         let from = client.local_addr().unwrap().port();
-        let mut other = Command::new("sleep").arg("3600").spawn().unwrap();
+        let mut shell = Command::new("sh");
+        let mut other =
+            shell.args(["-c", "echo; read _"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        // It has copies of our sockets until its `exec` has finished, which can be after `spawn` has returned.
+        BufReader::new(other.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
         let (ours, theirs) = (std::process::id(), other.id());
         let connects_from = |pid, port| who_connects_from(&[None, Some(pid)], port) == Some(1);
         let found = [listens_on(ours, port), listens_on(theirs, port), connects_from(ours, from)];

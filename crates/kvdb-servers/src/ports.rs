@@ -64,7 +64,12 @@ impl Reserved {
 
 /// Whether some process listens on this port of 127.0.0.1.
 pub(crate) fn is_taken(port: u16) -> bool {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+    let probe = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    if let Ok(probe) = &probe {
+        // Closing is not enough while a child process of another thread has a copy, between its fork and its exec.
+        rustix::net::shutdown(probe, rustix::net::Shutdown::Both).ok();
+    }
+    probe.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 fn ephemeral_begin() -> u16 {

@@ -112,6 +112,18 @@ fn free_ports_are_distinct_and_free() {
 }
 
 #[test]
+fn a_free_port_is_free_while_another_thread_starts_processes() {
+    std::thread::scope(|scope| {
+        let starter = scope.spawn(|| (0..200).all(|_| Command::new("true").status().unwrap().success()));
+        for _ in 0..500 {
+            let port = ports::free(1).unwrap()[0];
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        }
+        assert!(starter.join().unwrap());
+    });
+}
+
+#[test]
 fn the_binary_has_help_and_names_what_is_missing() {
     let dir = tempfile::tempdir().unwrap();
     let help = binary(dir.path()).arg("--help").output().unwrap();
