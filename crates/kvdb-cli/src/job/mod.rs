@@ -3,6 +3,7 @@
 
 mod grace;
 mod held;
+mod process_table;
 mod processes;
 mod runner;
 pub(crate) mod supervisor;

@@ -6,29 +6,20 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsString;
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, test_kill_process, waitpid};
 
+use super::process_table::{self, Process, State, VARIABLE};
 use crate::signals::has_proc;
-
-/// The variable that all processes of a command inherit. It has the marks of all jobs around them, the innermost last.
-const VARIABLE: &str = "KVDB_JOB";
 
 /// How long the ids of processes are remembered after a search. Later they may belong to other programs.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Process {
-    pid: i32,
-    parent: i32,
-    group: i32,
-    is_zombie: bool,
-}
+/// The most passes over `/proc` in one search. It ends the search on a machine whose other processes never stop forking.
+const PASSES: usize = 32;
 
 /// The processes of one command.
 #[derive(Debug)]
@@ -130,36 +121,58 @@ impl Processes {
     /// Returns the known processes that still exist. Without a list of all processes, they must not count as ended.
     fn still_there(&self) -> Vec<Process> {
         let exists = |pid: &&i32| Pid::from_raw(**pid).is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH));
-        self.known
-            .iter()
-            .filter(exists)
-            .map(|pid| Process { pid: *pid, parent: 0, group: 0, is_zombie: false })
-            .collect()
+        self.known.iter().filter(exists).map(|pid| Process { pid: *pid, ..Process::default() }).collect()
     }
 
     /// Returns those that run now.
     pub(super) fn find(&mut self) -> Vec<Pid> {
         self.forget_old_ids();
-        let mut all = if has_proc() { from_proc() } else { from_ps().unwrap_or_else(|| self.still_there()) };
-        all.retain(|process| !process.is_zombie);
-        let marked = all.iter().map(|process| process.pid).filter(|pid| has_mark(*pid, &self.mark));
-        let mut found: HashSet<i32> = marked.collect();
+        self.known = if has_proc() {
+            self.search_proc()
+        } else {
+            self.select(&process_table::from_ps().unwrap_or_else(|| self.still_there()))
+        };
+        // Parents usually have the lower ids, and must get the signal first: a shell whose child ends before its own
+        // signal arrives would exit with 0.
+        let mut found: Vec<i32> = self.known.iter().copied().collect();
+        found.sort_unstable();
+        found.into_iter().filter_map(Pid::from_raw).collect()
+    }
+
+    /// `/proc` is not a snapshot. A listed process can fork and exit before it is read, as a daemon does, and its mark is
+    /// unreadable during `exec`. So a pass that finds nothing counts only if no process was in one of these states.
+    fn search_proc(&self) -> HashSet<i32> {
+        let mut others = HashSet::new();
+        for _ in 0..PASSES {
+            let new = process_table::ids().into_iter().filter(|pid| !others.contains(pid));
+            let processes: Vec<Process> = new.map(|pid| process_table::read(pid, &self.mark)).collect();
+            let found = self.select(&processes);
+            if !found.is_empty() || processes.iter().all(|process| process.state == State::Running) {
+                return found;
+            }
+            for process in processes {
+                let has_started = process.state == State::Starting && process_table::wait_for_start(process.pid);
+                if !has_started {
+                    others.insert(process.pid);
+                }
+            }
+        }
+        HashSet::new()
+    }
+
+    /// Returns those of `all` that belong to the command.
+    fn select(&self, all: &[Process]) -> HashSet<i32> {
+        let mut found = HashSet::new();
         loop {
             let before = found.len();
-            for process in &all {
-                let is_one =
-                    process.group == self.group || self.known.contains(&process.pid) || found.contains(&process.parent);
-                if is_one && process.pid != self.group {
+            for process in all.iter().filter(|process| process.state != State::Ended && process.pid != self.group) {
+                let is_related = process.group == self.group || found.contains(&process.parent);
+                if is_related || process.is_marked || self.known.contains(&process.pid) {
                     found.insert(process.pid);
                 }
             }
             if found.len() == before {
-                self.known.clone_from(&found);
-                // Parents usually have the lower ids, and must get the signal first: a shell whose child ends before its
-                // own signal arrives would exit with 0.
-                let mut found: Vec<i32> = found.into_iter().collect();
-                found.sort_unstable();
-                return found.into_iter().filter_map(Pid::from_raw).collect();
+                return found;
             }
         }
     }
@@ -181,65 +194,18 @@ pub(super) fn named(pids: &[Pid]) -> Option<String> {
 /// Reaps our children that have ended, except those that we have started. As the first process of a container, kvdb
 /// becomes the parent of every orphan.
 pub(super) fn reap_others(started: &[Option<Pid>]) {
-    let ours = from_proc().into_iter().filter(|it| it.is_zombie && it.parent == getpid().as_raw_nonzero().get());
+    let all = process_table::ids().into_iter().filter_map(process_table::stat);
+    let ours = all.filter(|it| it.state == State::Ended && it.parent == getpid().as_raw_nonzero().get());
     for pid in ours.map(|process| Pid::from_raw(process.pid)).filter(|pid| pid.is_some() && !started.contains(pid)) {
         let _ = waitpid(pid, WaitOptions::NOHANG);
     }
 }
 
-/// Whether a process inherited this mark. Always false on systems other than Linux.
-fn has_mark(pid: i32, mark: &str) -> bool {
-    let variables = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    let value = |variable: &[u8]| Some(variable.strip_prefix(VARIABLE.as_bytes())?.strip_prefix(b"=")?.to_vec());
-    let mut values = variables.split(|byte| *byte == 0).filter_map(value);
-    values.any(|marks| marks.split(|byte| *byte == b',').any(|one| one == mark.as_bytes()))
-}
-
-/// All processes, on Linux.
-fn from_proc() -> Vec<Process> {
-    let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-    let stat = |entry: std::io::Result<std::fs::DirEntry>| {
-        let entry = entry.ok()?;
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        // The name is in brackets and can contain anything, even half a character.
-        let stat = String::from_utf8_lossy(&stat);
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        process(pid, fields.next()?, fields.next()?, fields.next()?)
-    };
-    entries.filter_map(stat).collect()
-}
-
-/// All processes, on other systems; `None` if `ps` fails.
-fn from_ps() -> Option<Vec<Process>> {
-    let list = |program| {
-        let mut ps = Command::new(program);
-        // In the group of the supervisor, `ps` would list itself as a process of the command. In that of kvdb, Ctrl-C would end it.
-        ps.args(["-A", "-o", "pid=", "-o", "stat=", "-o", "ppid=", "-o", "pgid="]).process_group(0);
-        ps.output().ok().filter(|output| output.status.success())
-    };
-    // The `PATH` is that of the user's command, and may lack `ps`.
-    let listed = list("ps").or_else(|| list("/bin/ps"))?;
-    let line = |line: &str| {
-        let mut fields = line.split_whitespace();
-        process(fields.next()?.parse().ok()?, fields.next()?, fields.next()?, fields.next()?)
-    };
-    Some(String::from_utf8_lossy(&listed.stdout).lines().filter_map(line).collect())
-}
-
-fn process(pid: i32, state: &str, parent: &str, group: &str) -> Option<Process> {
-    Some(Process {
-        pid,
-        parent: parent.parse().ok()?,
-        group: group.parse().ok()?,
-        is_zombie: state.starts_with(['Z', 'X']),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead as _, BufReader};
-    use std::process::Stdio;
+    use std::os::unix::process::CommandExt as _;
+    use std::process::{Command, Stdio};
 
     use super::*;
 
@@ -266,23 +232,54 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn a_detached_process_is_found_by_its_mark() {
-        let (variable, mark) = marked("a-test.1");
-        let (_, nested) = marked("a-test.1,a-test.2");
-        for value in [mark, nested] {
-            let script = "setsid -f sh -c 'echo $$; exec sleep 600'";
-            let mut command =
-                Command::new("sh").args(["-c", script]).env(variable, value).stdout(Stdio::piped()).spawn().unwrap();
+        let prefix = format!("test-{}", std::process::id());
+        let mark = format!("{prefix}.1");
+        for marks in [mark.clone(), format!("{mark},{prefix}.2")] {
+            let mut shell = Command::new("sh");
+            shell.args(["-c", "setsid -f sh -c 'echo $$; read _'"]).envs([marked(&marks)]);
+            let mut command = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            let input = command.stdin.take();
             let mut line = String::new();
             BufReader::new(command.stdout.take().unwrap()).read_line(&mut line).unwrap();
             command.wait().unwrap();
             let pid = Pid::from_raw(line.trim().parse().unwrap()).unwrap();
-            let group = rustix::process::getpid();
-            assert!(!Processes::new(None, group, "a-test").find().contains(&pid));
-            let mut processes = Processes::new(None, group, "a-test.1");
-            assert!(processes.find().contains(&pid));
-            kill_process(pid, Signal::KILL).unwrap();
+            let empty_group = Pid::from_child(&command);
+            assert_eq!(Processes::new(None, empty_group, &prefix).find(), []);
+            let mut processes = Processes::new(None, empty_group, &mark);
+            assert_eq!(processes.find(), [pid]);
+            drop(input);
             while !processes.have_ended(Duration::MAX) {
                 std::thread::yield_now();
+            }
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_process_that_forks_and_exits_during_the_search_is_not_taken_for_ended() {
+        assert_always_found("fork", r#"sh -c "$0" "$0" $(($1 - 1)) &"#);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_process_that_starts_another_program_during_the_search_is_not_taken_for_ended() {
+        assert_always_found("exec", r#"exec sh -c "$0" "$0" $(($1 - 1))"#);
+    }
+
+    /// Searches while a detached script replaces itself eight times by `step`. The last one waits for the end of its input.
+    #[cfg(target_os = "linux")]
+    fn assert_always_found(name: &str, step: &str) {
+        let script = format!("if [ $1 = 0 ]; then read _ <&3; else {step}\nfi");
+        for run in 0..30 {
+            let mark = format!("{name}-{}.{run}", std::process::id());
+            let mut shell = Command::new("sh");
+            shell.args(["-c", r#"setsid -f sh -c "$0" "$0" 8 3<&0"#, &script]).envs([marked(&mark)]);
+            let mut command = shell.stdin(Stdio::piped()).spawn().unwrap();
+            let _input = command.stdin.take();
+            command.wait().unwrap();
+            let empty_group = Pid::from_child(&command);
+            for _ in 0..3 {
+                assert_ne!(Processes::new(None, empty_group, &mark).find(), [], "run {run}");
             }
         }
     }

@@ -98,6 +98,7 @@ fn row_05_wait_all_keeps_the_lock_for_background_processes() {
 #[test]
 fn row_05_wait_all_keeps_the_lock_for_detached_processes() {
     wait_all_keeps_the_lock("setsid -f sh work;");
+    wait_all_keeps_the_lock(r#"setsid -f sh -c "sh work &";"#);
 }
 
 /// `flock` exits at once, but the background process has inherited its lock.
