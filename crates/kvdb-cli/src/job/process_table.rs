@@ -2,6 +2,7 @@
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// The variable that all processes of a command inherit. It has the marks of all jobs around them, the innermost last.
@@ -10,6 +11,9 @@ pub(super) const VARIABLE: &str = "KVDB_JOB";
 /// How often, and how many times, to check whether an `exec` has finished. It can hang, as on a network disk.
 const START_POLL: Duration = Duration::from_millis(1);
 const START_POLLS: usize = 1000;
+
+/// The `stat` line of kvdb itself, which shows which fields this system fills in.
+static OWN_STAT: LazyLock<String> = LazyLock::new(|| read_stat("/proc/self").unwrap_or_default());
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Process {
@@ -56,23 +60,37 @@ pub(super) fn read(pid: i32, mark: &str) -> Process {
     process
 }
 
-/// Reads a process without its mark, on Linux. The numbers of the fields are those of `proc_pid_stat(5)`.
+/// Reads a process without its mark, on Linux.
 pub(super) fn stat(pid: i32) -> Option<Process> {
-    let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
-    // The name is in brackets and can contain anything, even half a character.
-    let stat = String::from_utf8_lossy(&stat);
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split_whitespace().collect();
-    let field = |number: usize| fields.get(number - 3).copied();
+    parse(pid, &read_stat(&format!("/proc/{pid}"))?, &OWN_STAT)
+}
+
+fn read_stat(directory: &str) -> Option<String> {
+    let stat = std::fs::read(format!("{directory}/stat")).ok()?;
+    // The name of the process can contain anything, even half a character.
+    Some(String::from_utf8_lossy(&stat).into_owned())
+}
+
+/// Returns a lookup of the fields that follow the name in brackets, by their numbers in `proc_pid_stat(5)`.
+fn fields<'a>(stat: &'a str) -> impl Fn(usize) -> Option<&'a str> {
+    let fields: Vec<&str> = stat.rsplit_once(") ").unwrap_or_default().1.split_whitespace().collect();
+    move |number| fields.get(number - 3).copied()
+}
+
+/// Parses the `stat` line of a process. `own_stat` is kvdb's own line.
+fn parse(pid: i32, stat: &str, own_stat: &str) -> Option<Process> {
+    let field = fields(stat);
     let address = |number: usize| field(number).and_then(|text| text.parse::<usize>().ok()).unwrap_or(0);
     let mut process = process(pid, field(3)?, field(4)?, field(5)?)?;
     process.environment = address(51).saturating_sub(address(50));
     let has_memory = field(23) != Some("0");
-    let has_code = field(26) != Some("0");
-    // Emulations of Linux may show no address of code at all, so a sleeping process does not count as starting.
+    // `startcode` is 0 during `exec`. In gVisor it is always 0, even for kvdb itself, and means nothing.
+    let lacks_code = field(26) == Some("0") && fields(own_stat)(26) != Some("0");
+    // A process in `exec` is running or waiting for the disk.
     let is_active = matches!(field(3), Some("R" | "D"));
     process.state = match process.state {
         State::Running if !has_memory => State::Exiting,
-        State::Running if is_active && !has_code => State::Starting,
+        State::Running if is_active && lacks_code => State::Starting,
         state => state,
     };
     Some(process)
@@ -111,4 +129,24 @@ fn process(pid: i32, state: &str, parent: &str, group: &str) -> Option<Process> 
         state: if state.starts_with(['Z', 'X']) { State::Ended } else { State::Running },
         ..Process::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The `stat` line of a running process, up to the field after `startcode`.
+    fn running(startcode: u64) -> String {
+        format!("7 (job) R 1 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 0 11059200 304 18446744073709551615 {startcode} 0")
+    }
+
+    #[test]
+    fn a_process_without_code_is_starting_only_if_the_system_shows_the_code_of_kvdb() {
+        let with_code = running(0x40_0000);
+        let without_code = running(0);
+        let state = |stat, own_stat| parse(7, stat, own_stat).unwrap().state;
+        assert_eq!(state(&with_code, &with_code), State::Running);
+        assert_eq!(state(&without_code, &with_code), State::Starting);
+        assert_eq!(state(&without_code, &without_code), State::Running, "as in gVisor");
+    }
 }
