@@ -25,6 +25,8 @@ pub(super) struct Process {
     pub(super) is_marked: bool,
     /// The size of its environment in bytes; 0 if that is unknown.
     pub(super) environment: usize,
+    /// The number of its threads, including a main thread that has exited; 0 if that is unknown.
+    pub(super) threads: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,23 +35,40 @@ pub(super) enum State {
     Starting,
     #[default]
     Running,
-    /// It has no memory: it is exiting, or is a thread of the kernel.
+    /// Its main thread has no memory: that thread is exiting, has exited before the others, or belongs to the kernel.
     Exiting,
-    /// It is a zombie, or gone.
+    /// It is a zombie without other threads, or gone.
     Ended,
 }
 
 /// The ids of all processes, on Linux.
 pub(super) fn ids() -> Vec<i32> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten();
+    ids_in("/proc")
+}
+
+fn ids_in(directory: &str) -> Vec<i32> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten();
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect()
 }
 
 /// Reads a process, and whether it has this mark, on Linux.
 pub(super) fn read(pid: i32, mark: &str) -> Process {
-    let variables = std::fs::read(format!("/proc/{pid}/environ"));
+    let process = read_thread(pid, &format!("/proc/{pid}"), mark);
+    if process.state != State::Exiting || process.threads <= 1 {
+        return process;
+    }
+    // After the main thread has exited, only the other threads show the environment.
+    let tasks = format!("/proc/{pid}/task");
+    let mut threads = ids_in(&tasks).into_iter().map(|id| read_thread(pid, &format!("{tasks}/{id}"), mark));
+    threads.find(|thread| matches!(thread.state, State::Starting | State::Running)).unwrap_or(process)
+}
+
+/// Reads a process from the directory of one of its threads.
+fn read_thread(pid: i32, directory: &str, mark: &str) -> Process {
+    let variables = std::fs::read(format!("{directory}/environ"));
     // After the variables, because it shows whether an `exec` or an exit has cut them short.
-    let mut process = stat(pid).unwrap_or(Process { pid, state: State::Ended, ..Process::default() });
+    let process = read_stat(directory).and_then(|stat| parse(pid, &stat, &OWN_STAT));
+    let mut process = process.unwrap_or(Process { pid, state: State::Ended, ..Process::default() });
     let Ok(variables) = variables else { return process };
     if process.state == State::Running && variables.len() < process.environment {
         process.state = State::Starting;
@@ -80,15 +99,18 @@ fn fields<'a>(stat: &'a str) -> impl Fn(usize) -> Option<&'a str> {
 /// Parses the `stat` line of a process. `own_stat` is kvdb's own line.
 fn parse(pid: i32, stat: &str, own_stat: &str) -> Option<Process> {
     let field = fields(stat);
-    let address = |number: usize| field(number).and_then(|text| text.parse::<usize>().ok()).unwrap_or(0);
+    let number = |index: usize| field(index).and_then(|text| text.parse::<usize>().ok()).unwrap_or(0);
     let mut process = process(pid, field(3)?, field(4)?, field(5)?)?;
-    process.environment = address(51).saturating_sub(address(50));
+    process.environment = number(51).saturating_sub(number(50));
+    process.threads = number(20);
     let has_memory = field(23) != Some("0");
     // `startcode` is 0 during `exec`. In gVisor it is always 0, even for kvdb itself, and means nothing.
     let lacks_code = field(26) == Some("0") && fields(own_stat)(26) != Some("0");
     // A process in `exec` is running or waiting for the disk.
     let is_active = matches!(field(3), Some("R" | "D"));
     process.state = match process.state {
+        // The state is that of the main thread, which can exit while the others keep working.
+        State::Ended if process.threads > 1 => State::Exiting,
         State::Running if !has_memory => State::Exiting,
         State::Running if is_active && lacks_code => State::Starting,
         state => state,

@@ -220,6 +220,44 @@ fn row_18_a_broken_lock_kills_all_processes_without_term_and_kvdb_says_so() {
     });
 }
 
+/// A program whose main thread exits. Its other thread runs until the directory is gone.
+const WITHOUT_MAIN_THREAD: &str = r#"
+    #include <pthread.h>
+    #include <stdio.h>
+    #include <unistd.h>
+    static void *work(void *unused) {
+        while (access("store.redb", F_OK) == 0) usleep(50000);
+        return unused;
+    }
+    int main(void) {
+        pthread_t thread;
+        pthread_create(&thread, NULL, work, NULL);
+        dprintf(1, "%d up\n", getpid());
+        pthread_exit(NULL);
+    }"#;
+
+#[test]
+fn row_18_a_broken_lock_kills_a_process_whose_main_thread_has_exited() {
+    // Only its environment shows that the detached process belongs to the command.
+    for_each(["exec ./program", "setsid -f ./program; while [ -e store.redb ]; do sleep 0.2; done"], |script| {
+        let kvdb = Kvdb::new();
+        std::fs::write(kvdb.path("program.c"), WITHOUT_MAIN_THREAD).unwrap();
+        let mut compiler = Command::new("cc");
+        compiler.args(["-pthread", "-o", "program", "program.c"]).current_dir(kvdb.path(""));
+        assert!(compiler.status().unwrap().success());
+        let _server = serve(&kvdb);
+        let mut holder = start(&kvdb, "lock job --ttl 1h", script);
+        let process = holder.processes()[0];
+        let threads =
+            || std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).map_or(0, Iterator::count);
+        until("the main thread has exited", || (!runs(process)).then_some(()));
+        assert_eq!(threads(), 2);
+        kvdb.ok(&arguments("locks break job --yes", ""));
+        holder.exits_with(1);
+        assert!(threads() <= 1, "a thread of `{script}` is still running");
+    });
+}
+
 #[test]
 fn row_18_the_prompt_of_locks_break_announces_the_kill() {
     let kvdb = Kvdb::new();
