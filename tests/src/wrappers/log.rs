@@ -2,6 +2,7 @@ use std::fmt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use kvdb::prelude::*;
 use kvdb::txn::{put, value};
@@ -216,7 +217,57 @@ pub(super) async fn file(on: On) -> Proof {
     kv.add_wrapper("log", &Options::new())?;
     kv.put("k", "1").await?;
     ensure_eq!(std::fs::read_dir(directory.path())?.count(), 2, "files");
+    kv.remove_wrapper("log")?;
+    rotation(&kv).await
+}
+
+/// The log follows its path after a rotation, and keeps its file as long as the path cannot be opened.
+async fn rotation(kv: &Handle) -> Proof {
+    let kept = Kept::default();
+    let _reading = subscribe(&kept);
+    let root = tempfile::tempdir()?;
+    let directory = root.path().join("logs");
+    let path = directory.join("calls.log");
+    std::fs::create_dir(&directory)?;
+    kv.add_wrapper("log", &Options::new().set("log_path", path.display()))?;
+    let has_lines = || std::fs::metadata(&path).is_ok_and(|file| file.len() > 0);
+    let mode = || std::fs::metadata(&path).map(|file| file.permissions().mode() & 0o777);
+
+    // With `create`, logrotate renames the file and puts an empty one in its place.
+    let rotated = directory.join("calls.log.1");
+    std::fs::rename(&path, &rotated)?;
+    std::fs::write(&path, "")?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644))?;
+    let calls = call_until(kv, "the new file has a line", has_lines).await?;
+    ensure_eq!(read(&rotated)?.len() + read(&path)?.len(), calls, "lines in both files");
+    ensure_eq!(mode()?, 0o600, "the mode of the file that logrotate created");
+
+    // The file cannot be created without its directory.
+    let moved = root.path().join("moved");
+    let before = read(&path)?.len();
+    std::fs::rename(&directory, &moved)?;
+    let has_warned = || kept.lines.lock().unwrap().iter().any(|line| line["level"] == "WARN");
+    let calls = call_until(kv, "the log warns that it cannot reopen its path", has_warned).await?;
+    ensure_eq!(read(&moved.join("calls.log"))?.len(), before + calls, "lines in the old file");
+
+    std::fs::remove_dir_all(&moved)?;
+    std::fs::create_dir(&directory)?;
+    call_until(kv, "the removed file is created again", has_lines).await?;
+    ensure_eq!(mode()?, 0o600, "the mode of the file that the log created");
     Ok(())
+}
+
+/// Makes logged calls until the condition holds, and returns their number.
+async fn call_until(kv: &Handle, what: &str, condition: impl Fn() -> bool) -> Proof<usize> {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut calls = 0;
+    while !condition() {
+        ensure!(Instant::now() < deadline, "timed out waiting until {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        kv.get("k").await?;
+        calls += 1;
+    }
+    Ok(calls)
 }
 
 #[cfg(target_os = "linux")]

@@ -1,16 +1,30 @@
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use kvdb_core::{Error, ErrorKind, Result};
+
+/// How often to check for a rotation. A check before every line would add a system call to every logged call.
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The destination of the lines.
 #[derive(Debug)]
 pub(crate) enum Sink {
     /// The end of a file.
-    File(File),
+    File(Mutex<LogFile>),
     /// The stderr of this process.
     Stderr,
+}
+
+/// An open log that follows its path when it is rotated.
+#[derive(Debug)]
+pub(crate) struct LogFile {
+    file: File,
+    /// The path to reopen, which is absolute because the working directory can change. `None` if the log is never rotated.
+    path: Option<PathBuf>,
+    checked: Instant,
 }
 
 /// Opens a log for appending. On Unix, only its owner can read it, because it contains keys. On Windows it has the
@@ -21,15 +35,60 @@ pub(crate) fn open(path: &Path) -> Result<Sink> {
     if path == Path::new("/dev/stderr") {
         return Ok(Sink::Stderr);
     }
+    LogFile::open(path).map(|file| Sink::File(Mutex::new(file))).map_err(|error| {
+        let message = format!("cannot open the log {}: {error}; check `log_path` and the permissions", path.display());
+        Error::new(ErrorKind::InvalidConfig, message)
+    })
+}
+
+impl LogFile {
+    fn open(path: &Path) -> io::Result<Self> {
+        let file = open_private(path)?;
+        // The number of a descriptor can later belong to an unrelated file.
+        let is_descriptor = path.starts_with("/dev/fd") || path.starts_with("/proc");
+        let can_rotate = file.metadata()?.is_file() && !is_descriptor;
+        let path = std::path::absolute(path).ok().filter(|_| can_rotate);
+        Ok(Self { file, path, checked: Instant::now() })
+    }
+
+    /// Reopens the path if it no longer names the open file. After an error, the old file stays open.
+    fn follow_rotation(&mut self) -> io::Result<()> {
+        let Some(path) = &self.path else { return Ok(()) };
+        if self.checked.elapsed() < ROTATION_CHECK_INTERVAL {
+            return Ok(());
+        }
+        self.checked = Instant::now();
+        match path.metadata() {
+            Ok(named) if is_same_file(&named, &self.file.metadata()?) => {}
+            // Opening a pipe would block the logged call until the pipe has a reader.
+            Ok(named) if !named.is_file() => return Err(io::Error::other("the path is not a regular file")),
+            _ => self.file = open_private(path)?,
+        }
+        Ok(())
+    }
+}
+
+fn open_private(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.create(true).append(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let opened = options.open(path).and_then(|file| make_private(&file).map(|()| Sink::File(file)));
-    opened.map_err(|error| {
-        let message = format!("cannot open the log {}: {error}; check `log_path` and the permissions", path.display());
-        Error::new(ErrorKind::InvalidConfig, message)
-    })
+    let file = options.open(path)?;
+    make_private(&file)?;
+    Ok(file)
+}
+
+#[cfg(unix)]
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+
+    one.dev() == other.dev() && one.ino() == other.ino()
+}
+
+/// The standard library has no stable file id on other systems, so the path is always reopened there.
+#[cfg(not(unix))]
+fn is_same_file(_: &Metadata, _: &Metadata) -> bool {
+    false
 }
 
 /// Removes the permissions of other users from an existing file. Pipes and devices keep theirs.
@@ -54,7 +113,13 @@ impl Sink {
         let mut text = line.to_string();
         text.push('\n');
         let written = match self {
-            Self::File(file) => (&mut &*file).write_all(text.as_bytes()),
+            Self::File(log) => {
+                let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Err(error) = log.follow_rotation() {
+                    tracing::warn!(target: "kvdb::log", %error, "cannot reopen the log; writing to the old file");
+                }
+                log.file.write_all(text.as_bytes())
+            }
             Self::Stderr => io::stderr().lock().write_all(text.as_bytes()),
         };
         // A full disk must not fail the logged call.
