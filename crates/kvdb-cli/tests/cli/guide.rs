@@ -4,6 +4,7 @@ use crate::command::Kvdb;
 
 const STORES: &str = include_str!("../../../../docs/stores.md");
 const COMMANDS: &str = include_str!("../../../../docs/command_line.md");
+const KUBERNETES: &str = include_str!("../../../../docs/kubernetes.md");
 
 /// The heading of the section with the table.
 const SECTION: &str = "# What each store can do";
@@ -47,4 +48,12 @@ fn every_command_is_in_the_guide() {
     for name in &names {
         assert!(COMMANDS.contains(&format!("`kvdb {name}")), "command_line.md does not name `kvdb {name}`");
     }
+}
+
+/// A `PodMonitor` only scrapes a port that the container declares.
+#[test]
+fn the_kubernetes_manifest_declares_the_port_that_the_program_listens_on() {
+    let manifest = KUBERNETES.split("```").find(|block| block.starts_with("yaml")).unwrap();
+    let port = manifest.lines().find_map(|line| line.trim().strip_prefix("value: $(POD_IP):")).unwrap();
+    assert!(manifest.contains(&format!("- {{name: http, containerPort: {port}}}")), "{manifest}");
 }
