@@ -216,6 +216,11 @@ pub(crate) fn check_key(text: &str) -> Result<()> {
     Domain { prefix: String::new(), slashes: Slashes::Keep }.key(text).map(drop)
 }
 
+/// Returns the range of a user's target without a store. Its keys are relative to the domain.
+pub(crate) fn relative_range(target: Target<'_>, slashes: Slashes) -> Result<KeyRange> {
+    Domain { prefix: String::new(), slashes }.range(target)
+}
+
 /// The bytes of a user's key, which must not have the reserved segment (contract 1.6).
 fn stored(text: &str) -> Result<Cow<'_, [u8]>> {
     if !is_suspicious(text.as_bytes()) {

@@ -14,7 +14,7 @@ use super::Engine;
 use super::core::check_put_size;
 pub(crate) use super::deadline::Deadline;
 use super::domain::Domain;
-pub(crate) use super::domain::{check_key, directory};
+pub(crate) use super::domain::{check_key, directory, relative_range};
 pub(crate) use super::job_ids::{microseconds, unix_microseconds};
 pub(crate) use super::keys::{KeySpan, Survey};
 pub(crate) use super::lease::HeldKey;
@@ -236,7 +236,7 @@ impl Engine {
     /// `InvalidArgument` for an invalid key.
     pub fn fence(&self, written: &KvPair) -> Result<Fence> {
         let key = self.core.domain.key(&written.key)?;
-        Ok(Fence { key, written: written.modified_index, token: written.modified_index })
+        Ok(Fence::new(key, written.modified_index, written.modified_index))
     }
 
     /// Returns the key in which a recipe stores a note about a directory, by [`Txn::note`](crate::Txn::note). Users neither see

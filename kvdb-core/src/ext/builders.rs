@@ -1,4 +1,7 @@
 //! The builders that the methods of [`crate::KvdbExt`] return. Await a builder to send the call.
+//!
+//! Conditions and fences add up, and a call succeeds only if all of them hold. Any other setting, such as a timeout or the
+//! start of a watch, replaces its earlier value.
 
 use std::fmt;
 use std::future::Future;
@@ -11,6 +14,15 @@ type Boxed<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 /// Returns a future with an error that is known before anything is sent.
 fn refused<'a, T: Send + 'a>(error: Error) -> Boxed<'a, T> {
     Box::pin(std::future::ready(Err(error)))
+}
+
+/// Sets a condition on a property of a key. Fails if the call already requires another value, because both cannot hold.
+fn require<T: PartialEq>(condition: &mut Option<T>, wanted: T, property: &str) -> Result<()> {
+    if condition.as_ref().is_some_and(|earlier| *earlier != wanted) {
+        return Err(Error::invalid(format!("the conditions require two different {property}s of the key; remove one")));
+    }
+    *condition = Some(wanted);
+    Ok(())
 }
 
 macro_rules! shown {
@@ -95,7 +107,7 @@ macro_rules! conditions {
     () => {
         /// Fails with `Modified` if the key was written after `pair` was read, and with `NotFound` if it was deleted.
         ///
-        /// Conditions can be combined:
+        /// Conditions can be combined. Two that contradict each other, such as two different values, are `InvalidArgument`.
         ///
         /// ```
         /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -114,19 +126,27 @@ macro_rules! conditions {
 
         /// Fails with `Modified` if the last write to the key has another revision, and with `NotFound` if it was deleted.
         pub fn if_revision(mut self, revision: impl Into<Revision>) -> Self {
-            self.options.when.modified = Some(revision.into());
-            self
+            let added = super::require(&mut self.options.when.modified, revision.into(), "modified revision");
+            self.unless_refused(added)
         }
 
         /// Fails with `Modified` if the key was deleted and created again after this revision.
         pub fn if_created(mut self, revision: impl Into<Revision>) -> Self {
-            self.options.when.created = Some(revision.into());
-            self
+            let added = super::require(&mut self.options.when.created, revision.into(), "created revision");
+            self.unless_refused(added)
         }
 
         /// Fails with `ValueMismatch` if the key has another value.
         pub fn if_value(mut self, value: impl IntoValue) -> Self {
-            self.options.when.value = Some(value.into_value());
+            let added = super::require(&mut self.options.when.value, value.into_value(), "value");
+            self.unless_refused(added)
+        }
+
+        /// Keeps the first error of a setter, which the call returns when it is awaited.
+        fn unless_refused(mut self, setter: Result<()>) -> Self {
+            if let Err(error) = setter {
+                self.refusal.get_or_insert(error.with_key(self.key));
+            }
             self
         }
 
@@ -137,6 +157,7 @@ macro_rules! conditions {
         }
 
         /// Fails with `LockLost` if the lock of this fence is no longer held: a [`Fence`], or `&lock`, `&job`, `&fence`.
+        /// If you call this several times, all of the locks must be held.
         ///
         /// ```
         /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -146,7 +167,7 @@ macro_rules! conditions {
         /// # lock.release().await }
         /// ```
         pub fn fenced_by(mut self, fence: impl Into<Fence>) -> Self {
-            self.options.fence = Some(fence.into());
+            fence.into().add_to(&mut self.options.fence);
             self
         }
     };

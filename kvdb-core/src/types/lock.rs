@@ -1,12 +1,11 @@
 use std::fmt;
 use std::num::NonZeroU32;
-use std::str::FromStr;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Revision, key_text};
+use super::Revision;
 use crate::{Capabilities, Error, ErrorKind, Result};
 
 /// Whether several can hold a lock at the same time. Everyone who uses a lock name must use the same kind:
@@ -167,76 +166,6 @@ impl LockState {
             Some(LockHolder { purpose: LockPurpose::Worker, .. }) => "worker",
             _ => "lock",
         }
-    }
-}
-
-/// Proof that a lock is held ([contract 8.6](crate::contract#8.6)). A write with a fence fails with `LockLost` if the lock
-/// is no longer held.
-///
-/// ```
-/// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-/// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-/// let lock = kv.lock("job").await?;
-/// let fence: Fence = lock.fence(); // may be sent to another task
-/// let token = fence.token(); // for other systems, which compare tokens themselves
-/// lock.release().await?;
-/// let late = kv.put("job/result", "42").fenced_by(fence).await;
-/// assert!(late.is_err_and(|error| error == ErrorKind::LockLost));
-/// # Ok(()) }
-/// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fence {
-    pub(crate) key: Key,
-    /// The revision of the last write to the key. If it changes, the lock is lost.
-    pub(crate) written: Revision,
-    pub(crate) token: Revision,
-}
-
-impl Fence {
-    /// Returns the fencing token. Every later holder of the lock has a greater one.
-    #[must_use]
-    pub const fn token(&self) -> Revision {
-        self.token
-    }
-}
-
-/// Writes the fence as text for another process, which parses it and uses it on the same store.
-///
-/// ```
-/// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-/// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-/// let lock = kv.lock("job").await?;
-/// let text = lock.fence().to_string();
-/// kv.put("job/result", "42").fenced_by(text.parse::<Fence>()?).await?;
-/// # Ok(()) }
-/// ```
-impl fmt::Display for Fence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = key_text::from_bytes(self.key.as_bytes());
-        write!(f, "{}:{}:{}", self.token, self.written, key_text::escape(&key))
-    }
-}
-
-impl FromStr for Fence {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self> {
-        let mut parts = text.splitn(3, ':');
-        // With revision 0 the fence would hold while its key is absent.
-        let mut revision = || parts.next()?.parse().ok().filter(|number| *number > 0).map(Revision::new);
-        match (revision(), revision(), parts.next()) {
-            (Some(token), Some(written), Some(key)) if !key.is_empty() => {
-                Ok(Self { key: Key::copy_from(&key_text::to_bytes(&key_text::unescape(key))?), written, token })
-            }
-            _ => Err(Error::invalid("this text is not a fence; pass on what the holder of the lock wrote, unchanged")),
-        }
-    }
-}
-
-/// Allows `fenced_by(&fence)`, for several writes.
-impl From<&Self> for Fence {
-    fn from(fence: &Self) -> Self {
-        fence.clone()
     }
 }
 

@@ -12,10 +12,11 @@ use tokio::task::coop::consume_budget;
 
 use super::condition::Plan;
 use super::read::{action_of, pair};
-use super::write::fence_guard;
 use crate::engine::core::Core;
 use crate::engine::deadline::is_safe_to_repeat;
-use crate::{Batch, Capabilities, GetOptions, KvAction, KvPair, Op, OpResult, Operation, Outcome, PutOptions, Result};
+use crate::{
+    Batch, Capabilities, Fence, GetOptions, KvAction, KvPair, Op, OpResult, Operation, Outcome, PutOptions, Result,
+};
 
 /// The call through the general path, once it was needed.
 type Slow<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
@@ -113,7 +114,7 @@ impl<'a> PutCall<'a> {
         if matches!(plan, Plan::Examine) {
             return None;
         }
-        let guards = plan.guard(&key).into_iter().chain(fence_guard(options.fence.as_ref())).collect();
+        let guards = plan.guard(&key).into_iter().chain(Fence::guards(options.fence.as_ref())).collect();
         let value = std::mem::take(&mut self.value);
         let op = Op::Put { key, value, lease: options.lease.clone(), previous: false };
         let mut batch = Batch { guards, ops: vec![op] };

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 
-use super::write::{fence_guard, mismatched_reply};
+use super::write::mismatched_reply;
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::{
-    Batch, Capabilities, DeleteOptions, Deleted, Error, ErrorKind, Key, KeyRange, Op, OpResult, Outcome, Result,
+    Batch, Capabilities, DeleteOptions, Deleted, Error, ErrorKind, Fence, Key, KeyRange, Op, OpResult, Outcome, Result,
     Revision, Scan, Target,
 };
 
@@ -39,7 +39,7 @@ impl Core {
             self.cut_out_hidden(&mut ranges, &page.names);
         }
         // Each operation deletes what lies between two reserved directories.
-        let guards = usize::from(options.fence.is_some());
+        let guards = Fence::each(options.fence.as_ref()).count();
         let limit = self.backend.limits().batch_ops.saturating_sub(guards).max(1);
         let mut total = Deleted::default();
         let mut ranges = ranges.into_iter().map(|range| Op::DeleteRange { range }).peekable();
@@ -79,7 +79,10 @@ impl Core {
         while let Some(page) = pages.next().await.transpose()? {
             names.extend(page.names.into_iter().filter(|key| self.domain.relative(key).is_some()));
         }
-        let guards = usize::from(options.fence.is_some());
+        if names.is_empty() {
+            self.check_fence(options.fence.as_ref(), &mut self.deadline(options.timeout)).await?;
+        }
+        let guards = Fence::each(options.fence.as_ref()).count();
         // A store may refuse to delete a key that has keys below it. Those sort after it, so the keys are deleted in
         // reverse order.
         let most = limits.batch_ops.saturating_sub(guards);
@@ -111,7 +114,7 @@ impl Core {
     }
 
     async fn delete_batch(&self, ops: Vec<Op>, options: &DeleteOptions, deadline: &mut Deadline) -> Result<Deleted> {
-        let batch = Batch { guards: fence_guard(options.fence.as_ref()).into_iter().collect(), ops };
+        let batch = Batch { guards: Fence::guards(options.fence.as_ref()).collect(), ops };
         match deadline.write(|| self.backend.commit(&batch)).await? {
             Outcome::Committed { revision, results } => {
                 self.saw(revision);

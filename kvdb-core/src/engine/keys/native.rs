@@ -2,11 +2,11 @@
 //! also if the write is refused.
 
 use super::condition::check;
-use super::write::{Applied, Attempt, KeyWrite, Request, fence_guard, fence_holds, mismatched_reply};
+use super::write::{Applied, Attempt, KeyWrite, Request, fence_holds, mismatched_reply};
 use crate::engine::core::Core;
 use crate::{
-    Capabilities, Comparison, Guard, Key, KeyRange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject,
-    NativeTxn, Precondition, Result, Revision,
+    Capabilities, Comparison, Error, Fence, Guard, Key, KeyRange, NativeCompare, NativeOp, NativeReply, NativeResult,
+    NativeSubject, NativeTxn, Precondition, Result, Revision,
 };
 
 impl Core {
@@ -16,7 +16,7 @@ impl Core {
         self.require(Capabilities::NATIVE_TXN).ok()?;
         let mut compares = compares_of(write.key, &write.when);
         let mut otherwise = vec![NativeOp::Get { key: write.key.clone() }];
-        if let Some(guard) = fence_guard(write.fence) {
+        for guard in Fence::guards(write.fence) {
             compares.push(NativeCompare::from(&guard));
             otherwise.push(NativeOp::Get { key: guard.key().clone() });
         }
@@ -41,14 +41,23 @@ impl KeyWrite<'_> {
             Some(NativeResult::Written(result)) if reply.succeeded => Ok((reply.revision, result)),
             Some(NativeResult::Get(entry)) if !reply.succeeded => {
                 check(&self.when, entry.as_ref())?;
-                if let (Some(fence), Some(NativeResult::Get(entry))) = (self.fence, results.next()) {
-                    fence_holds(fence, entry.as_ref())?;
-                }
-                Err(mismatched_reply())
+                Err(lost_fence(self.fence, results))
             }
             _ => Err(mismatched_reply()),
         }
     }
+}
+
+/// Returns the error of the first fence that does not hold. `reads` has the entry of each fence's key, in order.
+pub(super) fn lost_fence(fences: Option<&Fence>, reads: impl IntoIterator<Item = NativeResult>) -> Error {
+    for (fence, read) in Fence::each(fences).zip(reads) {
+        if let NativeResult::Get(entry) = read
+            && let Err(lost) = fence_holds(fence, entry.as_ref())
+        {
+            return lost;
+        }
+    }
+    mismatched_reply()
 }
 
 fn compares_of(key: &Key, when: &Precondition) -> Vec<NativeCompare> {

@@ -22,7 +22,7 @@ use super::write::{Applied, Attempt, KeyWrite, Request, unchanged};
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::{
-    Batch, Capabilities, Change, Changes, Entry, Error, ErrorKind, Guard, Key, KeyRange, Op, OpResult, Result,
+    Batch, Capabilities, Change, Changes, Entry, Error, ErrorKind, Fence, Guard, Key, KeyRange, Op, OpResult, Result,
     Revision, WatchSpec,
 };
 
@@ -32,8 +32,9 @@ const TTL: Duration = Duration::from_secs(600);
 /// How many bytes longer a cancel key is than its key: `/_kvdb/void/` and the id.
 const ADDED: usize = 12 + 32;
 
-/// The guards and operations of a batch with a cancel key: the guards of key, fence and cancel key, and the write.
-const PARTS: usize = 4;
+/// The guards and operations of a batch with a cancel key: the guards of key and cancel key, and the write. Each fence
+/// adds a guard.
+const PARTS: usize = 3;
 
 /// An attempt whose outcome is unknown, and the guard under which the write can be sent again.
 pub(super) struct Unknown {
@@ -112,7 +113,7 @@ impl Core {
         let limits = self.backend.limits();
         let bytes = ADDED + 2 * write.key.len() + write.value_len();
         let fits = write.key.len() + ADDED <= limits.key_bytes && bytes <= limits.batch_bytes;
-        (fits && PARTS <= limits.batch_ops)
+        (fits && PARTS + Fence::each(write.fence).count() <= limits.batch_ops)
             .then(|| Key::new([write.key.as_bytes(), b"/_kvdb/void/", self.random.unique_id().as_bytes()].concat()))
     }
 

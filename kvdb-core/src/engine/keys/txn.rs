@@ -3,10 +3,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use super::native::{compare_bytes, equal};
+use super::native::{compare_bytes, equal, lost_fence};
 use super::read::action_of;
 use super::txn_spans::{check_deleted_spans, count_deleted};
-use super::write::{fence_holds, mismatched_reply};
+use super::write::mismatched_reply;
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::types::Note;
@@ -34,6 +34,7 @@ impl Core {
                 Compare::UnwrittenSince(directory, revision) => {
                     compares.extend(self.unwritten_since(&directory, revision)?);
                 }
+                Compare::Held(fences) => compares.extend(are_held(&fences)),
                 compare => compares.push(self.lower_compare(compare)?),
             }
         }
@@ -77,9 +78,8 @@ impl Core {
             Compare::Lease(key, ..) => {
                 return Err(Error::invalid("leases have no order; compare them by `=` or `!=`").with_key(key));
             }
-            Compare::Held(fence) => return Ok(is_held(&fence)),
-            // It is a condition on two ranges.
-            Compare::UnwrittenSince(..) => return Err(mismatched_reply()),
+            // Each of these can be several conditions.
+            Compare::Held(_) | Compare::UnwrittenSince(..) => return Err(mismatched_reply()),
         };
         let absolute = self.domain.key(&key).map_err(|error| error.with_key(key))?;
         self.check_key_size(&absolute)?;
@@ -171,23 +171,20 @@ impl Core {
         let reply = match fence {
             _ if !self.has(Capabilities::NATIVE_TXN) => self.emulate(&txn, fence, deadline).await?,
             None => self.run_natively(&txn, deadline).await?,
-            Some(fence) => {
+            Some(fences) => {
                 let fenced = NativeTxn {
-                    compares: vec![is_held(fence)],
+                    compares: are_held(fences).collect(),
                     then: vec![NativeOp::Txn(txn.clone())],
-                    otherwise: vec![NativeOp::Get { key: fence.key.clone() }],
+                    otherwise: Fence::each(fence).map(|fence| NativeOp::Get { key: fence.key.clone() }).collect(),
                 };
                 let reply = self.run_natively(&fenced, deadline).await?;
-                match reply.results.into_iter().next() {
-                    Some(NativeResult::Txn(inner)) if reply.succeeded => {
-                        NativeReply { revision: reply.revision, ..inner }
-                    }
-                    Some(NativeResult::Get(entry)) if !reply.succeeded => {
-                        fence_holds(fence, entry.as_ref())?;
-                        return Err(mismatched_reply());
-                    }
-                    _ => return Err(mismatched_reply()),
+                if !reply.succeeded {
+                    return Err(lost_fence(fence, reply.results));
                 }
+                let Some(NativeResult::Txn(inner)) = reply.results.into_iter().next() else {
+                    return Err(mismatched_reply());
+                };
+                NativeReply { revision: reply.revision, ..inner }
             }
         };
         self.reply(&txn, reply)
@@ -251,7 +248,7 @@ fn writes(txn: &NativeTxn) -> bool {
     })
 }
 
-/// The condition that the lock of a fence is held. Revision 0 means that the key does not exist: a mirror begins so.
-fn is_held(fence: &Fence) -> NativeCompare {
-    equal(&fence.key, NativeSubject::Modified(fence.written))
+/// The conditions that the lock of each fence is held. Revision 0 means that the key does not exist: a mirror begins so.
+fn are_held(fences: &Fence) -> impl Iterator<Item = NativeCompare> {
+    Fence::each(Some(fences)).map(|fence| equal(&fence.key, NativeSubject::Modified(fence.written)))
 }

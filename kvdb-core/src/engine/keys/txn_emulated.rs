@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::write::{fence_guard, fence_holds, mismatched_reply, unchanged};
+use super::write::{fence_holds, mismatched_reply, unchanged};
 use crate::engine::core::{Core, key_inside};
 use crate::engine::deadline::Deadline;
 use crate::{
@@ -98,7 +98,7 @@ impl Core {
     async fn view(&self, txn: &NativeTxn, fence: Option<&Fence>, deadline: &mut Deadline) -> Result<View> {
         let mut view = View { consistent: true, ..View::default() };
         self.read_together(txn, fence, &mut view, deadline).await?;
-        if let Some(fence) = fence {
+        for fence in Fence::each(fence) {
             // A lost lock never comes back, so even an old state proves a loss.
             fence_holds(fence, self.entry(&fence.key, &mut view, deadline).await?)?;
         }
@@ -129,7 +129,7 @@ impl Core {
     ) -> Result<()> {
         let compared = txn.compares.iter().filter_map(|compare| compare.range.as_single());
         let read = txn.then.iter().chain(&txn.otherwise).filter_map(read_key);
-        let keys: BTreeSet<&Key> = compared.chain(read).chain(fence.map(|fence| &fence.key)).collect();
+        let keys: BTreeSet<&Key> = compared.chain(read).chain(Fence::each(fence).map(|fence| &fence.key)).collect();
         if keys.len() < 2 {
             return Ok(());
         }
@@ -189,7 +189,7 @@ fn without_reads<'a>(txn: &'a NativeTxn, fence: Option<&Fence>) -> Option<Choice
         }
     }
     let ops = txn.then.iter().map(write_of).collect::<Option<Vec<Op>>>()?;
-    let batch = Batch { guards: guards.into_values().chain(fence_guard(fence)).collect(), ops };
+    let batch = Batch { guards: guards.into_values().chain(Fence::guards(fence)).collect(), ops };
     (!batch.ops.is_empty()).then_some(Choice { succeeded: true, branch: &txn.then, batch })
 }
 
@@ -201,7 +201,7 @@ fn choose<'a>(txn: &'a NativeTxn, fence: Option<&Fence>, view: &View) -> Choice<
     let keys: BTreeSet<&Key> = compared
         .chain(&view.failed)
         .chain(branch.iter().filter_map(read_key))
-        .chain(fence.map(|fence| &fence.key))
+        .chain(Fence::each(fence).map(|fence| &fence.key))
         .collect();
     let guard = |key: &Key| unchanged(key, view.found.get(key).and_then(Option::as_ref));
     let batch =

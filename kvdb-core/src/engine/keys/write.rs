@@ -167,7 +167,7 @@ impl Core {
             guard = Some(unchanged(write.key, read.as_ref()));
         }
         let cancel = matches!(guard, Some(Guard::Absent(_))).then(|| self.cancel_key(write)).flatten();
-        let guards = guard.iter().cloned().chain(fence_guard(write.fence)).chain(cancel.clone().map(Guard::Absent));
+        let guards = guard.iter().cloned().chain(Fence::guards(write.fence)).chain(cancel.clone().map(Guard::Absent));
         let batch = Batch { guards: guards.collect(), ops: vec![write.op.clone()] };
         Ok(Attempt { request: Request::Batch(batch), guard, cancel, read })
     }
@@ -197,10 +197,12 @@ impl Core {
         }
     }
 
-    /// Reads whether the lock of a fence is still held.
-    pub(super) async fn check_fence(&self, fence: Option<&Fence>, deadline: &mut Deadline) -> Result<()> {
-        let Some(fence) = fence else { return Ok(()) };
-        fence_holds(fence, self.fetch(&fence.key, deadline).await?.entry.as_ref())
+    /// Reads whether the lock of each fence is still held.
+    pub(super) async fn check_fence(&self, fences: Option<&Fence>, deadline: &mut Deadline) -> Result<()> {
+        for fence in Fence::each(fences) {
+            fence_holds(fence, self.fetch(&fence.key, deadline).await?.entry.as_ref())?;
+        }
+        Ok(())
     }
 }
 
@@ -210,11 +212,6 @@ pub(super) fn unchanged(key: &Key, entry: Option<&Entry>) -> Guard {
         Some(entry) => Guard::Unchanged(key.clone(), entry.modified),
         None => Guard::Absent(key.clone()),
     }
-}
-
-/// The guard of a fence: the holder's waiter key has not changed since the lock was taken.
-pub(super) fn fence_guard(fence: Option<&Fence>) -> Option<Guard> {
-    fence.map(|fence| Guard::Unchanged(fence.key.clone(), fence.written))
 }
 
 /// Checks by the present entry of a fence's key that its lock is held.

@@ -387,7 +387,7 @@ impl LockGuard {
     #[must_use]
     pub fn fence(&self) -> Fence {
         let (key, written) = self.held.key.clone();
-        Fence { key, written, token: self.fencing_token() }
+        Fence::new(key, written, self.fencing_token())
     }
 
     /// Returns whether the lock is held, as far as this process knows. Its clock stops while the machine is suspended.

@@ -82,8 +82,9 @@ impl<'a, K: Kvdb + ?Sized> DeleteTree<'a, K> {
     }
 
     /// Fails with `LockLost` if the lock of this fence is no longer held: a [`Fence`], or `&lock`, `&job`, `&fence`.
+    /// If you call this several times, all of the locks must be held.
     pub fn fenced_by(mut self, fence: impl Into<Fence>) -> Self {
-        self.options.fence = Some(fence.into());
+        fence.into().add_to(&mut self.options.fence);
         self
     }
 

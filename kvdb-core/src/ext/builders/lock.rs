@@ -79,7 +79,7 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
         self
     }
 
-    /// Sets a value that others see beside the id, see [`crate::LockHolder`].
+    /// Sets a value that others see beside the id, see [`crate::LockHolder`]. With [`LockLayout::Etcd`], a value replaces the id.
     pub fn value(mut self, value: impl IntoValue) -> Self {
         self.options.value = value.into_value();
         self

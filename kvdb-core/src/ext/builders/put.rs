@@ -3,7 +3,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::refused;
-use crate::{Fence, IntoValue, KvFlags, KvPair, Kvdb, LeaseId, LockGuard, Precondition, PutOptions, Result, Revision};
+use crate::{
+    Error, Fence, IntoValue, KvFlags, KvPair, Kvdb, LeaseId, LockGuard, Precondition, PutOptions, Result, Revision,
+};
 
 /// Writes a key. Returned by [`KvdbExt::put`](crate::KvdbExt::put).
 ///
@@ -33,11 +35,12 @@ pub struct Put<'a, K: ?Sized> {
     key: &'a str,
     value: Result<Bytes>,
     pub(super) options: PutOptions,
+    refusal: Option<Error>,
 }
 
 impl<'a, K: Kvdb + ?Sized> Put<'a, K> {
     pub(in crate::ext) fn new(kv: &'a K, key: &'a str, value: Result<Bytes>) -> Self {
-        Self { kv, key, value, options: PutOptions::default() }
+        Self { kv, key, value, options: PutOptions::default(), refusal: None }
     }
 
     pub(in crate::ext) fn compare(kv: &'a K, pair: &'a KvPair, flags: KvFlags, previous: Option<Bytes>) -> Self {
@@ -49,7 +52,7 @@ impl<'a, K: Kvdb + ?Sized> Put<'a, K> {
             options.when = when;
             pair.value.clone()
         });
-        Self { kv, key: &pair.key, value, options }
+        Self { kv, key: &pair.key, value, options, refusal: None }
     }
 
     /// Deletes the key after this time, unless it is written again.
@@ -93,7 +96,7 @@ impl<'a, K: Kvdb + ?Sized> Put<'a, K> {
     timeout!();
 }
 
-awaited!(Put, KvPair, |put| match put.value {
-    Ok(value) => put.kv.put_opts(put.key, value, put.options),
-    Err(error) => refused(error),
+awaited!(Put, KvPair, |put| match (put.value, put.refusal) {
+    (Ok(value), None) => put.kv.put_opts(put.key, value, put.options),
+    (Err(error), _) | (_, Some(error)) => refused(error),
 });

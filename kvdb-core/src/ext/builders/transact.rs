@@ -26,7 +26,8 @@ impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
         self.fenced_by(lock)
     }
 
-    /// Fails with `LockLost` if the lock of this fence is no longer held when the transaction is committed.
+    /// Fails with `LockLost` if the lock of this fence is no longer held when the transaction is committed. The commit
+    /// checks every fence, including those that the closure adds with [`Tx::fenced_by`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -39,7 +40,7 @@ impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
     /// # Ok(()) }
     /// ```
     pub fn fenced_by(mut self, fence: impl Into<Fence>) -> Self {
-        self.fence = Some(fence.into());
+        fence.into().add_to(&mut self.fence);
         self
     }
 

@@ -48,7 +48,8 @@ impl<'a, K: Kvdb + ?Sized> TxnBuilder<'a, K> {
         self.fenced_by(lock)
     }
 
-    /// Fails with `LockLost` if the lock of this fence is no longer held. Then neither branch runs.
+    /// Fails with `LockLost` if the lock of this fence is no longer held. Then neither branch runs. If you call this several
+    /// times, all of the locks must be held.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -58,7 +59,7 @@ impl<'a, K: Kvdb + ?Sized> TxnBuilder<'a, K> {
     /// # lock.release().await }
     /// ```
     pub fn fenced_by(mut self, fence: impl Into<Fence>) -> Self {
-        self.txn.fence = Some(fence.into());
+        fence.into().add_to(&mut self.txn.fence);
         self
     }
 

@@ -77,6 +77,9 @@ impl<'a, K: Kvdb + ?Sized> WatchBuilder<'a, K> {
 
     /// Starts with the first change after a snapshot of the same store and domain. No change is missed or repeated.
     ///
+    /// On Consul and ZooKeeper, watch only keys that the snapshot covers. Other existing keys are delivered as created, and
+    /// their earlier deletions are missed.
+    ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;

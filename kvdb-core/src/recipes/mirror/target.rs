@@ -27,7 +27,7 @@ impl Target {
     pub(super) fn new(to: &Handle, prefix: &str, source: &str, lock: Fence) -> Result<Self> {
         let key = to.engine().note_key(RECIPE, prefix)?;
         let room = Room::new(&to.limits(), &to.info().domain, [&lock.key, &key], &key, source);
-        let kept = Fence { key, written: Revision::ZERO, token: Revision::ZERO };
+        let kept = Fence::new(key, Revision::ZERO, Revision::ZERO);
         Ok(Self { to: to.clone(), lock, kept, position: Bytes::new(), room })
     }
 
