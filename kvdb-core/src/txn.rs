@@ -166,7 +166,7 @@ pub const fn list(span: Span) -> TxnOp {
     TxnOp::List(span)
 }
 
-/// Deletes all keys of a span (NATIVE_TXN).
+/// Deletes all keys of a span (NATIVE_TXN). On etcd, two overlapping spans in one branch are `InvalidArgument`.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -67,7 +67,7 @@ where
             // The closure committed by itself and returned the resulting error.
             Err(_) if tx.has_conflicted() => Some(conflict()),
             // The closure may have failed because its reads were inconsistent. So its error counts only if they were not.
-            Err(error) => match tx.prepare().await {
+            Err(error) => match tx.check_reads().await {
                 Err(stale) if stale == ErrorKind::Modified => Some(stale),
                 _ => return Err(error),
             },

@@ -1,20 +1,22 @@
 //! A transaction that buffers its writes. The commit is one batch that checks everything that was read (contract 4.5 to
 //! 4.7).
 
+mod buffer;
+
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use crate::engine::for_recipes::check_key;
+use self::buffer::Buffer;
+use crate::engine::for_recipes::{check_key, relative_range};
 use crate::types::{Mutex, to_json};
 use crate::{
-    CallOptions, Capabilities, Compare, Comparison, Error, ErrorKind, Fence, GetOptions, IntoValue, KvAction, KvPair,
-    Kvdb, LeaseId, ListOptions, Result, Revision, Target, Txn, TxnOp, txn,
+    CallOptions, Capabilities, Error, ErrorKind, Fence, GetOptions, IntoValue, KvPair, Kvdb, LeaseId, ListOptions,
+    Result, Revision, Target, Txn, TxnOp, txn,
 };
 
 /// A transaction that reads and writes like a store, and is committed in one step. The closure of
@@ -58,19 +60,7 @@ use crate::{
 /// A clone is cheap and is the same transaction. If it is dropped without a commit, nothing is written.
 pub struct Tx<'a, K: ?Sized> {
     kv: &'a K,
-    state: Arc<Mutex<State>>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    reads: BTreeMap<String, Option<KvPair>>,
-    /// The directories that were listed, with the revisions of the lists.
-    lists: BTreeMap<String, Revision>,
-    writes: BTreeMap<String, TxnOp>,
-    fence: Option<Fence>,
-    ended: bool,
-    /// Another writer prevented its commit.
-    conflicted: bool,
+    state: Arc<Mutex<Buffer>>,
 }
 
 impl<K: ?Sized> Clone for Tx<'_, K> {
@@ -107,14 +97,11 @@ impl<K: ?Sized> Tx<'_, K> {
 
     /// Returns the keys and directories that it has read, or with `written` only those that it also writes.
     pub(super) fn read_names(&self, written: bool) -> BTreeSet<String> {
-        let state = self.state.lock();
-        let keys = state.reads.keys().filter(|key| !written || state.writes.contains_key(*key));
-        let has_write = |directory: &str| state.writes.keys().any(|key| key.starts_with(directory));
-        keys.chain(state.lists.keys().filter(|directory| !written || has_write(directory))).cloned().collect()
+        self.state.lock().read_names(written)
     }
 
     /// Returns the state, or an error after the end of the transaction.
-    fn open(&self) -> Result<MutexGuard<'_, State>> {
+    fn open(&self) -> Result<MutexGuard<'_, Buffer>> {
         let state = self.state.lock();
         if state.ended {
             return Err(Error::invalid("the transaction has ended; start a new one"));
@@ -140,15 +127,14 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// The errors of a read; `InvalidArgument` after the transaction has ended.
     pub async fn get(&self, key: &str) -> Result<Option<KvPair>> {
         let key = &*self.stored_name(key);
-        if let Some(known) = self.known(key)? {
+        if let Some(known) = self.open()?.known(key) {
             return Ok(known);
         }
         let found = self.kv.get_opts(key, GetOptions::default()).await?;
-        let mut state = self.open()?;
-        state.reads.entry(key.to_owned()).or_insert(found);
-        drop(state);
         // Another clone may have read or written the key meanwhile: the first result counts.
-        Ok(self.known(key)?.flatten())
+        let mut state = self.open()?;
+        state.record_read(key, found);
+        Ok(state.known(key).flatten())
     }
 
     /// Reads a key and decodes its value as JSON.
@@ -161,6 +147,10 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
 
     /// Lists the keys below a directory, with the transaction's own writes. The commit fails with `Modified` if somebody else
     /// has added, written or deleted a key there.
+    ///
+    /// The commit uses one operation for each listed key, and two for the directory. They count against
+    /// [`Limits::batch_ops`](crate::Limits::batch_ops), so with etcd's default of 128, a transaction that lists 126 keys and
+    /// writes one fails with `TooLarge`. For a large directory, use a counter as on Consul.
     ///
     /// Consul and ZooKeeper cannot check a directory. There, let every writer of the directory also change one key, such as a
     /// counter, in the same transaction. Read that key with [`Tx::get`], then list the directory with `kv.list(..)`.
@@ -185,7 +175,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     pub async fn list(&self, directory: &str) -> Result<Vec<KvPair>> {
         let directory = &*self.stored_name(directory);
         let inside = crate::engine::for_recipes::directory(directory);
-        if !self.open()?.lists.contains_key(&*inside) {
+        if !self.open()?.is_listed(&inside) {
             if !self.kv.capabilities().contains(Capabilities::NATIVE_TXN) {
                 let message = "a transaction on this store cannot check a directory; let every writer of the directory also \
                                change one key, read that key with `tx.get`, then list the directory with `kv.list`";
@@ -193,21 +183,9 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
             }
             let pages = self.kv.list_opts(Target::Tree(directory), ListOptions::default()).await?;
             let listing = pages.collect().await?;
-            let mut state = self.open()?;
-            // Another clone may have listed it meanwhile: the first result counts.
-            if !state.lists.contains_key(&*inside) {
-                state.lists.insert(inside.clone().into_owned(), listing.revision);
-                for pair in listing.pairs {
-                    state.reads.entry(pair.key.clone()).or_insert(Some(pair));
-                }
-            }
+            self.open()?.record_list(&inside, listing);
         }
-        let names: BTreeSet<String> = {
-            let state = self.open()?;
-            let known = state.reads.keys().chain(state.writes.keys());
-            known.filter(|key| key.starts_with(&*inside)).cloned().collect()
-        };
-        names.iter().filter_map(|key| self.known(key).map(Option::flatten).transpose()).collect()
+        Ok(self.open()?.listed_pairs(&inside))
     }
 
     /// Writes a key when the transaction is committed.
@@ -224,7 +202,8 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// ```
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid key, or after the transaction has ended.
+    /// Fails with `InvalidArgument` if the key is invalid, if it is in a prefix or range that this transaction deletes, or if
+    /// the transaction has ended.
     pub fn put(&self, key: &str, value: impl IntoValue) -> Result<TxPut> {
         self.write(txn::put(key, value))?;
         Ok(TxPut { state: Arc::clone(&self.state), key: self.stored_name(key).into_owned() })
@@ -248,6 +227,8 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
 
     /// Runs an operation of the module [`txn`] when the transaction is committed.
     ///
+    /// A [`txn::delete_all`] also discards the transaction's earlier puts in that span, and later reads don't see its keys.
+    ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
@@ -260,49 +241,89 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// ```
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid key, after the transaction has ended, and for a read: use [`Tx::get`].
+    /// Fails with `InvalidArgument` for an invalid key or range, for a put into a span that this transaction deletes, and
+    /// after the transaction has ended. A read is `InvalidArgument` too: use [`Tx::get`] or [`Tx::list`].
     pub fn write(&self, op: TxnOp) -> Result<()> {
-        let key = self.stored_name(op.key()).into_owned();
-        check_key(&key)?;
-        if matches!(op, TxnOp::Get { .. }) {
-            return Err(Error::invalid("a transaction reads with `get`").with_key(op.key()));
+        match &op {
+            TxnOp::Put { key, .. } | TxnOp::Delete { key } => {
+                let key = self.stored_name(key).into_owned();
+                check_key(&key)?;
+                self.open()?.write_key(key, op)
+            }
+            TxnOp::DeleteAll(span) => {
+                let range = relative_range(span.target(), self.kv.info().slashes)?;
+                if range.is_empty() {
+                    return Err(Error::invalid("the range ends before it begins").with_key(op.key()));
+                }
+                self.open()?.delete_span(span.clone(), range);
+                Ok(())
+            }
+            TxnOp::Get { .. } | TxnOp::List(_) | TxnOp::Nested(_) => {
+                Err(Error::invalid("`write` takes only puts and deletions; read with `get` or `list`")
+                    .with_key(op.key()))
+            }
         }
-        self.open()?.writes.insert(key, op);
-        Ok(())
     }
 
-    /// Makes the commit fail with `LockLost` if the lock of this fence is no longer held.
+    /// Makes the commit fail with `LockLost` if the lock of this fence is no longer held. If the transaction has several
+    /// fences, all of their locks must be held.
     ///
     /// # Errors
     /// `InvalidArgument` after the transaction has ended.
     pub fn fenced_by(&self, fence: impl Into<Fence>) -> Result<()> {
-        self.open()?.fence = Some(fence.into());
+        fence.into().add_to(&mut self.open()?.fence);
         Ok(())
     }
 
-    /// Checks whether the commit would succeed now: everything that was read is unchanged, and the store accepts the
-    /// writes.
+    /// Checks whether the commit would succeed now: everything that was read is unchanged, every fence holds, and the store
+    /// accepts the writes.
+    ///
+    /// A lease that has ended is detected only if the store has LEASE_INFO, which Consul and ZooKeeper lack.
     ///
     /// # Errors
-    /// `Modified` if something that was read has changed; the errors that the store would return for the writes.
+    /// Fails with the error that the commit would return, such as `Modified`, `LockLost`, `TooLarge` or `LeaseNotFound`.
     pub async fn prepare(&self) -> Result<()> {
-        let txn = self.build(&*self.open()?);
-        let (size, limit) = (txn.when.len() + txn.then.len(), self.kv.limits().batch_ops);
-        if size > limit {
-            let message = format!("the transaction has {size} reads and writes, but the store takes only {limit}");
+        let dry_run = self.open()?.dry_run();
+        let mut leases = BTreeSet::new();
+        for op in &dry_run.otherwise {
+            if let TxnOp::Put { lease: Some(lease), .. } = op {
+                leases.insert(lease.clone());
+            }
+        }
+        if !dry_run.otherwise.is_empty() {
+            self.check_room_for_fences(&dry_run)?;
+            self.send(dry_run).await?;
+        }
+        self.check_reads().await?;
+        if self.kv.capabilities().contains(Capabilities::LEASE_INFO) {
+            for lease in &leases {
+                // Other errors say nothing about the commit. For example, the user may not be allowed to inspect leases.
+                if let Err(error) = self.kv.lease_info(lease, CallOptions::default()).await
+                    && error == ErrorKind::LeaseNotFound
+                {
+                    return Err(error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Without NATIVE_TXN, each fence is a guard of the commit's batch. A dry run sends no such batch.
+    fn check_room_for_fences(&self, dry_run: &Txn) -> Result<()> {
+        let size = dry_run.when.len() + dry_run.otherwise.len() + Fence::each(dry_run.fence.as_ref()).count();
+        let limit = self.kv.limits().batch_ops;
+        if size > limit && !self.kv.capabilities().contains(Capabilities::NATIVE_TXN) {
+            let message =
+                format!("the transaction has {size} reads, writes and fences, but the store takes only {limit}");
             return Err(Error::new(ErrorKind::TooLarge { limit }, message));
         }
-        let read = self.state.lock().reads.keys().next().cloned();
-        // The store checks sizes and keys but writes nothing, because the condition never holds. The condition takes the
-        // place of one write.
-        for part in txn.then.chunks(limit.saturating_sub(1).max(1)) {
-            // The user may have rights on the keys of this transaction only.
-            let key = read.as_deref().or_else(|| part.first().map(TxnOp::key)).unwrap_or_default();
-            let never = Compare::Value(key.to_owned(), Comparison::Less, Bytes::new());
-            let refused = Txn { when: vec![never], then: part.to_vec(), ..Txn::default() };
-            let _never = self.kv.txn_opts(refused, CallOptions::default()).await?;
-        }
-        self.check(Txn { then: Vec::new(), ..txn }).await.map(drop)
+        Ok(())
+    }
+
+    /// Checks that everything that was read is unchanged, and that every fence holds.
+    pub(super) async fn check_reads(&self) -> Result<()> {
+        let checks = self.open()?.checks();
+        self.send(checks).await.map(drop)
     }
 
     /// Commits everything in one step and ends the transaction. Returns the revision of its writes.
@@ -315,9 +336,9 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         let txn = {
             let mut state = self.open()?;
             state.ended = true;
-            self.build(&state)
+            state.commit()
         };
-        let committed = self.check(txn).await;
+        let committed = self.send(txn).await;
         self.state.lock().conflicted = committed.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Modified);
         committed
     }
@@ -331,8 +352,8 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         Ok(())
     }
 
-    async fn check(&self, txn: Txn) -> Result<Revision> {
-        if txn.when.is_empty() && txn.then.is_empty() && txn.fence.is_none() {
+    async fn send(&self, txn: Txn) -> Result<Revision> {
+        if txn == Txn::default() {
             return Ok(Revision::ZERO);
         }
         let reply = self.kv.txn_opts(txn, CallOptions::default()).await?;
@@ -341,42 +362,11 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         }
         Err(conflict())
     }
-
-    /// Builds the transaction: conditions for all reads, then all writes.
-    fn build(&self, state: &State) -> Txn {
-        let when = state.reads.iter().map(|(key, pair)| match pair {
-            Some(pair) => Compare::Modified(key.clone(), Comparison::Equal, pair.modified_index),
-            None => Compare::Exists(key.clone(), false),
-        });
-        let lists = state.lists.iter().map(|(directory, revision)| txn::unwritten_since(directory, *revision));
-        let then = state.writes.values().cloned().collect();
-        Txn { when: when.chain(lists).collect(), then, fence: state.fence.clone(), ..Txn::default() }
-    }
-
-    /// Returns what the transaction knows about a key. The outer `None` means that it has neither read nor written it.
-    fn known(&self, key: &str) -> Result<Option<Option<KvPair>>> {
-        let state = self.open()?;
-        let read = state.reads.get(key);
-        Ok(match state.writes.get(key) {
-            Some(TxnOp::Put { value, ttl, lease, .. }) => {
-                let mut pair = read.cloned().flatten().unwrap_or_else(|| KvPair::new(key, Bytes::new()));
-                pair.value = value.clone();
-                pair.ttl = *ttl;
-                pair.lease = lease.clone();
-                pair.action = KvAction::Unknown;
-                Some(Some(pair))
-            }
-            Some(_) => Some(None),
-            // A key that a list did not show does not exist.
-            None if read.is_none() && state.lists.keys().any(|directory| key.starts_with(directory)) => Some(None),
-            None => read.cloned(),
-        })
-    }
 }
 
 /// A put of a transaction that is not committed yet. Returned by [`Tx::put`]; it can be ignored.
 pub struct TxPut {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Buffer>>,
     key: String,
 }
 

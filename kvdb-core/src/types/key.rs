@@ -143,6 +143,24 @@ impl KeyRange {
         RangeBounds::contains(self, key)
     }
 
+    /// Returns whether this range lies completely inside another one.
+    pub(crate) fn is_inside(&self, outer: &Self) -> bool {
+        let from = match (&self.start, &outer.start) {
+            (_, Bound::Unbounded) => true,
+            (Bound::Unbounded, _) => false,
+            (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b)) => a >= b,
+            (Bound::Included(a), Bound::Excluded(b)) => a > b,
+            (Bound::Excluded(a), Bound::Excluded(b)) => a >= b,
+        };
+        from && match (&self.end, &outer.end) {
+            (_, Bound::Unbounded) => true,
+            (Bound::Unbounded, _) => false,
+            (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b)) => a <= b,
+            (Bound::Included(a), Bound::Excluded(b)) => a < b,
+            (Bound::Excluded(a), Bound::Excluded(b)) => a <= b,
+        }
+    }
+
     /// Returns whether no key can be in the range. The ordered maps of the standard library panic for such bounds.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -22,32 +22,14 @@ const PAGE: usize = 256;
 pub(super) fn without_overlaps(ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     let mut kept: Vec<KeyRange> = Vec::new();
     for range in ranges {
-        if kept.iter().any(|outer| is_inside(&range, outer)) {
+        if kept.iter().any(|outer| range.is_inside(outer)) {
             continue;
         }
-        kept.retain(|inner| !is_inside(inner, &range));
+        kept.retain(|inner| !inner.is_inside(&range));
         kept.push(range);
     }
     kept.sort_by(|a, b| start_of(a).cmp(start_of(b)));
     kept
-}
-
-/// Whether a range lies completely inside another one.
-fn is_inside(inner: &KeyRange, outer: &KeyRange) -> bool {
-    let from = match (&inner.start, &outer.start) {
-        (_, Bound::Unbounded) => true,
-        (Bound::Unbounded, _) => false,
-        (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b)) => a >= b,
-        (Bound::Included(a), Bound::Excluded(b)) => a > b,
-        (Bound::Excluded(a), Bound::Excluded(b)) => a >= b,
-    };
-    from && match (&inner.end, &outer.end) {
-        (_, Bound::Unbounded) => true,
-        (Bound::Unbounded, _) => false,
-        (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b)) => a <= b,
-        (Bound::Included(a), Bound::Excluded(b)) => a < b,
-        (Bound::Excluded(a), Bound::Excluded(b)) => a <= b,
-    }
 }
 
 /// Whether a key lies before a range.
@@ -198,7 +180,7 @@ impl Backend for Frozen {
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
         if let Base::Pinned { backend, pin } = &self.0.base
-            && self.0.ranges.iter().any(|outer| is_inside(range, outer))
+            && self.0.ranges.iter().any(|outer| range.is_inside(outer))
             && self.0.overlay().is_empty()
         {
             return backend.list(range, &pinned(scan, pin));

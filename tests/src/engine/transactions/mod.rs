@@ -1,10 +1,13 @@
 //! Tests of transactions: those that the store or the engine evaluates, [`kvdb::Tx`] and `run_transaction`.
 
+mod combined;
 mod emulated;
 mod fence;
+mod prepare;
 mod spans;
 mod transact;
 mod tx;
+mod tx_model;
 
 tests! {
     EveryStore {
@@ -19,8 +22,19 @@ tests! {
         "4.10 a transaction reads and deletes prefixes and ranges", needs(NATIVE_TXN) => spans::read_and_deleted;
         "4.10 without NATIVE_TXN a prefix in a transaction is Unsupported", lacks(NATIVE_TXN) => spans::unsupported;
         "8.6 the fence of a lock decides a transaction", needs(LEASES) => fence::decides;
+        "8.6 property: a write succeeds only if all of its conditions and fences hold", needs(LEASES) => combined::all_are_checked;
+        "8.6 deleting an empty directory under a lost fence is LockLost", needs(LEASES) => combined::empty_directory;
+        "4.5 property: a Tx reads and commits random operations as a map does" => tx_model::random_operations;
+        "4.6 prepare counts fences and lists as the commit does" => prepare::at_the_limit_of_operations;
+        "4.6 prepare detects a revoked lease if the store has LEASE_INFO", needs(LEASES) => prepare::with_a_revoked_lease;
     }
     EachKind {
+        "3.10 two different conditions on one property of a key are InvalidArgument" => combined::contradictions;
+        "8.6 a fence that is given twice counts once", lacks(NATIVE_TXN) => combined::repeated_fence;
+        "8.6 several fences can be passed on as one text" => combined::fences_as_text;
+        "4.5 a put does not discard the deletion of a prefix", needs(NATIVE_TXN) => tx_model::put_of_a_deleted_prefix;
+        "4.5 a list is repeatable after a list of an overlapping directory", needs(NATIVE_TXN) => tx_model::overlapping_lists;
+        "4.6 prepare counts the bytes of reads as the commit does" => prepare::at_the_limit_of_bytes;
         "4.3 without NATIVE_TXN a conflict that does not end is Contention", lacks(NATIVE_TXN) => emulated::contention;
         "4.3 without NATIVE_TXN a lost reply is never its own conflict", lacks(NATIVE_TXN) => emulated::reply_lost;
         "4.3 without NATIVE_TXN a guarded transaction that did not reach the store is sent again", lacks(NATIVE_TXN) => emulated::not_arrived;
