@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::StreamExt;
 
 use super::core::Core;
+use crate::types::GoStore;
 use crate::{Capabilities, Entry, KeyRange, KvPair, Operation, Read, Result, Revision, Scan, SnapshotOptions, Target};
 
 mod frozen;
@@ -34,13 +35,41 @@ const COPIED_PAGE: usize = 16 << 20;
 #[derive(Clone)]
 pub struct Snapshot {
     revision: Revision,
+    /// The ranges that were read after `revision`. Only a snapshot that is not consistent has any.
+    later_reads: Vec<LaterRead>,
+    /// The store of portworx/kvdb whose spelling of keys `snap_put` follows.
+    go_store: GoStore,
     frozen: Frozen,
     store: Arc<Core>,
     /// Created by the first read, so that taking a snapshot only costs a pin.
     core: Arc<OnceLock<Arc<Core>>>,
 }
 
+/// A range of a snapshot that also has the writes up to a later revision.
+#[derive(Clone, Debug)]
+pub(crate) struct LaterRead {
+    pub(crate) range: KeyRange,
+    pub(crate) revision: Revision,
+}
+
+/// The ranges of a snapshot, read into memory.
+#[derive(Default)]
+struct Copied {
+    revision: Revision,
+    later_reads: Vec<LaterRead>,
+    entries: Vec<Entry>,
+}
+
 impl Snapshot {
+    pub(crate) fn later_reads(&self) -> &[LaterRead] {
+        &self.later_reads
+    }
+
+    /// Makes [`Snapshot::snap_put`] store keys as portworx/kvdb does.
+    pub(crate) fn with_go_keys(self) -> Self {
+        Self { go_store: GoStore::of(self.store.name), ..self }
+    }
+
     pub(super) fn core(&self) -> &Arc<Core> {
         self.core.get_or_init(|| Arc::new(self.store.over(Arc::new(self.frozen.clone()))))
     }
@@ -49,7 +78,8 @@ impl Snapshot {
         Err(self.store.explain(operation, key, read_only()))
     }
 
-    /// The revision that it shows.
+    /// The revision that it shows. A snapshot that is not [consistent](SnapshotOptions::consistent) has every write up to this
+    /// revision, and can have some later ones.
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
@@ -70,7 +100,7 @@ impl Snapshot {
     /// `InvalidArgument` for an invalid key.
     pub fn snap_put(&self, pair: &KvPair) -> Result<()> {
         self.frozen.put(Entry {
-            key: self.store.domain.key(&pair.key)?,
+            key: self.store.domain.key(&self.go_store.stored(&pair.key))?,
             value: pair.value.clone(),
             created: pair.created_index,
             modified: pair.modified_index,
@@ -113,20 +143,23 @@ impl Core {
             ranges.push(self.target_range(Target::Tree(""))?);
         }
         let ranges = without_overlaps(ranges);
+        let mut later_reads = Vec::new();
         let (revision, base) = match self.backend.pin() {
             Some(pin) => (pin.revision, Base::Pinned { backend: Arc::clone(&self.backend), pin }),
             None => {
-                let (revision, entries) = self.copy(&ranges, &options).await?;
-                (revision, Base::Copied(entries))
+                let copied = self.copy(&ranges, &options).await?;
+                later_reads = copied.later_reads;
+                (copied.revision, Base::Copied(copied.entries))
             }
         };
         let frozen = Frozen::new(&*self.backend, revision, ranges, base);
-        Ok(Snapshot { revision, frozen, store: Arc::clone(self), core: Arc::default() })
+        let store = Arc::clone(self);
+        Ok(Snapshot { revision, later_reads, go_store: GoStore::Other, frozen, store, core: Arc::default() })
     }
 
     /// Reads all ranges at one revision: at a past revision if the store can read those, otherwise in one list that covers
-    /// all ranges.
-    async fn copy(self: &Arc<Self>, ranges: &[KeyRange], options: &SnapshotOptions) -> Result<(Revision, Vec<Entry>)> {
+    /// all ranges. Without `consistent`, each range is read as it is by then, and the first read gives the revision.
+    async fn copy(self: &Arc<Self>, ranges: &[KeyRange], options: &SnapshotOptions) -> Result<Copied> {
         let reads_past = self.has(Capabilities::REVISION_READS);
         let cover;
         let listed = if !options.consistent || reads_past || ranges.len() == 1 {
@@ -136,24 +169,30 @@ impl Core {
             cover = [cover_of(ranges)];
             &cover
         };
-        let mut entries = Vec::new();
-        let mut revision = Revision::ZERO;
-        for range in listed {
-            let at = (options.consistent && reads_past && revision > Revision::ZERO).then_some(revision);
+        let mut copied = Copied::default();
+        for (index, range) in listed.iter().enumerate() {
+            let at = (options.consistent && reads_past && index > 0).then_some(copied.revision);
             let scan = Scan { read: Read { at, ..Read::default() }, page_bytes: COPIED_PAGE, ..Scan::default() };
             let mut pages = self.raw_pages(range, &scan, self.deadline(options.timeout));
+            let mut revision = None;
             while let Some(page) = pages.next().await.transpose()? {
-                revision = page.revision;
+                revision.get_or_insert(page.revision);
                 if listed.len() != ranges.len() {
-                    entries.extend(page.entries.into_iter().filter(|entry| within(ranges, &entry.key)));
-                } else if entries.is_empty() {
+                    copied.entries.extend(page.entries.into_iter().filter(|entry| within(ranges, &entry.key)));
+                } else if copied.entries.is_empty() {
                     // Most snapshots are one page, which need not be copied.
-                    entries = page.entries;
+                    copied.entries = page.entries;
                 } else {
-                    entries.extend(page.entries);
+                    copied.entries.extend(page.entries);
                 }
             }
+            let revision = revision.unwrap_or_default();
+            if index == 0 {
+                copied.revision = revision;
+            } else if revision > copied.revision {
+                copied.later_reads.push(LaterRead { range: range.clone(), revision });
+            }
         }
-        Ok((revision, entries))
+        Ok(copied)
     }
 }

@@ -1,10 +1,12 @@
 //! Tests of the engine's watches.
 
 mod callback;
+mod from_snapshot;
 mod readers;
 
 tests! {
     EveryStore {
+        "7.3 a watch from an inconsistent snapshot has no gap and no repetition" => from_snapshot::inconsistent;
         "7.7 a current state whose list breaks off continues after its last page", needs(REVISION_READS) => readers::broken_list;
         "7.10 a watch outlives the call's deadline and quiet times" => readers::outlives_deadline;
         "7.12 a hundred readers of one range share one upstream watch" => readers::share_one;

@@ -16,7 +16,8 @@ use self::recover::{Recovery, compacted};
 use super::resume::{ResumingFeed, Step};
 use super::shared::{Message, Subscription, Watches};
 use crate::backend::Known;
-use crate::{Changes, Entry, ErrorKind, Event, Key, KeyRange, KvAction, OnGap, Page, Result, Revision};
+use crate::engine::snapshot::LaterRead;
+use crate::{Change, Changes, Entry, ErrorKind, Event, Key, KeyRange, KvAction, OnGap, Page, Result, Revision};
 
 /// The state of a watch. It delivers, in this order: queued events, the present state if one is being listed, its own feed,
 /// and the shared feed.
@@ -36,6 +37,8 @@ struct Reader {
     delivered: Revision,
     /// Events at or below this revision are dropped: the watch starts at a revision that the store has not reached yet.
     begins: Revision,
+    /// The changes in these ranges up to their revisions are dropped: the snapshot at which the watch starts has them.
+    in_snapshot: Vec<LaterRead>,
     /// `None` for a watch that has its own feed for good.
     subscription: Option<Subscription>,
     /// The watch's own feed: until it has reached the subscription's position, or for good.
@@ -247,7 +250,12 @@ impl Reader {
                 self.delivered = *revision;
                 let core = &self.watches.core;
                 let list = rest.as_ref().unwrap_or(list);
-                let events = list.iter().filter_map(|change| core.event(change, *revision, self.previous));
+                let is_in_snapshot = |change: &Change| {
+                    let key = change.key().as_bytes();
+                    self.in_snapshot.iter().any(|read| *revision <= read.revision && read.range.contains(key))
+                };
+                let list = list.iter().filter(|change| !is_in_snapshot(change));
+                let events = list.filter_map(|change| core.event(change, *revision, self.previous));
                 let mut events = events.map(|event| core.compat.adapt(event));
                 let first = events.next();
                 self.queue.extend(events);

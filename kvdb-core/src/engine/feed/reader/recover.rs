@@ -113,6 +113,7 @@ impl Reader {
             Change::Delete { .. } => Revision::MAX,
         });
         (self.delivered, self.begins) = (revision, Revision::ZERO);
+        self.in_snapshot.clear();
         let core = &self.watches.core;
         self.queue.extend(changes.iter().filter_map(|change| core.event(change, revision, self.previous)));
         self.queue.push_back(Event::Resynced { revision, complete: false });

@@ -48,6 +48,7 @@ impl Watches {
             has_history,
             delivered: position,
             begins: Revision::ZERO,
+            in_snapshot: Vec::new(),
             subscription,
             own,
             listing: None,
@@ -128,6 +129,7 @@ impl Reader {
     /// Starts at a snapshot: by the history if the store has one, otherwise by the differences to the snapshot.
     async fn start_from(&mut self, snapshot: &Snapshot, deadline: &mut Deadline) -> Result<()> {
         if self.has_history {
+            self.in_snapshot = snapshot.later_reads().to_vec();
             return self.start_after(snapshot.revision(), deadline).await;
         }
         let known = self.known.get_or_insert_with(|| Known::new(self.previous));
