@@ -59,15 +59,13 @@
 //! A lock has one holder at any time, because processes with and without the option exclude each other, too. If the key of
 //! the Go library is deleted, the lock is lost. A Go process does this if it unlocks after it has lost its own lock. A Go
 //! process checks for a free lock once a second, so it may wait long if others take the lock again at once.
-use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    CallOptions, GetOptions, ListOptions, LockOptions, Operation, PutOptions, SnapshotOptions, Target, WatchOptions,
-    WatchStart, ext::KvdbExt, recipes::call_back,
+    CallOptions, GetOptions, ListOptions, LockOptions, Operation, PutOptions, SnapshotOptions, Target, ext::KvdbExt,
 };
 
 mod admin;
@@ -78,9 +76,11 @@ mod key;
 mod names;
 mod tx;
 mod value;
+mod watch;
 
 use dialect::Dialect;
 use key::stored;
+use watch::watch;
 
 pub use crate::recipes::CallbackWatch;
 pub use crate::registry::register;
@@ -316,7 +316,8 @@ pub trait Portworx: Kvdb {
     }
 
     /// Writes `pair.value` under the conditions of `flags` and `prev_value`, in one atomic step. With [`KVTTL`] the key
-    /// lives for `pair.ttl`, without it forever.
+    /// lives for `pair.ttl`, without it forever. A `get` returns no TTL on etcd, Consul and Redis, so set `pair.ttl` yourself,
+    /// or the key becomes permanent.
     ///
     /// A pair with `modified_index` 0, such as a new one, creates the key: with [`KVModifiedIndex`] and any `prev_value`, or
     /// without both conditions and `prev_value`.
@@ -504,10 +505,10 @@ pub trait Portworx: Kvdb {
             let dialect = Dialect::of(self);
             let text_prefixes = dialect.has_text_prefixes();
             let options = SnapshotOptions { consistent, with_keys: true, text_prefixes, ..SnapshotOptions::default() };
-            let prefixes: Vec<_> = prefixes.iter().map(|prefix| dialect.prefix(self, prefix)).collect();
+            let prefixes: Vec<_> = prefixes.iter().map(|prefix| dialect.prefix(prefix)).collect();
             let snapshot = self.snapshot_opts(&prefixes.iter().map(AsRef::as_ref).collect::<Vec<_>>(), options).await?;
             let index = snapshot.revision();
-            Ok((snapshot, index))
+            Ok((snapshot.with_go_keys(), index))
         }
     }
 
@@ -566,43 +567,10 @@ async fn select_pairs<K: Kvdb + ?Sized, T>(
     mut pick: impl FnMut(KvPair) -> Option<T>,
 ) -> Result<Vec<T>> {
     let dialect = Dialect::of(kv);
-    let mut pages = kv.list_opts(dialect.target(&dialect.prefix(kv, prefix)), ListOptions::default()).await?;
+    let mut pages = kv.list_opts(dialect.target(&dialect.prefix(prefix)), ListOptions::default()).await?;
     let mut picked = Vec::new();
     while let Some(page) = pages.next().await {
         picked.extend(page?.pairs.into_iter().filter(|pair| !dialect.hides(&pair.key)).filter_map(&mut pick));
     }
     Ok(picked)
-}
-
-async fn watch<K: Kvdb + ?Sized, O: Send + 'static>(
-    kv: &K,
-    target: Target<'_>,
-    wait_index: Revision,
-    opaque: O,
-    mut callback: impl FnMut(&str, &O, Result<KvPair>) -> Result<()> + Send + 'static,
-) -> Result<CallbackWatch> {
-    let start = if wait_index == Revision::ZERO { WatchStart::Now } else { WatchStart::After(wait_index) };
-    let dialect = Dialect::of(kv);
-    let watched = dialect.watched(target.name());
-    let name = match target {
-        Target::Key(key) => stored(kv, key).into_owned(),
-        _ => dialect.prefix(kv, target.name()).into_owned(),
-    };
-    // The first text after all keys below it: in byte order, `0` follows `/`.
-    let end = format!("{name}0");
-    let target = match target {
-        Target::Key(_) => Target::Key(&name),
-        _ if dialect.has_text_prefixes() => Target::TextPrefix(&name),
-        _ if name.is_empty() || name.ends_with('/') => Target::Tree(&name),
-        _ => Target::Range(Bound::Included(&name), Bound::Excluded(&end)),
-    };
-    let watch = kv.watch_opts(target, WatchOptions { start, ..WatchOptions::default() }).await?;
-    call_back(watch, move |change| {
-        // The range also has keys such as `a-b`, which is between `a` and `a/b`. A store without history delivers its whole
-        // state if anything has changed since `wait_index`.
-        if change.as_ref().is_ok_and(|pair| pair.modified_index <= wait_index || !dialect.covers(&name, &pair.key)) {
-            return Ok(());
-        }
-        callback(&watched, &opaque, change)
-    })
 }

@@ -1,6 +1,7 @@
 //! The API of the Go library as its users write it, through the facade and on every store.
 
 mod expiry;
+mod inputs;
 mod open;
 mod switch;
 mod verbs;
@@ -80,6 +81,10 @@ on_every_store! {
     "portworx: a snapshot has its index and takes snap_put alone" => verbs::snapshot;
     "portworx: a Tx has put, get, get_val, prepare, commit and abort" => verbs::transaction;
     "portworx: an updates collector replays by prefix and index" => verbs::collector;
+    "portworx: property: every set of flags checks exactly its conditions" => inputs::flags;
+    "portworx: a watch with a wait_index reports KVCreate and KVSet" => inputs::actions_after_an_index;
+    "portworx: a collector covers the keys of watch_tree, and trims the prefix of a replay" => inputs::collected_keys;
+    "portworx: snap_put stores a key as put does" => inputs::snap_put;
     "portworx: serialize and deserialize" => verbs::dump;
     "portworx: lock, lock_with_id, lock_with_timeout, is_key_locked, unlock" => verbs::locks;
     "portworx: users and members are Unsupported, naming what is lacking" => verbs::administration;

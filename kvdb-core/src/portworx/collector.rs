@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::dialect::Dialect;
+use super::watch::collected;
 use crate::recipes::{self, Replay};
 use crate::{KvPair, Kvdb, Result, Revision};
 
@@ -53,7 +54,7 @@ pub struct UpdatesCollector {
 }
 
 /// Starts to collect the updates below a prefix after `start_index`. 0 means from now on. Every update after this call has
-/// returned is collected.
+/// returned is collected. The prefix covers the same keys as in [`watch_tree`](super::Portworx::watch_tree).
 ///
 /// # Errors
 /// The errors of a watch, such as `Compacted`.
@@ -62,9 +63,11 @@ pub async fn new_updates_collector<K: Kvdb + ?Sized>(
     prefix: &str,
     start_index: impl Into<Revision> + Send,
 ) -> Result<UpdatesCollector> {
-    let after = Some(start_index.into()).filter(|index| *index > Revision::ZERO);
+    let start_index = start_index.into();
+    let after = Some(start_index).filter(|index| *index > Revision::ZERO);
     let dialect = Dialect::of(kv);
-    let collector = recipes::UpdatesCollector::of(kv, dialect.target(&dialect.prefix(kv, prefix)), after).await?;
+    let name = dialect.prefix(prefix);
+    let collector = recipes::UpdatesCollector::of(kv, collected(kv, dialect.target(&name), start_index), after).await?;
     Ok(UpdatesCollector { collector, prefix: dialect.watched(prefix), dialect })
 }
 
@@ -87,7 +90,7 @@ impl UpdatesCollector {
             .iter_mut()
             .map(|entry| {
                 let (opaque, watch_cb) = (&entry.opaque, &mut entry.watch_cb);
-                let tree = self.dialect.store().stored(&entry.prefix).into_owned();
+                let tree = self.dialect.prefix(&entry.prefix).into_owned();
                 Replay {
                     prefix: String::new(),
                     after: entry.wait_index,

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::key::{covers, stored};
+use super::key::{covers, stored_in};
 use crate::types::{Compat, GoStore};
 use crate::{Info, Kvdb, Target};
 
@@ -15,7 +15,7 @@ impl Dialect {
         Self(kv.info())
     }
 
-    pub(super) fn store(&self) -> GoStore {
+    fn store(&self) -> GoStore {
         GoStore::of(self.0.backend)
     }
 
@@ -29,8 +29,8 @@ impl Dialect {
     }
 
     /// Returns a prefix as it is stored. A text keeps its last slash also with `trim_slashes`, or it would cover more.
-    pub(super) fn prefix<'p, K: Kvdb + ?Sized>(&self, kv: &K, prefix: &'p str) -> Cow<'p, str> {
-        let mut name = stored(kv, prefix);
+    pub(super) fn prefix<'p>(&self, prefix: &'p str) -> Cow<'p, str> {
+        let mut name = stored_in(&self.0, prefix);
         if self.has_text_prefixes() && prefix.ends_with('/') && !name.is_empty() && !name.ends_with('/') {
             name.to_mut().push('/');
         }

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use crate::Kvdb;
 use crate::types::{GoStore, Slashes};
+use crate::{Info, Kvdb};
 
 /// Returns the key that the Go library stores for this name.
 pub(super) fn stored<'k, K: Kvdb + ?Sized>(kv: &K, key: &'k str) -> Cow<'k, str> {
@@ -11,7 +11,10 @@ pub(super) fn stored<'k, K: Kvdb + ?Sized>(kv: &K, key: &'k str) -> Cow<'k, str>
     if !may_change {
         return Cow::Borrowed(key);
     }
-    let info = kv.info();
+    stored_in(&kv.info(), key)
+}
+
+pub(super) fn stored_in<'k>(info: &Info, key: &'k str) -> Cow<'k, str> {
     match info.slashes {
         Slashes::Keep => GoStore::of(info.backend).stored(key),
         Slashes::Trim => info.stored_name(key),

@@ -84,15 +84,20 @@ impl UpdatesCollector {
     /// # Errors
     /// The errors of a watch, such as `Compacted` and `FutureRevision`; `InvalidArgument` outside of a runtime.
     pub async fn new<K: Kvdb + ?Sized>(kv: &K, prefix: &str, after: Option<Revision>) -> Result<Self> {
-        Self::of(kv, Target::Tree(prefix), after).await
-    }
-
-    pub(crate) async fn of<K: Kvdb + ?Sized>(kv: &K, target: Target<'_>, after: Option<Revision>) -> Result<Self> {
-        let runtime = runtime::Handle::try_current();
-        let runtime = runtime.map_err(|_| Error::invalid("a collector needs a tokio runtime: create it in one"))?;
         let start = after.map_or(WatchStart::Now, WatchStart::After);
         let options = WatchOptions { start, ..WatchOptions::default() };
-        let watch = kv.watch_opts(target, options).await?;
+        Self::of(kv, kv.watch_opts(Target::Tree(prefix), options), after).await
+    }
+
+    /// Collects the events of a watch that starts at `after`.
+    pub(crate) async fn of<K: Kvdb + ?Sized>(
+        kv: &K,
+        watch: impl Future<Output = Result<Watch>>,
+        after: Option<Revision>,
+    ) -> Result<Self> {
+        let runtime = runtime::Handle::try_current();
+        let runtime = runtime.map_err(|_| Error::invalid("a collector needs a tokio runtime: create it in one"))?;
+        let watch = watch.await?;
         let reached = after.unwrap_or_else(|| watch.revision());
         let state = Arc::new(Mutex::new(State { reached, updates: Vec::new(), bytes: 0, error: None }));
         let task = runtime.spawn(collect(watch, Arc::clone(&state))).abort_handle();

@@ -1,0 +1,90 @@
+//! The watches of the Go library. A tree there also covers the key with the tree's name.
+
+use std::future::ready;
+use std::ops::Bound;
+
+use futures_util::{StreamExt, TryStreamExt};
+
+use super::dialect::Dialect;
+use super::key::stored;
+use crate::recipes::{CallbackWatch, call_back};
+use crate::{
+    Capabilities, ErrorKind, Event, KvAction, KvPair, Kvdb, OnGap, Result, Revision, Target, Watch, WatchOptions,
+    WatchStart,
+};
+
+pub(super) async fn watch<K: Kvdb + ?Sized, O: Send + 'static>(
+    kv: &K,
+    target: Target<'_>,
+    wait_index: Revision,
+    opaque: O,
+    mut callback: impl FnMut(&str, &O, Result<KvPair>) -> Result<()> + Send + 'static,
+) -> Result<CallbackWatch> {
+    let dialect = Dialect::of(kv);
+    let watched = dialect.watched(target.name());
+    let watch = match target {
+        Target::Key(key) => open(kv, Target::Key(&stored(kv, key)), wait_index).await?,
+        _ => open(kv, dialect.target(&dialect.prefix(target.name())), wait_index).await?,
+    };
+    call_back(watch, move |change| callback(&watched, &opaque, change))
+}
+
+/// Opens the watch of a collector. It has the events of `watch_tree`.
+pub(super) async fn collected<K: Kvdb + ?Sized>(kv: &K, target: Target<'_>, start_index: Revision) -> Result<Watch> {
+    let watch = match open(kv, target, start_index).await {
+        // A user with permissions for the directory alone cannot watch the key with its name.
+        Err(error) if error == ErrorKind::PermissionDenied => return kv.watch_opts(target, after(start_index)).await,
+        watch => watch?,
+    };
+    if start_index == Revision::ZERO || kv.capabilities().contains(Capabilities::WATCH_RESUME) {
+        return Ok(watch);
+    }
+    // A store without history reports a gap if any key of the range has changed, including a neighbour of the tree. If the
+    // directory itself is unchanged, no deletion in it was missed.
+    let directory = WatchOptions { on_gap: Some(OnGap::Fail), ..after(start_index) };
+    if kv.watch_opts(target, directory).await.is_err() {
+        return Ok(watch);
+    }
+    let revision = watch.revision();
+    let events = watch.map_ok(|event| match event {
+        Event::Resynced { revision, complete: true } => Event::Progress(revision),
+        event => event,
+    });
+    Ok(Watch::new(events.boxed(), revision))
+}
+
+fn after(index: Revision) -> WatchOptions {
+    let start = if index == Revision::ZERO { WatchStart::Now } else { WatchStart::After(index) };
+    WatchOptions { start, ..WatchOptions::default() }
+}
+
+/// Watches a target after an index, or from now on if the index is 0.
+async fn open<K: Kvdb + ?Sized>(kv: &K, target: Target<'_>, index: Revision) -> Result<Watch> {
+    let dialect = Dialect::of(kv);
+    let name = target.name().to_owned();
+    // The first text after all keys below the name: in byte order, `0` follows `/`.
+    let end = format!("{name}0");
+    let range = match target {
+        Target::Tree(tree) if !tree.is_empty() && !tree.ends_with('/') => {
+            Target::Range(Bound::Included(tree), Bound::Excluded(&end))
+        }
+        target => target,
+    };
+    let watch = kv.watch_opts(range, after(index)).await?;
+    let revision = watch.revision();
+    // The range also has keys such as `a-b`, which is between `a` and `a/b`. A store without history delivers its whole
+    // state if anything has changed since the index.
+    let is_change = move |pair: &KvPair| pair.modified_index > index && dialect.covers(&name, &pair.key);
+    let events = watch.try_filter(move |event| ready(event.pair().is_none_or(&is_change)));
+    Ok(Watch::new(events.map_ok(with_action_of_write).boxed(), revision))
+}
+
+/// Gives a pair of the listed state the action of its last write. The Go library's watches never deliver `KVGet`.
+fn with_action_of_write(mut event: Event) -> Event {
+    if let Event::Put(pair) = &mut event
+        && pair.action == KvAction::Get
+    {
+        pair.action = if pair.created_index == pair.modified_index { KvAction::Create } else { KvAction::Set };
+    }
+    event
+}
