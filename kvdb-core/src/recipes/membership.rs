@@ -119,11 +119,11 @@ impl Membership {
     }
 }
 
-/// Returns the member with this key. Keys further down are not members.
+/// Returns the member with this key. Keys further down are not members, nor is the folder key that Consul's UI creates.
 fn record(pair: &KvPair, directory: usize) -> Option<MemberRecord> {
     let id = pair.key.get(directory..)?;
     let member = || MemberRecord { id: id.to_owned(), data: pair.value.clone(), since: pair.created_index };
-    (!id.contains('/')).then(member)
+    (!id.is_empty() && !id.contains('/')).then(member)
 }
 
 /// Our membership in a group. It ends when this is dropped.

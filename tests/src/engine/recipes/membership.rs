@@ -157,3 +157,14 @@ pub(super) async fn watched(ctx: Ctx) -> Proof {
     ensure!(watch.next().await.is_none(), "a set after the end");
     Ok(())
 }
+
+/// Consul's UI creates such a key for a folder.
+pub(super) async fn folder_key(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    kv.put("web/", "").await?;
+    let group = Membership::new(&kv, "web");
+    let _member = join(&ctx, &group, "a").await?;
+    ensure_eq!(ids(&group.members().await?), ["a"]);
+    ensure_eq!(ids(&next(&mut group.watch()?).await?), ["a"]);
+    Ok(())
+}

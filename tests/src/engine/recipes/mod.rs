@@ -108,6 +108,7 @@ tests! {
         "13.10 a managed lock that is given up leaves nothing behind", needs(LEASES) => lock_manager::gives_up;
         "13.10 a member is visible when join returns and gone when leave does", needs(LEASES) => membership::join_and_leave;
         "13.10 groups do not share members, and an id is one segment", needs(LEASES) => membership::apart;
+        "13.10 the key of a group's folder is not a member", needs(LEASES) => membership::folder_key;
         "13.10 a loss is reported before anything is done about it", needs(LEASES) => membership::lost_before_healing;
         "13.10 a watch of a group begins with its present members", needs(LEASES) => membership::watched;
         "13.13 events come in order, and resigning hands over", needs(LEASES) => election::hands_over;
