@@ -93,7 +93,7 @@ impl Transfer {
 
     /// Continues an interrupted transfer of a directory: a permanent key of the target with the value of its source counts
     /// as copied. A directory of up to 1,000 keys that fits into one transaction is still refused, unless it is the rest of
-    /// a move, in which every key has its copy.
+    /// a move, in which every key has its copy. This has no effect on the transfer of a single key.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
