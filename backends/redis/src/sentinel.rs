@@ -147,8 +147,30 @@ fn is_partitioned(quorum: &Value, peers: &Value) -> bool {
     known - silent <= known / 2
 }
 
+/// Returns the age of a peer's last hello message. The age is negative if the Sentinel's clock has stepped back since then. Such
+/// a message can be of any age, so it counts as too old.
 fn hello_age(peer: &Value) -> Option<Duration> {
     let is_age = |name: &Value| matches!(name, Value::BulkString(name) if name == b"last-hello-message");
     let (_, age) = peer.as_map_iter()?.find(|(name, _)| is_age(name))?;
-    text(age.clone()).ok()?.parse().ok().map(Duration::from_millis)
+    let milliseconds: i64 = text(age.clone()).ok()?.parse().ok()?;
+    Some(u64::try_from(milliseconds).map_or(Duration::MAX, Duration::from_millis))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_partitioned_with(ages: [&str; 2]) -> bool {
+        let bulk = |text: &str| Value::BulkString(text.into());
+        let peers = ages.map(|age| Value::Array(vec![bulk("last-hello-message"), bulk(age)]));
+        is_partitioned(&Value::Okay, &Value::Array(peers.into()))
+    }
+
+    #[test]
+    fn a_peer_with_a_negative_hello_age_is_silent() {
+        assert!(is_partitioned_with(["-1", "-3600000"]));
+        assert!(is_partitioned_with(["-1", "5001"]));
+        assert!(!is_partitioned_with(["-1", "0"]));
+        assert!(!is_partitioned_with(["5001", "5000"]));
+    }
 }
