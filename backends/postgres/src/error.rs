@@ -140,7 +140,13 @@ fn by_state(refused: &DbError) -> Failure {
             ": the server is a read-only replica; name the primary, or all servers of the cluster",
         ),
         "57014" => (ErrorKind::Timeout, later, ": the role's `statement_timeout` is shorter than the call takes"),
-        "25P03" => (ErrorKind::Timeout, later, ": raise the role's `idle_in_transaction_session_timeout`"),
+        // Only `Link::isolated` leaves a transaction open, and its `SET LOCAL` overrides the role's limit.
+        "25P03" => (
+            ErrorKind::Timeout,
+            later,
+            ": the call stalled for 15 s inside a transaction, which is kvdb's own limit; check whether this process, \
+             the network or the pooler was paused",
+        ),
         "25P04" => (ErrorKind::Timeout, later, ": the role's `transaction_timeout` is shorter than the call takes"),
         "23505" => (ErrorKind::InvalidArgument, Refused, ": the transaction writes a key twice"),
         "54000" => (ErrorKind::InvalidArgument, Refused, ""),

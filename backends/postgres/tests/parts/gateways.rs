@@ -49,6 +49,13 @@ async fn a_transaction_that_runs_into_a_limit_of_the_server_is_a_timeout() {
     }
 }
 
+/// kvdb's `SET LOCAL` overrides the role's setting, so raising that setting cannot help.
+#[tokio::test]
+async fn an_idle_transaction_is_not_blamed_on_the_role() {
+    let error = error_of("C25P03|Mterminating connection|RProcessInterrupts").await.to_string();
+    assert!(error.contains("stalled") && !error.contains("role"), "{error}");
+}
+
 #[tokio::test]
 async fn a_password_that_a_pooler_refuses_is_no_outage() {
     for fields in ["C08P01|Mpassword authentication failed", "C08P01|MSASL authentication failed", "C28P01|Mno"] {
