@@ -12,7 +12,7 @@ use futures_util::future::{select_ok, try_join};
 use kvdb_core::{Error, ErrorKind, Result, Retry};
 use kvdb_net::{Attempts, Call, Connector, Endpoint, invalid, locked, parse_endpoints, resolve, uses_tls};
 use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use zookeeper::{Acl, Error as Cause, SessionState};
 
 use crate::acl;
@@ -27,6 +27,9 @@ use crate::tls::{self, TlsOptions};
 
 /// A znode that never exists, so the servers refuse every write to it.
 pub(crate) const NOWHERE: &str = "/zookeeper/kvdb-read-barrier";
+
+/// How often a call that waits for a reconnection checks the session's state.
+const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How to reach the servers and authenticate.
 pub(crate) struct Settings {
@@ -368,10 +371,10 @@ impl Sessions {
 /// Waits until a client is connected or has ended. A request that is sent meanwhile would also wait, and could arrive
 /// after its caller has given up.
 pub(crate) async fn reconnected(client: &Client, limit: Duration) -> Result<()> {
-    let mut states = client.state_watcher();
     let connected = async {
+        // Polls, because it is unsound to cancel `StateWatcher::changed`: see `lease::leak_if_cancelled`.
         while client.state() == SessionState::Disconnected {
-            states.changed().await;
+            sleep(RECONNECT_POLL_INTERVAL).await;
         }
     };
     timeout(limit, connected).await.map_err(|_| disconnected(limit))

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -460,7 +461,7 @@ impl Shared {
 /// A restore brings back keys that this handle has deleted and forgotten, and they live as long as the session does
 /// (contract 8.17). A restore always breaks the connection, so a healthy session sends nothing for this.
 async fn sweep(shared: Weak<Shared>, session: Weak<Session>, mut states: StateWatcher) {
-    while !states.changed().await.is_terminated() {
+    while !leak_if_cancelled(states.changed()).await.is_terminated() {
         let mut backoff = backoff();
         while states.peek_state() == SessionState::SyncConnected {
             let Some((shared, session)) = shared.upgrade().zip(session.upgrade()) else { return };
@@ -470,6 +471,23 @@ async fn sweep(shared: Weak<Shared>, session: Weak<Session>, mut states: StateWa
             }
         }
     }
+}
+
+/// Awaits a future, and leaks it instead of dropping it while it is pending.
+///
+/// Dropping a pending `StateWatcher::changed` during a state change can corrupt memory. In asyncs-sync 0.4.0,
+/// `Notify::remove` checks for a notification before it takes the lock, and does not check again. It then unlinks a
+/// waiter that was already removed, and so writes into the stack of the notifying thread. This workaround can go once
+/// the oldest zookeeper-client that we accept requires a version of asyncs-sync that checks under the lock.
+///
+/// [`sweep`] cannot poll the state instead, because it must see every reconnection. It is only cancelled when its
+/// runtime shuts down, so a session leaks at most one small future. That future only borrows the watcher, and keeps
+/// neither the session nor its connection alive.
+async fn leak_if_cancelled<F: Future>(future: F) -> F::Output {
+    let mut future = ManuallyDrop::new(Box::pin(future));
+    let output = future.as_mut().await;
+    drop(ManuallyDrop::into_inner(future));
+    output
 }
 
 /// Ends leases at their deadlines until the handle is dropped.
@@ -542,7 +560,26 @@ impl fmt::Debug for Leases {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+    use tokio::sync::oneshot;
+
     use super::*;
+
+    #[test]
+    fn a_pending_future_is_leaked_instead_of_dropped() {
+        let (sender, receiver) = oneshot::channel::<()>();
+        assert!(leak_if_cancelled(receiver).now_or_never().is_none());
+        assert!(!sender.is_closed());
+    }
+
+    #[test]
+    fn a_completed_future_is_not_leaked() {
+        let owned = Arc::new(());
+        let captured = Arc::clone(&owned);
+        let future = std::future::poll_fn(move |_| std::task::Poll::Ready(Arc::strong_count(&captured)));
+        assert_eq!(leak_if_cancelled(future).now_or_never(), Some(2));
+        assert_eq!(Arc::strong_count(&owned), 1);
+    }
 
     #[test]
     fn a_ttl_is_rounded_up_to_milliseconds() {
