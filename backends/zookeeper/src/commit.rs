@@ -1,6 +1,6 @@
 //! Commits: reads the keys if the batch needs it, then sends one multi. Both are repeated while others change the keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::error::Error as _;
 use std::sync::Arc;
 
@@ -71,31 +71,38 @@ impl Shared {
     async fn write_under(&self, lease: &LeaseId, hold: Hold, batch: &Batch) -> Result<Outcome> {
         // While this guard is held, this handle does not end the lease.
         let _writing = hold.writing().await?;
-        let mut leased = Vec::new();
+        let mut puts = HashMap::new();
         for op in &batch.ops {
-            if let Op::Put { key, lease: Some(_), .. } = op {
-                leased.push(self.layout().value(key.as_bytes())?);
+            if let Op::Put { key, value, lease: Some(_), .. } = op {
+                puts.insert(self.layout().value(key.as_bytes())?, value.clone());
             }
         }
+        let leased: Vec<String> = puts.keys().cloned().collect();
         let _reserved = hold.reserve(&self.sessions, &leased).await?;
         let under = Under { lease: lease.clone(), session: hold.session() };
-        let before = self.leases.writes();
+        let began = self.leases.begin(&hold, puts, self.sessions.seen());
         let outcome = self.write(hold.client(), batch, Some(&under)).await.map_err(|error| match error.source() {
             // With these two errors nothing was written.
             Some(cause) if matches!(cause.downcast_ref(), Some(Cause::SessionExpired | Cause::ClientClosed)) => {
                 lease_gone()
             }
             _ => error,
-        })?;
-        self.detach(batch, &outcome, before);
-        if let Outcome::Committed { revision, .. } = outcome {
-            for value_node in &leased {
-                self.leases.attach(value_node, &hold, revision, before);
+        });
+        match &outcome {
+            Ok(committed @ Outcome::Committed { revision, .. }) => {
+                self.detach(batch, committed, began);
+                for value_node in &leased {
+                    self.leases.attach(value_node, &hold, *revision, began);
+                }
             }
-        } else {
-            hold.release(&leased);
+            Ok(Outcome::Conflict) => {
+                self.leases.reject(&leased, began);
+                hold.release(&leased);
+            }
+            Err(error) if error.retry() == Retry::Ambiguous => self.leases.lose(began),
+            Err(_) => self.leases.reject(&leased, began),
         }
-        Ok(outcome)
+        outcome
     }
 
     /// Forgets the leases of keys that are no longer attached to one.

@@ -1,31 +1,35 @@
 //! Leases. A lease's keys are ephemeral nodes of a session. The client keeps its sessions alive by itself, so this
 //! module ends a lease when its deadline has passed.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use kvdb_core::{Batch, Error, ErrorKind, Guard, LeaseId, Op, Outcome, Read, Result, Retry, Revision};
+use bytes::Bytes;
+use kvdb_core::{Batch, Error, ErrorKind, Guard, LeaseId, Op, Outcome, Result, Retry, Revision};
 use kvdb_net::{Call, backoff, locked};
 use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedSemaphorePermit, RwLock, RwLockReadGuard, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use zookeeper::{Error as Cause, SessionState, StateWatcher};
+use zookeeper::{Error as Cause, SessionState, Stat, StateWatcher};
 
 use crate::backend::Shared;
 use crate::budget::Client;
 use crate::client::{Sessions, reconnected};
 use crate::ephemerals::{self, Ephemerals};
 use crate::error::{explain, lease_gone, silent};
-use crate::look::{Look, look};
+use crate::look::{Found, Look, look};
 
 /// The most keys that one multi deletes.
 const KEYS_AT_ONCE: usize = 64;
 
 /// The most sessions for the leases of a handle. With its other connections a handle then has at most 32 to one server.
 const SESSIONS: usize = 28;
+
+/// How many replaced writes are remembered for reads that are still in flight.
+const REPLACED_WRITES: usize = 1024;
 
 /// One permit for each session.
 struct Permits(Arc<Semaphore>);
@@ -85,18 +89,41 @@ pub(crate) struct Leases {
 
 type Slot = Arc<tokio::sync::Mutex<Weak<Session>>>;
 
+/// A znode names only its session, so the handle remembers which lease each of its writes had.
+///
+/// A write is `unconfirmed` from before it is sent. It becomes `attached` if it succeeds, and `replaced` when the key is
+/// written again or deleted. A rejected write is forgotten. A write whose reply is lost stays `unconfirmed` until its
+/// lease ends or its session has written the key again.
 #[derive(Default)]
 struct State {
     leases: HashMap<i64, Arc<Lease>>,
+    /// The writes of each value node that may have been applied.
+    unconfirmed: HashMap<String, Vec<Unconfirmed>>,
     /// The last write of each value node that has a lease of this handle.
     attached: HashMap<String, Attached>,
-    /// How many such writes have returned.
+    /// The latest writes that are no longer in effect, oldest first.
+    replaced: VecDeque<Attached>,
+    /// A logical clock that advances when a write under a lease begins or returns.
     writes: u64,
+}
+
+/// A write under a lease that has no reply. A read on another connection can already show it.
+struct Unconfirmed {
+    lease: i64,
+    session: i64,
+    value: Bytes,
+    /// If the write is applied, its zxid is above this one.
+    after: i64,
+    /// [`State::writes`] when it began, which identifies its commit.
+    began: u64,
+    /// [`State::writes`] when it failed with an unknown outcome.
+    lost: Option<u64>,
 }
 
 /// A successful write under a lease. Replies of different connections come in any order, so it has its place in both orders.
 struct Attached {
     lease: i64,
+    session: i64,
     revision: Revision,
     /// [`State::writes`] after its reply.
     returned: u64,
@@ -107,11 +134,44 @@ impl State {
         self.attached.get(value_node).map(|write| write.lease)
     }
 
+    /// Returns the lease of the write that a read shows. Returns `None` if the znode belongs to another handle, or if
+    /// unconfirmed writes of several leases match it: a wrong lease could make a waiter believe that it holds a lock.
+    fn name(&self, value_node: &str, value: &[u8], stat: &Stat) -> Option<i64> {
+        let session = stat.ephemeral_owner;
+        let attached = self.attached.get(value_node).filter(|write| write.session == session);
+        let mut confirmed = attached.into_iter().chain(self.replaced.iter().rev());
+        if let Some(write) =
+            confirmed.find(|write| write.session == session && write.revision == stat.mzxid.cast_unsigned())
+        {
+            return Some(write.lease);
+        }
+        let unconfirmed = self.unconfirmed.get(value_node).into_iter().flatten();
+        let mut matching =
+            unconfirmed.filter(|write| write.session == session && write.after < stat.mzxid && write.value == value);
+        match matching.next() {
+            Some(first) => matching.all(|other| other.lease == first.lease).then_some(first.lease),
+            // Another program can set the value, which leaves the znode with its owner.
+            None => attached.map(|write| write.lease),
+        }
+    }
+
+    fn remove_unconfirmed(&mut self, value_node: &str, is_obsolete: impl Fn(&Unconfirmed) -> bool) {
+        let Some(writes) = self.unconfirmed.get_mut(value_node) else { return };
+        writes.retain(|write| !is_obsolete(write));
+        if writes.is_empty() {
+            self.unconfirmed.remove(value_node);
+        }
+    }
+
     /// Notes that a later write has replaced this one.
-    fn release(&self, value_node: &str, write: &Attached) {
+    fn release(&mut self, value_node: &str, write: Attached) {
         if let Some(lease) = self.leases.get(&write.lease) {
             lease.release(value_node);
         }
+        if self.replaced.len() == REPLACED_WRITES {
+            self.replaced.pop_front();
+        }
+        self.replaced.push_back(write);
     }
 }
 
@@ -190,28 +250,69 @@ impl Leases {
         self.find(lease).map(|lease| Hold { lease, dial_timeout })
     }
 
-    /// Returns the lease of a value node that this session owns, if the lease belongs to this handle.
-    pub(crate) fn name(&self, value_node: &str, session: i64) -> Option<i64> {
-        let state = locked(&self.state);
-        let number = state.lease_of(value_node)?;
-        state.leases.get(&number).is_some_and(|lease| lease.session.id == session).then_some(number)
+    /// Returns the lease of an ephemeral value node as it was read, if the lease belongs to this handle.
+    pub(crate) fn name(&self, value_node: &str, value: &[u8], stat: &Stat) -> Option<i64> {
+        locked(&self.state).name(value_node, value, stat)
     }
 
-    /// Returns how many writes under leases have returned. A write that is sent now is applied after all of them.
+    /// Returns the logical time. A write that is sent now is applied after all writes that have returned by this time.
     pub(crate) fn writes(&self) -> u64 {
         locked(&self.state).writes
     }
 
-    /// Notes a successful write under a lease. `before` is [`Leases::writes`] from before it was sent.
-    pub(crate) fn attach(&self, value_node: &str, hold: &Hold, revision: Revision, before: u64) {
+    /// Notes the puts of a commit before it is sent. `after` is a zxid that the servers have already reached. Returns
+    /// the logical time at which the commit began.
+    pub(crate) fn begin(&self, hold: &Hold, puts: HashMap<String, Bytes>, after: i64) -> u64 {
         let mut state = locked(&self.state);
         state.writes += 1;
-        let write = Attached { lease: hold.lease.number, revision, returned: state.writes };
+        let began = state.writes;
+        for (value_node, value) in puts {
+            let write =
+                Unconfirmed { lease: hold.lease.number, session: hold.session(), value, after, began, lost: None };
+            state.unconfirmed.entry(value_node).or_default().push(write);
+        }
+        began
+    }
+
+    /// Takes back [`Leases::begin`] after the commit was rejected.
+    pub(crate) fn reject(&self, value_nodes: &[String], began: u64) {
+        let mut state = locked(&self.state);
+        for value_node in value_nodes {
+            state.remove_unconfirmed(value_node, |write| write.began == began);
+        }
+    }
+
+    /// Notes that the outcome of a commit is unknown.
+    pub(crate) fn lose(&self, began: u64) {
+        let state = &mut *locked(&self.state);
+        state.writes += 1;
+        state.unconfirmed.retain(|_, writes| {
+            // A lease that ends with its session leaves its lost writes behind. They must not pile up.
+            writes.retain(|write| write.lost.is_none() || state.leases.contains_key(&write.lease));
+            for write in writes.iter_mut().filter(|write| write.began == began) {
+                write.lost = Some(state.writes);
+            }
+            !writes.is_empty()
+        });
+    }
+
+    /// Notes a successful write under a lease. `began` is the result of [`Leases::begin`].
+    pub(crate) fn attach(&self, value_node: &str, hold: &Hold, revision: Revision, began: u64) {
+        let session = hold.session();
+        let mut state = locked(&self.state);
+        // A session's requests are applied in order, so this write has also replaced those that were lost before it.
+        state.remove_unconfirmed(value_node, |write| {
+            write.began == began || (write.session == session && write.lost.is_some_and(|lost| lost < began))
+        });
+        state.writes += 1;
+        let write = Attached { lease: hold.lease.number, session, revision, returned: state.writes };
         let replaced = match state.attached.get(value_node) {
-            Some(other) if other.returned > before && other.revision > revision => Some(write),
+            Some(other) if other.returned > began && other.revision > revision => Some(write),
             _ => state.attached.insert(value_node.to_owned(), write),
         };
-        replaced.inspect(|write| state.release(value_node, write));
+        if let Some(write) = replaced {
+            state.release(value_node, write);
+        }
     }
 
     /// Notes a deletion, or a write without a lease. A write under a lease that ran at the same time may be the later one,
@@ -219,8 +320,10 @@ impl Leases {
     pub(crate) fn detach(&self, value_nodes: impl Iterator<Item = String>, before: u64) {
         let mut state = locked(&self.state);
         for value_node in value_nodes {
-            if state.attached.get(&value_node).is_some_and(|write| write.returned <= before) {
-                state.attached.remove(&value_node).inspect(|write| state.release(&value_node, write));
+            if state.attached.get(&value_node).is_some_and(|write| write.returned <= before)
+                && let Some(write) = state.attached.remove(&value_node)
+            {
+                state.release(&value_node, write);
             }
         }
     }
@@ -241,19 +344,23 @@ impl Leases {
             || state.leases.values().any(|lease| locked(&lease.keys).contains_key(value_node))
     }
 
-    /// Returns whether a value node of an ended lease was not attached to another lease since.
-    fn is_left_to(&self, lease: &Lease, value_node: &str) -> bool {
-        locked(&self.state).lease_of(value_node).is_none_or(|number| number == lease.number)
+    /// Returns whether a value node of an ended lease, as it was read, is not attached to a lease that is still alive.
+    fn is_abandoned(&self, value_node: &str, value: &[u8], stat: &Stat) -> bool {
+        let state = locked(&self.state);
+        let owner = state.name(value_node, value, stat).and_then(|number| state.leases.get(&number));
+        owner.is_none_or(|owner| !locked(&owner.keys).contains_key(value_node))
     }
 
     /// Forgets value nodes of an ended lease. Another lease may have them by now.
     fn forget(&self, lease: &Lease, value_nodes: &[String]) {
         let mut state = locked(&self.state);
-        let mut keys = locked(&lease.keys);
         for value_node in value_nodes {
-            keys.remove(value_node);
-            if state.lease_of(value_node) == Some(lease.number) {
-                state.attached.remove(value_node);
+            locked(&lease.keys).remove(value_node);
+            state.remove_unconfirmed(value_node, |write| write.lease == lease.number);
+            if state.lease_of(value_node) == Some(lease.number)
+                && let Some(write) = state.attached.remove(value_node)
+            {
+                state.release(value_node, write);
             }
         }
     }
@@ -386,12 +493,7 @@ impl Shared {
         let _alone = lease.writing.write().await;
         let (mut backoff, mut at_once) = (backoff(), KEYS_AT_ONCE);
         while !lease.session.client.state().is_terminated() {
-            let keys: Vec<String> = {
-                let state = locked(&self.leases.state);
-                let ours =
-                    |value_node: &&String| state.lease_of(value_node).is_none_or(|number| number == lease.number);
-                locked(&lease.keys).keys().filter(ours).take(at_once).cloned().collect()
-            };
+            let keys: Vec<String> = locked(&lease.keys).keys().take(at_once).cloned().collect();
             if keys.is_empty() {
                 return;
             }
@@ -425,8 +527,8 @@ impl Shared {
         }
         let mut batch = Batch::default();
         for (value_node, node) in value_nodes.iter().zip(found) {
-            if let Some((_, stat)) = node.data().filter(|(_, stat)| stat.ephemeral_owner == session.id)
-                && self.leases.is_left_to(lease, value_node)
+            if let Some((value, stat)) = node.data().filter(|(_, stat)| stat.ephemeral_owner == session.id)
+                && self.leases.is_abandoned(value_node, &value, &stat)
                 && let Some(key) = self.layout().key(value_node)
             {
                 // Without the guard, a znode that replaced ours since the read would be deleted.
@@ -439,17 +541,19 @@ impl Shared {
 
     /// Deletes the keys that a session owns although none of its leases has them.
     async fn delete_strays(&self, session: &Session) -> Result<()> {
-        for value_node in ephemerals::list(&self.sessions, &session.client).await? {
+        let client = &session.client;
+        for value_node in ephemerals::list(&self.sessions, client).await? {
+            let looks = [Look::Data(value_node.clone())];
             // Checked again after the read: a write that comes later gives the key another revision.
             if !self.leases.is_in_use(&value_node)
                 && let Some(key) = self.layout().key(&value_node)
-                && let Some(entry) = self.get(&key, &Read::default()).await?.entry
-                && entry.lease == Some(LeaseId::Number(session.id))
+                && let Some(Found::Data(_, stat)) = self.sessions.fresh(client, look(client, &looks)).await?.found.pop()
+                && stat.ephemeral_owner == session.id
                 && !self.leases.is_in_use(&value_node)
             {
-                let guards = vec![Guard::Unchanged(key.clone(), entry.modified)];
+                let guards = vec![Guard::Unchanged(key.clone(), Revision::new(stat.mzxid.cast_unsigned()))];
                 let batch = Batch { guards, ops: vec![Op::Delete { key, previous: false }] };
-                self.write(&session.client, &batch, None).await?;
+                self.write(client, &batch, None).await?;
             }
         }
         Ok(())

@@ -71,14 +71,15 @@ impl Shared {
     /// Returns the entry of a value node.
     pub(crate) fn entry(&self, key: Key, value_node: &str, value: Bytes, stat: &Stat) -> Entry {
         let owner = stat.ephemeral_owner;
+        // A lease of another handle is known only by its session.
+        let lease = (owner != 0).then(|| LeaseId::Number(self.leases.name(value_node, &value, stat).unwrap_or(owner)));
         Entry {
             key,
             value,
             created: Revision::new(stat.czxid.cast_unsigned()),
             modified: Revision::new(stat.mzxid.cast_unsigned()),
             version: Some(u64::from(stat.version.cast_unsigned()) + 1),
-            // A lease of another handle is known only by its session.
-            lease: (owner != 0).then(|| LeaseId::Number(self.leases.name(value_node, owner).unwrap_or(owner))),
+            lease,
             ttl: None,
         }
     }

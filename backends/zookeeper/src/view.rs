@@ -87,8 +87,11 @@ impl Shared {
         }
         for value_node in value_nodes {
             let node = found.next().and_then(Found::data);
-            let owner = node.as_ref().map_or(0, |(_, stat)| stat.ephemeral_owner);
-            if owner != 0 && layout.is_plain(&value_node) && self.leases.name(&value_node, owner).is_none() {
+            if let Some((value, stat)) = &node
+                && stat.ephemeral_owner != 0
+                && layout.is_plain(&value_node)
+                && self.leases.name(&value_node, value, stat).is_none()
+            {
                 view.theirs.insert(value_node.clone());
             }
             view.keys.insert(value_node, node);

@@ -3,6 +3,7 @@
 mod changes;
 mod deployments;
 mod foreign;
+mod lease_ids;
 mod leases;
 mod old_servers;
 mod options;

@@ -1,0 +1,229 @@
+//! The lease that a read reports while replies are late or lost. A znode only names its session, which leases share.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+
+use super::*;
+
+/// Opcodes of ZooKeeper's protocol.
+const GET_DATA: i32 = 4;
+const MULTI: i32 = 14;
+
+/// A reply that the relay holds back. Dropping it closes the connection, so the reply is lost.
+struct HeldReply(oneshot::Sender<()>);
+
+impl HeldReply {
+    fn deliver(self) {
+        self.0.send(()).unwrap();
+    }
+}
+
+/// Catches the reply to the next request with this opcode.
+struct Trap {
+    opcode: i32,
+    caught: oneshot::Sender<HeldReply>,
+}
+
+async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
+    let length = stream.read_u32().await.ok()?;
+    let mut frame = length.to_be_bytes().to_vec();
+    frame.resize(4 + length as usize, 0);
+    stream.read_exact(&mut frame[4..]).await.ok()?;
+    Some(frame)
+}
+
+async fn relay(mut client: TcpStream, trap: Arc<Mutex<Option<Trap>>>) -> Option<()> {
+    let mut server = TcpStream::connect(&server().endpoints()[0]).await.ok()?;
+    let mut first = [0];
+    client.peek(&mut first).await.ok()?;
+    // A four-letter command has no frames.
+    if first[0].is_ascii_lowercase() {
+        return tokio::io::copy_bidirectional(&mut client, &mut server).await.ok().map(drop);
+    }
+    // The handshake has no xid and no opcode.
+    server.write_all(&read_frame(&mut client).await?).await.ok()?;
+    client.write_all(&read_frame(&mut server).await?).await.ok()?;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
+    let by_xid = Mutex::new(std::collections::HashMap::new());
+    let requests = async {
+        loop {
+            let frame = read_frame(&mut from_client).await?;
+            let sprung = trap.lock().unwrap().take_if(|trap| frame[8..12] == trap.opcode.to_be_bytes());
+            by_xid.lock().unwrap().extend(sprung.map(|trap| (frame[4..8].to_vec(), trap)));
+            to_server.write_all(&frame).await.ok()?;
+        }
+    };
+    let replies = async {
+        loop {
+            let frame = read_frame(&mut from_server).await?;
+            let sprung = by_xid.lock().unwrap().remove(&frame[4..8]);
+            if let Some(trap) = sprung {
+                let (deliver, delivered) = oneshot::channel();
+                trap.caught.send(HeldReply(deliver)).ok()?;
+                delivered.await.ok()?;
+            }
+            to_client.write_all(&frame).await.ok()?;
+        }
+    };
+    tokio::select! {
+        end = requests => end,
+        end = replies => end,
+    }
+}
+
+/// A handle behind a relay, with an absent key and two leases that share a session.
+struct Fixture {
+    store: ZooKeeperBackend,
+    trap: Arc<Mutex<Option<Trap>>>,
+    key: Key,
+    range: KeyRange,
+    first: LeaseId,
+    second: LeaseId,
+}
+
+impl Fixture {
+    async fn new(layout: Layout) -> Self {
+        // The server's start must not count against the handle's timeouts.
+        server();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let trap = Arc::default();
+        let shared = Arc::clone(&trap);
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client, Arc::clone(&shared)));
+            }
+        });
+        let store = open_at(&[address], &ZooKeeperConfig { layout, ..patient() }).await;
+        let prefix = prefix();
+        let key = Key::from(format!("{prefix}k"));
+        // With the parent nodes in place, a write sends only one multi.
+        written(&store, vec![], put(&key, "")).await;
+        deleted(&store, &key).await;
+        let (first, ttl) = store.grant(Duration::from_secs(40)).await.unwrap();
+        let (second, _) = store.grant(ttl).await.unwrap();
+        Self { store, trap, key, range: KeyRange::prefix(prefix.as_bytes()), first, second }
+    }
+
+    /// Runs a call until the server has replied to its request with this opcode.
+    async fn hold_reply(&self, opcode: i32, call: impl Future) -> HeldReply {
+        let (caught, reply) = oneshot::channel();
+        *self.trap.lock().unwrap() = Some(Trap { opcode, caught });
+        tokio::select! {
+            reply = reply => reply.unwrap(),
+            _ = call => panic!("the call returned without its reply"),
+        }
+    }
+
+    /// Puts the key, and loses the reply.
+    async fn lose_put(&self, guards: Vec<Guard>, lease: &LeaseId) {
+        let batch = Batch { guards, ops: vec![put_held(&self.key, "v", lease)] };
+        let mut commit = self.store.commit(&batch);
+        drop(self.hold_reply(MULTI, &mut commit).await);
+        assert_eq!(commit.await.unwrap_err().retry(), kvdb_core::Retry::Ambiguous);
+    }
+
+    async fn put(&self, lease: &LeaseId) {
+        written(&self.store, vec![], put_held(&self.key, "v", lease)).await;
+    }
+
+    async fn assert_lease(&self, lease: &LeaseId) {
+        assert_eq!(get(&self.store, &self.key).await.unwrap().lease.as_ref(), Some(lease), "get");
+        assert_eq!(listed(&self.store, &self.range).await.0[0].lease.as_ref(), Some(lease), "list");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
+async fn a_read_that_overtakes_the_reply_to_a_put_reports_its_lease() {
+    let test = Fixture::new(Layout::Native).await;
+    let mut feed = watch(&test.store, test.range.clone(), None).await;
+    // The first put creates the key, and the second one moves it. Both calls are dropped before their reply.
+    for lease in [&test.first, &test.second] {
+        let reply = test.hold_reply(MULTI, test.put(lease)).await;
+        let Changes::Batch { changes, .. } = next(&mut feed).await.unwrap() else { panic!("no batch") };
+        let [Change::Put { entry, .. }] = &changes[..] else { panic!("{changes:?}") };
+        assert_eq!(entry.lease.as_ref(), Some(lease));
+        test.assert_lease(lease).await;
+        reply.deliver();
+        test.store.keep_alive(lease).await.unwrap();
+        test.assert_lease(lease).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
+async fn a_late_read_reports_the_lease_that_the_key_had() {
+    let test = Fixture::new(Layout::Native).await;
+    test.put(&test.first).await;
+    let mut read = Box::pin(get(&test.store, &test.key));
+    let reply = test.hold_reply(GET_DATA, &mut read).await;
+    test.put(&test.second).await;
+    reply.deliver();
+    assert_eq!(read.await.unwrap().lease.as_ref(), Some(&test.first));
+
+    let mut read = Box::pin(get(&test.store, &test.key));
+    let reply = test.hold_reply(GET_DATA, &mut read).await;
+    test.store.revoke(&test.second).await.unwrap();
+    reply.deliver();
+    assert_eq!(read.await.unwrap().lease.as_ref(), Some(&test.second));
+}
+
+#[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
+async fn a_rejected_put_never_gives_the_key_its_lease() {
+    let test = Fixture::new(Layout::Native).await;
+    let absent = || vec![Guard::Absent(test.key.clone())];
+    test.put(&test.first).await;
+    let mut rejected = Box::pin(commit(&test.store, absent(), vec![put_held(&test.key, "v", &test.second)]));
+    let reply = test.hold_reply(MULTI, &mut rejected).await;
+    test.assert_lease(&test.first).await;
+    reply.deliver();
+    assert_eq!(rejected.await, Outcome::Conflict);
+    test.assert_lease(&test.first).await;
+
+    test.lose_put(absent(), &test.second).await;
+    test.assert_lease(&test.first).await;
+    test.store.revoke(&test.second).await.unwrap();
+    test.assert_lease(&test.first).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
+async fn a_put_whose_reply_is_lost_has_its_lease() {
+    let test = Fixture::new(Layout::Native).await;
+    test.lose_put(vec![], &test.first).await;
+    test.assert_lease(&test.first).await;
+    // The earlier put with the same value is not mistaken for the later one.
+    test.put(&test.second).await;
+    test.lose_put(vec![], &test.second).await;
+    test.assert_lease(&test.second).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
+async fn a_key_that_was_moved_without_a_reply_ends_with_its_new_lease() {
+    for ends_with_new_lease in [false, true] {
+        let test = Fixture::new(Layout::Native).await;
+        test.put(&test.first).await;
+        test.lose_put(vec![], &test.second).await;
+        test.store.revoke(if ends_with_new_lease { &test.second } else { &test.first }).await.unwrap();
+        assert_eq!(get(&test.store, &test.key).await.is_none(), ends_with_new_lease);
+    }
+}
+
+/// The plain layout keeps a znode ephemeral if it seems to belong to another program.
+#[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
+async fn a_put_without_a_lease_detaches_a_key_whose_reply_was_lost() {
+    let test = Fixture::new(Layout::Plain).await;
+    test.lose_put(vec![], &test.first).await;
+    let entry = written(&test.store, vec![], put(&test.key, "permanent")).await;
+    assert_eq!(entry.lease, None);
+    test.store.revoke(&test.first).await.unwrap();
+    assert_eq!(get(&test.store, &test.key).await, Some(entry));
+}
