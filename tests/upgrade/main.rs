@@ -49,6 +49,14 @@ const SINCE_0_1_3: &[(&str, Scenario)] = &[
     ("workers of both share a queue with delayed and failing jobs", scenarios::mixed_workers),
 ];
 
+const SINCE_0_1_4: &[(&str, Scenario)] = &[
+    ("a parked job that was delayed is counted, cancelled and run by the other", scenarios::delayed_job),
+    ("a parked job that has failed is counted, cancelled and run by the other", scenarios::failed_job),
+    ("a parked job that was snoozed is counted, cancelled and run by the other", scenarios::snoozed_job),
+    ("a job that is given back keeps its attempts, and gets no backoff from the other", scenarios::given_back_job),
+    ("a replica stands by for the other's periodic job, and takes it over", scenarios::periodic_job),
+];
+
 type RedisScenario = fn(Version, Version);
 
 const REDIS_SINCE_0_1_3: &[(&str, RedisScenario)] = &[
@@ -56,12 +64,22 @@ const REDIS_SINCE_0_1_3: &[(&str, RedisScenario)] = &[
     ("a dead holder's lock passes on after the clock steps back", redis::clock_steps_back),
 ];
 
+const REDIS_SINCE_0_1_4: &[(&str, RedisScenario)] =
+    &[("the other restores the deadline of a lease when the clock returns", redis::clock_returns)];
+
+/// Returns whether the release sees jobs that are delayed, snoozed or in their backoff.
+fn release_sees_parked_jobs() -> bool {
+    !matches!(std::env::var("KVDB_RELEASE").as_deref(), Ok("439cbd7" | "75ab508" | "48c1b1e" | "35e664a" | "a6208cdc"))
+}
+
 /// Returns the scenarios for Redis alone that the release can take part in.
-fn redis_scenarios() -> &'static [(&'static str, RedisScenario)] {
-    match std::env::var("KVDB_RELEASE").as_deref() {
-        Ok("35e664a") => &[],
-        _ => REDIS_SINCE_0_1_3,
-    }
+fn redis_scenarios() -> impl Iterator<Item = &'static (&'static str, RedisScenario)> {
+    let lists = match std::env::var("KVDB_RELEASE").as_deref() {
+        Ok("35e664a") => vec![],
+        Ok("a6208cdc") => vec![REDIS_SINCE_0_1_3],
+        _ => vec![REDIS_SINCE_0_1_3, REDIS_SINCE_0_1_4],
+    };
+    lists.into_iter().flatten()
 }
 
 /// Returns the scenarios that the release can take part in.
@@ -70,7 +88,8 @@ fn scenarios() -> impl Iterator<Item = &'static (&'static str, Scenario)> {
         Ok("439cbd7" | "75ab508") => vec![SCENARIOS],
         Ok("48c1b1e") => vec![SCENARIOS, SINCE_0_1_1],
         Ok("35e664a") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2],
-        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3],
+        Ok("a6208cdc") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3],
+        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4],
     };
     lists.into_iter().flatten()
 }

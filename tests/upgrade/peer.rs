@@ -62,6 +62,42 @@ fn member_ttl(kv: &Handle) -> Duration {
     kv.limits().ttl_min.max(Duration::from_secs(8))
 }
 
+// From 0.1.4 on, up to the next empty line.
+/// Makes one attempt under `run_until`, which snoozes its job or fails. The job is due again after at least `pause`.
+async fn attempt(queue: Queue, ending: &str, pause: Duration) -> Answer {
+    let ended = std::sync::Arc::new(tokio::sync::Notify::new());
+    let failed = std::sync::Arc::clone(&ended);
+    let queue = queue.backoff(pause, pause).on_failure(move |_, _| failed.notify_one());
+    let mut attempts = Vec::new();
+    let work = |job: kvdb::recipes::RunningJob| {
+        attempts.push(format!("{}, try {}", job.value.escape_ascii(), job.attempt));
+        let ended = &ended;
+        async move {
+            match ending {
+                "snooze" => job.snooze(pause).await.inspect(|()| ended.notify_one()),
+                _ => Err(Error::invalid("the attempt fails")),
+            }
+        }
+    };
+    queue.run_until(ended.notified(), work).await?;
+    Ok(attempts.join("; "))
+}
+
+// From 0.1.4 on, up to the next empty line.
+/// Runs a replica of a periodic job until the key `stop/ID` exists. Its work succeeds when `go` exists, and fails at the stop.
+async fn replica(kv: Handle, id: String) {
+    const DECADES: Duration = Duration::from_secs(1_000_000_000);
+    let work = async |turn: kvdb::recipes::OnceTurn| {
+        kv.put(&format!("runs/{id}"), "").fenced_by(&turn).await?;
+        tokio::select! {
+            result = exists(&kv, "go") => result,
+            () = turn.leaving() => Err(Error::invalid("the replica stops")),
+        }
+    };
+    let report = kvdb::recipes::Once::new(&kv, "report").id(&id).every(DECADES);
+    report.run_until(exists(&kv, &format!("stop/{id}")), work).await.unwrap();
+}
+
 fn ok<T>(_: T) -> String {
     "ok".to_owned()
 }
@@ -216,7 +252,21 @@ impl Peer {
             ["jobs"] => queue.len().await?.to_string(),
 
             // From 0.1.4 on, up to the next empty line.
-            ["add-job-in", seconds, value] => ok(queue.after(Duration::from_secs(seconds.parse()?)).put(value).await?),
+            ["add-job-in", seconds, value] => queue.after(Duration::from_secs(seconds.parse()?)).put(value).await?,
+            ["attempt", ending, seconds] => attempt(queue, ending, Duration::from_secs(seconds.parse()?)).await?,
+            ["cancel", job] => queue.cancel(job).await?.to_string(),
+            ["stats"] => {
+                let kvdb::recipes::QueueStats { waiting, claimed, retrying, scheduled, .. } = queue.stats().await?;
+                format!("{waiting} waiting, {claimed} claimed, {retrying} retrying, {scheduled} scheduled")
+            }
+            ["start-replica"] => ok(tokio::spawn(replica(kv.clone(), id.to_owned()))),
+            ["last-runner"] => {
+                kvdb::recipes::Once::new(kv, "report").last().await?.map_or("nobody".to_owned(), |record| record.by)
+            }
+            ["has-native-txn"] => kv.capabilities().contains(kvdb::Capabilities::NATIVE_TXN).to_string(),
+            ["put-for", seconds, key, value] => {
+                ok(kv.put(key, value).ttl(Duration::from_secs(seconds.parse()?)).await?)
+            }
 
             ["add-job", value] => ok(queue.put(value).await?),
             ["claim"] => {

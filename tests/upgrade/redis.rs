@@ -1,4 +1,4 @@
-//! What two versions must agree on in the header of a Redis store. Each scenario has a server of its own.
+//! What two versions must agree on in the header and the leases of a Redis store. Each scenario has a server of its own.
 
 use kvdb_servers::{Cluster, Redis, RedisSetup};
 use kvdb_test_helpers::until_blocking;
@@ -8,6 +8,7 @@ use crate::client::{Client, Version};
 const HEADER: &str = "kvdb:{store}:header";
 const LOG: &str = "kvdb:{store}:log";
 const DEADLINES: &str = "kvdb:{store}:deadlines";
+const LEASES: &str = "kvdb:{store}:leases";
 
 /// Moves the stored times a day forward, because a test cannot move the server's clock back.
 const STEP_BACK: &str = "
@@ -16,6 +17,20 @@ const STEP_BACK: &str = "
     for _, lease in ipairs(redis.call('ZRANGE', KEYS[2], 1, -1)) do
         redis.call('ZINCRBY', KEYS[2], day, lease)
     end";
+
+/// Moves the stored times a day back, including the two at the end of each lease's record.
+const STEP_FORWARD: &str = "
+    local day = 24 * 3600 * 1000
+    redis.call('HINCRBY', KEYS[1], 'clock', -day)
+    for _, lease in ipairs(redis.call('ZRANGE', KEYS[2], 1, -1)) do
+        redis.call('ZINCRBY', KEYS[2], -day, lease)
+        local record = redis.call('HGET', KEYS[3], lease)
+        local original, returned_at = struct.unpack('>I8I8', record, 25)
+        redis.call('HSET', KEYS[3], lease, record:sub(1, 24) .. struct.pack('>I8I8', original - day, returned_at - day))
+    end";
+
+/// Returns the deadline of the only lease. The member before it is a permanent placeholder.
+const DEADLINE: &str = "return redis.call('ZRANGE', KEYS[1], 1, 1, 'WITHSCORES')[2]";
 
 const MIB: usize = 1 << 20;
 const VALUE_BYTES: usize = 64 << 10;
@@ -70,4 +85,24 @@ pub(crate) fn clock_steps_back(first: Version, second: Version) {
     restarted.says("try-lock", "held by b");
     waiter.does("unlock");
     restarted.does("lock");
+}
+
+/// While the clock is behind, `first` shortens a lease and stores its earlier deadline. When the clock returns, `second` restores it.
+pub(crate) fn clock_returns(first: Version, second: Version) {
+    const TTL_SECONDS: u64 = 3600;
+    let server = Redis::start(RedisSetup::default()).unwrap();
+    let deadline = || ask(&server, &["EVAL", DEADLINE, "1", DEADLINES]).parse::<u64>().unwrap();
+    let writer = open(&server, first, "a", "");
+    writer.does(&format!("put-for {TTL_SECONDS} k 1"));
+    let original = deadline();
+    // A store that is less than a second old has not recorded the clock yet.
+    ask(&server, &["HSET", HEADER, "clock", &(original - TTL_SECONDS * 1000).to_string()]);
+    ask(&server, &["EVAL", STEP_BACK, "2", HEADER, DEADLINES]);
+    writer.says("list", "k=1");
+    assert!(deadline() < original + TTL_SECONDS * 1000, "{first:?} has not shortened the lease");
+    drop(writer);
+
+    ask(&server, &["EVAL", STEP_FORWARD, "3", HEADER, DEADLINES, LEASES]);
+    open(&server, second, "b", "").says("list", "k=1");
+    assert_eq!(deadline(), original);
 }

@@ -1,6 +1,6 @@
 //! What two versions must agree on. The peers have the ids `a` and `b`; each version plays both parts.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::client::{Client, Version};
 
@@ -293,7 +293,7 @@ pub(crate) fn retrying_job(a: Client, b: Client) {
 pub(crate) fn empty_restart(a: Client, b: Client, restart: impl FnOnce()) {
     a.does("lock");
     let token = a.number("token");
-    let before = std::time::Instant::now();
+    let before = Instant::now();
     restart();
     b.says("holder", "nobody");
     b.does("lock");
@@ -302,15 +302,15 @@ pub(crate) fn empty_restart(a: Client, b: Client, restart: impl FnOnce()) {
     hand_over(&b, &a);
 }
 
-/// The released worker is the first idle one, and does not know delayed jobs.
+/// The released worker is the first idle one. Before 0.1.4, it does not know delayed jobs.
 pub(crate) fn mixed_workers(a: Client, b: Client) {
     let (old, new) = if matches!(a.version, Version::Released) { (a, b) } else { (b, a) };
-    new.does("add-job-in 3600 distant");
+    new.ask("add-job-in 3600 distant");
     old.does("work");
     old.does("add-job plain");
     old.eventually_says("count done/plain", "1");
     new.does("work");
-    new.does("add-job-in 2 delayed");
+    new.ask("add-job-in 2 delayed");
     new.eventually_says("count done/delayed", "1");
     for _ in 0..5 {
         old.does("add-job fails-once");
@@ -321,6 +321,98 @@ pub(crate) fn mixed_workers(a: Client, b: Client) {
     old.eventually_says("count done/plain", "41");
     old.eventually_says("count done/fails-once", "5");
     new.eventually_says("jobs", "1");
-    old.says("jobs", "0");
+    old.says("jobs", if crate::release_sees_parked_jobs() { "1" } else { "0" });
     new.says("count done/distant", "0");
+}
+
+/// `a` stores `jobs_scheduled/ID`.
+pub(crate) fn delayed_job(a: Client, b: Client) {
+    let id = a.ask("add-job-in 3600 distant");
+    b.says("stats", "0 waiting, 0 claimed, 0 retrying, 1 scheduled");
+    cancel_only_job(&b, &id);
+
+    let before = Instant::now();
+    a.ask("add-job-in 2 soon");
+    finish_only_job(&b, "soon, try 1", before + Duration::from_secs(2));
+}
+
+/// `a` stores a job in `jobs-failed/`, and the value `N KEY` in its `tries`.
+pub(crate) fn failed_job(a: Client, b: Client) {
+    let id = b.ask("add-job-in 0 distant");
+    a.says("attempt fail 3600", "distant, try 1");
+    b.says("stats", "0 waiting, 1 claimed, 1 retrying, 0 scheduled");
+    cancel_only_job(&b, &id);
+
+    b.does("add-job soon");
+    a.says("attempt fail 1", "soon, try 1");
+    b.says("attempt fail 1", "soon, try 2");
+    let before = Instant::now();
+    a.says("attempt fail 2", "soon, try 3");
+    finish_only_job(&b, "soon, try 4", before + Duration::from_secs(2));
+}
+
+/// `a` stores a job in `jobs_scheduled/`, and the value `N KEY` in its `tries`. The snooze does not count, but the failure before it does.
+pub(crate) fn snoozed_job(a: Client, b: Client) {
+    let id = b.ask("add-job-in 0 distant");
+    a.says("attempt snooze 3600", "distant, try 1");
+    b.says("stats", "0 waiting, 0 claimed, 0 retrying, 1 scheduled");
+    cancel_only_job(&b, &id);
+
+    b.does("add-job soon");
+    b.says("attempt fail 1", "soon, try 1");
+    let before = Instant::now();
+    a.says("attempt snooze 2", "soon, try 2");
+    finish_only_job(&b, "soon, try 2", before + Duration::from_secs(2));
+}
+
+/// `a` stores the value `+2` in `tries`. If `b` took that for an expired claim, it would first give the job a backoff of an hour.
+pub(crate) fn given_back_job(a: Client, b: Client) {
+    let id = b.ask("add-job-in 0 one");
+    a.says("attempt fail 1", "one, try 1");
+    a.says("attempt fail 1", "one, try 2");
+    a.says("claim", "one, try 3");
+    b.says(&format!("cancel {id}"), "false");
+    a.does("give-back");
+    b.says("stats", "1 waiting, 0 claimed, 0 retrying, 0 scheduled");
+    b.says("attempt fail 3600", "one, try 3");
+    cancel_only_job(&a, &id);
+}
+
+fn cancel_only_job(client: &Client, id: &str) {
+    client.says("jobs", "1");
+    client.says(&format!("cancel {id}"), "true");
+    client.says("list", "");
+}
+
+fn finish_only_job(client: &Client, job: &str, due: Instant) {
+    // The timer and the wall clock can differ slightly.
+    const TOLERANCE: Duration = Duration::from_millis(100);
+    client.says("claim", job);
+    assert!(Instant::now() + TOLERANCE >= due, "{:?} got the job before it was due", client.version);
+    client.does("finish");
+    client.says("list", "");
+}
+
+/// `a` holds a lock with the purpose `job`. `b` honours that lock, stands by, and runs the period when `a` has given up.
+pub(crate) fn periodic_job(a: Client, b: Client) {
+    a.does("start-replica");
+    b.eventually_says("count runs", "1");
+    b.says("once 7", "held by a");
+    // That call has entered the lock's queue for a moment, and a replica stands by only if the holder is alone.
+    b.eventually_says("queued report", "1");
+    b.does("start-replica");
+    b.says("kinds", "report=lock");
+    b.says("list", "runs/a=");
+    if b.ask("has-native-txn") == "true" {
+        // A standby that recognizes the purpose writes nothing. Any other one enters the queue within about six requests.
+        for _ in 0..100 {
+            b.says("queued report", "1");
+        }
+    } else {
+        b.eventually_says("queued report", "2");
+    }
+    b.does("put stop/a 1");
+    a.eventually_says("count runs", "2");
+    a.does("put go 1");
+    a.eventually_says("last-runner", "b");
 }
