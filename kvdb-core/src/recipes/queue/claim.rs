@@ -1,6 +1,6 @@
-//! Claims, for [`Queue::next`] and for the dispatcher.
+//! Sends claims, for [`Queue::next`] and for the dispatcher.
 //!
-//! The first request for a job assumes that it was never tried. If it was, the reply has its `tries`, and a second request
+//! The first request for a job assumes that it was never tried. If it was, the reply has its attempts, and a second request
 //! claims it on the condition that they are unchanged. A parked job needs two requests as well: one reads it, and one moves it.
 
 use std::ops::ControlFlow;
@@ -9,80 +9,35 @@ use std::sync::Arc;
 use futures_util::future::{OptionFuture, join_all};
 use tokio::time::Instant;
 
-use super::leases::ClaimLease;
-use super::parked::FAILED_JOBS;
-use super::tries::Tries;
-use super::{Job, Queue, TRIES};
+use super::layout::{Candidate, ClaimReply, ParkedReply, Parking, Pause, Tries};
+use super::leases::{self, ClaimLease};
+use super::outcome::report_buried;
+use super::{Job, Queue};
 use crate::backend::Backoff;
 use crate::engine::for_recipes::{HeldKey, ToTheEnd};
 use crate::recipes::supervisor::can_pass;
 use crate::{
-    Bytes, CallOptions, Compare, Error, ErrorKind, Fence, KvPair, Kvdb as _, KvdbExt as _, Result, Retry, Txn, TxnOp,
-    TxnReply, TxnResult, txn,
+    Bytes, CallOptions, Error, ErrorKind, Fence, KvPair, Kvdb as _, KvdbExt as _, Result, Retry, Txn, TxnOp, TxnReply,
+    TxnResult,
 };
 
-/// A job that was free when the worker looked.
-#[derive(Clone, Debug)]
-pub(super) struct Candidate {
-    pub(super) id: Arc<str>,
-    /// `None` until a request has found that the job was tried.
-    tries: Option<Tries>,
-    /// `None` for a job in `jobs/`.
-    parked: Option<Box<Parked>>,
-}
-
-#[derive(Clone, Debug)]
-struct Parked {
-    key: String,
-    /// Sorts the job among the ids in `jobs/`.
-    position: String,
-    /// `None` until a request has read it.
-    value: Option<Bytes>,
-}
-
-impl Candidate {
-    pub(super) fn new(id: &str) -> Self {
-        Self { id: id.into(), tries: None, parked: None }
-    }
-
-    pub(super) fn parked(id: &str, key: &str, position: &str) -> Self {
-        let parked = Parked { key: key.to_owned(), position: position.to_owned(), value: None };
-        Self { parked: Some(Box::new(parked)), ..Self::new(id) }
-    }
-
-    pub(super) fn position(&self) -> &str {
-        self.parked.as_ref().map_or(&self.id, |parked| &parked.position)
-    }
-
-    pub(super) fn key(&self, queue: &Queue) -> String {
-        self.parked.as_ref().map_or_else(|| queue.key("jobs", &self.id), |parked| parked.key.clone())
-    }
-
-    pub(super) fn tried(&self) -> u32 {
-        self.tries.as_ref().map_or(0, |tries| tries.count)
-    }
-
-    /// Returns whether the last attempt has ended because its claim has expired.
-    pub(super) fn has_expired(&self) -> bool {
-        self.parked.is_none() && self.tries.as_ref().is_some_and(|tries| !tries.is_given_back)
-    }
-
-    fn needs_reading(&self) -> bool {
-        self.parked.as_ref().is_some_and(|parked| parked.value.is_none())
-    }
-}
-
-/// The outcome of a claim.
-pub(super) enum Claimed {
+pub(super) enum ClaimOutcome {
     Won(Box<WonClaim>),
-    /// The job is free, and the candidate now has what its claim needs.
-    Again(Candidate),
+    /// The job is waiting, and the candidate now has what its claim needs.
+    NeedsSecondRequest(Candidate),
     /// Another worker was faster.
     Taken,
-    /// The job is finished or dead.
+    /// The job is finished, parked or dead.
     Gone,
-    /// The job is dead now, or has got its backoff.
+    /// The job must not run now, and this worker has moved it instead.
     Moved,
+}
+
+/// A request for one job.
+enum Request {
+    /// Reads a parked job.
+    Read(Candidate),
+    Claim(SentClaim),
 }
 
 /// A claim that the store may have. If it is dropped with its lease, its job has reached no worker. The job is then given back
@@ -90,7 +45,7 @@ pub(super) enum Claimed {
 struct SentClaim {
     queue: Queue,
     candidate: Candidate,
-    /// `None` for the request that only reads a parked job.
+    /// `None` once the lease has passed to the job, or the claim has certainly failed.
     lease: Option<ClaimLease>,
     /// The epoch of the store before the claim was sent.
     epoch: u64,
@@ -108,166 +63,167 @@ pub(super) struct WonClaim {
 impl WonClaim {
     pub(super) fn into_job(mut self) -> Result<Job> {
         let lease = self.sent.lease.take().ok_or_else(mismatched)?;
-        let SentClaim { queue, candidate, .. } = &self.sent;
-        let job = (candidate.id.to_string(), self.value);
-        Ok(Job::new(queue, job, candidate.tried() + 1, lease, self.fence, self.held_key))
+        Ok(Job::new(&self.sent.queue, &self.sent.candidate, self.value, lease, self.fence, self.held_key))
     }
 }
 
-/// The replies to [`Queue::claim`].
+/// The replies to [`claim_and_finish`].
 pub(super) struct Replies {
     /// In the order of the finishes.
     pub(super) finishes: Vec<Result<TxnReply>>,
-    pub(super) claims: Vec<Result<Claimed>>,
+    pub(super) claims: Vec<Result<ClaimOutcome>>,
 }
 
-impl Queue {
-    /// Claims jobs, and sends the transactions that finish others with the same request. Each of them can fail alone.
-    ///
-    /// # Cancel safety
-    /// A request that was sent runs to its end, and the jobs that it has claimed are given back.
-    pub(super) async fn claim(&self, candidates: Vec<Candidate>, mut finishes: Vec<Txn>) -> Replies {
-        let mut claims = Vec::new();
-        let mut sent = Vec::new();
-        for prepared in join_all(candidates.into_iter().map(|candidate| self.prepare(candidate))).await {
-            match prepared {
-                Ok(ControlFlow::Continue(claim)) => sent.push(claim),
-                Ok(ControlFlow::Break(claimed)) => claims.push(Ok(claimed)),
-                Err(error) => claims.push(Err(error)),
+/// Claims jobs, and sends the transactions that finish others with the same request. Each of them can fail alone.
+///
+/// # Cancel safety
+/// A request that was sent runs to its end, and the jobs that it has claimed are given back.
+pub(super) async fn claim_and_finish(queue: &Queue, candidates: Vec<Candidate>, finishes: Vec<Txn>) -> Replies {
+    let finish_count = finishes.len();
+    let mut parts = finishes;
+    let mut claims = Vec::new();
+    let mut requests = Vec::new();
+    for prepared in join_all(candidates.into_iter().map(|candidate| prepare(queue, candidate))).await {
+        match prepared {
+            Ok(ControlFlow::Continue((request, txn))) => {
+                requests.push(request);
+                parts.push(txn);
             }
+            Ok(ControlFlow::Break(outcome)) => claims.push(Ok(outcome)),
+            Err(error) => claims.push(Err(error)),
         }
-        let queue = self.clone();
-        let request = |_| async move {
-            let count = finishes.len();
-            finishes.extend(sent.iter().map(SentClaim::transaction));
-            let mut finishes = queue.send(finishes).await;
-            let replies = sent.into_iter().zip(finishes.split_off(count));
-            claims.extend(join_all(replies.map(|(claim, reply)| claim.settle(reply))).await);
-            Replies { finishes, claims }
+    }
+    let runtime = queue.kv.engine().runtime();
+    let queue = queue.clone();
+    let sending = |_| async move {
+        let mut finishes = send(&queue, parts).await;
+        let replies = requests.into_iter().zip(finishes.split_off(finish_count));
+        claims.extend(join_all(replies.map(|(request, reply)| request.settle(&queue, reply))).await);
+        Replies { finishes, claims }
+    };
+    ToTheEnd::new(runtime, sending).await
+}
+
+/// Returns the next request for a job with its transaction, or moves a job that must not run now.
+async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<ClaimOutcome, (Request, Txn)>> {
+    let layout = queue.layout();
+    let attempts = candidate.attempts();
+    if queue.retry_policy().is_last(attempts) {
+        return bury_waiting(queue, &candidate).await.map(ControlFlow::Break);
+    }
+    // The job may crash its workers. Its backoff separates it from the jobs that ran beside it.
+    if queue.is_supervised && attempts > 1 && candidate.has_expired() {
+        let parking = |value| {
+            let pause = Pause::Backoff(queue.retry_policy().pause_after(attempts, queue.kv.engine().random()));
+            layout.park(Parking { id: &candidate.id, value, attempts, pause, now: queue.now() })
         };
-        ToTheEnd::new(self.kv.engine().runtime(), request).await
+        return move_waiting(queue, &candidate, parking).await.map(ControlFlow::Break);
     }
+    if candidate.needs_reading() {
+        let txn = layout.read_parked(&candidate);
+        return Ok(ControlFlow::Continue((Request::Read(candidate), txn)));
+    }
+    let mut lease = leases::take(queue).await?;
+    (lease.set_job)(Some(&candidate.id));
+    let txn = layout.claim(&candidate, &lease.kept.id);
+    let claim = SentClaim {
+        queue: queue.clone(),
+        candidate,
+        lease: Some(lease),
+        epoch: queue.kv.engine().recovery().map_or(0, |recovery| recovery.epoch),
+        _claiming: Arc::clone(&queue.shared.claiming),
+    };
+    Ok(ControlFlow::Continue((Request::Claim(claim), txn)))
+}
 
-    /// Returns a claim that is ready to be sent, or moves a job that must not run now.
-    async fn prepare(&self, candidate: Candidate) -> Result<ControlFlow<Claimed, SentClaim>> {
-        let tried = candidate.tried();
-        if tried >= self.tries.unwrap_or(TRIES) {
-            return self.bury_free(&candidate).await.map(ControlFlow::Break);
+/// Runs transactions that have conditions and share no key: in one request with NATIVE_TXN, and otherwise concurrently.
+/// Returns a reply for each.
+async fn send(queue: &Queue, parts: Vec<Txn>) -> Vec<Result<TxnReply>> {
+    let send = |txn| queue.kv.txn_opts(txn, CallOptions::default());
+    let count = parts.len();
+    if count <= 1 || !queue.sends_batches() {
+        return join_all(parts.into_iter().map(send)).await;
+    }
+    let then = parts.into_iter().map(|part| TxnOp::Nested(Box::new(part))).collect();
+    let replies = send(Txn { then, ..Txn::default() }).await;
+    let mut replies = replies.map(|reply| reply.results.into_iter());
+    let next = |_| match replies.as_mut().map(Iterator::next) {
+        Ok(Some(TxnResult::Nested(reply))) => Ok(reply),
+        Ok(_) => Err(mismatched()),
+        Err(error) => Err(error.duplicate()),
+    };
+    (0..count).map(next).collect()
+}
+
+/// Moves a waiting job that has no attempt left to the dead jobs.
+async fn bury_waiting(queue: &Queue, candidate: &Candidate) -> Result<ClaimOutcome> {
+    let expiry =
+        format!("the claim of attempt {} expired, for example because its worker crashed", candidate.attempts());
+    let reason = (queue.is_supervised && candidate.has_expired()).then_some(expiry.as_str());
+    let burial = |value| queue.layout().bury(&candidate.id, value, queue.now(), reason);
+    let outcome = move_waiting(queue, candidate, burial).await?;
+    if matches!(outcome, ClaimOutcome::Moved) {
+        report_buried(queue, &candidate.id, reason);
+    }
+    Ok(outcome)
+}
+
+/// Commits the writes that `writes` makes of the value of a job, if the job is still waiting.
+async fn move_waiting(
+    queue: &Queue,
+    candidate: &Candidate,
+    writes: impl FnOnce(Bytes) -> Vec<TxnOp>,
+) -> Result<ClaimOutcome> {
+    let key = candidate.key(queue.layout());
+    let Some(job) = queue.kv.get(&key).await? else { return Ok(gone(queue, candidate)) };
+    let moving = queue.layout().move_waiting(candidate, writes(job.value));
+    if !queue.kv.txn_opts(moving, CallOptions::default()).await?.succeeded {
+        return Ok(ClaimOutcome::Taken);
+    }
+    queue.shared.finder.forget(key);
+    Ok(ClaimOutcome::Moved)
+}
+
+fn gone(queue: &Queue, candidate: &Candidate) -> ClaimOutcome {
+    queue.shared.finder.forget(candidate.key(queue.layout()));
+    ClaimOutcome::Gone
+}
+
+/// Repeats a write that ends a claim while its error is transient. The write itself can be the cause, so that lasts one TTL at most.
+pub(super) async fn retry<T, F: Future<Output = Result<T>>>(queue: &Queue, write: impl Fn() -> F) -> Result<T> {
+    let began = Instant::now();
+    let mut backoff = Backoff::new();
+    loop {
+        match write().await {
+            Err(error) if can_pass(&queue.kv, &error) && began.elapsed() < queue.ttl => backoff.pause().await,
+            written => return written,
         }
-        // The job may crash its workers. Its backoff separates it from the jobs that ran beside it.
-        if self.is_supervised && tried > 1 && candidate.has_expired() {
-            let parking = |value| self.parking(FAILED_JOBS, &candidate.id, value, tried, self.retry_pause(tried));
-            return self.move_free(&candidate, parking).await.map(ControlFlow::Break);
-        }
-        let mut lease = if candidate.needs_reading() { None } else { Some(self.take_lease().await?) };
-        if let Some(lease) = &mut lease {
-            (lease.set_job)(Some(&candidate.id));
-        }
-        Ok(ControlFlow::Continue(SentClaim {
-            queue: self.clone(),
-            candidate,
-            lease,
-            epoch: self.kv.engine().recovery().map_or(0, |recovery| recovery.epoch),
-            _claiming: Arc::clone(&self.shared.claiming),
-        }))
     }
+}
 
-    /// Runs transactions that have conditions and share no key: in one request with NATIVE_TXN, and otherwise concurrently.
-    /// Returns a reply for each.
-    async fn send(&self, parts: Vec<Txn>) -> Vec<Result<TxnReply>> {
-        let send = |txn| self.kv.txn_opts(txn, CallOptions::default());
-        let count = parts.len();
-        if count <= 1 || !self.is_native() {
-            return join_all(parts.into_iter().map(send)).await;
-        }
-        let then = parts.into_iter().map(|part| TxnOp::Nested(Box::new(part))).collect();
-        let replies = send(Txn { then, ..Txn::default() }).await;
-        let mut replies = replies.map(|reply| reply.results.into_iter());
-        let next = |_| match replies.as_mut().map(Iterator::next) {
-            Ok(Some(TxnResult::Nested(reply))) => Ok(reply),
-            Ok(_) => Err(mismatched()),
-            Err(error) => Err(error.duplicate()),
-        };
-        (0..count).map(next).collect()
-    }
-
-    /// Commits the writes that `writes` makes of the value of a job, if the job is still free.
-    pub(super) async fn move_free(
-        &self,
-        candidate: &Candidate,
-        writes: impl FnOnce(Bytes) -> Vec<TxnOp>,
-    ) -> Result<Claimed> {
-        let key = candidate.key(self);
-        let Some(job) = self.kv.get(&key).await? else {
-            self.forget(key);
-            return Ok(Claimed::Gone);
-        };
-        let mut then = writes(job.value);
-        then.extend(candidate.parked.as_ref().map(|parked| txn::delete(&parked.key)));
-        let moving = Txn { when: self.is_free(candidate), then, ..Txn::default() };
-        if !self.kv.txn_opts(moving, CallOptions::default()).await?.succeeded {
-            return Ok(Claimed::Taken);
-        }
-        self.forget(key);
-        Ok(Claimed::Moved)
-    }
-
-    /// Returns the conditions that a job exists, and was not claimed since its `tries` were read.
-    fn is_free(&self, candidate: &Candidate) -> Vec<Compare> {
-        let key = |kind| self.key(kind, &candidate.id);
-        let is_unchanged = match &candidate.tries {
-            Some(tries) => txn::modified(key("tries")).eq(tries.revision),
-            None => txn::absent(key("tries")),
-        };
-        vec![txn::absent(key("claims")), txn::present(candidate.key(self)), is_unchanged]
-    }
-
-    /// Returns the writes that take back the claim of a job with so many earlier attempts.
-    pub(super) fn unclaim(&self, id: &str, tried: u32) -> Vec<TxnOp> {
-        vec![txn::put(self.key("tries", id), Tries::of_given_back_job(tried)), txn::delete(self.key("claims", id))]
-    }
-
-    /// Repeats a write that ends a claim while its error can pass. The write itself can be the cause, so that lasts one TTL at most.
-    pub(super) async fn retry<T, F: Future<Output = Result<T>>>(&self, write: impl Fn() -> F) -> Result<T> {
-        let began = Instant::now();
-        let mut backoff = Backoff::new();
-        loop {
-            match write().await {
-                Err(error) if can_pass(&self.kv, &error) && began.elapsed() < self.ttl => backoff.pause().await,
-                written => return written,
-            }
+impl Request {
+    async fn settle(self, queue: &Queue, reply: Result<TxnReply>) -> Result<ClaimOutcome> {
+        match self {
+            Self::Claim(claim) => claim.settle(reply).await,
+            Self::Read(mut candidate) => Ok(match ParkedReply::read(queue.layout(), &reply?) {
+                Some(ParkedReply { value, tries }) => {
+                    candidate.set_parked_value(value);
+                    candidate.tries = tries;
+                    ClaimOutcome::NeedsSecondRequest(candidate)
+                }
+                None => gone(queue, &candidate),
+            }),
         }
     }
 }
 
 impl SentClaim {
-    fn transaction(&self) -> Txn {
-        let Self { queue, candidate, .. } = self;
-        let key = |kind| queue.key(kind, &candidate.id);
-        let Some(lease) = &self.lease else {
-            let then = vec![txn::get(candidate.key(queue)), txn::get(key("tries"))];
-            return Txn { when: vec![txn::present(candidate.key(queue))], then, ..Txn::default() };
-        };
-        let mut then = vec![
-            txn::put(key("claims"), "").lease(&lease.kept.id),
-            txn::put(key("tries"), (candidate.tried() + 1).to_string()),
-        ];
-        match candidate.parked.as_deref() {
-            Some(Parked { key: parked, value: Some(value), .. }) => {
-                then.extend([txn::put(key("jobs"), value.clone()), txn::delete(parked)]);
-            }
-            _ => then.push(txn::get(key("jobs"))),
-        }
-        let otherwise = vec![txn::get(key("claims")), txn::get(key("tries"))];
-        Txn { when: queue.is_free(candidate), then, otherwise, ..Txn::default() }
-    }
-
-    async fn settle(mut self, reply: Result<TxnReply>) -> Result<Claimed> {
+    async fn settle(mut self, reply: Result<TxnReply>) -> Result<ClaimOutcome> {
         let may_have_won = reply.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |it| it.succeeded);
         // A batch fails as a whole if one of its leases has ended.
-        let is_doubted = reply.as_ref().is_err_and(|error| *error == ErrorKind::LeaseNotFound);
-        if let Some(lease) = self.lease.take_if(|_| !may_have_won).filter(|_| !is_doubted) {
-            self.queue.keep_lease(lease);
+        let may_have_ended = reply.as_ref().is_err_and(|error| *error == ErrorKind::LeaseNotFound);
+        if let Some(lease) = self.lease.take_if(|_| !may_have_won).filter(|_| !may_have_ended) {
+            leases::keep(&self.queue, lease);
         }
         let reply = match reply {
             Ok(reply) => reply,
@@ -279,32 +235,31 @@ impl SentClaim {
                 return Err(error);
             }
         };
-        let pair = |index: usize| reply.results.get(index).and_then(TxnResult::pair);
-        let mut candidate = self.candidate.clone();
-        if reply.succeeded && self.lease.is_some() {
-            if candidate.parked.is_some() {
-                self.queue.forget(candidate.key(&self.queue));
-            }
-            let claim = pair(0).ok_or_else(mismatched)?;
-            return self.confirm(claim, pair(2).ok_or_else(mismatched)?.value.clone()).await;
+        match ClaimReply::read(self.queue.layout(), &reply).ok_or_else(mismatched)? {
+            ClaimReply::Won { claim, value } => self.confirm(claim, value).await,
+            ClaimReply::Claimed => Ok(ClaimOutcome::Taken),
+            ClaimReply::Unclaimed { tries } => Ok(self.compare_tries(tries)),
         }
-        let before = std::mem::replace(&mut candidate.tries, pair(1).map(Tries::read));
-        if let Some(parked) = candidate.parked.as_mut().filter(|_| reply.succeeded) {
-            parked.value = Some(pair(0).ok_or_else(mismatched)?.value.clone());
-            return Ok(Claimed::Again(candidate));
-        }
-        Ok(match (pair(0), &candidate.tries, before) {
-            (Some(_), ..) => Claimed::Taken,
-            (None, Some(now), None) if now.parked.is_none() && candidate.parked.is_none() => Claimed::Again(candidate),
-            (None, Some(now), Some(before)) if now.revision != before.revision => Claimed::Taken,
-            (None, ..) => {
-                self.queue.forget(candidate.key(&self.queue));
-                Claimed::Gone
-            }
-        })
     }
 
-    async fn confirm(self, claim: &KvPair, value: Bytes) -> Result<Claimed> {
+    /// Decides why the claim of a job without a claim has failed, by the attempts that the reply shows.
+    fn compare_tries(&self, found: Option<Tries>) -> ClaimOutcome {
+        let Self { queue, candidate, .. } = self;
+        match (&candidate.tries, found) {
+            (None, Some(found)) if found.parked_key().is_none() && !candidate.is_parked() => {
+                let mut candidate = candidate.clone();
+                candidate.tries = Some(found);
+                ClaimOutcome::NeedsSecondRequest(candidate)
+            }
+            (Some(assumed), Some(found)) if found.revision != assumed.revision => ClaimOutcome::Taken,
+            (None | Some(_), None | Some(_)) => gone(queue, candidate),
+        }
+    }
+
+    async fn confirm(self, claim: &KvPair, value: Bytes) -> Result<ClaimOutcome> {
+        if self.candidate.is_parked() {
+            self.queue.shared.finder.forget(self.candidate.key(self.queue.layout()));
+        }
         let engine = self.queue.kv.engine();
         let fence = engine.fence(claim)?;
         let lease = self.lease.as_ref().ok_or_else(mismatched)?;
@@ -312,17 +267,16 @@ impl SentClaim {
         if held_key.is_lost() {
             return Err(Error::new(ErrorKind::LockLost, "the store may have lost the claim"));
         }
-        Ok(Claimed::Won(Box::new(WonClaim { sent: self, value, fence, held_key })))
+        Ok(ClaimOutcome::Won(Box::new(WonClaim { sent: self, value, fence, held_key })))
     }
 
     /// Takes the lease, and returns the future that takes back its claim.
     fn give_back(&mut self) -> Option<impl Future<Output = ()> + use<>> {
         let lease = self.lease.take()?;
         let queue = self.queue.clone();
-        let when = vec![txn::attached(queue.key("claims", &self.candidate.id), &lease.kept.id)];
-        let unclaim = Txn { when, then: queue.unclaim(&self.candidate.id, self.candidate.tried()), ..Txn::default() };
+        let txn = queue.layout().give_back_unconfirmed(&self.candidate, &lease.kept.id);
         Some(async move {
-            let _ = queue.retry(|| queue.kv.txn_opts(unclaim.clone(), CallOptions::default())).await;
+            let _ = retry(&queue, || queue.kv.txn_opts(txn.clone(), CallOptions::default())).await;
             // This revokes the lease. So the job is free also if that write has failed, or if the claim is still on its way.
             drop(lease);
         })

@@ -1,22 +1,20 @@
-//! Adds jobs that are due later, and cancels jobs (contract 13.36, 13.37).
+//! Adds jobs that are due later (contract 13.36).
 
 use std::time::{Duration, SystemTime};
 
-use super::parked::SCHEDULED_JOBS;
-use super::tries::Tries;
-use super::{FAILED, Queue};
-use crate::{IntoValue, KvPair, KvdbExt as _, Result, Revision, TxnOp, TxnResult, txn};
+use super::Queue;
+use crate::{IntoValue, KvdbExt as _, Result, TxnOp, txn};
 
 /// Adds jobs that are due later. Returned by [`Queue::after`] and [`Queue::at`].
 #[derive(Clone, Copy, Debug)]
 #[must_use = "this adds no job until one of its puts is called"]
 pub struct Delayed<'a> {
-    queue: &'a Queue,
-    due: Due,
+    pub(super) queue: &'a Queue,
+    pub(super) due: Due,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Due {
+pub(super) enum Due {
     After(Duration),
     At(SystemTime),
 }
@@ -33,8 +31,8 @@ impl Delayed<'_> {
             Due::After(delay) => engine.job_id_after(delay),
             Due::At(time) => engine.job_id_at(time),
         };
-        let directory = if matches!(self.due, Due::After(Duration::ZERO)) { "jobs" } else { SCHEDULED_JOBS };
-        NewJob { key: self.queue.key(directory, &id), id }
+        let is_delayed = !matches!(self.due, Due::After(Duration::ZERO));
+        NewJob { key: self.queue.layout().new_job(&id, is_delayed), id }
     }
 
     /// As [`Queue::put`], for a job that is due later.
@@ -68,60 +66,5 @@ impl Delayed<'_> {
     /// `Serialization`.
     pub fn put_value_op<T: serde::Serialize + ?Sized>(self, value: &T) -> Result<TxnOp> {
         Ok(self.put_op(crate::types::to_json(value)?))
-    }
-}
-
-impl Queue {
-    /// Delays the jobs of the following put. No worker gets such a job before it is due by that worker's clock.
-    ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::prelude::*; use std::time::Duration; let kv = kvdb::connect("mem:").await?;
-    /// let mail = kvdb::recipes::Queue::new(&kv, "mail");
-    /// let id = mail.after(Duration::from_secs(3 * 24 * 3600)).put_value("remind user 7").await?;
-    /// assert_eq!(mail.stats().await?.scheduled, 1);
-    ///
-    /// // The user has replied in time.
-    /// assert!(mail.cancel(&id).await?);
-    /// # Ok(()) }
-    /// ```
-    #[doc(alias("delay", "schedule"))]
-    pub const fn after(&self, delay: Duration) -> Delayed<'_> {
-        Delayed { queue: self, due: Due::After(delay) }
-    }
-
-    /// As [`Queue::after`], with the time at which the jobs are due. A time in the past puts them before later jobs.
-    pub const fn at(&self, time: SystemTime) -> Delayed<'_> {
-        Delayed { queue: self, due: Due::At(time) }
-    }
-
-    /// Removes a job that waits: for a worker, for its time or for its next attempt.
-    ///
-    /// Returns `false` if the job runs, is finished or is dead. A job whose worker has died runs until its TTL is over.
-    ///
-    /// # Errors
-    /// The errors of a transaction. If the outcome is unknown, call it again: `false` can then also mean that it was removed.
-    pub async fn cancel(&self, id: &str) -> Result<bool> {
-        let keys = ["claims", "tries", "jobs", SCHEDULED_JOBS].map(|directory| self.key(directory, id));
-        loop {
-            let read = keys.iter().fold(self.kv.txn(), |all, key| all.then(txn::get(key))).await?;
-            let pair = |index: usize| read.results.get(index).and_then(TxnResult::pair);
-            let is_running = |claim: &KvPair| claim.lease.is_some() && claim.value != FAILED;
-            let parked = pair(1).and_then(|tries| Tries::read(tries).parked).map(|key| format!("{}/{key}", self.name));
-            if pair(0).is_some_and(is_running) || (parked.is_none() && pair(2).is_none() && pair(3).is_none()) {
-                return Ok(false);
-            }
-            let mut removal = self.kv.txn();
-            for (index, key) in keys.iter().enumerate() {
-                let revision = pair(index).map_or(Revision::ZERO, |pair| pair.modified_index);
-                removal = removal.when(txn::modified(key).eq(revision)).then(txn::delete(key));
-            }
-            if let Some(key) = parked {
-                removal = removal.then(txn::delete(key));
-            }
-            if removal.await?.succeeded {
-                return Ok(true);
-            }
-        }
     }
 }

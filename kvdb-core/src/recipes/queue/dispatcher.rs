@@ -10,9 +10,10 @@ use futures_util::future::{OptionFuture, join};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::backlog::Backlog;
-use super::claim::{Candidate, Claimed};
-use super::head::Outlook;
+use super::candidates::Candidates;
+use super::claim::{ClaimOutcome, claim_and_finish};
+use super::finder::WaitHints;
+use super::layout::Candidate;
 use super::waiter::{Heartbeat, Waiter};
 use super::{Job, Queue};
 use crate::backend::Backoff;
@@ -54,11 +55,11 @@ pub(super) struct Dispatcher<'a> {
     ends: mpsc::UnboundedReceiver<SlotEnd>,
     running: usize,
     done: VecDeque<Arc<Job>>,
-    backlog: Backlog,
+    candidates: Candidates,
     position: Position,
     heartbeat: Heartbeat,
-    /// What the last look has shown.
-    outlook: Outlook,
+    /// From the last search.
+    hints: WaitHints,
     /// The most claims of the next batch, by the sizes of the last jobs.
     most_claims: usize,
     /// The end of the backoff after a failed claim. Finishes go on meanwhile.
@@ -79,10 +80,10 @@ impl<'a> Dispatcher<'a> {
             ends,
             running: 0,
             done: VecDeque::new(),
-            backlog: Backlog::new(),
+            candidates: Candidates::new(),
             position: Position::Busy,
             heartbeat: Heartbeat::default(),
-            outlook: Outlook::default(),
+            hints: WaitHints::default(),
             most_claims: FIRST_CLAIMS,
             paused_until: None,
         }
@@ -120,7 +121,7 @@ impl<'a> Dispatcher<'a> {
             if let Err(error) = result {
                 self.paused_until = Instant::now().checked_add(claim_backoff.next_after(&error));
                 self.position = Position::Busy;
-                self.backlog.clear();
+                self.candidates.clear();
                 // The store can have refused the finishes only because of the claims in their batch.
                 let _ = self.finish().await;
                 if !self.supervisor.is_stopping() {
@@ -135,7 +136,7 @@ impl<'a> Dispatcher<'a> {
         let pause = self.paused_until.filter(|_| !is_stopping);
         let pause = pause.map(|until| self.supervisor.pause(until.saturating_duration_since(Instant::now())));
         let woken = match &mut self.position {
-            Position::Idle(waiter) => Some(waiter.wait(self.queue, self.outlook)),
+            Position::Idle(waiter) => Some(waiter.wait(self.queue, self.hints)),
             Position::Busy | Position::First(_) => None,
         };
         let end = tokio::select! {
@@ -182,14 +183,14 @@ impl<'a> Dispatcher<'a> {
     }
 
     async fn finish_and_claim(&mut self) -> Result<()> {
-        if !self.queue.is_native() {
+        if !self.queue.sends_batches() {
             // The claims then reuse these leases. On ZooKeeper each lease is a connection.
             self.finish().await?;
         }
-        if self.backlog.needs_look() {
-            let is_first = matches!(self.position, Position::First(_));
-            self.outlook = self.backlog.look(self.queue, is_first).await?;
-            if self.backlog.is_empty() {
+        if self.candidates.needs_search() {
+            let has_watch_lock = matches!(self.position, Position::First(_));
+            self.hints = self.candidates.search(self.queue, has_watch_lock).await?;
+            if self.candidates.is_empty() {
                 let waiter = self.take_waiter().unwrap_or_else(|| Waiter::enter(self.queue, &self.heartbeat));
                 self.position = Position::Idle(waiter);
                 return Ok(());
@@ -198,16 +199,16 @@ impl<'a> Dispatcher<'a> {
         if self.supervisor.is_stopping() {
             return Ok(());
         }
-        let finishes = if self.queue.is_native() { self.take_finishes() } else { Vec::new() };
+        let finishes = if self.queue.sends_batches() { self.take_finishes() } else { Vec::new() };
         let slots = self.queue.concurrency - self.running - self.done.len();
-        let most = if self.queue.is_native() { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
-        let candidates = self.backlog.take(slots.min(self.most_claims).min(most), &finishes);
+        let most = if self.queue.sends_batches() { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
+        let candidates = self.candidates.take(slots.min(self.most_claims).min(most), &finishes);
         // In a burst, the next waiter gets the lock while this one claims.
-        let early = if self.backlog.is_empty() { None } else { self.take_waiter() };
+        let early = if self.candidates.is_empty() { None } else { self.take_waiter() };
         let running = self.running;
         join(self.send(finishes, candidates), OptionFuture::from(early.map(Waiter::leave))).await.0?;
         // Jobs that arrive singly go to the waiting workers in turn.
-        if self.running > running && (self.outlook.has_other_waiters || self.running == self.queue.concurrency) {
+        if self.running > running && (self.hints.has_other_waiters || self.running == self.queue.concurrency) {
             self.leave().await;
         }
         Ok(())
@@ -225,7 +226,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Removes the jobs that fit into one batch from `done`.
     fn take_finishes(&mut self) -> Vec<Arc<Job>> {
-        let most = if self.queue.is_native() { self.most_in_batch() } else { MOST_IN_BATCH };
+        let most = if self.queue.sends_batches() { self.most_in_batch() } else { MOST_IN_BATCH };
         let most_bytes = self.most_bytes();
         let mut bytes = 0;
         // A lost attempt and the next one can both be done, and a transaction writes a key only once.
@@ -241,7 +242,8 @@ impl<'a> Dispatcher<'a> {
     /// Sends a batch, and starts the jobs that it has claimed. Returns one of its errors.
     async fn send(&mut self, finishes: Vec<Arc<Job>>, candidates: Vec<Candidate>) -> Result<()> {
         let is_alone = finishes.len() + candidates.len() == 1;
-        let replies = self.queue.claim(candidates, finishes.iter().map(|job| job.finish_step()).collect()).await;
+        let replies =
+            claim_and_finish(self.queue, candidates, finishes.iter().map(|job| job.finish_step()).collect()).await;
         let mut failure = None;
         for (job, reply) in finishes.into_iter().zip(replies.finishes) {
             match job.note_finish(reply) {
@@ -252,11 +254,11 @@ impl<'a> Dispatcher<'a> {
                 }
             }
         }
-        self.backlog.note(&replies.claims);
+        self.candidates.note(&replies.claims);
         let mut largest = None;
         for claimed in replies.claims {
             match claimed {
-                Ok(Claimed::Won(claim)) => {
+                Ok(ClaimOutcome::Won(claim)) => {
                     let job = claim.into_job()?;
                     largest = largest.max(Some(job.value.len()));
                     self.running += usize::from(self.starts.send(job).is_ok());

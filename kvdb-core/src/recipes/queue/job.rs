@@ -8,14 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_core::future::BoxFuture;
 
-use super::leases::ClaimLease;
-use super::outcome::{Outcome, OutcomeReporter};
-use super::parked::{FAILED_JOBS, SCHEDULED_JOBS};
-use super::{FAILED, Queue};
+use super::Queue;
+use super::layout::{Candidate, Directory, FinishReply, Parking, Pause};
+use super::leases::{self, ClaimLease};
+use super::outcome::{Outcome, OutcomeReporter, report_buried};
 use crate::engine::for_recipes::HeldKey;
 use crate::recipes::supervisor::Owned;
 use crate::types::{Mutex, reads_value};
-use crate::{CallOptions, ErrorKind, Fence, Kvdb as _, KvdbExt, Result, Retry, Txn, TxnOp, TxnReply, TxnResult, txn};
+use crate::{CallOptions, ErrorKind, Fence, Kvdb as _, KvdbExt, Result, Retry, Txn, TxnOp, TxnReply};
 
 reads_value!(Job, value, id);
 
@@ -71,16 +71,18 @@ pub struct Job {
 impl Job {
     pub(super) fn new(
         queue: &Queue,
-        (id, value): (String, Bytes),
-        attempt: u32,
+        candidate: &Candidate,
+        value: Bytes,
         mut lease: ClaimLease,
         fence: Fence,
         claim: HeldKey,
     ) -> Self {
         // If the job is dropped, the claim stays until the lease has expired.
         lease.kept.revoke_on_drop(false);
-        let is_last = queue.is_last(attempt);
-        let last_try = LastTry(Mutex::new(is_last.then(|| (queue.clone(), id.clone(), value.clone(), fence.clone()))));
+        let id = candidate.id.to_string();
+        let attempt = candidate.attempts() + 1;
+        let burial = || Burial { queue: queue.clone(), id: id.clone(), value: value.clone(), fence: fence.clone() };
+        let last_try = LastTry(Mutex::new(queue.retry_policy().is_last(attempt).then(burial)));
         Self {
             outcome: OutcomeReporter::new(queue, &id, Some(attempt)),
             id,
@@ -103,7 +105,7 @@ impl Job {
     /// Keeps the lease for the next job, unless the claim is still on it.
     fn keep_lease(self) {
         if self.has_ended() {
-            self.queue.keep_lease(self.lease);
+            leases::keep(&self.queue, self.lease);
         }
     }
 
@@ -128,7 +130,7 @@ impl Job {
         *self.last_try.0.lock() = None;
         self.has_ended.store(true, Ordering::Release);
         if !matches!(outcome, Outcome::GivenBack) {
-            self.queue.forget(self.queue.key("jobs", &self.id));
+            self.queue.shared.finder.forget(self.queue.layout().key(Directory::Jobs, &self.id));
         }
     }
 
@@ -159,8 +161,8 @@ impl Job {
         if !self.is_in_doubt() || self.lease.kept.is_lost() {
             return false;
         }
-        // The claim wrote `tries`, and each end of the claim but its expiry deletes or writes them.
-        match self.queue.kv.get(&self.queue.key("tries", &self.id)).await {
+        // The claim wrote the count of attempts, and each end of the claim but its expiry deletes or writes that count.
+        match self.queue.kv.get(&self.queue.layout().key(Directory::Tries, &self.id)).await {
             Ok(Some(tries)) => !outcome.removes_the_job() && tries.modified_index != self.fence.token(),
             tries => tries.is_ok(),
         }
@@ -168,23 +170,15 @@ impl Job {
 
     /// Returns the transaction that finishes the job as a part of a batch.
     pub(super) fn finish_step(&self) -> Txn {
-        let otherwise = Vec::from_iter(self.is_in_doubt().then(|| txn::get(self.queue.key("tries", &self.id))));
-        Txn {
-            when: vec![self.fence().into()],
-            then: self.queue.removal(&self.id).collect(),
-            otherwise,
-            ..Txn::default()
-        }
+        self.queue.layout().finish_in_batch(&self.id, self.fence(), self.is_in_doubt())
     }
 
     /// Notes the reply to [`Job::finish_step`]. After `Ok` the job is finished or lost.
     pub(super) fn note_finish(&self, reply: Result<TxnReply>) -> Result<()> {
         self.note_doubt(&reply);
-        let reply = reply?;
-        if reply.succeeded || matches!(reply.results.first(), Some(TxnResult::Get(None))) {
-            self.note_end(Outcome::Finished);
-        } else {
-            self.mark_lost();
+        match FinishReply::read(&reply?) {
+            FinishReply::Finished => self.note_end(Outcome::Finished),
+            FinishReply::Lost => self.mark_lost(),
         }
         Ok(())
     }
@@ -195,21 +189,28 @@ impl Job {
     }
 
     pub(super) async fn remove(&self, results: Vec<TxnOp>) -> Result<()> {
-        self.end(self.queue.removal(&self.id).chain(results).collect(), Outcome::Finished).await
+        let mut writes = self.queue.layout().finish(&self.id);
+        writes.extend(results);
+        self.end(writes, Outcome::Finished).await
     }
 
     pub(super) async fn bury(&self, reason: &str) -> Result<()> {
-        self.end(self.queue.burial(&self.id, self.value.clone(), Some(reason)), Outcome::Dead(reason)).await
+        let burial = self.queue.layout().bury(&self.id, self.value.clone(), self.queue.now(), Some(reason));
+        self.end(burial, Outcome::Dead(reason)).await
     }
 
     pub(super) async fn unclaim(&self) -> Result<()> {
         *self.last_try.0.lock() = None;
-        self.end(self.queue.unclaim(&self.id, self.attempt - 1), Outcome::GivenBack).await
+        self.end(self.queue.layout().give_back(&self.id, self.attempt - 1), Outcome::GivenBack).await
     }
 
     pub(super) async fn snooze(&self, pause: Duration) -> Result<()> {
-        let parking = self.queue.parking(SCHEDULED_JOBS, &self.id, self.value.clone(), self.attempt - 1, pause);
-        self.end(parking, Outcome::Snoozed).await
+        self.end(self.parking(self.attempt - 1, Pause::Snooze(pause)), Outcome::Snoozed).await
+    }
+
+    fn parking(&self, attempts: u32, pause: Pause) -> Vec<TxnOp> {
+        let now = self.queue.now();
+        self.queue.layout().park(Parking { id: &self.id, value: self.value.clone(), attempts, pause, now })
     }
 
     /// Ends a failed attempt. Returns whether the job is dead. Otherwise it is retried: under `run_until` after its backoff, and
@@ -222,11 +223,14 @@ impl Job {
         self.outcome.report(failed);
         let Self { queue, id, attempt, .. } = self;
         if queue.is_supervised {
-            let parking = queue.parking(FAILED_JOBS, id, self.value.clone(), *attempt, queue.retry_pause(*attempt));
-            let _ = self.end(parking, failed).await;
+            let pause = queue.retry_policy().pause_after(*attempt, queue.kv.engine().random());
+            let _ = self.end(self.parking(*attempt, Pause::Backoff(pause)), failed).await;
         } else {
-            let mark = txn::put(queue.key("claims", id), FAILED).lease(&self.lease.kept);
-            let _ = queue.kv.txn().fenced_by(self).then(mark).await;
+            let then = queue.layout().mark_failed(id, &self.lease.kept.id);
+            let _ = queue
+                .kv
+                .txn_opts(Txn { then, fence: Some(self.fence()), ..Txn::default() }, CallOptions::default())
+                .await;
         }
         Ok(false)
     }
@@ -357,17 +361,26 @@ impl fmt::Debug for Job {
     }
 }
 
-/// Puts a job aside in the background if it is dropped at its last try. It is no `Drop` of [`Job`], whose fields apps move out.
-struct LastTry(Mutex<Option<(Queue, String, Bytes, Fence)>>);
+/// Dead-letters a job in the background if it is dropped at its last attempt. [`Job`] cannot implement `Drop` itself, because apps
+/// move its fields out.
+struct LastTry(Mutex<Option<Burial>>);
+
+struct Burial {
+    queue: Queue,
+    id: String,
+    value: Bytes,
+    fence: Fence,
+}
 
 impl Drop for LastTry {
     fn drop(&mut self) {
-        let Some((queue, id, value, fence)) = self.0.lock().take() else { return };
-        // If this fails, the next worker that claims the job puts it aside.
+        let Some(Burial { queue, id, value, fence }) = self.0.lock().take() else { return };
+        // If this fails, the next worker that finds the job dead-letters it.
         queue.kv.engine().runtime().clone().spawn(async move {
-            let burial = Txn { then: queue.burial(&id, value, None), fence: Some(fence), ..Txn::default() };
+            let then = queue.layout().bury(&id, value, queue.now(), None);
+            let burial = Txn { then, fence: Some(fence), ..Txn::default() };
             if queue.kv.txn_opts(burial, CallOptions::default()).await.is_ok() {
-                queue.report_exhausted(&id, None);
+                report_buried(&queue, &id, None);
             }
         });
     }

@@ -41,27 +41,25 @@ impl fmt::Debug for ClaimLease {
     }
 }
 
-impl Queue {
-    /// Returns a spare lease, or a new one.
-    pub(super) async fn take_lease(&self) -> Result<ClaimLease> {
-        let mut spares = std::iter::from_fn(|| self.shared.leases.lock().spares.pop());
-        if let Some(spare) = spares.find(|spare| !spare.lease.kept.is_lost()) {
-            return Ok(spare.lease);
-        }
-        let kept = self.kv.lease(self.ttl).keep_alive().await?;
-        Ok(ClaimLease { set_job: Box::new(self.kv.engine().sweep(&kept, &self.key("claims", "0"))?), kept })
+/// Returns a spare lease, or a new one.
+pub(super) async fn take(queue: &Queue) -> Result<ClaimLease> {
+    let mut spares = std::iter::from_fn(|| queue.shared.leases.lock().spares.pop());
+    if let Some(spare) = spares.find(|spare| !spare.lease.kept.is_lost()) {
+        return Ok(spare.lease);
     }
+    let kept = queue.kv.lease(queue.ttl).keep_alive().await?;
+    Ok(ClaimLease { set_job: Box::new(queue.kv.engine().sweep(&kept, &queue.layout().sample_claim())?), kept })
+}
 
-    /// Keeps a lease that has no claim for a later job.
-    pub(super) fn keep_lease(&self, mut lease: ClaimLease) {
-        lease.kept.revoke_on_drop(true);
-        (lease.set_job)(None);
-        let mut leases = self.shared.leases.lock();
-        leases.spares.push(Spare { lease, since: Instant::now() });
-        if leases.spares.len() > 1 && !leases.is_trimming {
-            leases.is_trimming = true;
-            self.kv.engine().runtime().spawn(trim(Arc::downgrade(&self.shared.leases), self.ttl));
-        }
+/// Keeps a lease that has no claim for a later job.
+pub(super) fn keep(queue: &Queue, mut lease: ClaimLease) {
+    lease.kept.revoke_on_drop(true);
+    (lease.set_job)(None);
+    let mut leases = queue.shared.leases.lock();
+    leases.spares.push(Spare { lease, since: Instant::now() });
+    if leases.spares.len() > 1 && !leases.is_trimming {
+        leases.is_trimming = true;
+        queue.kv.engine().runtime().spawn(trim(Arc::downgrade(&queue.shared.leases), queue.ttl));
     }
 }
 

@@ -1,74 +1,65 @@
 //! A work queue: every job is done by one worker at a time, until one reports it as finished (contract 13.16).
 //!
-//! Keys below the name of the queue: `jobs/<id>` has the value of a job; ids are in the order of the puts. `claims/<id>` is
-//! there while a worker has the job, attached to a lease of its own, so it goes with the worker. It is empty, or
-//! `failed` once the worker has reported a failure. `tries/<id>` counts the claims. `dead/<id>` is a job that was claimed too
-//! often without being finished, and `why/<id>` has the time and the reason of its last failure as JSON, if a worker gave one.
-//! A job that is not due yet is [`parked`] in another directory.
+//! | module | job |
+//! |---|---|
+//! | [`layout`] | the keys, the states of a job and its transitions. Start here |
+//! | [`finder`] | finds the first waiting jobs |
+//! | [`claim`] | sends claims and reads their replies |
+//! | [`waiter`] | what a worker does while no job is waiting |
+//! | [`job`], [`outcome`], [`retry_policy`] | a claimed job, how its attempt ends, and whether it gets another |
+//! | [`next`] | the worker behind [`Queue::next`] |
+//! | [`worker`], [`dispatcher`], [`candidates`] | the worker behind [`Queue::run_until`], which claims and finishes many jobs with one request |
+//! | [`leases`], [`restored`] | the leases of claims, and claims that have lost theirs in an import |
+//! | [`delayed`], [`admin`] | the calls of producers and operators |
 //!
-//! Timing: a worker takes the first free job at once, by a look at the head and a claim. If there is none, it queues up for the *watch lock*
-//! `<name>/turn`. Its holder watches for jobs; the others send nothing meanwhile. Later workers leave the first free
-//! jobs to those that wait. After a crash of a worker its job is free within the TTL plus the slack of the store, and so is
-//! the watch lock within 5 s, if the worker had it. The same holds for a worker whose future is not polled. A call of
-//! `run_until` is one such worker, whose [`dispatcher`] claims and finishes many jobs with one request.
+//! Timing: a worker takes the first waiting job immediately, by a search and a claim. If there is none, it queues for the
+//! *watch lock*. The holder of that lock watches for jobs, and the other idle workers send nothing. Busy workers leave the first
+//! jobs to the idle ones. After a worker crashes, its job is free within the TTL plus the store's slack, and the watch lock within
+//! 5 s. A worker whose future is not polled loses the watch lock after the same time.
 //!
 //! Loss: [`Job::lost`] reports it, and writes with the fence of a lost job are refused.
 
-mod backlog;
+mod admin;
+mod candidates;
 mod claim;
-mod dead;
 mod delayed;
 mod dispatcher;
-mod head;
+mod finder;
 mod job;
+mod layout;
 mod leases;
+mod next;
 mod outcome;
-mod parked;
 mod restored;
-mod stats;
-mod tries;
+mod retry_policy;
 mod waiter;
 mod worker;
 
 use std::fmt;
-use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-use self::claim::Claimed;
-pub use self::dead::DeadJob;
+pub use self::admin::{DeadJob, QueueStats};
 pub use self::delayed::Delayed;
-use self::head::{Ask, Head, Outlook};
+use self::delayed::Due;
+use self::finder::JobFinder;
 pub use self::job::Job;
+use self::layout::Layout;
 use self::leases::SpareLeases;
-pub use self::stats::QueueStats;
-use self::waiter::{Heartbeat, Waiter};
+use self::retry_policy::RetryPolicy;
 pub use self::worker::RunningJob;
 use super::supervisor::{DEFAULT_DRAIN, JobTimeout, OnFailure, RetryDelay};
 use crate::backend::{Backoff, sleep};
 use crate::types::Mutex;
-use crate::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, Result, TxnOp, txn};
-
-/// How often a job is claimed before it is put aside.
-const TRIES: u32 = 5;
+use crate::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, NativeTxn, Result, TxnOp};
 
 /// How long a job stays claimed after its worker has died.
 const TTL: Duration = Duration::from_secs(16);
 
-/// The value of a claim that only delays the next try. Workers do not read it.
-const FAILED: &str = "failed";
-
-/// Workers that want the same job choose among more jobs, at most this many.
-const SPREAD: usize = 64;
-
 /// A worker takes the first job again if no worker of its `Queue` has lost a job to another one for this long.
 const SPREAD_LASTS: Duration = Duration::from_secs(1);
-
-/// After so many claims that others won, a worker looks at the head again.
-const CONFLICTS_PER_LOOK: u32 = 3;
 
 /// A work queue with at-least-once delivery. Many workers can work at the same time, and each job is given to one of them.
 ///
@@ -140,36 +131,25 @@ pub struct Queue {
 }
 
 /// What the clones of a queue share.
-#[derive(Default)]
 struct Shared {
     leases: Arc<Mutex<SpareLeases>>,
-    /// Only spawned tasks lock it, so a worker that is not polled does not block other workers. Lock it before the other mutexes.
-    head: tokio::sync::Mutex<Head>,
-    /// How often workers have asked for a job.
-    tickets: AtomicU64,
-    /// The keys of jobs that were deleted since the last look, if the head keeps ids.
-    finished: Mutex<Vec<String>>,
-    /// Among how many jobs a worker picks one: more than the first if others were faster lately.
-    spread: AtomicUsize,
-    /// When another worker was faster last.
-    overtaken: Mutex<Option<Instant>>,
-    /// When the claims were last searched for those without a lease.
-    searched: Mutex<Option<Instant>>,
+    finder: JobFinder,
+    contention: next::Contention,
+    /// When the claims were last checked for those without a lease.
+    claims_checked: Mutex<Option<Instant>>,
     /// Each claim that waits for the store's reply holds a clone.
     claiming: Arc<()>,
 }
 
 impl Shared {
-    fn draw_tickets(&self, count: u64) -> u64 {
-        self.tickets.fetch_add(count, Ordering::SeqCst)
-    }
-
-    fn next_ticket(&self) -> u64 {
-        self.tickets.load(Ordering::SeqCst)
-    }
-
-    fn take_finished(&self) -> Vec<String> {
-        std::mem::take(&mut self.finished.lock())
+    fn new(kv: &Handle) -> Arc<Self> {
+        Arc::new(Self {
+            leases: Arc::default(),
+            finder: JobFinder::new(kv.capabilities().contains(Capabilities::NATIVE_TXN)),
+            contention: next::Contention::default(),
+            claims_checked: Mutex::default(),
+            claiming: Arc::default(),
+        })
     }
 }
 
@@ -196,7 +176,7 @@ impl Queue {
             backoff: None,
             is_supervised: false,
             on_failure: OnFailure::default(),
-            shared: Arc::default(),
+            shared: Shared::new(kv),
         }
     }
 
@@ -211,8 +191,9 @@ impl Queue {
     /// Sets after what time a job is retried if its worker died or dropped it. 16 s by default. Only workers need this.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
         // The leases of the old clones have another TTL.
-        (self.ttl, self.shared) = (ttl, Arc::default());
+        self.shared = Shared::new(&self.kv);
         self
     }
 
@@ -273,6 +254,29 @@ impl Queue {
         Ok(self.put_op(crate::types::to_json(value)?))
     }
 
+    /// Delays the jobs of the following put. No worker gets such a job before it is due by that worker's clock.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; use std::time::Duration; let kv = kvdb::connect("mem:").await?;
+    /// let mail = kvdb::recipes::Queue::new(&kv, "mail");
+    /// let id = mail.after(Duration::from_secs(3 * 24 * 3600)).put_value("remind user 7").await?;
+    /// assert_eq!(mail.stats().await?.scheduled, 1);
+    ///
+    /// // The user has replied in time.
+    /// assert!(mail.cancel(&id).await?);
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias("delay", "schedule"))]
+    pub const fn after(&self, delay: Duration) -> Delayed<'_> {
+        Delayed { queue: self, due: Due::After(delay) }
+    }
+
+    /// As [`Queue::after`], with the time at which the jobs are due. A time in the past puts them before later jobs.
+    pub const fn at(&self, time: SystemTime) -> Delayed<'_> {
+        Delayed { queue: self, due: Due::At(time) }
+    }
+
     /// Waits for a job and claims it. Several workers that wait get jobs in FIFO order. They can also be
     /// tasks of one process, with clones of this queue. A service uses [`run_until`](Self::run_until) instead.
     ///
@@ -303,10 +307,10 @@ impl Queue {
     /// counted attempt. The attempt counts if the process exits or closes the handle before that.
     #[doc(alias("pop", "dequeue"))]
     pub async fn next(&self) -> Result<Job> {
-        self.report_start();
+        outcome::report_start(self);
         let mut backoff = Backoff::new();
         loop {
-            match self.try_next().await {
+            match next::wait_and_claim(self).await {
                 Err(error)
                     if super::follow::is_temporary(&error)
                         || matches!(error.kind(), ErrorKind::LockLost | ErrorKind::LeaseNotFound) =>
@@ -331,113 +335,41 @@ impl Queue {
         Arc::strong_count(&self.shared.claiming) > 1
     }
 
-    /// Returns how many jobs are not finished, including those that workers have and those that are not due. Dead ones do not count.
+    /// Returns whether a key has the name of a claim of a job. A copy of a claim without its lease counts as expired.
     ///
-    /// # Errors
-    /// The errors of a list.
-    pub async fn len(&self) -> Result<u64> {
-        self.list_span(&self.jobs_before(parked::AFTER_ALL_NAMES)).count().await
+    /// ```
+    /// assert!(!kvdb::recipes::Queue::is_claim("insurance/claims/7"));
+    /// ```
+    #[must_use]
+    pub fn is_claim(key: &str) -> bool {
+        layout::claimed_id(key).is_some()
     }
 
-    /// Returns whether all jobs are finished or dead.
-    ///
-    /// # Errors
-    /// The errors of a list.
-    pub async fn is_empty(&self) -> Result<bool> {
-        Ok(self.len().await? == 0)
+    /// Returns whether a worker needs this transaction to wait for a job, to claim it, or to end it with a small result.
+    #[doc(hidden)] // For a store that is full.
+    #[must_use]
+    pub fn is_worker_step(txn: &NativeTxn) -> bool {
+        layout::is_worker_step(txn)
     }
 
-    async fn try_next(&self) -> Result<Job> {
-        self.expire_restored_claims(self.ttl).await?;
-        let mut outlook = match self.take(false).await? {
-            ControlFlow::Break(job) => return Ok(job),
-            ControlFlow::Continue(outlook) => outlook,
-        };
-        let heartbeat = Heartbeat::default();
-        let mut waiter = Waiter::enter(self, &heartbeat);
-        let waiting = async {
-            loop {
-                waiter.wait(self, outlook).await?;
-                outlook = match self.take(true).await? {
-                    ControlFlow::Break(job) => return Ok(job),
-                    ControlFlow::Continue(outlook) => outlook,
-                };
-            }
-        };
-        self.kv.engine().within(heartbeat.during(waiting)).await
+    fn layout(&self) -> Layout<'_> {
+        Layout { queue: &self.name }
     }
 
-    /// Claims the first free job. Without the watch lock, leaves the first jobs to those who wait already.
-    async fn take(&self, is_first: bool) -> Result<ControlFlow<Job, Outlook>> {
-        let overtaken = || self.shared.overtaken.lock();
-        let is_contended = overtaken().is_some_and(|at| at.elapsed() < SPREAD_LASTS);
-        let spread = if is_contended { self.shared.spread.load(Ordering::Relaxed).max(1) } else { 1 };
-        let mut ask = Ask { ticket: self.shared.draw_tickets(1), is_first, spread, misses: 0, run: None };
-        let mut next_spread = spread / 2;
-        let mut conflicts = 0_u32;
-        let mut candidate = None;
-        loop {
-            if candidate.is_none() {
-                let mut look = self.look(ask).await?;
-                candidate = look.free.pop_front();
-                if candidate.is_none() {
-                    return Ok(ControlFlow::Continue(look.outlook));
-                }
-            }
-            match self.claim(Vec::from_iter(candidate.take()), Vec::new()).await.claims.pop().transpose()? {
-                Some(Claimed::Won(claim)) => {
-                    self.shared.spread.store(next_spread, Ordering::Relaxed);
-                    return claim.into_job().map(ControlFlow::Break);
-                }
-                Some(Claimed::Again(tried)) => candidate = Some(tried),
-                Some(Claimed::Moved) | None => {}
-                // A kept id may be old, so this is no sign of other workers that ask now.
-                Some(Claimed::Gone) if !self.is_native() => ask.misses += 1,
-                Some(Claimed::Gone | Claimed::Taken) => {
-                    // Others want the same job: each picks among more of them.
-                    ask.spread = (ask.spread * 2).min(SPREAD);
-                    ask.misses = 0;
-                    next_spread = ask.spread;
-                    *overtaken() = Some(Instant::now());
-                    conflicts += 1;
-                    if conflicts.is_multiple_of(CONFLICTS_PER_LOOK) {
-                        ask.ticket = self.shared.draw_tickets(1);
-                    }
-                }
-            }
-        }
+    const fn retry_policy(&self) -> RetryPolicy {
+        RetryPolicy { tries: self.tries, backoff: self.backoff, ttl: self.ttl }
     }
 
-    /// Returns the writes that delete a job and its claim.
-    fn removal(&self, id: &str) -> impl Iterator<Item = TxnOp> + use<> {
-        ["jobs", "tries", "claims"].map(|kind| txn::delete(self.key(kind, id))).into_iter()
+    fn now(&self) -> SystemTime {
+        self.kv.engine().now()
     }
 
-    /// Whether the store has transactions of its own. Otherwise there are no batches, and the head keeps the ids of the backlog.
-    fn is_native(&self) -> bool {
+    /// Returns whether several claims and finishes can share one request.
+    fn sends_batches(&self) -> bool {
         self.kv.capabilities().contains(Capabilities::NATIVE_TXN)
-    }
-
-    /// Notes that the key of a job is gone.
-    fn forget(&self, key: String) {
-        if !self.is_native() {
-            self.shared.finished.lock().push(key);
-        }
-    }
-
-    fn watch_lock_name(&self) -> String {
-        format!("{}/turn", self.name)
-    }
-
-    fn key(&self, kind: &str, id: &str) -> String {
-        format!("{}/{kind}/{id}", self.name)
     }
 }
 
 fn runtime_ended() -> Error {
     Error::new(ErrorKind::Closed, "the runtime in which the store was opened has ended")
-}
-
-fn id_of(key: &str) -> &str {
-    key.rsplit('/').next().unwrap_or(key)
 }

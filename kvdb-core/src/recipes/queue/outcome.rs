@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::time::Instant;
 
-use super::{Queue, TRIES};
+use super::Queue;
 use crate::monitor::{MonitorSlot, Report};
 
 #[derive(Clone, Copy)]
@@ -45,7 +45,7 @@ impl OutcomeReporter {
             queue: queue.name.clone(),
             id: id.to_owned(),
             attempt,
-            is_last: attempt.is_some_and(|attempt| queue.is_last(attempt)),
+            is_last: attempt.is_some_and(|attempt| queue.retry_policy().is_last(attempt)),
             began: Instant::now(),
             has_reported: AtomicBool::new(false),
         }
@@ -92,16 +92,11 @@ impl Drop for OutcomeReporter {
     }
 }
 
-impl Queue {
-    pub(super) fn is_last(&self, attempt: u32) -> bool {
-        attempt >= self.tries.unwrap_or(TRIES)
-    }
+pub(super) fn report_start(queue: &Queue) {
+    queue.kv.engine().monitor().report(&queue.name, Report::Works("queue"));
+}
 
-    pub(super) fn report_start(&self) {
-        self.kv.engine().monitor().report(&self.name, Report::Works("queue"));
-    }
-
-    pub(super) fn report_exhausted(&self, id: &str, reason: Option<&str>) {
-        OutcomeReporter::new(self, id, None).report(Outcome::Dead(reason.unwrap_or("it has no attempts left")));
-    }
+/// Reports a job that was moved to the dead jobs after its last attempt had ended.
+pub(super) fn report_buried(queue: &Queue, id: &str, reason: Option<&str>) {
+    OutcomeReporter::new(queue, id, None).report(Outcome::Dead(reason.unwrap_or("it has no attempts left")));
 }

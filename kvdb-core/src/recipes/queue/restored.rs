@@ -6,36 +6,30 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Queue;
-use crate::{ErrorKind, KvdbExt, Result, txn};
+use super::layout::{Claim, Directory, Layout};
+use crate::{CallOptions, ErrorKind, Kvdb as _, KvdbExt as _, Result};
 
-impl Queue {
-    /// Deletes the claims without a lease, unless a clone has searched for them within `interval`. Returns when the next search
-    /// is due if there was none now.
-    pub(super) async fn expire_restored_claims(&self, interval: Duration) -> Result<Option<Instant>> {
-        let now = Instant::now();
-        {
-            let mut searched = self.shared.searched.lock();
-            if let Some(last) = searched.filter(|last| now.duration_since(*last) < interval) {
-                return Ok(last.checked_add(interval));
-            }
-            *searched = Some(now);
+/// Deletes the claims without a lease, unless a clone has checked for them within `interval`. Returns when the next check is due
+/// if there was none now.
+pub(super) async fn expire_claims(queue: &Queue, interval: Duration) -> Result<Option<Instant>> {
+    let now = Instant::now();
+    {
+        let mut checked = queue.shared.claims_checked.lock();
+        if let Some(last) = checked.filter(|last| now.duration_since(*last) < interval) {
+            return Ok(last.checked_add(interval));
         }
-        let directory = self.key("claims", "");
-        let claims = match self.kv.engine().list_unless_leased(&directory).await {
-            Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_) | ErrorKind::TooLarge { .. }) => {
-                self.kv.list(&directory).await?
-            }
-            claims => claims?,
-        };
-        for claim in claims.into_iter().filter(|claim| claim.lease.is_none()) {
-            // If the claim has changed, another worker was faster.
-            let _ = self
-                .kv
-                .txn()
-                .when(txn::modified(&*claim.key).eq(claim.modified_index))
-                .then(txn::delete(claim.key))
-                .await?;
-        }
-        Ok(None)
+        *checked = Some(now);
     }
+    let directory = queue.layout().prefix(Directory::Claims);
+    let claims = match queue.kv.engine().list_unless_leased(&directory).await {
+        Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_) | ErrorKind::TooLarge { .. }) => {
+            queue.kv.list(&directory).await?
+        }
+        claims => claims?,
+    };
+    for claim in claims.iter().filter(|claim| Claim::of(claim) == Claim::Restored) {
+        // If the claim has changed, another worker was faster.
+        let _ = queue.kv.txn_opts(Layout::expire_restored(claim), CallOptions::default()).await?;
+    }
+    Ok(None)
 }

@@ -1,4 +1,4 @@
-//! A worker that has found no job. It queues for the *watch lock* `<name>/turn`, whose holder watches for jobs.
+//! A worker that has found no job. It queues for the *watch lock*, whose holder watches for jobs.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::head::Outlook;
-use super::{Queue, runtime_ended};
+use super::finder::WaitHints;
+use super::{Queue, restored, runtime_ended};
 use crate::backend::sleep;
 use crate::types::{Cancellation, LockPurpose, Signal};
 use crate::{Error, ErrorKind, Kvdb as _, KvdbExt as _, LockLayout, LockOptions, Result, Watch};
@@ -70,11 +70,11 @@ impl Waiter {
         Self { lock, cancel, stage: Stage::Queued(is_first) }
     }
 
-    /// Resolves when this worker is the first, and a job may have become free since the look that gave `outlook`.
+    /// Resolves when this worker is the first, and a job may have become free since the search that gave `hints`.
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing. After an error, drop the waiter.
-    pub(super) async fn wait(&mut self, queue: &Queue, outlook: Outlook) -> Result<()> {
+    pub(super) async fn wait(&mut self, queue: &Queue, hints: WaitHints) -> Result<()> {
         match &mut self.stage {
             Stage::Queued(is_first) => {
                 tokio::select! {
@@ -88,17 +88,17 @@ impl Waiter {
             Stage::Watching(changes) => {
                 // A claim that this deletes is a change, too.
                 let search =
-                    OptionFuture::from(outlook.has_claims.then(|| queue.expire_restored_claims(SEARCH_WHILE_WAITING)));
+                    OptionFuture::from(hints.has_claims.then(|| restored::expire_claims(queue, SEARCH_WHILE_WAITING)));
                 let next_search = search.await.transpose()?.flatten();
                 let next_search = next_search.map(|at| sleep(at.saturating_duration_since(Instant::now())));
                 tokio::select! {
                     biased;
                     error = end_of(&mut self.lock) => return Err(error),
                     Some(()) = OptionFuture::from(next_search) => {}
-                    Some(()) = OptionFuture::from(outlook.next_due.map(|due| due.wait(queue))) => {}
+                    Some(()) = OptionFuture::from(hints.next_due.map(|due| due.wait(queue))) => {}
                     change = changes.next() => drop(change.ok_or_else(watch_ended)??),
                 }
-                // One look covers all changes so far.
+                // One search covers all changes so far.
                 while let Some(Some(change)) = changes.next().now_or_never() {
                     change?;
                 }
@@ -137,7 +137,7 @@ async fn hold_watch_lock(
     let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, heartbeat.changed()).await {} };
     tokio::pin!(unpolled);
     let idle = || Error::new(ErrorKind::LockLost, "the worker does not poll its call");
-    let name = queue.watch_lock_name();
+    let name = queue.layout().watch_lock();
     let lock = tokio::select! {
         biased;
         lock = queue.kv.lock_opts(&name, options) => match lock {

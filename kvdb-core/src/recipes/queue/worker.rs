@@ -8,19 +8,16 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
+use super::claim::retry;
 use super::dispatcher::{Dispatcher, SlotEnd};
-use super::{Job, Queue};
+use super::outcome::report_start;
+use super::{Job, Queue, leases};
 use crate::recipes::once::process_id;
 use crate::recipes::supervisor::{
     Ended, Failure, JobTimeout, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure,
 };
 use crate::types::{Mutex, reads_value};
 use crate::{Bytes, Error, ErrorKind, KvdbExt as _, Result, TxnOp};
-
-const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
-
-/// How long the backoffs of a job last together by default: an hour, and a reserve for attempts that a crash uses up.
-const RETRY_PERIOD: Duration = Duration::from_secs(75 * 60);
 
 const MOST_WORKERS: usize = 65_536;
 
@@ -51,7 +48,7 @@ impl RunningJob {
     pub async fn finish_with(&self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
         let results = Vec::from_iter(results);
         let job = self.job()?;
-        job.queue.retry(|| job.remove(results.clone())).await
+        retry(&job.queue, || job.remove(results.clone())).await
     }
 
     /// Moves the job to the [dead jobs](Queue::dead_jobs) without further attempts, for example because it is invalid. Call it last.
@@ -60,7 +57,7 @@ impl RunningJob {
     /// As [`finish_with`](Self::finish_with).
     pub async fn dead_letter(&self, reason: &str) -> Result<()> {
         let job = self.job()?;
-        job.queue.retry(|| job.bury(reason)).await
+        retry(&job.queue, || job.bury(reason)).await
     }
 
     /// Ends this attempt without a failure, and lets the job be due again after `pause`. The attempt does not count. Call it last.
@@ -72,7 +69,7 @@ impl RunningJob {
     /// As [`finish_with`](Self::finish_with).
     pub async fn snooze(&self, pause: Duration) -> Result<()> {
         let job = self.job()?;
-        job.queue.retry(|| job.snooze(pause)).await
+        retry(&job.queue, || job.snooze(pause)).await
     }
 
     fn job(&self) -> Result<Arc<Job>> {
@@ -162,13 +159,13 @@ impl Queue {
             return Err(Error::invalid(message).with_key(self.name.as_str()));
         }
         self.job_timeout.check(&self.name)?;
-        let probe = self.key("claims", "0");
+        let probe = self.layout().sample_claim();
         self.kv.engine().check_leased(&probe, &Bytes::new(), self.ttl)?;
-        self.report_start();
+        report_start(self);
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
         let mut queue = Self { is_supervised: true, ..self.clone() };
         queue.worker_id.get_or_insert_with(process_id);
-        queue.tries.get_or_insert_with(|| self.default_tries());
+        queue.tries.get_or_insert_with(|| self.retry_policy().attempts_of_run_until());
         let work = Mutex::new(work);
         let (starts, mut started) = mpsc::unbounded_channel();
         let (ends, ended) = mpsc::unbounded_channel();
@@ -180,8 +177,8 @@ impl Queue {
         let dispatching = async {
             supervisor.start(|| self.kv.get(&probe).into_future()).await?;
             // Only the server knows its bounds of a TTL. The first job gets this lease.
-            if let Some(lease) = supervisor.retry(|| queue.take_lease()).await? {
-                queue.keep_lease(lease);
+            if let Some(lease) = supervisor.retry(|| leases::take(&queue)).await? {
+                leases::keep(&queue, lease);
             }
             Dispatcher::new(&queue, &supervisor, starts, ended).run().await
         };
@@ -240,29 +237,5 @@ impl Queue {
         if !job.has_ended() {
             let _ = job.unclaim().await;
         }
-    }
-
-    fn default_retry_delay(&self) -> RetryDelay {
-        RetryDelay::between(self.ttl, LONGEST_BACKOFF.max(self.ttl))
-    }
-
-    pub(super) fn retry_delay(&self) -> RetryDelay {
-        self.backoff.unwrap_or_else(|| self.default_retry_delay())
-    }
-
-    /// Returns the pause after this attempt. Its random factor keeps jobs that fail together from being retried together.
-    pub(super) fn retry_pause(&self, attempt: u32) -> Duration {
-        let backoff = self.retry_delay().after(attempt);
-        backoff.saturating_add((backoff / 1024).saturating_mul(self.kv.engine().random().within(0..1024)))
-    }
-
-    fn default_tries(&self) -> u32 {
-        let mut tries = 1;
-        let mut waited = Duration::ZERO;
-        while waited < RETRY_PERIOD {
-            waited += self.default_retry_delay().after(tries);
-            tries += 1;
-        }
-        tries.max(super::TRIES)
     }
 }

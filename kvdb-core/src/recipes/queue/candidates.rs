@@ -1,7 +1,7 @@
-//! The free jobs that a dispatcher has read, and its way around other dispatchers.
+//! The waiting jobs that a dispatcher has found, and how it avoids other dispatchers.
 //!
-//! Dispatchers that all claim at the head of the queue lose most of their claims. After a collision, each one therefore goes on
-//! at a random place among the first free jobs. Every one of those jobs is equally likely to be next, so none is passed for ever.
+//! Dispatchers that all claim at the head of the queue lose most of their claims. After a collision, each one therefore continues
+//! at a random place among the first waiting jobs. Every one of those jobs is equally likely to be next, so none is passed forever.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::claim::{Candidate, Claimed};
-use super::head::{Ask, Outlook};
-use super::{Job, Queue, SPREAD_LASTS};
+use super::claim::ClaimOutcome;
+use super::finder::{self, Amount, JobRequest, WaitHints};
+use super::layout::Candidate;
+use super::{Job, Queue, SPREAD_LASTS, restored};
 use crate::Result;
 
-/// How long the ids of a look are used.
-const LOOK_LASTS: Duration = Duration::from_secs(1);
+/// How long the ids of a search are used.
+const IDS_MAX_AGE: Duration = Duration::from_secs(1);
 
-/// The fewest ids that a look asks for, and the most without a collision. Between them, it asks for twice what the last look gave.
+/// The fewest ids that a search asks for, and the most without a collision. Between them, it asks for twice what the last search gave.
 const FEWEST_IDS: usize = 16;
 const MOST_IDS: usize = 448;
 
@@ -25,12 +26,12 @@ const MOST_IDS: usize = 448;
 const SPREAD_PER_CLAIM: usize = 56;
 const WIDEST_SPREAD: usize = 1024;
 
-pub(super) struct Backlog {
-    /// The jobs whose first request has only read them. They come first, also on a store that is slower than [`LOOK_LASTS`].
+pub(super) struct Candidates {
+    /// The jobs whose first request has only read them. They come first, also on a store that is slower than [`IDS_MAX_AGE`].
     again: VecDeque<Candidate>,
     free: VecDeque<Candidate>,
-    looked: Instant,
-    /// How many jobs of the last look were taken.
+    searched: Instant,
+    /// How many jobs of the last search were taken.
     taken: usize,
     /// How many batches in a row have lost a claim.
     misses: usize,
@@ -45,12 +46,12 @@ struct Contention {
     at: Instant,
 }
 
-impl Backlog {
+impl Candidates {
     pub(super) fn new() -> Self {
         Self {
             again: VecDeque::new(),
             free: VecDeque::new(),
-            looked: Instant::now(),
+            searched: Instant::now(),
             taken: 0,
             misses: 0,
             contention: None,
@@ -67,28 +68,28 @@ impl Backlog {
     }
 
     /// Drops the ids that are too old, and returns whether none is left.
-    pub(super) fn needs_look(&mut self) -> bool {
-        if self.looked.elapsed() >= LOOK_LASTS {
+    pub(super) fn needs_search(&mut self) -> bool {
+        if self.searched.elapsed() >= IDS_MAX_AGE {
             self.free.clear();
         }
         self.is_empty()
     }
 
-    pub(super) async fn look(&mut self, queue: &Queue, is_first: bool) -> Result<Outlook> {
-        queue.expire_restored_claims(queue.ttl).await?;
+    pub(super) async fn search(&mut self, queue: &Queue, has_watch_lock: bool) -> Result<WaitHints> {
+        restored::expire_claims(queue, queue.ttl).await?;
         self.contention.take_if(|contention| contention.at.elapsed() >= SPREAD_LASTS);
         let taken = std::mem::take(&mut self.taken);
-        self.looked = Instant::now();
-        let ask = Ask {
-            ticket: queue.shared.draw_tickets(taken as u64),
-            is_first,
+        self.searched = Instant::now();
+        let request = JobRequest {
+            number: queue.shared.finder.count_requests(taken as u64),
+            has_watch_lock,
             spread: self.contention.map_or(1, |contention| contention.spread),
             misses: self.misses + usize::from(self.contention.is_some()),
-            run: Some((2 * taken).clamp(FEWEST_IDS, MOST_IDS)),
+            amount: Amount::Many((2 * taken).clamp(FEWEST_IDS, MOST_IDS)),
         };
-        let look = queue.look(ask).await?;
-        self.free = look.free;
-        Ok(look.outlook)
+        let found = finder::find(queue, request).await?;
+        self.free = found.candidates;
+        Ok(found.hints)
     }
 
     /// Removes the next jobs to claim. A batch writes a key only once, so it leaves out a job whose lost attempt it finishes.
@@ -101,15 +102,15 @@ impl Backlog {
     }
 
     /// Notes the outcomes of a batch's claims.
-    pub(super) fn note(&mut self, claims: &[Result<Claimed>]) {
+    pub(super) fn note(&mut self, claims: &[Result<ClaimOutcome>]) {
         let mut is_taken = false;
         let mut is_gone = false;
         for claimed in claims {
             match claimed {
-                Ok(Claimed::Again(candidate)) => self.again.push_back(candidate.clone()),
-                Ok(Claimed::Taken) => is_taken = true,
-                Ok(Claimed::Gone) => is_gone = true,
-                _ => {}
+                Ok(ClaimOutcome::NeedsSecondRequest(candidate)) => self.again.push_back(candidate.clone()),
+                Ok(ClaimOutcome::Taken) => is_taken = true,
+                Ok(ClaimOutcome::Gone) => is_gone = true,
+                Ok(ClaimOutcome::Won(_) | ClaimOutcome::Moved) | Err(_) => {}
             }
         }
         if !is_taken && !is_gone {

@@ -1,4 +1,4 @@
-//! Surveys: the counts and the next names of several directories, in one request.
+//! Reads the counts and the next names of several directories in one request.
 
 use std::ops::Bound;
 
@@ -11,13 +11,13 @@ use crate::{
 
 /// Several directories and a lock at one revision.
 #[derive(Debug)]
-pub(crate) struct Survey<const N: usize> {
+pub(crate) struct DirectoryScan<const N: usize> {
     /// In the order of the directories.
-    pub(crate) parts: [Part; N],
-    /// The number of keys of the lock. Its holder and each of its waiters have one.
-    pub(crate) lock_keys: usize,
+    pub(crate) pages: [DirectoryPage; N],
+    /// How many clients hold the lock or wait for it.
+    pub(crate) lock_waiters: usize,
     /// The keys of all spans.
-    pub(crate) spanned: Vec<String>,
+    pub(crate) span_keys: Vec<String>,
 }
 
 /// The first keys from `start` on, up to `end`, which is not included.
@@ -28,11 +28,11 @@ pub(crate) struct KeySpan {
     pub(crate) limit: usize,
 }
 
-/// One directory of a survey.
+/// One directory of a scan.
 #[derive(Debug, Default)]
-pub(crate) struct Part {
+pub(crate) struct DirectoryPage {
     /// How many keys it has up to the given name, including that one.
-    pub(crate) before: u64,
+    pub(crate) count_before: u64,
     /// The next names, sorted and relative to the directory.
     pub(crate) names: Vec<String>,
 }
@@ -43,17 +43,17 @@ impl Engine {
     ///
     /// # Errors
     /// The errors of a list; `Unsupported` without NATIVE_TXN.
-    pub(crate) async fn survey<const N: usize>(
+    pub(crate) async fn scan_directories<const N: usize>(
         &self,
-        directories: [&str; N],
+        directories: &[String; N],
         after: Option<&str>,
         limit: usize,
         lock: &str,
         spans: &[KeySpan],
-    ) -> Result<Survey<N>> {
+    ) -> Result<DirectoryScan<N>> {
         let core = &self.core;
         let count = |range| NativeOp::List { range, scan: Scan { count_only: true, ..Scan::default() } };
-        let survey = async {
+        let scanning = async {
             core.ensure_open()?;
             core.require(Capabilities::NATIVE_TXN)?;
             let mut txn = NativeTxn::default();
@@ -84,24 +84,24 @@ impl Engine {
                 _ => Err(mismatched_reply()),
             };
             let name = |key: &Key| Some(core.domain.relative(key)?.rsplit('/').next()?.to_owned());
-            let mut parts = [(); N].map(|()| Part::default());
-            for part in &mut parts {
+            let mut pages = [(); N].map(|()| DirectoryPage::default());
+            for directory in &mut pages {
                 if after.is_some() {
-                    part.before = page()?.count.ok_or_else(mismatched_reply)?;
+                    directory.count_before = page()?.count.ok_or_else(mismatched_reply)?;
                 }
                 if limit > 0 {
-                    part.names = page()?.names.iter().filter_map(name).collect();
+                    directory.names = page()?.names.iter().filter_map(name).collect();
                 }
             }
-            let lock_keys = page()?.count.and_then(|count| count.try_into().ok()).ok_or_else(mismatched_reply)?;
-            let mut spanned = Vec::new();
+            let lock_waiters = page()?.count.and_then(|count| count.try_into().ok()).ok_or_else(mismatched_reply)?;
+            let mut span_keys = Vec::new();
             for _ in spans {
-                spanned.extend(page()?.names.iter().filter_map(|key| core.domain.relative(key)).map(String::from));
+                span_keys.extend(page()?.names.iter().filter_map(|key| core.domain.relative(key)).map(String::from));
             }
-            Ok(Survey { parts, lock_keys, spanned })
+            Ok(DirectoryScan { pages, lock_waiters, span_keys })
         };
-        let name = directories.first().copied().unwrap_or_default();
-        core.within(survey).await.map_err(|error| core.explain(Operation::List, name, error))
+        let name = directories.first().map_or("", String::as_str);
+        core.within(scanning).await.map_err(|error| core.explain(Operation::List, name, error))
     }
 
     /// Returns the keys of a directory, or none if each of them has a lease.

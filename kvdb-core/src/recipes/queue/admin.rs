@@ -1,0 +1,178 @@
+//! The calls of an operator: they count, list, cancel and revive jobs, and need no worker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
+
+use super::Queue;
+use super::layout::{self, AFTER_ALL_NAMES, Claim, Directory, JobKeys, JobState, LastFailure, Span, name_after};
+use crate::{
+    Bytes, CallOptions, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target, Txn,
+};
+
+/// The numbers of a queue's jobs. They are counted one after the other, so a job that moves meanwhile can count in the wrong state.
+/// But `waiting` and `claimed` together miss no job that is neither scheduled nor dead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueStats {
+    /// Jobs that are due, and that no worker has.
+    pub waiting: u64,
+    /// Jobs that a worker has, or that wait for their next attempt because they have failed or their worker has died.
+    pub claimed: u64,
+    /// Those of the claimed jobs that wait after a failure in [`Queue::run_until`] or [`Job::fail_with`](super::Job::fail_with).
+    pub retrying: u64,
+    /// Jobs that were added with a delay or were snoozed, and are not due yet.
+    pub scheduled: u64,
+    /// Jobs that were dead-lettered.
+    pub dead: u64,
+}
+
+/// A job that was dead-lettered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadJob {
+    /// Its id.
+    pub id: String,
+    /// Its value.
+    pub value: Bytes,
+    /// When its last attempt failed, by the worker's clock. [`Queue::run_until`] and [`Job::fail_with`](super::Job::fail_with)
+    /// record this.
+    pub failed_at: Option<SystemTime>,
+    /// The first 200 characters of the reason that the worker gave.
+    pub reason: Option<String>,
+}
+
+impl Queue {
+    /// Returns how many jobs are not finished, including those that workers have and those that are not due. Dead ones do not count.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn len(&self) -> Result<u64> {
+        self.layout().unfinished_jobs().list(&self.kv).count().await
+    }
+
+    /// Returns whether all jobs are finished or dead.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn is_empty(&self) -> Result<bool> {
+        Ok(self.len().await? == 0)
+    }
+
+    /// Counts the jobs. This reads all their names.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn stats(&self) -> Result<QueueStats> {
+        let layout = self.layout();
+        let now = name_after(self.now(), Duration::ZERO);
+        let count = async |span: Span| span.list(&self.kv).count().await;
+        let claims = async { self.kv.list(&layout.prefix(Directory::Claims)).await };
+        let dead = async { self.kv.count(&layout.prefix(Directory::Dead)).await };
+        let (jobs, in_backoff, scheduled, claims, dead) = tokio::try_join!(
+            count(layout.jobs_unless_scheduled_from(&now)),
+            count(layout.span(Directory::Failed, &now, AFTER_ALL_NAMES)),
+            count(layout.span(Directory::Scheduled, &now, AFTER_ALL_NAMES)),
+            claims,
+            dead
+        )?;
+        let claimed = claims.len() as u64 + in_backoff;
+        let retrying = claims.iter().filter(|claim| Claim::of(claim) == Claim::Failed).count() as u64 + in_backoff;
+        Ok(QueueStats { waiting: jobs.saturating_sub(claimed), claimed, retrying, scheduled, dead })
+    }
+
+    /// Returns the sorted names of the queues that have jobs, also dead ones. This reads the names of all keys of the domain.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn names(kv: &Handle) -> Result<Vec<String>> {
+        let mut pages =
+            kv.list_opts(Target::Tree(""), ListOptions { keys_only: true, ..ListOptions::default() }).await?;
+        let mut names = BTreeSet::new();
+        while let Some(page) = pages.next().await.transpose()? {
+            names.extend(page.names.iter().filter_map(|key| layout::queue_of(key)).map(str::to_owned));
+        }
+        Ok(names.into_iter().collect())
+    }
+
+    /// Removes a job that waits: for a worker, for its time or for its next attempt.
+    ///
+    /// Returns `false` if the job runs, is finished or is dead. A job whose worker has died runs until its TTL is over.
+    ///
+    /// # Errors
+    /// The errors of a transaction. If the outcome is unknown, call it again: `false` can then also mean that it was removed.
+    pub async fn cancel(&self, id: &str) -> Result<bool> {
+        let layout = self.layout();
+        loop {
+            let job = JobKeys::read(&self.kv, layout, id).await?;
+            match job.state(layout, self.now()) {
+                Some(JobState::Waiting | JobState::Retrying | JobState::Scheduled) => {}
+                Some(JobState::Running) | None => return Ok(false),
+            }
+            if self.commit(layout.cancel(&job)).await? {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Returns the jobs that were claimed too often without being finished. The keys are their ids.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn dead(&self) -> Result<Vec<KvPair>> {
+        let directory = self.layout().prefix(Directory::Dead);
+        let mut dead = self.kv.list(&directory).await?;
+        for pair in &mut dead {
+            pair.key.drain(..directory.len());
+        }
+        Ok(dead)
+    }
+
+    /// As [`Queue::dead`], with the time and the reason of each last failure.
+    ///
+    /// # Errors
+    /// The errors of a list.
+    pub async fn dead_jobs(&self) -> Result<Vec<DeadJob>> {
+        let layout = self.layout();
+        let dead = self.dead().await?;
+        let reasons = self.kv.list(&layout.prefix(Directory::Reasons)).await?;
+        let reasons: BTreeMap<&str, &KvPair> =
+            reasons.iter().filter_map(|pair| Some((layout.name_in(Directory::Reasons, &pair.key)?, pair))).collect();
+        let job = |pair: KvPair| {
+            let failure = reasons.get(pair.key.as_str()).map(|why| LastFailure::read(why)).unwrap_or_default();
+            DeadJob { id: pair.key, value: pair.value, failed_at: failure.at, reason: failure.reason }
+        };
+        Ok(dead.into_iter().map(job).collect())
+    }
+
+    /// Deletes a dead job for good.
+    ///
+    /// # Errors
+    /// `NotFound` if no dead job has this id.
+    pub async fn discard(&self, id: &str) -> Result<()> {
+        if self.commit(self.layout().discard(id)).await? { Ok(()) } else { Err(self.not_dead(id)) }
+    }
+
+    /// Puts a dead job back into the queue, as if it had never been tried. On Consul and ZooKeeper up to 1/64 of the backlog can
+    /// pass it at each worker.
+    ///
+    /// # Errors
+    /// `NotFound` if no dead job has this id.
+    pub async fn revive(&self, id: &str) -> Result<()> {
+        let layout = self.layout();
+        loop {
+            let dead = self.kv.get(&layout.key(Directory::Dead, id)).await?.ok_or_else(|| self.not_dead(id))?;
+            if self.commit(layout.revive(id, dead)).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns whether the conditions of a transition held.
+    async fn commit(&self, transition: Txn) -> Result<bool> {
+        Ok(self.kv.txn_opts(transition, CallOptions::default()).await?.succeeded)
+    }
+
+    fn not_dead(&self, id: &str) -> Error {
+        Error::new(ErrorKind::NotFound, "no dead job has this id").with_key(self.layout().key(Directory::Dead, id))
+    }
+}

@@ -1,0 +1,227 @@
+//! Finds the first waiting jobs without reading the whole backlog each time.
+//!
+//! There are two algorithms: [`counting`] for stores with NATIVE_TXN, and [`caching`] for the others. This file has what they
+//! share: the clones of a queue use one search together, and pick different jobs from it. Anything that a search returns can be
+//! outdated, so a claim checks everything again.
+
+mod caching;
+mod counting;
+mod parked;
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use tokio::task::JoinSet;
+use tracing::Instrument as _;
+
+use self::caching::{CachingSearch, MOST_CHECKED};
+use self::counting::CountingSearch;
+pub(super) use self::parked::NextDue;
+use super::layout::Candidate;
+use super::{Queue, runtime_ended};
+use crate::Result;
+use crate::types::Mutex;
+
+/// The most waiting jobs that one search keeps for the clones of a queue.
+const MOST_KEPT: usize = 256;
+
+/// A worker's request for jobs to claim.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JobRequest {
+    /// Its number among the requests of all clones. Only a search that began after it can serve it.
+    pub(super) number: u64,
+    /// Whether the worker has the watch lock. Other workers leave the first jobs to the idle ones.
+    pub(super) has_watch_lock: bool,
+    /// The worker starts at a random one among this many jobs, to avoid other workers.
+    pub(super) spread: usize,
+    /// How many jobs in a row were already finished when the worker tried to claim them.
+    pub(super) misses: usize,
+    pub(super) amount: Amount,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Amount {
+    /// One job for [`Queue::next`]. The other clones pick other jobs until its candidate is dropped.
+    One,
+    /// About this many jobs for a dispatcher. They are not reserved, because a dispatcher can take long to claim them.
+    Many(usize),
+}
+
+/// The result of a search.
+#[derive(Default)]
+pub(super) struct FoundJobs {
+    /// Empty if no job is waiting.
+    pub(super) candidates: VecDeque<Candidate>,
+    pub(super) hints: WaitHints,
+}
+
+/// What a worker needs to know when it starts or stops waiting for jobs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct WaitHints {
+    pub(super) has_claims: bool,
+    /// Whether workers may be waiting behind the first one.
+    pub(super) has_other_waiters: bool,
+    pub(super) next_due: Option<NextDue>,
+}
+
+/// The input of either algorithm.
+struct Search<'a> {
+    queue: &'a Queue,
+    request: JobRequest,
+    /// How many jobs to return.
+    wanted: usize,
+    /// The ids that other clones are claiming.
+    picked: HashSet<String>,
+}
+
+/// The finder that the clones of a queue share.
+pub(super) struct JobFinder {
+    /// Only spawned tasks lock it, so a worker that is not polled does not block other workers. Lock it before `gone`.
+    last_search: tokio::sync::Mutex<LastSearch>,
+    /// How many requests the workers have made.
+    requests: AtomicU64,
+    /// The keys of jobs that were deleted since the last search. `None` if the algorithm caches no ids.
+    gone: Option<Mutex<Vec<String>>>,
+}
+
+impl JobFinder {
+    pub(super) fn new(has_native_txn: bool) -> Self {
+        let algorithm = if has_native_txn {
+            Algorithm::Counting(CountingSearch::default())
+        } else {
+            Algorithm::Caching(CachingSearch::default())
+        };
+        let last_search = LastSearch { algorithm, found: FoundJobs::default(), next_request: 0, picked: Vec::new() };
+        Self {
+            last_search: last_search.into(),
+            requests: AtomicU64::new(0),
+            gone: (!has_native_txn).then(Mutex::default),
+        }
+    }
+
+    /// Counts requests, and returns the number of the first.
+    pub(super) fn count_requests(&self, count: u64) -> u64 {
+        self.requests.fetch_add(count, Ordering::SeqCst)
+    }
+
+    /// Returns whether a candidate can come from a cache, and so can have been finished long ago.
+    pub(super) const fn caches_ids(&self) -> bool {
+        self.gone.is_some()
+    }
+
+    /// Notes that the key of a job is gone.
+    pub(super) fn forget(&self, key: String) {
+        if let Some(gone) = &self.gone {
+            gone.lock().push(key);
+        }
+    }
+
+    fn take_gone(&self) -> Vec<String> {
+        self.gone.as_ref().map(|gone| std::mem::take(&mut *gone.lock())).unwrap_or_default()
+    }
+}
+
+/// Returns jobs to claim. Workers that ask at the same moment share one search.
+pub(super) async fn find(queue: &Queue, request: JobRequest) -> Result<FoundJobs> {
+    let clone = queue.clone();
+    let finding = async move {
+        let mut last = clone.shared.finder.last_search.lock().await;
+        let candidates = match request.amount {
+            Amount::One => last.pick_one(&clone, request).await?.into_iter().collect(),
+            Amount::Many(_) => last.take_all(&clone, request).await?,
+        };
+        Ok(FoundJobs { candidates, hints: last.found.hints })
+    };
+    // The task ends when this is dropped.
+    let mut task = JoinSet::new();
+    task.spawn_on(finding.in_current_span(), queue.kv.engine().runtime());
+    task.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(runtime_ended()))
+}
+
+enum Algorithm {
+    Counting(CountingSearch),
+    Caching(CachingSearch),
+}
+
+struct LastSearch {
+    algorithm: Algorithm,
+    /// Its jobs that no clone has picked.
+    found: FoundJobs,
+    /// The number of the first request after it began.
+    next_request: u64,
+    /// The jobs that clones are claiming.
+    picked: Vec<Weak<str>>,
+}
+
+impl LastSearch {
+    async fn pick_one(&mut self, queue: &Queue, request: JobRequest) -> Result<Option<Candidate>> {
+        let mut must_search = request.has_watch_lock || request.number >= self.next_request;
+        loop {
+            if std::mem::take(&mut must_search) || self.found.candidates.is_empty() {
+                self.search(queue, request).await?;
+                if self.found.candidates.is_empty() {
+                    return Ok(None);
+                }
+            }
+            let candidates = &mut self.found.candidates;
+            if let Algorithm::Caching(cache) = &mut self.algorithm
+                && request.misses > 1
+            {
+                cache.drop_finished(queue, candidates, (request.misses * 2).min(MOST_CHECKED)).await?;
+            }
+            let among = request.spread.min(candidates.len()).max(1);
+            let Some(job) = candidates.remove(queue.kv.engine().random().within(0..among)) else { continue };
+            if request.has_watch_lock {
+                // The others are for the workers that wait behind this one.
+                candidates.clear();
+            }
+            self.picked.push(Arc::downgrade(&job.id));
+            return Ok(Some(job));
+        }
+    }
+
+    async fn take_all(&mut self, queue: &Queue, request: JobRequest) -> Result<VecDeque<Candidate>> {
+        loop {
+            self.search(queue, request).await?;
+            let candidates = &mut self.found.candidates;
+            if candidates.is_empty() {
+                return Ok(VecDeque::new());
+            }
+            if request.spread > 1 {
+                candidates.truncate(request.spread);
+                candidates.rotate_left(queue.kv.engine().random().within(0..candidates.len()));
+            }
+            // Other workers have finished some of the cached ids.
+            if let Algorithm::Caching(cache) = &mut self.algorithm
+                && request.misses > 0
+            {
+                candidates.truncate(MOST_CHECKED);
+                cache.drop_finished(queue, candidates, MOST_CHECKED).await?;
+            }
+            if !candidates.is_empty() {
+                return Ok(std::mem::take(candidates));
+            }
+        }
+    }
+
+    async fn search(&mut self, queue: &Queue, request: JobRequest) -> Result<()> {
+        let next_request = queue.shared.finder.requests.load(Ordering::SeqCst);
+        self.picked.retain(|id| id.strong_count() > 0);
+        // The holder of the watch lock skips nothing: if a clone gives up before it has sent its claim, no event wakes it.
+        let picked = self.picked.iter().filter(|_| !request.has_watch_lock).filter_map(Weak::upgrade);
+        let picked = picked.map(|id| id.to_string()).collect();
+        let requests = usize::try_from(next_request.saturating_sub(self.next_request)).unwrap_or(MOST_KEPT);
+        let wanted = match request.amount {
+            Amount::Many(jobs) => jobs.max(request.spread),
+            Amount::One => requests.saturating_add(2 * request.spread).min(MOST_KEPT),
+        };
+        let search = Search { queue, request, wanted, picked };
+        self.found = match &mut self.algorithm {
+            Algorithm::Counting(counting) => counting.search(&search).await?,
+            Algorithm::Caching(caching) => caching.search(&search, requests).await?,
+        };
+        self.next_request = next_request;
+        Ok(())
+    }
+}

@@ -1,0 +1,122 @@
+//! Decides which parked jobs are due, and when the next one is. Due jobs take their places among the waiting ones by their times.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
+
+use crate::backend::sleep;
+use crate::engine::for_recipes::KeySpan;
+use crate::recipes::queue::Queue;
+use crate::recipes::queue::layout::{AFTER_ALL_NAMES, Candidate, Directory, FIRST_NAME, JobName, Span, name_after};
+
+/// A pause that ends later than twice its length from now, and this time, was computed by a clock that is ahead.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
+
+/// How many retries a search reads that lie beyond the worker's longest backoff.
+const MOST_DISTANT_RETRIES: usize = 16;
+
+/// How often a wait reads the wall clock, which can be set and goes on while a machine is suspended.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// When the next parked job is due: at the earlier one of these times.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::recipes::queue) struct NextDue {
+    by_wall_clock: SystemTime,
+    /// Also if the wall clock steps back.
+    latest: Option<Instant>,
+}
+
+impl NextDue {
+    pub(in crate::recipes::queue) async fn wait(self, queue: &Queue) {
+        loop {
+            let left = self.by_wall_clock.duration_since(queue.kv.engine().now()).unwrap_or_default();
+            let left = self.latest.map_or(left, |latest| left.min(latest.saturating_duration_since(Instant::now())));
+            if left.is_zero() {
+                return;
+            }
+            sleep(left.min(CLOCK_CHECK_INTERVAL)).await;
+        }
+    }
+}
+
+/// The parked jobs that a search has read.
+#[derive(Default)]
+pub(super) struct ParkedJobs {
+    pub(super) keys: BTreeSet<String>,
+    /// When each pause is over at the latest, because it had begun before this process saw its job.
+    pause_ends: HashMap<String, Instant>,
+}
+
+/// The parts of both directories that a search reads: the due jobs, and the next ones.
+pub(super) struct ParkedSpans {
+    pub(super) all: [KeySpan; 5],
+    /// `false` if the spans end at the scheduled job that was next at the last search.
+    pub(super) reach_the_end: bool,
+}
+
+impl ParkedJobs {
+    pub(super) fn spans(&self, queue: &Queue, limit: usize) -> ParkedSpans {
+        let now = name_after(queue.now(), Duration::ZERO);
+        let distant = name_after(queue.now(), queue.retry_policy().delay().longest.saturating_mul(4));
+        let span = |directory, start: &str, end: &str, limit| {
+            let Span { start, end } = queue.layout().span(directory, start, end);
+            KeySpan { start, end, limit }
+        };
+        // The second key is for the case that the first one is hidden.
+        let mut next_scheduled = span(Directory::Scheduled, &now, AFTER_ALL_NAMES, 2);
+        // etcd counts the keys of a whole range, whatever the limit is.
+        let known = self.next_scheduled(queue);
+        if let Some(known) = known {
+            next_scheduled.end = format!("{known}{AFTER_ALL_NAMES}");
+        }
+        let all = [
+            span(Directory::Failed, FIRST_NAME, &now, limit),
+            span(Directory::Failed, &now, &distant, 1),
+            span(Directory::Failed, &distant, AFTER_ALL_NAMES, MOST_DISTANT_RETRIES),
+            span(Directory::Scheduled, FIRST_NAME, &now, limit),
+            next_scheduled,
+        ];
+        ParkedSpans { all, reach_the_end: known.is_none() }
+    }
+
+    /// Returns the key of the first scheduled job that is not due.
+    pub(super) fn next_scheduled(&self, queue: &Queue) -> Option<&String> {
+        self.keys.range(queue.layout().key(Directory::Scheduled, &name_after(queue.now(), Duration::ZERO))..).next()
+    }
+
+    /// Adds the jobs that are due and not `picked` to `waiting`, and sorts all by their times. Returns when the next one is due.
+    pub(super) fn add_due_jobs(
+        &mut self,
+        queue: &Queue,
+        waiting: &mut Vec<Candidate>,
+        picked: &HashSet<String>,
+    ) -> Option<NextDue> {
+        let now = queue.now();
+        let seen = Instant::now();
+        let pause_ends = std::mem::take(&mut self.pause_ends);
+        let mut due = Vec::new();
+        let mut times = Vec::new();
+        for key in &self.keys {
+            let Some(position) = queue.layout().parked_name(key) else { continue };
+            let Some(name) = JobName::parse(position) else { continue };
+            let left = name.due.duration_since(now).unwrap_or_default();
+            let pause_end = pause_ends.get(key).copied().or_else(|| seen.checked_add(name.pause?));
+            let is_distant =
+                name.pause.is_some_and(|pause| left > pause.saturating_mul(2).saturating_add(CLOCK_TOLERANCE));
+            self.pause_ends.extend(pause_end.map(|end| (key.clone(), end)));
+            if left.is_zero() {
+                due.push(Candidate::parked(name.id, key, position));
+            } else if is_distant || pause_end.is_some_and(|end| end <= seen) {
+                // Its name would put it behind every new job.
+                due.push(Candidate::parked(name.id, key, ""));
+            } else {
+                times.push(name.due);
+            }
+        }
+        waiting.extend(due.into_iter().filter(|job| !picked.contains(&*job.id)));
+        waiting.sort_by(|one, other| one.position().cmp(other.position()));
+        let latest = self.pause_ends.values().copied().filter(|end| *end > seen).min();
+        times.into_iter().min().map(|by_wall_clock| NextDue { by_wall_clock, latest })
+    }
+}

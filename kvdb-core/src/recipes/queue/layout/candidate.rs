@@ -1,0 +1,70 @@
+//! What a worker knows about a waiting job before it claims it.
+
+use std::sync::Arc;
+
+use super::values::LastStep;
+use super::{Directory, Layout, Tries};
+use crate::Bytes;
+
+/// A job that was waiting when the worker searched. It may have moved since, so each transition checks it again.
+#[derive(Clone, Debug)]
+pub(in crate::recipes::queue) struct Candidate {
+    pub(in crate::recipes::queue) id: Arc<str>,
+    /// `None` until a reply has shown that the job was tried.
+    pub(in crate::recipes::queue) tries: Option<Tries>,
+    /// `None` for a job in `jobs/`.
+    pub(super) parked: Option<Box<ParkedJob>>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct ParkedJob {
+    pub(super) key: String,
+    /// Sorts the job among the ids in `jobs/`.
+    position: String,
+    /// `None` until a request has read it.
+    pub(super) value: Option<Bytes>,
+}
+
+impl Candidate {
+    pub(in crate::recipes::queue) fn new(id: &str) -> Self {
+        Self { id: id.into(), tries: None, parked: None }
+    }
+
+    pub(in crate::recipes::queue) fn parked(id: &str, key: &str, position: &str) -> Self {
+        let parked = ParkedJob { key: key.to_owned(), position: position.to_owned(), value: None };
+        Self { parked: Some(Box::new(parked)), ..Self::new(id) }
+    }
+
+    pub(in crate::recipes::queue) fn is_parked(&self) -> bool {
+        self.parked.is_some()
+    }
+
+    pub(in crate::recipes::queue) fn position(&self) -> &str {
+        self.parked.as_ref().map_or(&self.id, |parked| &parked.position)
+    }
+
+    /// Returns the key that has the job's value.
+    pub(in crate::recipes::queue) fn key(&self, layout: Layout<'_>) -> String {
+        self.parked.as_ref().map_or_else(|| layout.key(Directory::Jobs, &self.id), |parked| parked.key.clone())
+    }
+
+    pub(in crate::recipes::queue) fn attempts(&self) -> u32 {
+        self.tries.as_ref().map_or(0, |tries| tries.count)
+    }
+
+    /// Returns whether the last attempt has ended because its claim has expired.
+    pub(in crate::recipes::queue) fn has_expired(&self) -> bool {
+        !self.is_parked() && self.tries.as_ref().is_some_and(|tries| tries.last_step == LastStep::Claimed)
+    }
+
+    /// Returns whether the job is parked and its value is unknown. The claim needs the value, to move it to `jobs/`.
+    pub(in crate::recipes::queue) fn needs_reading(&self) -> bool {
+        self.parked.as_ref().is_some_and(|parked| parked.value.is_none())
+    }
+
+    pub(in crate::recipes::queue) fn set_parked_value(&mut self, value: Bytes) {
+        if let Some(parked) = &mut self.parked {
+            parked.value = Some(value);
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! What a queue stores: its keys, the states of a job, and the transitions between them. No other module spells a key.
+//!
+//! Keys are relative to the queue's name. `ID` is the time at which the job was first due, followed by 32 further bits, so ids
+//! sort by time. `NAME` is `DUE.PAUSE.ID`. Times are hexadecimal microseconds.
+//!
+//! | state | keys | transitions |
+//! |---|---|---|
+//! | waiting | `jobs/ID`, or a parked key that is due | `claim` → running; `bury` → dead if no attempt is left; `park` → retrying if a later attempt has crashed; `cancel` → gone |
+//! | running | `jobs/ID`, and `claims/ID` on the worker's lease | `finish` → gone; `give_back` → waiting; `park` → retrying or scheduled; `mark_failed` → retrying; `bury` → dead; the lease expires → waiting |
+//! | retrying | the parked key `jobs-failed/NAME`; or `jobs/ID`, and `claims/ID` with the value `failed` | its time comes, or the lease expires → waiting; `cancel` → gone |
+//! | scheduled | the parked key `jobs_scheduled/ID` if it was added with a delay, or `jobs_scheduled/NAME` if it was snoozed | its time comes → waiting; `cancel` → gone |
+//! | dead | `dead/ID` | `revive` → waiting; `discard` → gone |
+//!
+//! Exactly one of `jobs/ID`, a parked key and `dead/ID` has the job's value. Two more keys describe a job without deciding its
+//! state: `tries/ID` counts its attempts and names its parked key ([`Tries`]), and `why/ID` has its last failure ([`LastFailure`]).
+//! Idle workers queue for the lock `turn`.
+//!
+//! A job that is not due is *parked* outside of `jobs/`, because workers of 0.1.3 and earlier would take it too early, and every
+//! search would have to pass it. The directories sort as `jobs-failed`, `jobs` and `jobs_scheduled`, so one list has all
+//! unfinished jobs at one revision, or all but those that are scheduled for later.
+
+mod candidate;
+mod state;
+mod transitions;
+mod values;
+
+use std::ops::Bound;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+pub(super) use self::candidate::Candidate;
+pub(super) use self::state::{Claim, JobKeys, JobState};
+pub(super) use self::transitions::{ClaimReply, FinishReply, ParkedReply, Parking, Pause, is_worker_step};
+pub(super) use self::values::{LastFailure, Tries};
+use crate::builders::List;
+use crate::engine::for_recipes::{microseconds, unix_microseconds};
+use crate::{Handle, KvdbExt as _};
+
+/// The bounds of all names in the directories of parked jobs.
+pub(super) const FIRST_NAME: &str = "0";
+pub(super) const AFTER_ALL_NAMES: &str = "g";
+
+const WATCH_LOCK: &str = "turn";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Directory {
+    Jobs,
+    Claims,
+    Tries,
+    Failed,
+    Scheduled,
+    Dead,
+    Reasons,
+}
+
+impl Directory {
+    /// The directories whose keys have the values of jobs.
+    const WITH_JOBS: [Self; 4] = [Self::Jobs, Self::Failed, Self::Scheduled, Self::Dead];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Jobs => "jobs",
+            Self::Claims => "claims",
+            Self::Tries => "tries",
+            Self::Failed => "jobs-failed",
+            Self::Scheduled => "jobs_scheduled",
+            Self::Dead => "dead",
+            Self::Reasons => "why",
+        }
+    }
+}
+
+/// The keys from `start` up to `end`, which is not included.
+#[derive(Debug)]
+pub(super) struct Span {
+    pub(super) start: String,
+    pub(super) end: String,
+}
+
+impl Span {
+    pub(super) fn list<'a>(&'a self, kv: &'a Handle) -> List<'a, Handle> {
+        kv.list_range(Bound::Included(&self.start), Bound::Excluded(&self.end))
+    }
+}
+
+/// The keys of one queue.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layout<'a> {
+    pub(super) queue: &'a str,
+}
+
+impl Layout<'_> {
+    pub(super) fn key(self, directory: Directory, name: &str) -> String {
+        format!("{}/{}/{name}", self.queue, directory.name())
+    }
+
+    /// Returns the beginning of all keys in a directory.
+    pub(super) fn prefix(self, directory: Directory) -> String {
+        self.key(directory, "")
+    }
+
+    /// Returns the name of a key within a directory, or `None` if the key is elsewhere.
+    pub(super) fn name_in(self, directory: Directory, key: &str) -> Option<&str> {
+        key.strip_prefix(self.queue)?.strip_prefix('/')?.strip_prefix(directory.name())?.strip_prefix('/')
+    }
+
+    /// Returns the name of a parked key within its directory, or `None` for any other key.
+    pub(super) fn parked_name(self, key: &str) -> Option<&str> {
+        let name = self.name_in(Directory::Failed, key).or_else(|| self.name_in(Directory::Scheduled, key));
+        name.filter(|name| !name.contains('/'))
+    }
+
+    pub(super) fn watch_lock(self) -> String {
+        format!("{}/{WATCH_LOCK}", self.queue)
+    }
+
+    /// Returns the key of a claim that no job has, for checks of permissions and sizes.
+    pub(super) fn sample_claim(self) -> String {
+        self.key(Directory::Claims, "0")
+    }
+
+    pub(super) fn span(self, directory: Directory, start: &str, end: &str) -> Span {
+        Span { start: self.key(directory, start), end: self.key(directory, end) }
+    }
+
+    /// Returns the span of all jobs that are not dead.
+    pub(super) fn unfinished_jobs(self) -> Span {
+        self.jobs_unless_scheduled_from(AFTER_ALL_NAMES)
+    }
+
+    /// Returns the span of all jobs that are neither dead nor scheduled under this name or a later one.
+    pub(super) fn jobs_unless_scheduled_from(self, name: &str) -> Span {
+        Span { start: self.key(Directory::Failed, FIRST_NAME), end: self.key(Directory::Scheduled, name) }
+    }
+}
+
+/// Returns a name that is greater than those of all jobs that are due by `pause` after `now`.
+pub(super) fn name_after(now: SystemTime, pause: Duration) -> String {
+    format!("{:016x}", unix_microseconds(now).saturating_add(microseconds(pause)).saturating_add(1))
+}
+
+/// The name of a job's key: `ID`, or `DUE.PAUSE.ID`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JobName<'a> {
+    pub(super) id: &'a str,
+    pub(super) due: SystemTime,
+    /// `None` for a job whose name is its id.
+    pub(super) pause: Option<Duration>,
+}
+
+impl<'a> JobName<'a> {
+    pub(super) fn parse(name: &'a str) -> Option<Self> {
+        let time = |digits| u64::from_str_radix(digits, 16).ok().map(Duration::from_micros);
+        let due = UNIX_EPOCH.checked_add(time(name.get(..16)?)?)?;
+        let Some((_, rest)) = name.split_once('.') else { return Some(Self { id: name, due, pause: None }) };
+        let (pause, id) = rest.split_once('.')?;
+        Some(Self { id, due, pause: Some(time(pause)?) })
+    }
+
+    fn format(id: &str, now: SystemTime, pause: Duration) -> String {
+        format!("{}.{:x}.{id}", name_after(now, pause), microseconds(pause))
+    }
+}
+
+/// Returns whether a text has the form of the ids that kvdb generates.
+fn is_generated_id(id: &str) -> bool {
+    let is_hex = |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    id.split_once('-').is_some_and(|(time, random)| is_hex(time, 16) && is_hex(random, 8))
+}
+
+/// Returns the id of the job whose claim has this key, in any queue.
+pub(super) fn claimed_id(key: &str) -> Option<&str> {
+    let (directory, id) = key.rsplit_once('/')?;
+    (directory.ends_with(Directory::Claims.name()) && is_generated_id(id)).then_some(id)
+}
+
+/// Returns the name of the queue, if a key has the value of a job.
+pub(super) fn queue_of(key: &str) -> Option<&str> {
+    let (path, name) = key.rsplit_once('/')?;
+    let (queue, directory) = path.rsplit_once('/')?;
+    let has_jobs = Directory::WITH_JOBS.iter().any(|known| known.name() == directory);
+    (has_jobs && is_generated_id(JobName::parse(name)?.id)).then_some(queue)
+}

@@ -1,0 +1,88 @@
+//! The values of the keys that describe a job.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use super::{Directory, Layout};
+use crate::{KvPair, Revision};
+
+/// The longest reason in characters, so that it fits into one transaction with the job.
+const REASON_CHARS: usize = 200;
+
+/// The key `tries/ID`. Each claim writes it, so its revision shows whether the job was claimed since it was read.
+#[derive(Clone, Debug)]
+pub(in crate::recipes::queue) struct Tries {
+    /// The number of attempts that count.
+    pub(in crate::recipes::queue) count: u32,
+    pub(in crate::recipes::queue) revision: Revision,
+    pub(super) last_step: LastStep,
+}
+
+/// The transition that last wrote `tries/ID`. Each has its own form of the value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum LastStep {
+    /// `3`: the job was claimed for the third time. If it has no claim now, that claim has expired.
+    Claimed,
+    /// `+3`: the job was given back after three counted attempts. Every release reads this as a number.
+    GivenBack,
+    /// `3 jobs-failed/NAME`: the job was parked under this key, so that it can be found by its id without a scan.
+    Parked { key: String },
+}
+
+impl Tries {
+    pub(super) fn read(layout: Layout<'_>, pair: &KvPair) -> Self {
+        let mut words = pair.text().unwrap_or_default().splitn(2, ' ');
+        let count = words.next().unwrap_or_default();
+        let last_step = match words.next() {
+            Some(key) => LastStep::Parked { key: format!("{}/{key}", layout.queue) },
+            None if count.starts_with('+') => LastStep::GivenBack,
+            None => LastStep::Claimed,
+        };
+        Self { count: count.parse().unwrap_or(0), revision: pair.modified_index, last_step }
+    }
+
+    pub(in crate::recipes::queue) fn parked_key(&self) -> Option<&str> {
+        match &self.last_step {
+            LastStep::Parked { key } => Some(key),
+            LastStep::Claimed | LastStep::GivenBack => None,
+        }
+    }
+
+    pub(super) fn of_claimed_job(count: u32) -> String {
+        count.to_string()
+    }
+
+    pub(super) fn of_given_back_job(count: u32) -> String {
+        // A job with fewer attempts gets no backoff anyway.
+        if count > 1 { format!("+{count}") } else { count.to_string() }
+    }
+
+    pub(super) fn of_parked_job(count: u32, directory: Directory, name: &str) -> String {
+        format!("{count} {}/{name}", directory.name())
+    }
+}
+
+/// The key `why/ID`: JSON with `at` in Unix milliseconds, and `reason`.
+#[derive(Clone, Debug, Default)]
+pub(in crate::recipes::queue) struct LastFailure {
+    pub(in crate::recipes::queue) at: Option<SystemTime>,
+    pub(in crate::recipes::queue) reason: Option<String>,
+}
+
+impl LastFailure {
+    pub(in crate::recipes::queue) fn read(pair: &KvPair) -> Self {
+        let fields: Value = pair.json().unwrap_or_default();
+        let at = fields.get("at").and_then(Value::as_u64);
+        Self {
+            at: at.and_then(|at| UNIX_EPOCH.checked_add(Duration::from_millis(at))),
+            reason: fields.get("reason").and_then(Value::as_str).map(str::to_owned),
+        }
+    }
+
+    pub(super) fn value(at: SystemTime, reason: &str) -> String {
+        let at = at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs().saturating_mul(1000));
+        let reason: String = reason.chars().take(REASON_CHARS).collect();
+        json!({ "at": at, "reason": reason }).to_string()
+    }
+}

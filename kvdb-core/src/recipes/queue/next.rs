@@ -1,0 +1,98 @@
+//! Claims a single job, for [`Queue::next`].
+
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::time::Instant;
+
+use super::claim::{ClaimOutcome, claim_and_finish};
+use super::finder::{self, Amount, JobRequest, WaitHints};
+use super::waiter::{Heartbeat, Waiter};
+use super::{Job, Queue, SPREAD_LASTS, restored};
+use crate::Result;
+use crate::types::Mutex;
+
+/// Workers that want the same job choose among more jobs, at most this many.
+const WIDEST_SPREAD: usize = 64;
+
+/// After so many claims that others won, a worker searches again.
+const CONFLICTS_PER_SEARCH: u32 = 3;
+
+/// How often other workers have recently won the jobs that the clones of a queue wanted.
+#[derive(Default)]
+pub(super) struct Contention {
+    /// Among how many jobs a worker picks one.
+    spread: AtomicUsize,
+    last_conflict: Mutex<Option<Instant>>,
+}
+
+impl Contention {
+    fn spread(&self) -> usize {
+        let is_contended = self.last_conflict.lock().is_some_and(|at| at.elapsed() < SPREAD_LASTS);
+        if is_contended { self.spread.load(Ordering::Relaxed).max(1) } else { 1 }
+    }
+}
+
+/// Claims a job, and waits for one if necessary. After an error the worker no longer has a place among the idle workers.
+pub(super) async fn wait_and_claim(queue: &Queue) -> Result<Job> {
+    restored::expire_claims(queue, queue.ttl).await?;
+    let mut hints = match claim_first(queue, false).await? {
+        ControlFlow::Break(job) => return Ok(job),
+        ControlFlow::Continue(hints) => hints,
+    };
+    let heartbeat = Heartbeat::default();
+    let mut waiter = Waiter::enter(queue, &heartbeat);
+    let waiting = async {
+        loop {
+            waiter.wait(queue, hints).await?;
+            hints = match claim_first(queue, true).await? {
+                ControlFlow::Break(job) => return Ok(job),
+                ControlFlow::Continue(hints) => hints,
+            };
+        }
+    };
+    queue.kv.engine().within(heartbeat.during(waiting)).await
+}
+
+/// Claims the first waiting job. Without the watch lock, leaves the first jobs to the workers that are already idle.
+async fn claim_first(queue: &Queue, has_watch_lock: bool) -> Result<ControlFlow<Job, WaitHints>> {
+    let finder = &queue.shared.finder;
+    let contention = &queue.shared.contention;
+    let spread = contention.spread();
+    let mut request =
+        JobRequest { number: finder.count_requests(1), has_watch_lock, spread, misses: 0, amount: Amount::One };
+    let mut next_spread = spread / 2;
+    let mut conflicts = 0_u32;
+    let mut candidate = None;
+    loop {
+        if candidate.is_none() {
+            let mut found = finder::find(queue, request).await?;
+            candidate = found.candidates.pop_front();
+            if candidate.is_none() {
+                return Ok(ControlFlow::Continue(found.hints));
+            }
+        }
+        let mut replies = claim_and_finish(queue, Vec::from_iter(candidate.take()), Vec::new()).await;
+        match replies.claims.pop().transpose()? {
+            Some(ClaimOutcome::Won(claim)) => {
+                contention.spread.store(next_spread, Ordering::Relaxed);
+                return claim.into_job().map(ControlFlow::Break);
+            }
+            Some(ClaimOutcome::NeedsSecondRequest(tried)) => candidate = Some(tried),
+            Some(ClaimOutcome::Moved) | None => {}
+            // A cached id may be old, so this is no sign of other workers that ask now.
+            Some(ClaimOutcome::Gone) if finder.caches_ids() => request.misses += 1,
+            Some(ClaimOutcome::Gone | ClaimOutcome::Taken) => {
+                // Others want the same job: each picks among more of them.
+                request.spread = (request.spread * 2).min(WIDEST_SPREAD);
+                request.misses = 0;
+                next_spread = request.spread;
+                *contention.last_conflict.lock() = Some(Instant::now());
+                conflicts += 1;
+                if conflicts.is_multiple_of(CONFLICTS_PER_SEARCH) {
+                    request.number = finder.count_requests(1);
+                }
+            }
+        }
+    }
+}
