@@ -35,6 +35,8 @@ pub(crate) struct DirectoryPage {
     pub(crate) count_before: u64,
     /// The next names, sorted and relative to the directory.
     pub(crate) names: Vec<String>,
+    /// Whether the limit has cut the list short. Keys that users do not see count against it, too.
+    pub(crate) is_full: bool,
 }
 
 impl Engine {
@@ -83,14 +85,16 @@ impl Engine {
                 Some(NativeResult::List(page)) => Ok(page),
                 _ => Err(mismatched_reply()),
             };
-            let name = |key: &Key| Some(core.domain.relative(key)?.rsplit('/').next()?.to_owned());
             let mut pages = [(); N].map(|()| DirectoryPage::default());
-            for directory in &mut pages {
+            for (directory, prefix) in pages.iter_mut().zip(directories) {
                 if after.is_some() {
                     directory.count_before = page()?.count.ok_or_else(mismatched_reply)?;
                 }
                 if limit > 0 {
-                    directory.names = page()?.names.iter().filter_map(name).collect();
+                    let keys = page()?.names;
+                    let name = |key: &Key| Some(core.domain.relative(key)?.strip_prefix(prefix)?.to_owned());
+                    directory.names = keys.iter().filter_map(name).collect();
+                    directory.is_full = keys.len() >= limit;
                 }
             }
             let lock_waiters = page()?.count.and_then(|count| count.try_into().ok()).ok_or_else(mismatched_reply)?;

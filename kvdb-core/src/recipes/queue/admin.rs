@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use super::Queue;
-use super::layout::{self, AFTER_ALL_NAMES, Claim, Directory, JobKeys, JobState, LastFailure, Span, name_after};
+use super::layout::{AFTER_ALL_NAMES, Claim, Directory, JobKey, JobKeys, JobState, LastFailure, Span, name_after};
 use crate::{
     Bytes, CallOptions, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target, Txn,
 };
@@ -75,7 +75,7 @@ impl Queue {
             claims,
             dead
         )?;
-        let claimed = claims.len() as u64 + in_backoff;
+        let claimed = claims.iter().filter(|claim| Claim::of(claim) != Claim::Restored).count() as u64 + in_backoff;
         let retrying = claims.iter().filter(|claim| Claim::of(claim) == Claim::Failed).count() as u64 + in_backoff;
         Ok(QueueStats { waiting: jobs.saturating_sub(claimed), claimed, retrying, scheduled, dead })
     }
@@ -89,14 +89,15 @@ impl Queue {
             kv.list_opts(Target::Tree(""), ListOptions { keys_only: true, ..ListOptions::default() }).await?;
         let mut names = BTreeSet::new();
         while let Some(page) = pages.next().await.transpose()? {
-            names.extend(page.names.iter().filter_map(|key| layout::queue_of(key)).map(str::to_owned));
+            names.extend(page.names.iter().filter_map(|key| JobKey::parse(key)).map(|job| job.queue.to_owned()));
         }
         Ok(names.into_iter().collect())
     }
 
     /// Removes a job that waits: for a worker, for its time or for its next attempt.
     ///
-    /// Returns `false` if the job runs, is finished or is dead. A job whose worker has died runs until its TTL is over.
+    /// Returns `false` if the job is running, has finished or is dead. A job also counts as running for one TTL after its worker
+    /// has died, has dropped it, or has called [`Job::fail`](super::Job::fail), because the store looks the same in these cases.
     ///
     /// # Errors
     /// The errors of a transaction. If the outcome is unknown, call it again: `false` can then also mean that it was removed.
@@ -106,7 +107,7 @@ impl Queue {
             let job = JobKeys::read(&self.kv, layout, id).await?;
             match job.state(layout, self.now()) {
                 Some(JobState::Waiting | JobState::Retrying | JobState::Scheduled) => {}
-                Some(JobState::Running) | None => return Ok(false),
+                Some(JobState::Running | JobState::Dead) | None => return Ok(false),
             }
             if self.commit(layout.cancel(&job)).await? {
                 return Ok(true);
@@ -160,8 +161,11 @@ impl Queue {
     pub async fn revive(&self, id: &str) -> Result<()> {
         let layout = self.layout();
         loop {
-            let dead = self.kv.get(&layout.key(Directory::Dead, id)).await?.ok_or_else(|| self.not_dead(id))?;
-            if self.commit(layout.revive(id, dead)).await? {
+            let job = JobKeys::read(&self.kv, layout, id).await?;
+            let (Some(dead), Some(state)) = (&job.dead, job.state(layout, self.now())) else {
+                return Err(self.not_dead(id));
+            };
+            if self.commit(layout.revive(&job, state, dead.value.clone())).await? {
                 return Ok(());
             }
         }

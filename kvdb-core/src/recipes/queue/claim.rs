@@ -174,13 +174,15 @@ async fn move_waiting(
     candidate: &Candidate,
     writes: impl FnOnce(Bytes) -> Vec<TxnOp>,
 ) -> Result<ClaimOutcome> {
-    let key = candidate.key(queue.layout());
-    let Some(job) = queue.kv.get(&key).await? else { return Ok(gone(queue, candidate)) };
-    let moving = queue.layout().move_waiting(candidate, writes(job.value));
-    if !queue.kv.txn_opts(moving, CallOptions::default()).await?.succeeded {
+    let Some(job) = queue.kv.get(&candidate.key(queue.layout())).await? else { return Ok(gone(queue, candidate)) };
+    commit_move(queue, candidate, queue.layout().move_waiting(candidate, writes(job.value))).await
+}
+
+async fn commit_move(queue: &Queue, candidate: &Candidate, transition: Txn) -> Result<ClaimOutcome> {
+    if !queue.kv.txn_opts(transition, CallOptions::default()).await?.succeeded {
         return Ok(ClaimOutcome::Taken);
     }
-    queue.shared.finder.forget(key);
+    queue.shared.finder.forget(candidate.key(queue.layout()));
     Ok(ClaimOutcome::Moved)
 }
 
@@ -205,16 +207,21 @@ impl Request {
     async fn settle(self, queue: &Queue, reply: Result<TxnReply>) -> Result<ClaimOutcome> {
         match self {
             Self::Claim(claim) => claim.settle(reply).await,
-            Self::Read(mut candidate) => Ok(match ParkedReply::read(queue.layout(), &reply?) {
-                Some(ParkedReply { value, tries }) => {
-                    candidate.set_parked_value(value);
-                    candidate.tries = tries;
-                    ClaimOutcome::NeedsSecondRequest(candidate)
-                }
-                None => gone(queue, &candidate),
-            }),
+            Self::Read(candidate) => match ParkedReply::read(queue.layout(), &reply?) {
+                Some(reply) => settle_read(queue, candidate, reply).await,
+                None => Ok(gone(queue, &candidate)),
+            },
         }
     }
+}
+
+async fn settle_read(queue: &Queue, mut candidate: Candidate, reply: ParkedReply) -> Result<ClaimOutcome> {
+    if reply.has_claim {
+        return commit_move(queue, &candidate, queue.layout().merge(&candidate, reply.value)).await;
+    }
+    candidate.set_parked_value(reply.value);
+    candidate.tries = reply.tries;
+    Ok(ClaimOutcome::NeedsSecondRequest(candidate))
 }
 
 impl SentClaim {
@@ -246,7 +253,7 @@ impl SentClaim {
     fn compare_tries(&self, found: Option<Tries>) -> ClaimOutcome {
         let Self { queue, candidate, .. } = self;
         match (&candidate.tries, found) {
-            (None, Some(found)) if found.parked_key().is_none() && !candidate.is_parked() => {
+            (None, Some(found)) if !candidate.is_parked() => {
                 let mut candidate = candidate.clone();
                 candidate.tries = Some(found);
                 ClaimOutcome::NeedsSecondRequest(candidate)

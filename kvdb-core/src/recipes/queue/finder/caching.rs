@@ -50,12 +50,13 @@ impl CachingSearch {
         loop {
             let jobs = async { if refills { all_jobs.list(&queue.kv).names().await.map(Some) } else { Ok(None) } };
             let (left_to_others, claims, jobs) =
-                tokio::try_join!(left_to_others(search), queue.kv.keys(&all_claims), jobs)?;
+                tokio::try_join!(left_to_others(search), queue.kv.list(&all_claims).names(), jobs)?;
             if let Some(keys) = jobs {
                 self.refill(layout, keys);
             }
-            let claims: HashSet<String> = claims.into_iter().collect();
-            let waiting = self.ids.iter().filter(|id| !claims.contains(*id) && !picked.contains(*id));
+            let claims: HashSet<&str> =
+                claims.iter().filter_map(|key| layout.name_in(Directory::Claims, key)).collect();
+            let waiting = self.ids.iter().filter(|id| !claims.contains(id.as_str()) && search.may_pick(id));
             let mut waiting = waiting.take(left_to_others + wanted).map(|id| Candidate::new(id)).collect();
             let next_due = self.parked.add_due_jobs(queue, &mut waiting, picked);
             let candidates: VecDeque<_> = waiting.into_iter().skip(left_to_others).take(wanted).collect();

@@ -6,6 +6,8 @@
 //! Invariants: marks rise. Every claim has a job, so equal counts prove that no job up to a mark is waiting. If the counts
 //! differ, a bisection finds the last mark that is still good. A page proves nothing about the names after its end, so a search
 //! reports that no job is waiting only after it has reached the end of the directory.
+//!
+//! If an operator deletes a running job, its claim has no job, and can hide one waiting job before the last mark until it ends.
 
 use super::parked::ParkedJobs;
 use super::{Amount, FoundJobs, Search, WaitHints};
@@ -50,8 +52,8 @@ impl Page {
     }
 
     /// Returns the last id up to which both lists are complete, or `None` if they reach the end of the queue.
-    fn end(&self, limit: usize) -> Option<&String> {
-        let full = [&self.jobs, &self.claims].into_iter().filter(|page| page.names.len() >= limit);
+    fn end(&self) -> Option<&String> {
+        let full = [&self.jobs, &self.claims].into_iter().filter(|page| page.is_full);
         full.filter_map(|page| page.names.last()).min()
     }
 }
@@ -72,11 +74,11 @@ impl CountingSearch {
         let mut waiting = Vec::new();
         let mut claimed_in_a_row = Some(0);
         loop {
-            let end = page.end(limit);
+            let end = page.end();
             for id in page.jobs.names.iter().take_while(|id| end.is_none_or(|end| *id <= end)) {
                 if page.claims.names.binary_search(id).is_err() {
                     claimed_in_a_row = None;
-                    waiting.extend((!picked.contains(id)).then(|| Candidate::new(id)));
+                    waiting.extend(search.may_pick(id).then(|| Candidate::new(id)));
                 } else if let Some(count) = &mut claimed_in_a_row {
                     *count += 1;
                     if *count % JOBS_PER_MARK == 0 && self.marks.last().is_none_or(|last| last < id) {

@@ -20,8 +20,8 @@ use self::counting::CountingSearch;
 pub(super) use self::parked::NextDue;
 use super::layout::Candidate;
 use super::{Queue, runtime_ended};
-use crate::Result;
-use crate::types::Mutex;
+use crate::types::{Mutex, Slashes};
+use crate::{Kvdb as _, Result};
 
 /// The most waiting jobs that one search keeps for the clones of a queue.
 const MOST_KEPT: usize = 256;
@@ -73,6 +73,14 @@ struct Search<'a> {
     wanted: usize,
     /// The ids that other clones are claiming.
     picked: HashSet<String>,
+}
+
+impl Search<'_> {
+    /// Returns `false` for a job that a clone is claiming, and for a key that this handle cannot name because it trims slashes.
+    fn may_pick(&self, id: &str) -> bool {
+        let has_stray_slash = id.split('/').any(str::is_empty);
+        !self.picked.contains(id) && !(has_stray_slash && self.queue.kv.info().slashes == Slashes::Trim)
+    }
 }
 
 /// The finder that the clones of a queue share.

@@ -13,16 +13,16 @@ pub(in crate::recipes::queue) struct Candidate {
     /// `None` until a reply has shown that the job was tried.
     pub(in crate::recipes::queue) tries: Option<Tries>,
     /// `None` for a job in `jobs/`.
-    pub(super) parked: Option<Box<ParkedJob>>,
+    parked: Option<Box<ParkedJob>>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct ParkedJob {
-    pub(super) key: String,
+struct ParkedJob {
+    key: String,
     /// Sorts the job among the ids in `jobs/`.
     position: String,
     /// `None` until a request has read it.
-    pub(super) value: Option<Bytes>,
+    value: Option<Bytes>,
 }
 
 impl Candidate {
@@ -46,6 +46,17 @@ impl Candidate {
     /// Returns the key that has the job's value.
     pub(in crate::recipes::queue) fn key(&self, layout: Layout<'_>) -> String {
         self.parked.as_ref().map_or_else(|| layout.key(Directory::Jobs, &self.id), |parked| parked.key.clone())
+    }
+
+    /// Returns the job's parked keys: the one that it was found under, and the one that its `tries` name.
+    pub(super) fn parked_keys(&self) -> impl Iterator<Item = &str> {
+        let found = self.parked.as_ref().map(|parked| parked.key.as_str());
+        let named = self.tries.as_ref().and_then(Tries::parked_key).filter(|named| Some(*named) != found);
+        found.into_iter().chain(named)
+    }
+
+    pub(super) fn parked_value(&self) -> Option<&Bytes> {
+        self.parked.as_ref()?.value.as_ref()
     }
 
     pub(in crate::recipes::queue) fn attempts(&self) -> u32 {

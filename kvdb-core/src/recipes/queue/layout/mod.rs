@@ -15,6 +15,12 @@
 //! state: `tries/ID` counts its attempts and names its parked key ([`Tries`]), and `why/ID` has its last failure ([`LastFailure`]).
 //! Idle workers queue for the lock `turn`.
 //!
+//! An import, `del` or `mv` can leave any other combination of keys. [`JobKeys::state`] gives each one a state: a claim on a lease
+//! comes first, then `jobs/ID`, then a parked key, then `dead/ID`. A claim without a lease counts as expired, and `tries/ID` or
+//! `why/ID` alone is not a job. Workers remove second copies as they find them: `claim` deletes the parked key that `tries/ID`
+//! names, and `merge` removes one that becomes due while the job has a claim. Every copy needs the same claim, so a job can run
+//! once for each copy, but not twice at the same time.
+//!
 //! A job that is not due is *parked* outside of `jobs/`, because workers of 0.1.3 and earlier would take it too early, and every
 //! search would have to pass it. The directories sort as `jobs-failed`, `jobs` and `jobs_scheduled`, so one list has all
 //! unfinished jobs at one revision, or all but those that are scheduled for later.
@@ -105,8 +111,7 @@ impl Layout<'_> {
 
     /// Returns the name of a parked key within its directory, or `None` for any other key.
     pub(super) fn parked_name(self, key: &str) -> Option<&str> {
-        let name = self.name_in(Directory::Failed, key).or_else(|| self.name_in(Directory::Scheduled, key));
-        name.filter(|name| !name.contains('/'))
+        self.name_in(Directory::Failed, key).or_else(|| self.name_in(Directory::Scheduled, key))
     }
 
     pub(super) fn watch_lock(self) -> String {
@@ -173,10 +178,19 @@ pub(super) fn claimed_id(key: &str) -> Option<&str> {
     (directory.ends_with(Directory::Claims.name()) && is_generated_id(id)).then_some(id)
 }
 
-/// Returns the name of the queue, if a key has the value of a job.
-pub(super) fn queue_of(key: &str) -> Option<&str> {
-    let (path, name) = key.rsplit_once('/')?;
-    let (queue, directory) = path.rsplit_once('/')?;
-    let has_jobs = Directory::WITH_JOBS.iter().any(|known| known.name() == directory);
-    (has_jobs && is_generated_id(JobName::parse(name)?.id)).then_some(queue)
+/// A key that has the value of a job, in any queue.
+#[derive(Debug)]
+pub(super) struct JobKey<'a> {
+    pub(super) queue: &'a str,
+    id: &'a str,
+}
+
+impl<'a> JobKey<'a> {
+    pub(super) fn parse(key: &'a str) -> Option<Self> {
+        let (path, name) = key.rsplit_once('/')?;
+        let (queue, directory) = path.rsplit_once('/')?;
+        let id = JobName::parse(name)?.id;
+        let has_jobs = Directory::WITH_JOBS.iter().any(|known| known.name() == directory);
+        (has_jobs && is_generated_id(id)).then_some(Self { queue, id })
+    }
 }

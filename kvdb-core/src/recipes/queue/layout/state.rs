@@ -16,6 +16,8 @@ pub(in crate::recipes::queue) enum JobState {
     Retrying,
     /// The job was delayed or snoozed, and is not due yet.
     Scheduled,
+    /// The job was dead-lettered.
+    Dead,
 }
 
 /// What the key `claims/ID` means.
@@ -42,46 +44,67 @@ impl Claim {
     }
 }
 
-/// The keys of one job at one revision.
+/// The keys of one job at one revision. A parked key that `tries/ID` does not name is missing, because only a scan finds it.
 #[derive(Debug)]
 pub(in crate::recipes::queue) struct JobKeys {
     pub(super) id: String,
     claim: Option<KvPair>,
-    pub(super) tries: Option<Tries>,
+    tries: Option<Tries>,
     job: Option<KvPair>,
     /// The parked key of a job that was added with a delay.
     delayed: Option<KvPair>,
+    pub(in crate::recipes::queue) dead: Option<KvPair>,
+    /// The parked key that `tries` names.
+    pub(super) parked: Option<KvPair>,
 }
 
 impl JobKeys {
-    /// The directories in which a key has the job's id as its name.
-    pub(super) const DIRECTORIES: [Directory; 4] =
-        [Directory::Claims, Directory::Tries, Directory::Jobs, Directory::Scheduled];
+    /// The directories in which a key with the job's id as its name decides about the state.
+    const DIRECTORIES: [Directory; 5] =
+        [Directory::Claims, Directory::Tries, Directory::Jobs, Directory::Scheduled, Directory::Dead];
 
+    /// Reads the keys of a job. That takes a second request if `tries/ID` names a parked key.
     pub(in crate::recipes::queue) async fn read(kv: &Handle, layout: Layout<'_>, id: &str) -> Result<Self> {
         let keys = Self::DIRECTORIES.map(|directory| layout.key(directory, id));
-        let reply = keys.iter().fold(kv.txn(), |reads, key| reads.then(txn::get(key))).await?;
-        let mut pairs = reply.results.iter().map(|result| result.pair().cloned());
-        let [claim, tries, job, delayed] = keys.map(|_| pairs.next().flatten());
-        Ok(Self { id: id.to_owned(), claim, tries: tries.map(|pair| Tries::read(layout, &pair)), job, delayed })
+        let mut parked_key = None;
+        loop {
+            let reply = keys.iter().chain(&parked_key).fold(kv.txn(), |reads, key| reads.then(txn::get(key))).await?;
+            let mut pairs = reply.results.iter().map(|result| result.pair().cloned());
+            let [claim, tries, job, delayed, dead, parked] = std::array::from_fn(|_| pairs.next().flatten());
+            let tries = tries.map(|pair| Tries::read(layout, &pair));
+            let named = tries.as_ref().and_then(Tries::parked_key).map(str::to_owned);
+            let named = named.filter(|named| !keys.contains(named));
+            if named == parked_key {
+                return Ok(Self { id: id.to_owned(), claim, tries, job, delayed, dead, parked });
+            }
+            parked_key = named;
+        }
     }
 
-    /// Returns the state of the job, or `None` if it is gone or dead.
+    /// Returns the key that has the job's value, not counting a dead job.
+    pub(super) fn live_copy(&self) -> Option<&KvPair> {
+        self.job.as_ref().or(self.delayed.as_ref()).or(self.parked.as_ref())
+    }
+
+    /// Returns the state of the job, or `None` if it is gone.
     pub(in crate::recipes::queue) fn state(&self, layout: Layout<'_>, now: SystemTime) -> Option<JobState> {
         let claim = self.claim.as_ref().map(Claim::of);
-        if claim == Some(Claim::Held) {
-            return Some(JobState::Running);
-        }
-        if self.job.is_some() {
-            return Some(if claim == Some(Claim::Failed) { JobState::Retrying } else { JobState::Waiting });
-        }
-        let delayed = self.delayed.as_ref().map(|pair| pair.key.as_str());
-        let parked = self.tries.as_ref().and_then(Tries::parked_key).or(delayed)?;
-        let name = layout.parked_name(parked).and_then(JobName::parse);
-        Some(match layout.name_in(Directory::Failed, parked) {
-            _ if name.is_none_or(|name| name.due <= now) => JobState::Waiting,
-            Some(_) => JobState::Retrying,
-            None => JobState::Scheduled,
+        let Some(copy) = self.live_copy() else {
+            return match claim {
+                // Its worker still has the value.
+                Some(Claim::Held) => Some(JobState::Running),
+                Some(Claim::Failed | Claim::Restored) | None => self.dead.as_ref().map(|_| JobState::Dead),
+            };
+        };
+        let is_due = layout.parked_name(&copy.key).and_then(JobName::parse).is_none_or(|name| name.due <= now);
+        Some(match claim {
+            Some(Claim::Held) => JobState::Running,
+            Some(Claim::Failed) => JobState::Retrying,
+            Some(Claim::Restored) | None if is_due => JobState::Waiting,
+            Some(Claim::Restored) | None if layout.name_in(Directory::Failed, &copy.key).is_some() => {
+                JobState::Retrying
+            }
+            Some(Claim::Restored) | None => JobState::Scheduled,
         })
     }
 
@@ -89,8 +112,10 @@ impl JobKeys {
     pub(super) fn unchanged(&self, layout: Layout<'_>) -> Vec<Compare> {
         let revision = |pair: &Option<KvPair>| pair.as_ref().map_or(Revision::ZERO, |pair| pair.modified_index);
         let tries = self.tries.as_ref().map_or(Revision::ZERO, |tries| tries.revision);
-        let revisions = [revision(&self.claim), tries, revision(&self.job), revision(&self.delayed)];
+        let revisions =
+            [revision(&self.claim), tries, revision(&self.job), revision(&self.delayed), revision(&self.dead)];
         let keys = Self::DIRECTORIES.map(|directory| layout.key(directory, &self.id));
-        keys.into_iter().zip(revisions).map(|(key, revision)| txn::modified(key).eq(revision)).collect()
+        let by_id = keys.into_iter().zip(revisions).map(|(key, revision)| txn::modified(key).eq(revision));
+        by_id.chain(self.parked.iter().map(|parked| txn::modified(&parked.key).eq(parked.modified_index))).collect()
     }
 }

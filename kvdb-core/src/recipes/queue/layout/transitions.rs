@@ -6,9 +6,8 @@
 use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
-use super::candidate::ParkedJob;
 use super::{
-    Candidate, Claim, Directory, JobKeys, JobName, LastFailure, Layout, Tries, WATCH_LOCK, claimed_id, queue_of,
+    Candidate, Claim, Directory, JobKey, JobKeys, JobName, JobState, LastFailure, Layout, Tries, WATCH_LOCK, claimed_id,
 };
 use crate::{Bytes, Compare, Fence, KvPair, LeaseId, NativeOp, NativeTxn, Op, Txn, TxnOp, TxnReply, TxnResult, txn};
 
@@ -41,8 +40,16 @@ impl Layout<'_> {
 
     /// Reads what the claim of a parked job needs. The reply is a [`ParkedReply`].
     pub(in crate::recipes::queue) fn read_parked(self, job: &Candidate) -> Txn {
-        let then = vec![txn::get(job.key(self)), txn::get(self.key(Directory::Tries, &job.id))];
+        let key = |directory| self.key(directory, &job.id);
+        let then = vec![txn::get(job.key(self)), txn::get(key(Directory::Tries)), txn::get(key(Directory::Claims))];
         Txn { when: vec![txn::present(job.key(self))], then, ..Txn::default() }
+    }
+
+    /// Removes the parked key of a job that has a claim, and so must be in `jobs/`. The state does not change.
+    pub(in crate::recipes::queue) fn merge(self, job: &Candidate, value: Bytes) -> Txn {
+        let when = vec![txn::present(job.key(self)), txn::present(self.key(Directory::Claims, &job.id))];
+        let then = vec![txn::delete(job.key(self)), txn::put(self.key(Directory::Jobs, &job.id), value)];
+        Txn { when, then, ..Txn::default() }
     }
 
     /// Waiting → running. A parked job moves to `jobs/`. The reply is a [`ClaimReply`].
@@ -52,18 +59,18 @@ impl Layout<'_> {
             txn::put(key(Directory::Claims), "").lease(lease),
             txn::put(key(Directory::Tries), Tries::of_claimed_job(job.attempts() + 1)),
         ];
-        if let Some(ParkedJob { key: parked, value: Some(value), .. }) = job.parked.as_deref() {
-            then.extend([txn::put(key(Directory::Jobs), value.clone()), txn::delete(parked)]);
-        } else {
-            then.push(txn::get(key(Directory::Jobs)));
-        }
+        then.push(match job.parked_value() {
+            Some(value) => txn::put(key(Directory::Jobs), value.clone()),
+            None => txn::get(key(Directory::Jobs)),
+        });
+        then.extend(job.parked_keys().map(txn::delete));
         let otherwise = vec![txn::get(key(Directory::Claims)), txn::get(key(Directory::Tries))];
         Txn { when: self.is_waiting(job), then, otherwise, ..Txn::default() }
     }
 
     /// Applies the writes of [`Layout::park`] or [`Layout::bury`] to a job that no worker has.
     pub(in crate::recipes::queue) fn move_waiting(self, job: &Candidate, mut writes: Vec<TxnOp>) -> Txn {
-        writes.extend(job.parked.as_ref().map(|parked| txn::delete(&parked.key)));
+        writes.extend(job.parked_keys().map(txn::delete));
         Txn { when: self.is_waiting(job), then: writes, ..Txn::default() }
     }
 
@@ -148,17 +155,23 @@ impl Layout<'_> {
 
     /// Waiting, retrying or scheduled → gone.
     pub(in crate::recipes::queue) fn cancel(self, job: &JobKeys) -> Txn {
-        let mut then = Vec::from(JobKeys::DIRECTORIES.map(|directory| txn::delete(self.key(directory, &job.id))));
-        then.extend(job.tries.as_ref().and_then(Tries::parked_key).map(txn::delete));
+        let directories = [Directory::Claims, Directory::Tries, Directory::Jobs, Directory::Scheduled];
+        let mut then = Vec::from(directories.map(|directory| txn::delete(self.key(directory, &job.id))));
+        then.extend(job.parked.iter().map(|parked| txn::delete(&parked.key)));
         Txn { when: job.unchanged(self), then, ..Txn::default() }
     }
 
-    /// Dead → waiting.
-    pub(in crate::recipes::queue) fn revive(self, id: &str, dead: KvPair) -> Txn {
-        let mut txn = self.discard(id);
-        txn.when = vec![txn::modified(dead.key).eq(dead.modified_index)];
-        txn.then.push(txn::put(self.key(Directory::Jobs, id), dead.value));
-        txn
+    /// Dead → waiting, without attempts. If the job is in another `state` too, only its dead copy is removed.
+    pub(in crate::recipes::queue) fn revive(self, job: &JobKeys, state: JobState, value: Bytes) -> Txn {
+        let key = |directory| self.key(directory, &job.id);
+        let mut then = vec![txn::delete(key(Directory::Dead))];
+        if state == JobState::Dead {
+            then.extend([Directory::Reasons, Directory::Tries, Directory::Claims].map(key).map(txn::delete));
+        }
+        if job.live_copy().is_none() {
+            then.push(txn::put(key(Directory::Jobs), value));
+        }
+        Txn { when: job.unchanged(self), then, ..Txn::default() }
     }
 
     /// Dead → gone.
@@ -174,12 +187,15 @@ impl Layout<'_> {
 pub(in crate::recipes::queue) struct ParkedReply {
     pub(in crate::recipes::queue) value: Bytes,
     pub(in crate::recipes::queue) tries: Option<Tries>,
+    /// A claim moves its job, so a parked key beside a claim is a second copy.
+    pub(in crate::recipes::queue) has_claim: bool,
 }
 
 impl ParkedReply {
     pub(in crate::recipes::queue) fn read(layout: Layout<'_>, reply: &TxnReply) -> Option<Self> {
-        let [job, tries] = reply.results.as_slice() else { return None };
-        Some(Self { value: job.pair()?.value.clone(), tries: tries.pair().map(|pair| Tries::read(layout, pair)) })
+        let [job, tries, claim] = reply.results.as_slice() else { return None };
+        let tries = tries.pair().map(|pair| Tries::read(layout, pair));
+        Some(Self { value: job.pair()?.value.clone(), tries, has_claim: claim.pair().is_some() })
     }
 }
 
@@ -255,7 +271,7 @@ impl<'a> Write<'a> {
 }
 
 /// Returns whether a transaction waits for a job, or is a transition above with at most a small result. Each of those writes a
-/// key of the watch lock or a claim.
+/// key of the watch lock or a claim, or deletes a key of the job that it moves.
 pub(in crate::recipes::queue) fn is_worker_step(txn: &NativeTxn) -> bool {
     let ops = match txn.then.as_slice() {
         // A batch of a dispatcher.
@@ -269,12 +285,15 @@ pub(in crate::recipes::queue) fn is_worker_step(txn: &NativeTxn) -> bool {
         [NativeOp::Txn(fenced)] if fenced.compares.is_empty() => &fenced.then,
         ops => ops,
     };
-    let writes = ops.iter().filter_map(Write::of);
-    let Some(step) = writes.clone().find(|write| claimed_id(&write.key).is_some() || write.is_in_watch_lock()) else {
+    let writes: Vec<_> = ops.iter().filter_map(Write::of).collect();
+    let job_id = |key| JobKey::parse(key).map(|job| job.id);
+    let claimed = writes.iter().find_map(|write| claimed_id(&write.key));
+    let id =
+        claimed.or_else(|| writes.iter().filter(|write| write.value.is_none()).find_map(|write| job_id(&write.key)));
+    if id.is_none() && !writes.iter().any(Write::is_in_watch_lock) {
         return false;
-    };
-    // The job of the claim only moves.
-    let is_move = |key: &str| queue_of(key).is_some() && claimed_id(&step.key).is_some_and(|id| key.ends_with(id));
-    let added = writes.filter(|write| !is_move(&write.key));
+    }
+    // The job itself only moves.
+    let added = writes.iter().filter(|write| id.is_none() || job_id(&write.key) != id);
     added.filter_map(|write| Some(write.key.len() + write.value?.len())).sum::<usize>() <= MOST_NEW_BYTES
 }

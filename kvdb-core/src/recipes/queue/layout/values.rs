@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use super::{Directory, Layout};
+use super::{Directory, JobName, Layout};
 use crate::{KvPair, Revision};
 
 /// The longest reason in characters, so that it fits into one transaction with the job.
@@ -34,15 +34,20 @@ impl Tries {
     pub(super) fn read(layout: Layout<'_>, pair: &KvPair) -> Self {
         let mut words = pair.text().unwrap_or_default().splitn(2, ' ');
         let count = words.next().unwrap_or_default();
-        let last_step = match words.next() {
-            Some(key) => LastStep::Parked { key: format!("{}/{key}", layout.queue) },
+        // A claim deletes the key that is named here, so it must be a parked key of this job.
+        let is_own = |key: &String| {
+            let id = layout.parked_name(key).and_then(JobName::parse).map(|name| name.id);
+            id.is_some() && id == layout.name_in(Directory::Tries, &pair.key)
+        };
+        let last_step = match words.next().map(|key| format!("{}/{key}", layout.queue)).filter(is_own) {
+            Some(key) => LastStep::Parked { key },
             None if count.starts_with('+') => LastStep::GivenBack,
             None => LastStep::Claimed,
         };
         Self { count: count.parse().unwrap_or(0), revision: pair.modified_index, last_step }
     }
 
-    pub(in crate::recipes::queue) fn parked_key(&self) -> Option<&str> {
+    pub(super) fn parked_key(&self) -> Option<&str> {
         match &self.last_step {
             LastStep::Parked { key } => Some(key),
             LastStep::Claimed | LastStep::GivenBack => None,
