@@ -4,6 +4,7 @@ use std::ops::Bound;
 
 use super::write::mismatched_reply;
 use crate::engine::Engine;
+use crate::engine::lock::waiter_keys;
 use crate::{
     Capabilities, Comparison, Key, KeyRange, KvPair, NativeCompare, NativeOp, NativeResult, NativeSubject, NativeTxn,
     Operation, Result, Scan, Target, TxnResult,
@@ -71,7 +72,7 @@ impl Engine {
                     txn.then.push(NativeOp::List { range, scan });
                 }
             }
-            txn.then.push(count(KeyRange::prefix(core.domain.lock_directory(lock)?.as_bytes())));
+            txn.then.push(count(waiter_keys(&core.domain.lock_directory(lock)?)));
             for span in spans {
                 let scan = Scan { keys_only: true, limit: Some(span.limit), ..Scan::default() };
                 let range =

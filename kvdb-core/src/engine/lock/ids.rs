@@ -4,9 +4,11 @@
 //! A store with history keeps deleted keys in its index, and passes them when it lists a queue. On etcd, taking a lock that
 //! had been taken 1,500 times took 160 us longer with a new id each time than with the same id.
 
+use std::ops::Bound;
+
 use crate::random::Generator;
 use crate::types::Mutex;
-use crate::{Key, Revision};
+use crate::{Key, KeyRange, Revision};
 
 /// How many ids are kept. More waiters at a time belong to hundreds of locks, each with a short queue.
 const KEPT: usize = 256;
@@ -17,6 +19,11 @@ const GENERATION: &str = "00000001";
 /// Returns whether a process of 0.1.3 or earlier has written this key of a waiter.
 pub(super) fn is_of_older_release(waiter: &Key) -> bool {
     waiter.as_bytes().rsplit(|byte| *byte == b'/').next().is_some_and(|id| !id.starts_with(GENERATION.as_bytes()))
+}
+
+/// Returns the range of the waiters in a lock's directory. Their ids are hexadecimal, so they sort before its other keys.
+pub(crate) fn waiter_keys(directory: &str) -> KeyRange {
+    KeyRange { end: Bound::Excluded(Key::from(format!("{directory}g"))), ..KeyRange::prefix(directory.as_bytes()) }
 }
 
 #[derive(Debug)]

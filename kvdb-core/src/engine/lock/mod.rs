@@ -41,6 +41,7 @@ mod tail;
 mod tree;
 mod wait;
 
+pub(crate) use self::ids::waiter_keys;
 pub(crate) use cancel::ToTheEnd;
 pub(super) use delay::claim_of;
 pub use guard::LockGuard;
