@@ -6,7 +6,8 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::join_all;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::layout::{Candidate, ClaimReply, ParkedReply, Parking, Pause, Tries};
@@ -72,6 +73,18 @@ pub(super) struct Replies {
     /// In the order of the finishes.
     pub(super) finishes: Vec<Result<TxnReply>>,
     pub(super) claims: Vec<Result<ClaimOutcome>>,
+    pub(super) giving_back: GivingBack,
+}
+
+/// The tasks that give back the claims whose outcome is unknown.
+pub(super) struct GivingBack(Vec<JoinHandle<()>>);
+
+impl GivingBack {
+    /// A worker waits for this before it claims again, so that those jobs keep their positions. It can take a TTL, so the worker
+    /// must first leave the watch lock.
+    pub(super) async fn wait(self) {
+        join_all(self.0).await;
+    }
 }
 
 /// Claims jobs, and sends the transactions that finish others with the same request. Each of them can fail alone.
@@ -97,9 +110,18 @@ pub(super) async fn claim_and_finish(queue: &Queue, candidates: Vec<Candidate>, 
     let queue = queue.clone();
     let sending = |_| async move {
         let mut finishes = send(&queue, parts).await;
-        let replies = requests.into_iter().zip(finishes.split_off(finish_count));
+        let replies = finishes.split_off(finish_count);
+        let mut giving_back = Vec::new();
+        for (request, reply) in requests.iter_mut().zip(&replies) {
+            if let (Request::Claim(claim), Err(error)) = (request, reply)
+                && error.retry() == Retry::Ambiguous
+            {
+                giving_back.extend(claim.give_back());
+            }
+        }
+        let replies = requests.into_iter().zip(replies);
         claims.extend(join_all(replies.map(|(request, reply)| request.settle(&queue, reply))).await);
-        Replies { finishes, claims }
+        Replies { finishes, claims, giving_back: GivingBack(giving_back) }
     };
     ToTheEnd::new(runtime, sending).await
 }
@@ -226,22 +248,13 @@ async fn settle_read(queue: &Queue, mut candidate: Candidate, reply: ParkedReply
 
 impl SentClaim {
     async fn settle(mut self, reply: Result<TxnReply>) -> Result<ClaimOutcome> {
-        let may_have_won = reply.as_ref().map_or_else(|error| error.retry() == Retry::Ambiguous, |it| it.succeeded);
+        let has_won = reply.as_ref().is_ok_and(|reply| reply.succeeded);
         // A batch fails as a whole if one of its leases has ended.
         let may_have_ended = reply.as_ref().is_err_and(|error| *error == ErrorKind::LeaseNotFound);
-        if let Some(lease) = self.lease.take_if(|_| !may_have_won).filter(|_| !may_have_ended) {
+        if let Some(lease) = self.lease.take_if(|_| !has_won).filter(|_| !may_have_ended) {
             leases::keep(&self.queue, lease);
         }
-        let reply = match reply {
-            Ok(reply) => reply,
-            Err(error) => {
-                // The worker waits for this, so that the job keeps its position.
-                let give_back = OptionFuture::from(self.give_back());
-                drop(self);
-                give_back.await;
-                return Err(error);
-            }
-        };
+        let reply = reply?;
         match ClaimReply::read(self.queue.layout(), &reply).ok_or_else(mismatched)? {
             ClaimReply::Won { claim, value } => self.confirm(claim, value).await,
             ClaimReply::Claimed => Ok(ClaimOutcome::Taken),
@@ -277,24 +290,22 @@ impl SentClaim {
         Ok(ClaimOutcome::Won(Box::new(WonClaim { sent: self, value, fence, held_key })))
     }
 
-    /// Takes the lease, and returns the future that takes back its claim.
-    fn give_back(&mut self) -> Option<impl Future<Output = ()> + use<>> {
+    /// Takes the lease, and starts the task that takes back its claim.
+    fn give_back(&mut self) -> Option<JoinHandle<()>> {
         let lease = self.lease.take()?;
         let queue = self.queue.clone();
         let txn = queue.layout().give_back_unconfirmed(&self.candidate, &lease.kept.id);
-        Some(async move {
+        Some(self.queue.kv.engine().runtime().spawn(async move {
             let _ = retry(&queue, || queue.kv.txn_opts(txn.clone(), CallOptions::default())).await;
             // This revokes the lease. So the job is free also if that write has failed, or if the claim is still on its way.
             drop(lease);
-        })
+        }))
     }
 }
 
 impl Drop for SentClaim {
     fn drop(&mut self) {
-        if let Some(give_back) = self.give_back() {
-            self.queue.kv.engine().runtime().spawn(give_back);
-        }
+        self.give_back();
     }
 }
 

@@ -37,7 +37,8 @@ pub(super) enum SlotEnd {
     Free,
 }
 
-/// The place of the dispatcher among the waiting workers.
+/// The place of the dispatcher among the waiting workers. Any failed write makes it `Busy`, so that a worker which cannot write
+/// does not block the others while it retries.
 enum Position {
     /// It does not wait. It becomes `Idle` when it finds no job.
     Busy,
@@ -55,6 +56,8 @@ pub(super) struct Dispatcher<'a> {
     ends: mpsc::UnboundedReceiver<SlotEnd>,
     running: usize,
     done: VecDeque<Arc<Job>>,
+    /// A finish has failed. The dispatcher neither claims nor waits for jobs until that finish has succeeded or its job is lost.
+    is_retrying_finish: bool,
     candidates: Candidates,
     position: Position,
     heartbeat: Heartbeat,
@@ -80,6 +83,7 @@ impl<'a> Dispatcher<'a> {
             ends,
             running: 0,
             done: VecDeque::new(),
+            is_retrying_finish: false,
             candidates: Candidates::new(),
             position: Position::Busy,
             heartbeat: Heartbeat::default(),
@@ -101,7 +105,8 @@ impl<'a> Dispatcher<'a> {
             self.collect_ends();
             self.paused_until.take_if(|until| *until <= Instant::now());
             let is_stopping = self.supervisor.is_stopping();
-            let may_claim = !is_stopping && self.paused_until.is_none() && !matches!(self.position, Position::Idle(_));
+            let is_paused = self.paused_until.is_some() || self.is_retrying_finish;
+            let may_claim = !is_stopping && !is_paused && !matches!(self.position, Position::Idle(_));
             let result = if may_claim && self.running < self.queue.concurrency {
                 self.finish_and_claim().await.inspect(|()| claim_backoff.reset())
             } else if !self.done.is_empty() {
@@ -245,6 +250,7 @@ impl<'a> Dispatcher<'a> {
         let replies =
             claim_and_finish(self.queue, candidates, finishes.iter().map(|job| job.finish_step()).collect()).await;
         let mut failure = None;
+        let queued = self.done.len();
         for (job, reply) in finishes.into_iter().zip(replies.finishes) {
             match job.note_finish(reply) {
                 Ok(()) => Job::keep_lease_of(job),
@@ -254,6 +260,8 @@ impl<'a> Dispatcher<'a> {
                 }
             }
         }
+        // The failed finishes are behind those that did not fit into this batch.
+        self.is_retrying_finish = self.done.len() > queued || (self.is_retrying_finish && !self.done.is_empty());
         self.candidates.note(&replies.claims);
         let mut largest = None;
         for claimed in replies.claims {
@@ -270,7 +278,10 @@ impl<'a> Dispatcher<'a> {
         if let Some(largest) = largest {
             self.most_claims = (self.most_bytes() / largest.max(1)).clamp(1, self.most_claims.min(MOST_IN_BATCH) * 2);
         }
-        failure.map_or(Ok(()), |error| Err(self.shrink_batch(error, is_alone)))
+        let Some(error) = failure else { return Ok(()) };
+        self.position = Position::Busy;
+        replies.giving_back.wait().await;
+        Err(self.shrink_batch(error, is_alone))
     }
 
     /// The size of a job is unknown before its claim. So a batch can be too large for the store, or for the timeout.

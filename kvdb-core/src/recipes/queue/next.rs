@@ -36,16 +36,16 @@ impl Contention {
 /// Claims a job, and waits for one if necessary. After an error the worker no longer has a place among the idle workers.
 pub(super) async fn wait_and_claim(queue: &Queue) -> Result<Job> {
     restored::expire_claims(queue, queue.ttl).await?;
-    let mut hints = match claim_first(queue, false).await? {
+    let mut hints = match claim_first(queue, &mut None).await? {
         ControlFlow::Break(job) => return Ok(job),
         ControlFlow::Continue(hints) => hints,
     };
     let heartbeat = Heartbeat::default();
-    let mut waiter = Waiter::enter(queue, &heartbeat);
+    let mut waiter = None;
     let waiting = async {
         loop {
-            waiter.wait(queue, hints).await?;
-            hints = match claim_first(queue, true).await? {
+            waiter.get_or_insert_with(|| Waiter::enter(queue, &heartbeat)).wait(queue, hints).await?;
+            hints = match claim_first(queue, &mut waiter).await? {
                 ControlFlow::Break(job) => return Ok(job),
                 ControlFlow::Continue(hints) => hints,
             };
@@ -55,7 +55,8 @@ pub(super) async fn wait_and_claim(queue: &Queue) -> Result<Job> {
 }
 
 /// Claims the first waiting job. Without the watch lock, leaves the first jobs to the workers that are already idle.
-async fn claim_first(queue: &Queue, has_watch_lock: bool) -> Result<ControlFlow<Job, WaitHints>> {
+async fn claim_first(queue: &Queue, waiter: &mut Option<Waiter>) -> Result<ControlFlow<Job, WaitHints>> {
+    let has_watch_lock = waiter.is_some();
     let finder = &queue.shared.finder;
     let contention = &queue.shared.contention;
     let spread = contention.spread();
@@ -73,7 +74,12 @@ async fn claim_first(queue: &Queue, has_watch_lock: bool) -> Result<ControlFlow<
             }
         }
         let mut replies = claim_and_finish(queue, Vec::from_iter(candidate.take()), Vec::new()).await;
-        match replies.claims.pop().transpose()? {
+        let outcome = replies.claims.pop().transpose();
+        if outcome.is_err() {
+            *waiter = None;
+            replies.giving_back.wait().await;
+        }
+        match outcome? {
             Some(ClaimOutcome::Won(claim)) => {
                 contention.spread.store(next_spread, Ordering::Relaxed);
                 return claim.into_job().map(ControlFlow::Break);
