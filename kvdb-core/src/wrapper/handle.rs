@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
-use super::Wrapper;
 use super::registry::find;
+use super::{Placement, Wrapper};
 use crate::backend::observed;
 use crate::engine::Engine;
 use crate::outage::Outages;
@@ -317,6 +317,14 @@ impl Handle {
 
     pub(super) fn top(&self) -> Arc<Stack> {
         self.inner.stack.load_full()
+    }
+
+    /// Returns the store with its present wrappers, unless one of them changes what is stored. Such a wrapper would miss the values
+    /// inside a [`TxnOp::Nested`](crate::TxnOp::Nested), which the reference does not document.
+    pub(crate) fn for_nested_txns(&self) -> Option<Arc<dyn Kvdb>> {
+        let stack = self.inner.stack.load();
+        let transforms = stack.wrappers.iter().any(|wrapper| wrapper.placement() == Placement::Transform);
+        (!transforms).then(|| Arc::clone(&stack.kvdb))
     }
 }
 

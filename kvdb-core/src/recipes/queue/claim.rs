@@ -158,16 +158,15 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
     Ok(ControlFlow::Continue((Request::Claim(claim), txn)))
 }
 
-/// Runs transactions that have conditions and share no key: in one request with NATIVE_TXN, and otherwise concurrently.
+/// Runs transactions that have conditions and share no key: in one batch if possible, and otherwise concurrently.
 /// Returns a reply for each.
 async fn send(queue: &Queue, parts: Vec<Txn>) -> Vec<Result<TxnReply>> {
-    let send = |txn| queue.kv.txn_opts(txn, CallOptions::default());
     let count = parts.len();
-    if count <= 1 || !queue.sends_batches() {
-        return join_all(parts.into_iter().map(send)).await;
-    }
+    let Some(store) = queue.batch_store().filter(|_| count > 1) else {
+        return join_all(parts.into_iter().map(|txn| queue.kv.txn_opts(txn, CallOptions::default()))).await;
+    };
     let then = parts.into_iter().map(|part| TxnOp::Nested(Box::new(part))).collect();
-    let replies = send(Txn { then, ..Txn::default() }).await;
+    let replies = store.txn_opts(Txn { then, ..Txn::default() }, CallOptions::default()).await;
     let mut replies = replies.map(|reply| reply.results.into_iter());
     let next = |_| match replies.as_mut().map(Iterator::next) {
         Ok(Some(TxnResult::Nested(reply))) => Ok(reply),
@@ -255,7 +254,7 @@ impl SentClaim {
             leases::keep(&self.queue, lease);
         }
         let reply = reply?;
-        match ClaimReply::read(self.queue.layout(), &reply).ok_or_else(mismatched)? {
+        match ClaimReply::read(self.queue.layout(), &self.candidate, &reply).ok_or_else(mismatched)? {
             ClaimReply::Won { claim, value } => self.confirm(claim, value).await,
             ClaimReply::Claimed => Ok(ClaimOutcome::Taken),
             ClaimReply::Unclaimed { tries } => Ok(self.compare_tries(tries)),

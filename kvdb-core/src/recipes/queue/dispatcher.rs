@@ -23,7 +23,7 @@ use crate::{Error, ErrorKind, Kvdb as _, Result};
 /// The most finishes of a batch, and the most claims. etcd allows 128 operations, counting those of one nested transaction.
 const MOST_IN_BATCH: usize = 56;
 
-/// The most claims that are sent concurrently to a store without NATIVE_TXN.
+/// The most claims that are sent concurrently without a batch.
 const MOST_SINGLE_CLAIMS: usize = 16;
 
 /// The most claims of the first batch, for which the sizes of the jobs are unknown.
@@ -188,7 +188,8 @@ impl<'a> Dispatcher<'a> {
     }
 
     async fn finish_and_claim(&mut self) -> Result<()> {
-        if !self.queue.sends_batches() {
+        let sends_batches = self.queue.batch_store().is_some();
+        if !sends_batches {
             // The claims then reuse these leases. On ZooKeeper each lease is a connection.
             self.finish().await?;
         }
@@ -204,9 +205,9 @@ impl<'a> Dispatcher<'a> {
         if self.supervisor.is_stopping() {
             return Ok(());
         }
-        let finishes = if self.queue.sends_batches() { self.take_finishes() } else { Vec::new() };
-        let slots = self.queue.concurrency - self.running - self.done.len();
-        let most = if self.queue.sends_batches() { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
+        let finishes = if sends_batches { self.take_finishes() } else { Vec::new() };
+        let slots = self.queue.concurrency.saturating_sub(self.running + self.done.len());
+        let most = if sends_batches { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
         let candidates = self.candidates.take(slots.min(self.most_claims).min(most), &finishes);
         // In a burst, the next waiter gets the lock while this one claims.
         let early = if self.candidates.is_empty() { None } else { self.take_waiter() };
@@ -231,7 +232,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Removes the jobs that fit into one batch from `done`.
     fn take_finishes(&mut self) -> Vec<Arc<Job>> {
-        let most = if self.queue.sends_batches() { self.most_in_batch() } else { MOST_IN_BATCH };
+        let most = if self.queue.batch_store().is_some() { self.most_in_batch() } else { MOST_IN_BATCH };
         let most_bytes = self.most_bytes();
         let mut bytes = 0;
         // A lost attempt and the next one can both be done, and a transaction writes a key only once.

@@ -364,9 +364,9 @@ impl Queue {
         self.kv.engine().now()
     }
 
-    /// Returns whether several claims and finishes can share one request.
-    fn sends_batches(&self) -> bool {
-        self.kv.capabilities().contains(Capabilities::NATIVE_TXN)
+    /// Returns the store to send batches to, or `None` if each claim and each finish must be a request of its own.
+    fn batch_store(&self) -> Option<Arc<dyn Kvdb>> {
+        self.kv.for_nested_txns().filter(|_| self.kv.capabilities().contains(Capabilities::NATIVE_TXN))
     }
 }
 

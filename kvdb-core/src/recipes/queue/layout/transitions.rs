@@ -216,10 +216,12 @@ pub(in crate::recipes::queue) enum ClaimReply<'a> {
 
 impl<'a> ClaimReply<'a> {
     /// Returns `None` if the reply does not fit the request.
-    pub(in crate::recipes::queue) fn read(layout: Layout<'_>, reply: &'a TxnReply) -> Option<Self> {
+    pub(in crate::recipes::queue) fn read(layout: Layout<'_>, job: &Candidate, reply: &'a TxnReply) -> Option<Self> {
         match (reply.succeeded, reply.results.as_slice()) {
-            (true, [claim, _tries, job, ..]) => {
-                Some(Self::Won { claim: claim.pair()?, value: job.pair()?.value.clone() })
+            (true, [claim, _tries, stored, ..]) => {
+                // A wrapper that encodes values need not decode the result of a put.
+                let value = job.parked_value().unwrap_or(&stored.pair()?.value).clone();
+                Some(Self::Won { claim: claim.pair()?, value })
             }
             (false, [TxnResult::Get(Some(_)), _tries]) => Some(Self::Claimed),
             (false, [_claim, tries]) => {
