@@ -65,6 +65,10 @@ pub(super) struct Dispatcher<'a> {
     hints: WaitHints,
     /// The most claims of the next batch, by the sizes of the last jobs.
     most_claims: usize,
+    /// The most finishes of the next batch, and the most claims. The server's limits can be lower than the handle assumes, so this
+    /// halves when a batch is too large, and grows by one after each full batch.
+    batch_limit: usize,
+    has_logged_rejection: bool,
     /// The end of the backoff after a failed claim. Finishes go on meanwhile.
     paused_until: Option<Instant>,
 }
@@ -89,6 +93,8 @@ impl<'a> Dispatcher<'a> {
             heartbeat: Heartbeat::default(),
             hints: WaitHints::default(),
             most_claims: FIRST_CLAIMS,
+            batch_limit: MOST_IN_BATCH,
+            has_logged_rejection: false,
             paused_until: None,
         }
     }
@@ -208,7 +214,7 @@ impl<'a> Dispatcher<'a> {
         let finishes = if sends_batches { self.take_finishes() } else { Vec::new() };
         let slots = self.queue.concurrency.saturating_sub(self.running + self.done.len());
         let most = if sends_batches { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
-        let candidates = self.candidates.take(slots.min(self.most_claims).min(most), &finishes);
+        let candidates = self.candidates.take(slots.min(self.most_claims).min(most).min(self.batch_limit), &finishes);
         // In a burst, the next waiter gets the lock while this one claims.
         let early = if self.candidates.is_empty() { None } else { self.take_waiter() };
         let running = self.running;
@@ -237,7 +243,7 @@ impl<'a> Dispatcher<'a> {
         let mut bytes = 0;
         // A lost attempt and the next one can both be done, and a transaction writes a key only once.
         let mut ids = HashSet::new();
-        let fitting = self.done.iter().take(most).take_while(|job| {
+        let fitting = self.done.iter().take(most.min(self.batch_limit)).take_while(|job| {
             bytes += job.value.len();
             (ids.is_empty() || bytes <= most_bytes) && ids.insert(&job.id)
         });
@@ -248,6 +254,7 @@ impl<'a> Dispatcher<'a> {
     /// Sends a batch, and starts the jobs that it has claimed. Returns one of its errors.
     async fn send(&mut self, finishes: Vec<Arc<Job>>, candidates: Vec<Candidate>) -> Result<()> {
         let is_alone = finishes.len() + candidates.len() == 1;
+        let size = finishes.len().max(candidates.len());
         let replies =
             claim_and_finish(self.queue, candidates, finishes.iter().map(|job| job.finish_step()).collect()).await;
         let mut failure = None;
@@ -279,22 +286,29 @@ impl<'a> Dispatcher<'a> {
         if let Some(largest) = largest {
             self.most_claims = (self.most_bytes() / largest.max(1)).clamp(1, self.most_claims.min(MOST_IN_BATCH) * 2);
         }
-        let Some(error) = failure else { return Ok(()) };
+        let Some(error) = failure else {
+            self.batch_limit = MOST_IN_BATCH.min(self.batch_limit.max(size + 1));
+            return Ok(());
+        };
         self.position = Position::Busy;
         replies.giving_back.wait().await;
-        Err(self.shrink_batch(error, is_alone))
+        Err(self.shrink_batch(error, size, is_alone))
     }
 
     /// The size of a job is unknown before its claim. So a batch can be too large for the store, or for the timeout.
-    fn shrink_batch(&mut self, error: Error, is_alone: bool) -> Error {
+    fn shrink_batch(&mut self, error: Error, size: usize, is_alone: bool) -> Error {
         let is_too_large = matches!(error.kind(), ErrorKind::TooLarge { .. });
         if is_too_large || error == ErrorKind::Timeout {
             self.most_claims = 1;
         }
-        if is_too_large && !is_alone {
-            Error::new(ErrorKind::Contention, "a batch is too large").with_source(error)
-        } else {
-            error
+        if is_alone || !is_too_large {
+            return error;
         }
+        self.batch_limit = (size / 2).max(1);
+        if !std::mem::replace(&mut self.has_logged_rejection, true) {
+            let queue = &self.queue.name;
+            tracing::warn!(event = "batch_rejected", queue, %error, "the store rejected a batch of jobs; sending smaller ones");
+        }
+        Error::new(ErrorKind::Contention, "a batch is too large").with_source(error)
     }
 }
