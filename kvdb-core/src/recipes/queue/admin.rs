@@ -34,8 +34,7 @@ pub struct DeadJob {
     pub id: String,
     /// Its value.
     pub value: Bytes,
-    /// When its last attempt failed, by the worker's clock. [`Queue::run_until`] and [`Job::fail_with`](super::Job::fail_with)
-    /// record this.
+    /// When it was dead-lettered, by the worker's clock. Workers of 0.1.4 and earlier do not always record this and the reason.
     pub failed_at: Option<SystemTime>,
     /// The first 200 characters of the reason that the worker gave.
     pub reason: Option<String>,

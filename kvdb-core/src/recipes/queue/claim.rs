@@ -130,7 +130,7 @@ pub(super) async fn claim_and_finish(queue: &Queue, candidates: Vec<Candidate>, 
 async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<ClaimOutcome, (Request, Txn)>> {
     let layout = queue.layout();
     let attempts = candidate.attempts();
-    if queue.retry_policy().is_last(attempts) {
+    if queue.retry_policy().is_exhausted(&candidate) {
         return bury_waiting(queue, &candidate).await.map(ControlFlow::Break);
     }
     // The job may crash its workers. Its backoff separates it from the jobs that ran beside it.
@@ -178,9 +178,12 @@ async fn send(queue: &Queue, parts: Vec<Txn>) -> Vec<Result<TxnReply>> {
 
 /// Moves a waiting job that has no attempt left to the dead jobs.
 async fn bury_waiting(queue: &Queue, candidate: &Candidate) -> Result<ClaimOutcome> {
-    let expiry =
-        format!("the claim of attempt {} expired, for example because its worker crashed", candidate.attempts());
-    let reason = (queue.is_supervised && candidate.has_expired()).then_some(expiry.as_str());
+    let attempts = candidate.attempts();
+    let reason = &if candidate.has_expired() {
+        format!("the claim of attempt {attempts} expired, for example because its worker crashed")
+    } else {
+        format!("it has had {attempts} attempts, and the worker that found it allows no more")
+    };
     let burial = |value| queue.layout().bury(&candidate.id, value, queue.now(), reason);
     let outcome = move_waiting(queue, candidate, burial).await?;
     if matches!(outcome, ClaimOutcome::Moved) {

@@ -11,7 +11,7 @@ use futures_core::future::BoxFuture;
 use super::Queue;
 use super::layout::{Candidate, Directory, FinishReply, Parking, Pause};
 use super::leases::{self, ClaimLease};
-use super::outcome::{Outcome, OutcomeReporter, report_buried};
+use super::outcome::{DROPPED, Outcome, OutcomeReporter, report_buried};
 use crate::engine::for_recipes::HeldKey;
 use crate::recipes::supervisor::Owned;
 use crate::types::{Mutex, reads_value};
@@ -195,7 +195,7 @@ impl Job {
     }
 
     pub(super) async fn bury(&self, reason: &str) -> Result<()> {
-        let burial = self.queue.layout().bury(&self.id, self.value.clone(), self.queue.now(), Some(reason));
+        let burial = self.queue.layout().bury(&self.id, self.value.clone(), self.queue.now(), reason);
         self.end(burial, Outcome::Dead(reason)).await
     }
 
@@ -377,10 +377,10 @@ impl Drop for LastTry {
         let Some(Burial { queue, id, value, fence }) = self.0.lock().take() else { return };
         // If this fails, the next worker that finds the job dead-letters it.
         queue.kv.engine().runtime().clone().spawn(async move {
-            let then = queue.layout().bury(&id, value, queue.now(), None);
+            let then = queue.layout().bury(&id, value, queue.now(), DROPPED);
             let burial = Txn { then, fence: Some(fence), ..Txn::default() };
             if queue.kv.txn_opts(burial, CallOptions::default()).await.is_ok() {
-                report_buried(&queue, &id, None);
+                report_buried(&queue, &id, DROPPED);
             }
         });
     }

@@ -182,6 +182,8 @@ impl Queue {
 
     /// Sets how often a job is tried before it is dead-lettered. `u32::MAX` never gives up. The default is 5 for
     /// [`next`](Self::next), and enough for an hour in [`run_until`](Self::run_until). The worker with the lowest limit decides.
+    ///
+    /// Without this setting, `next` uses the default of `run_until` for a job that another worker has granted more than 5 attempts.
     #[must_use]
     pub fn tries(mut self, tries: u32) -> Self {
         self.tries = Some(tries.max(1));

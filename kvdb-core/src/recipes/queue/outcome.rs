@@ -8,6 +8,9 @@ use tokio::time::Instant;
 use super::Queue;
 use crate::monitor::{MonitorSlot, Report};
 
+/// The reason of a failure if the worker gave none.
+pub(super) const DROPPED: &str = "the job was dropped before it was finished";
+
 #[derive(Clone, Copy)]
 pub(super) enum Outcome<'a> {
     Finished,
@@ -87,7 +90,7 @@ impl OutcomeReporter {
 impl Drop for OutcomeReporter {
     fn drop(&mut self) {
         if !self.is_last {
-            self.report(Outcome::Failed("the job was dropped before it was finished"));
+            self.report(Outcome::Failed(DROPPED));
         }
     }
 }
@@ -97,6 +100,6 @@ pub(super) fn report_start(queue: &Queue) {
 }
 
 /// Reports a job that was moved to the dead jobs after its last attempt had ended.
-pub(super) fn report_buried(queue: &Queue, id: &str, reason: Option<&str>) {
-    OutcomeReporter::new(queue, id, None).report(Outcome::Dead(reason.unwrap_or("it has no attempts left")));
+pub(super) fn report_buried(queue: &Queue, id: &str, reason: &str) {
+    OutcomeReporter::new(queue, id, None).report(Outcome::Dead(reason));
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::layout::Candidate;
 use crate::random::Generator;
 use crate::recipes::supervisor::RetryDelay;
 
@@ -24,7 +25,16 @@ pub(super) struct RetryPolicy {
 impl RetryPolicy {
     /// Returns whether a job is dead if this attempt fails.
     pub(super) fn is_last(self, attempt: u32) -> bool {
-        attempt >= self.tries.unwrap_or(ATTEMPTS_OF_NEXT)
+        // By default, `next` makes no such attempt itself. So the job belongs to a service, which expects its own limit.
+        let by_default = || if attempt > ATTEMPTS_OF_NEXT { self.attempts_of_run_until() } else { ATTEMPTS_OF_NEXT };
+        attempt >= self.tries.unwrap_or_else(by_default)
+    }
+
+    /// Returns whether a waiting job has no attempt left.
+    pub(super) fn is_exhausted(self, job: &Candidate) -> bool {
+        // A worker that has parked the job, or has given it back, has granted it a further attempt.
+        let is_granted_more = self.tries.is_none() && job.attempts() == ATTEMPTS_OF_NEXT && !job.has_expired();
+        self.is_last(job.attempts()) && !(is_granted_more && self.attempts_of_run_until() > ATTEMPTS_OF_NEXT)
     }
 
     fn default_delay(self) -> RetryDelay {
@@ -45,7 +55,7 @@ impl RetryPolicy {
     pub(super) fn attempts_of_run_until(self) -> u32 {
         let mut attempts = 1;
         let mut waited = Duration::ZERO;
-        while waited < RETRY_PERIOD {
+        while waited < RETRY_PERIOD && !self.ttl.is_zero() {
             waited += self.default_delay().after(attempts);
             attempts += 1;
         }

@@ -130,18 +130,8 @@ impl Layout<'_> {
     }
 
     /// Running → dead.
-    pub(in crate::recipes::queue) fn bury(
-        self,
-        id: &str,
-        value: Bytes,
-        now: SystemTime,
-        reason: Option<&str>,
-    ) -> Vec<TxnOp> {
-        let why = match reason {
-            Some(reason) => txn::put(self.key(Directory::Reasons, id), LastFailure::value(now, reason)),
-            // A release that does not know this key leaves it behind when it revives a job.
-            None => txn::delete(self.key(Directory::Reasons, id)),
-        };
+    pub(in crate::recipes::queue) fn bury(self, id: &str, value: Bytes, now: SystemTime, reason: &str) -> Vec<TxnOp> {
+        let why = txn::put(self.key(Directory::Reasons, id), LastFailure::value(now, reason));
         let mut writes = self.finish(id);
         writes.extend([txn::put(self.key(Directory::Dead, id), value), why]);
         writes
