@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::layout::{Candidate, ClaimReply, ParkedReply, Parking, Pause, Tries};
 use super::leases::{self, ClaimLease};
-use super::outcome::report_buried;
+use super::outcome::{log_if_failed, report_buried};
 use super::{Job, Queue};
 use crate::backend::Backoff;
 use crate::engine::for_recipes::{HeldKey, ToTheEnd};
@@ -296,9 +296,11 @@ impl SentClaim {
     fn give_back(&mut self) -> Option<JoinHandle<()>> {
         let lease = self.lease.take()?;
         let queue = self.queue.clone();
+        let id = self.candidate.id.to_string();
         let txn = queue.layout().give_back_unconfirmed(&self.candidate, &lease.kept.id);
         Some(self.queue.kv.engine().runtime().spawn(async move {
-            let _ = retry(&queue, || queue.kv.txn_opts(txn.clone(), CallOptions::default())).await;
+            let given_back = retry(&queue, || queue.kv.txn_opts(txn.clone(), CallOptions::default())).await;
+            log_if_failed(&given_back, "give_back", &queue, &id);
             // This revokes the lease. So the job is free also if that write has failed, or if the claim is still on its way.
             drop(lease);
         }))

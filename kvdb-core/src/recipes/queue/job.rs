@@ -11,7 +11,7 @@ use futures_core::future::BoxFuture;
 use super::Queue;
 use super::layout::{Candidate, Directory, FinishReply, Parking, Pause};
 use super::leases::{self, ClaimLease};
-use super::outcome::{DROPPED, Outcome, OutcomeReporter, report_buried};
+use super::outcome::{DROPPED, Outcome, OutcomeReporter, log_if_failed, report_buried};
 use crate::engine::for_recipes::HeldKey;
 use crate::recipes::supervisor::Owned;
 use crate::types::{Mutex, reads_value};
@@ -224,13 +224,12 @@ impl Job {
         let Self { queue, id, attempt, .. } = self;
         if queue.is_supervised {
             let pause = queue.retry_policy().pause_after(*attempt, queue.kv.engine().random());
-            let _ = self.end(self.parking(*attempt, Pause::Backoff(pause)), failed).await;
+            let parked = self.end(self.parking(*attempt, Pause::Backoff(pause)), failed).await;
+            log_if_failed(&parked, "park", queue, id);
         } else {
             let then = queue.layout().mark_failed(id, &self.lease.kept.id);
-            let _ = queue
-                .kv
-                .txn_opts(Txn { then, fence: Some(self.fence()), ..Txn::default() }, CallOptions::default())
-                .await;
+            let mark = Txn { then, fence: Some(self.fence()), ..Txn::default() };
+            log_if_failed(&queue.kv.txn_opts(mark, CallOptions::default()).await, "mark_failed", queue, id);
         }
         Ok(false)
     }
@@ -276,7 +275,7 @@ impl Job {
     /// [`Queue::dead_jobs`] returns. Returns whether the job is dead now.
     ///
     /// After an earlier try it marks the job, so that [`Queue::stats`] counts it as `retrying`. In an outage it waits for that
-    /// write until the handle's timeout, and ignores its error.
+    /// write until the handle's timeout, and logs its error.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -379,7 +378,9 @@ impl Drop for LastTry {
         queue.kv.engine().runtime().clone().spawn(async move {
             let then = queue.layout().bury(&id, value, queue.now(), DROPPED);
             let burial = Txn { then, fence: Some(fence), ..Txn::default() };
-            if queue.kv.txn_opts(burial, CallOptions::default()).await.is_ok() {
+            let buried = queue.kv.txn_opts(burial, CallOptions::default()).await;
+            log_if_failed(&buried, "bury", &queue, &id);
+            if buried.is_ok() {
                 report_buried(&queue, &id, DROPPED);
             }
         });

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
 use super::Queue;
+use crate::Result;
 use crate::monitor::{MonitorSlot, Report};
 
 /// The reason of a failure if the worker gave none.
@@ -102,4 +103,13 @@ pub(super) fn report_start(queue: &Queue) {
 /// Reports a job that was moved to the dead jobs after its last attempt had ended.
 pub(super) fn report_buried(queue: &Queue, id: &str, reason: &str) {
     OutcomeReporter::new(queue, id, None).report(Outcome::Dead(reason));
+}
+
+/// Logs the failure of a write that no caller sees. The job then stays as it is until its claim expires.
+pub(super) fn log_if_failed<T>(written: &Result<T>, transition: &'static str, queue: &Queue, job_id: &str) {
+    if let Err(error) = written {
+        let queue = &queue.name;
+        let message = "the end of an attempt was not recorded; the job is retried when its claim has expired";
+        tracing::warn!(event = "job_write_failed", queue, job_id, transition, %error, "{message}");
+    }
 }

@@ -10,7 +10,7 @@ use tracing::Instrument as _;
 
 use super::claim::retry;
 use super::dispatcher::{Dispatcher, SlotEnd};
-use super::outcome::report_start;
+use super::outcome::{log_if_failed, report_start};
 use super::{Job, Queue, leases};
 use crate::recipes::once::process_id;
 use crate::recipes::supervisor::{
@@ -198,7 +198,8 @@ impl Queue {
         E: Into<Failure>,
     {
         if supervisor.is_stopping() {
-            let _ = job.give_back().await;
+            let id = job.id.clone();
+            log_if_failed(&job.give_back().await, "give_back", self, &id);
             return SlotEnd::Free;
         }
         let ownership = Ownership::new(job);
@@ -228,14 +229,13 @@ impl Queue {
         let causes = std::iter::successors(failure.source(), |cause| cause.source());
         let reason = causes.fold(failure.to_string(), |text, cause| format!("{text}: {cause}"));
         (self.on_failure.0)(job.id.clone(), failure);
-        // If one of these writes fails, the claim expires with its lease.
         if !job.has_ended() && !supervisor.is_stopping() {
-            let _ = job.fail_attempt(&reason).await;
+            log_if_failed(&job.fail_attempt(&reason).await, "bury", self, &job.id);
             return;
         }
         tracing::warn!(event = "work_failed", queue = self.name, job_id = job.id, error = reason, "a job failed");
         if !job.has_ended() {
-            let _ = job.unclaim().await;
+            log_if_failed(&job.unclaim().await, "give_back", self, &job.id);
         }
     }
 }
