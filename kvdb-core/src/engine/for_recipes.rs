@@ -16,7 +16,7 @@ pub(crate) use super::deadline::Deadline;
 use super::domain::Domain;
 pub(crate) use super::domain::{check_key, directory, relative_range};
 pub(crate) use super::job_ids::{microseconds, unix_microseconds};
-pub(crate) use super::keys::{DirectoryPage, DirectoryScan, KeySpan};
+pub(crate) use super::keys::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
 pub(crate) use super::lease::HeldKey;
 pub(crate) use super::lock::{ChangedLocks, ToTheEnd};
 use crate::backend::Recovery;

@@ -16,5 +16,5 @@ mod write;
 pub(crate) use at_once::{GetCall, PutCall};
 pub use list::{ListPage, Listing, Pages};
 pub(crate) use read::pair;
-pub(crate) use scan::{DirectoryPage, DirectoryScan, KeySpan};
+pub(crate) use scan::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
 pub(crate) use write::mismatched_reply;

@@ -29,6 +29,15 @@ pub(crate) struct KeySpan {
     pub(crate) limit: usize,
 }
 
+/// A directory to scan.
+#[derive(Debug)]
+pub(crate) struct ScannedDirectory<'a> {
+    /// It ends with a slash.
+    pub(crate) prefix: String,
+    /// The greatest name to return. `None` reads to the end of the directory.
+    pub(crate) last: Option<&'a str>,
+}
+
 /// One directory of a scan.
 #[derive(Debug, Default)]
 pub(crate) struct DirectoryPage {
@@ -41,14 +50,14 @@ pub(crate) struct DirectoryPage {
 }
 
 impl Engine {
-    /// Counts the keys of each directory up to the name `after`, and returns at most `limit` names behind it. The directories end
-    /// with a slash, and `lock` has the layout `Kvdb`.
+    /// Counts the keys of each directory up to the name `after`, and returns at most `limit` names behind it. The `lock` has
+    /// the layout `Kvdb`.
     ///
     /// # Errors
     /// The errors of a list; `Unsupported` without NATIVE_TXN.
     pub(crate) async fn scan_directories<const N: usize>(
         &self,
-        directories: &[String; N],
+        directories: &[ScannedDirectory<'_>; N],
         after: Option<&str>,
         limit: usize,
         lock: &str,
@@ -60,8 +69,11 @@ impl Engine {
             core.ensure_open()?;
             core.require(Capabilities::NATIVE_TXN)?;
             let mut txn = NativeTxn::default();
-            for directory in directories {
+            for ScannedDirectory { prefix: directory, last } in directories {
                 let mut range = core.target_range(Target::Tree(directory))?;
+                if let Some(last) = last {
+                    range.end = Bound::Included(core.domain.key(&format!("{directory}{last}"))?);
+                }
                 if let Some(after) = after {
                     let last = core.domain.key(&format!("{directory}{after}"))?;
                     txn.then.push(count(KeyRange { start: range.start.clone(), end: Bound::Included(last.clone()) }));
@@ -87,7 +99,7 @@ impl Engine {
                 _ => Err(mismatched_reply()),
             };
             let mut pages = [(); N].map(|()| DirectoryPage::default());
-            for (directory, prefix) in pages.iter_mut().zip(directories) {
+            for (directory, ScannedDirectory { prefix, .. }) in pages.iter_mut().zip(directories) {
                 if after.is_some() {
                     directory.count_before = page()?.count.ok_or_else(mismatched_reply)?;
                 }
@@ -105,7 +117,7 @@ impl Engine {
             }
             Ok(DirectoryScan { pages, lock_waiters, span_keys })
         };
-        let name = directories.first().map_or("", String::as_str);
+        let name = directories.first().map_or("", |directory| &directory.prefix);
         core.within(scanning).await.map_err(|error| core.explain(Operation::List, name, error))
     }
 

@@ -7,14 +7,19 @@
 //! differ, a bisection finds the last mark that is still good. A page proves nothing about the names after its end, so a search
 //! reports that no job is waiting only after it has reached the end of the directory.
 //!
+//! etcd counts the keys of a whole range, whatever the limit is. So after a full page, the next read of the jobs ends at a
+//! *horizon*, which the times in that page's ids put a few thousand jobs ahead. After a short page there is no horizon.
+//!
 //! If an operator deletes a running job, its claim has no job, and can hide one waiting job before the last mark until it ends.
+
+use std::time::Duration;
 
 use super::parked::ParkedJobs;
 use super::{Amount, FoundJobs, Search, WaitHints};
 use crate::Result;
-use crate::engine::for_recipes::{DirectoryPage, DirectoryScan, KeySpan};
+use crate::engine::for_recipes::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
 use crate::recipes::queue::Queue;
-use crate::recipes::queue::layout::{Candidate, Directory};
+use crate::recipes::queue::layout::{Candidate, Directory, JobName, name_after};
 
 /// How many claimed jobs lie between two marks, at least.
 const JOBS_PER_MARK: usize = 8;
@@ -22,9 +27,16 @@ const JOBS_PER_MARK: usize = 8;
 /// The most names that a request reads in each of its four long lists. Redis returns 2,000 in one call.
 const MOST_NAMES: usize = 480;
 
+/// About how many jobs lie before a horizon: so many that other workers rarely pass it between two searches.
+const JOBS_TO_HORIZON: usize = 2048;
+
+/// The jobs of one transaction have almost the same time, which says nothing about the pace of the producer.
+const NEAREST_HORIZON: Duration = Duration::from_millis(100);
+
 #[derive(Default)]
 pub(super) struct CountingSearch {
     marks: Vec<String>,
+    horizon: Horizon,
     /// The first few parked jobs.
     parked: ParkedJobs,
 }
@@ -36,17 +48,11 @@ struct Page {
     /// How many workers hold the watch lock or wait for it.
     idle_workers: usize,
     parked_keys: Vec<String>,
+    /// The name at which the read of the jobs has ended, if it was not the end of the directory.
+    horizon: Option<String>,
 }
 
 impl Page {
-    async fn read(queue: &Queue, after: Option<&str>, limit: usize, spans: &[KeySpan]) -> Result<Self> {
-        let layout = queue.layout();
-        let directories = [Directory::Jobs, Directory::Claims].map(|directory| layout.prefix(directory));
-        let scan = queue.kv.engine().scan_directories(&directories, after, limit, &layout.watch_lock(), spans).await?;
-        let DirectoryScan { pages: [jobs, claims], lock_waiters, span_keys } = scan;
-        Ok(Self { jobs, claims, idle_workers: lock_waiters, parked_keys: span_keys })
-    }
-
     const fn has_waiting_job_before(&self) -> bool {
         self.jobs.count_before != self.claims.count_before
     }
@@ -54,7 +60,35 @@ impl Page {
     /// Returns the last id up to which both lists are complete, or `None` if they reach the end of the queue.
     fn end(&self) -> Option<&String> {
         let full = [&self.jobs, &self.claims].into_iter().filter(|page| page.is_full);
-        full.filter_map(|page| page.names.last()).min()
+        full.filter_map(|page| page.names.last()).chain(&self.horizon).min()
+    }
+}
+
+/// Where the next read of the jobs ends.
+#[derive(Default)]
+struct Horizon {
+    /// `None` reads to the end of the directory.
+    name: Option<String>,
+    /// How many horizons have fallen into a pause between bursts of jobs since the queue was last short.
+    misses: u32,
+}
+
+impl Horizon {
+    fn follow(&mut self, page: &Page) {
+        self.name = None;
+        if page.jobs.is_full {
+            self.name = self.beyond(&page.jobs.names);
+        } else {
+            self.misses = if page.horizon.is_some() { self.misses + 1 } else { 0 };
+        }
+    }
+
+    fn beyond(&self, ids: &[String]) -> Option<String> {
+        let first = JobName::parse(ids.first()?)?.due;
+        let last = JobName::parse(ids.last()?)?.due;
+        let pages = u32::try_from(JOBS_TO_HORIZON / ids.len()).ok()?;
+        let nearest = NEAREST_HORIZON.saturating_mul(2_u32.saturating_pow(self.misses));
+        Some(name_after(last, last.duration_since(first).ok()?.saturating_mul(pages).max(nearest)))
     }
 }
 
@@ -74,6 +108,7 @@ impl CountingSearch {
         let mut waiting = Vec::new();
         let mut claimed_in_a_row = Some(0);
         loop {
+            self.horizon.follow(&page);
             let end = page.end();
             for id in page.jobs.names.iter().take_while(|id| end.is_none_or(|end| *id <= end)) {
                 if page.claims.names.binary_search(id).is_err() {
@@ -93,15 +128,33 @@ impl CountingSearch {
                 let candidates = waiting.into_iter().take(known).skip(left_to_others).collect();
                 return Ok(FoundJobs { candidates, hints: WaitHints { has_claims, has_other_waiters, next_due } });
             }
-            page = Page::read(queue, end.map(String::as_str), limit, &[]).await?;
+            page = self.read(queue, end.map(String::as_str), limit, &[]).await?;
         }
+    }
+
+    async fn read(&self, queue: &Queue, after: Option<&str>, limit: usize, spans: &[KeySpan]) -> Result<Page> {
+        let layout = queue.layout();
+        let horizon = self.horizon.name.as_deref().filter(|horizon| after < Some(*horizon));
+        let directories = [
+            ScannedDirectory { prefix: layout.prefix(Directory::Jobs), last: horizon },
+            ScannedDirectory { prefix: layout.prefix(Directory::Claims), last: None },
+        ];
+        let scan = queue.kv.engine().scan_directories(&directories, after, limit, &layout.watch_lock(), spans).await?;
+        let DirectoryScan { pages: [jobs, claims], lock_waiters, span_keys } = scan;
+        Ok(Page {
+            jobs,
+            claims,
+            idle_workers: lock_waiters,
+            parked_keys: span_keys,
+            horizon: horizon.map(str::to_owned),
+        })
     }
 
     /// Reads the parked jobs, and the page after the last mark that has no waiting job before it.
     async fn first_page(&mut self, queue: &Queue, limit: usize) -> Result<Page> {
         let page = loop {
             let spans = self.parked.spans(queue, limit);
-            let mut page = Page::read(queue, self.marks.last().map(String::as_str), limit, &spans.all).await?;
+            let mut page = self.read(queue, self.marks.last().map(String::as_str), limit, &spans.all).await?;
             self.parked.keys = page.parked_keys.drain(..).collect();
             // If the spans end at a job that is gone now, later scheduled jobs are still unknown.
             if spans.reach_the_end || self.parked.next_scheduled(queue).is_some() {
@@ -111,7 +164,7 @@ impl CountingSearch {
         if page.has_waiting_job_before() {
             let good_marks = self.count_good_marks(queue).await?;
             let after = good_marks.checked_sub(1).and_then(|last| self.marks.get(last));
-            return Page::read(queue, after.map(String::as_str), limit, &[]).await;
+            return self.read(queue, after.map(String::as_str), limit, &[]).await;
         }
         if self.marks.len() as u64 > page.jobs.count_before {
             // Most jobs between the marks are finished.
@@ -126,7 +179,7 @@ impl CountingSearch {
         let mut high = self.marks.len().saturating_sub(1);
         while low < high {
             let middle = low.midpoint(high);
-            if Page::read(queue, self.marks.get(middle).map(String::as_str), 0, &[]).await?.has_waiting_job_before() {
+            if self.read(queue, self.marks.get(middle).map(String::as_str), 0, &[]).await?.has_waiting_job_before() {
                 high = middle;
             } else {
                 low = middle + 1;
