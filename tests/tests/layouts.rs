@@ -262,8 +262,8 @@ async fn written() -> Result<Layouts> {
         ("failed job".into(), write_failed_job().await?),
         ("retrying job".into(), write_retrying_job().await?),
         ("once".into(), write_once().await?),
-        ("shards".into(), write_shards().await?),
-        ("second member".into(), write_second_member().await?),
+        ("shards".into(), Box::pin(write_shards()).await?),
+        ("second member".into(), Box::pin(write_second_member()).await?),
         ("parked jobs".into(), Box::pin(write_parked_jobs()).await?),
         ("periodic job".into(), Box::pin(write_periodic_job()).await?),
     ]))
@@ -305,7 +305,14 @@ async fn recipes_write_the_released_layouts() -> Result<()> {
     let written = soon(written()).await?;
     for release in RELEASES {
         for (recipe, rows) in fixture(release) {
-            assert_eq!(shapes(&written[&recipe]), shapes(&rows), "{recipe} of {release}");
+            // Releases record the last failure for fewer jobs, and ignore that key beside the others.
+            let is_reason = |shape: &String| shape.contains("/why/");
+            let released = shapes(&rows);
+            let mut written = shapes(&written[&recipe]);
+            if !released.iter().any(is_reason) {
+                written.retain(|shape| !is_reason(shape));
+            }
+            assert_eq!(written, released, "{recipe} of {release}");
         }
     }
     Ok(())

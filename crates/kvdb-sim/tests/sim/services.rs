@@ -29,7 +29,11 @@ pub(crate) fn wall_clock() -> impl Fn() -> SystemTime {
 }
 
 pub(crate) fn on_every_profile(test: impl AsyncFn(&Sim, [Handle; 2]) -> Result<()>) {
-    for profile in Profile::ALL {
+    on_profiles(Profile::ALL, test);
+}
+
+pub(crate) fn on_profiles(profiles: &[Profile], test: impl AsyncFn(&Sim, [Handle; 2]) -> Result<()>) {
+    for profile in profiles {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let sim = Sim::like(*profile);

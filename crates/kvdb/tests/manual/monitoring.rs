@@ -404,6 +404,25 @@ fn a_last_attempt_counts_only_as_dead() {
 }
 
 #[test]
+fn a_write_that_fails_to_end_an_attempt_is_logged() {
+    for (transition, tries, stop_after) in [("park", 2, 14), ("bury", 1, 14), ("give_back", 2, 1)] {
+        observe(Profile::Etcd, async |scene| {
+            let queue = Queue::new(&scene.kv, "mail").tries(tries).ttl(600 * SECOND);
+            queue.put("canary").await?;
+            let fail_in_an_outage = async |_| {
+                sleep(2 * SECOND).await;
+                scene.sim.outage();
+                Err("no mailbox")
+            };
+            queue.run_until(sleep(stop_after * SECOND), fail_in_an_outage).await?;
+            let log = take_log();
+            assert!(log.lines().any(|line| line.contains("job_write_failed") && line.contains(transition)), "{log}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_finished_job_whose_reply_is_lost_counts_as_finished() {
     for profile in Profile::ALL {
         observe(*profile, async |scene| {

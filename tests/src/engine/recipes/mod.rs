@@ -55,6 +55,7 @@ tests! {
         "13.35 two calls share a backlog, and each job runs once", needs(LEASES) => queue_workers::share_a_backlog;
         "13.35 jobs of the largest size fit into batches, also when they are due or retried", needs(LEASES) => @alone queue_workers::largest_jobs;
         "13.36 a delayed job waits for its time, and is counted", needs(LEASES) => queue_workers::delays;
+        "13.16 a job that an import has doubled runs once", needs(LEASES) => queue_workers::second_copies;
         "13.37 a job can be cancelled unless it runs", needs(LEASES) => queue_workers::cancels;
         "13.34 a failed job goes behind the due ones, and a snooze is no attempt", needs(LEASES) => queue_workers::retries;
         "13.29 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;

@@ -115,3 +115,23 @@ pub(super) async fn retries(ctx: Ctx) -> Proof {
     ensure_eq!([stats.waiting, stats.claimed, stats.scheduled], [0, 0, 1]);
     Ok(())
 }
+
+/// An import over a queue leaves a second copy of each job that has moved since the export.
+pub(super) async fn second_copies(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    let queue = queue(&ctx, &kv);
+    let running = queue.at(UNIX_EPOCH).put("running").await?;
+    let job = soon("a job", queue.next()).await??;
+    let failed = queue.put("failed").await?;
+    let is_parked = eventually("the retry", async || Ok(queue.stats().await?.retrying == 1));
+    queue.clone().backoff(HOUR, HOUR).run_until(is_parked, |_| ready(Err("no mailbox"))).await?;
+    kv.put(&format!("mail/jobs_scheduled/{running}"), "running").await?;
+    kv.put(&format!("mail/jobs/{failed}"), "failed").await?;
+
+    let retry = soon("the failed job", Queue::new(&kv, "mail").ttl(ctx.ttl(HOUR)).next()).await??;
+    ensure_eq!((&retry.id, retry.attempt), (&failed, 2));
+    retry.finish().await?;
+    job.finish().await?;
+    ensure_eq!(kv.list("mail").names().await?, Vec::<String>::new());
+    Ok(())
+}
