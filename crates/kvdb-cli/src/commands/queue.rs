@@ -106,7 +106,7 @@ struct Work {
     /// End after this many runs of the command
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// How often a job is tried [default: 5]
+    /// How many times a job is tried [default: 5, or as many as in a service if one has granted the job more]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     tries: Option<u32>,
     /// When a job is retried after a failure or a crash [default: 16s]
