@@ -381,7 +381,13 @@ pub(crate) fn given_back_job(a: Client, b: Client) {
 fn cancel_only_job(client: &Client, id: &str) {
     client.says("jobs", "1");
     client.says(&format!("cancel {id}"), "true");
-    client.says("list", "");
+    assert_no_job_is_left(client);
+}
+
+/// The release does not know that a retry has the key `why/ID`, and leaves it behind.
+fn assert_no_job_is_left(client: &Client) {
+    let keys = client.ask("list");
+    assert_eq!(keys.matches("queue/").count(), keys.matches("queue/why/").count(), "{keys}");
 }
 
 fn finish_only_job(client: &Client, job: &str, due: Instant) {
@@ -390,7 +396,7 @@ fn finish_only_job(client: &Client, job: &str, due: Instant) {
     client.says("claim", job);
     assert!(Instant::now() + TOLERANCE >= due, "{:?} got the job before it was due", client.version);
     client.does("finish");
-    client.says("list", "");
+    assert_no_job_is_left(client);
 }
 
 /// `a` holds a lock with the purpose `job`. `b` honours that lock, stands by, and runs the period when `a` has given up.

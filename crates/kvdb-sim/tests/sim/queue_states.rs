@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kvdb_core::prelude::*;
-use kvdb_core::recipes::{Queue, RunningJob};
+use kvdb_core::recipes::{JobState, Queue, RunningJob};
 use kvdb_sim::inject::Call;
 use kvdb_sim::{Profile, Sim};
 use tokio::time::{Instant, sleep, timeout};
@@ -179,6 +179,7 @@ fn a_full_store_accepts_every_transition() {
         queue.next().await?.finish_with([txn::put("result", "small")]).await?;
         queue.next().await?.fail_with("marked").await?;
         queue.clone().tries(1).next().await?.fail();
+        assert!(queue.make_due(&producer.after(MINUTE).put(large.clone()).await?).await?);
         sleep(SECOND).await;
         // The reply to a claim is lost, so it is given back without a fence.
         sim.lose_next_reply("worker");
@@ -215,6 +216,53 @@ fn a_full_store_accepts_every_transition() {
         for written in ["/claims/", "/jobs-failed/", "/jobs_scheduled/", "/dead/", "/why/", "\"failed\""] {
             assert!(seen.contains(written), "no transition has written {written}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn the_keys_of_a_list_do_not_grow_with_the_backlog() {
+    on_profiles(&[Profile::Etcd, Profile::Redis], async |sim, [kv, _]| {
+        let meter = Arc::new(Meter::default());
+        let operator = Queue::new(&meter.open(sim, "operator"), "mail");
+        let queue = Queue::new(&kv, "mail");
+        let mut costs = Vec::new();
+        for batches in [1, 10] {
+            for delay in [Duration::ZERO, Duration::from_micros(1), 600 * MINUTE].repeat(batches) {
+                (0..50).fold(kv.txn(), |all, _| all.then(queue.after(delay).put_op(""))).await?.or_err()?;
+            }
+            for state in [JobState::Waiting, JobState::Running, JobState::Retrying, JobState::Scheduled, JobState::Dead]
+            {
+                operator.jobs(state, 10).await?;
+            }
+            costs.push(meter.read().keys);
+        }
+        assert_eq!(costs, [30, 30]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_reason_belongs_to_the_last_attempt() {
+    on_every_profile(async |_, [kv, _]| {
+        let queue = Queue::new(&kv, "mail");
+        let id = queue.put("job").await?;
+        queue.next().await?.fail_with("no mailbox").await?;
+        let why = kv.get(&format!("mail/why/{id}")).await?.unwrap();
+        queue.next().await?.fail();
+        assert_eq!(kv.get(&why.key).await?, None);
+        // An older worker would have left it behind.
+        kv.put(&why.key, why.value).await?;
+        assert_eq!(queue.job(&id).await?.unwrap().reason, None);
+
+        // A worker with a lower limit keeps the reason that the work gave.
+        queue.next().await?.fail_with("mailbox full").await?;
+        assert!(timeout(MINUTE, queue.clone().tries(3).next()).await.is_err());
+        let dead = queue.job(&id).await?.unwrap();
+        assert_eq!(
+            (dead.state, dead.attempts, dead.reason.as_deref()),
+            (JobState::Dead, Some(3), Some("mailbox full"))
+        );
         Ok(())
     });
 }

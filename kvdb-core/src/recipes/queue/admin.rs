@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use super::Queue;
 use super::layout::{AFTER_ALL_NAMES, Claim, Directory, JobKey, JobKeys, JobState, LastFailure, Span, name_after};
+use super::listing::{self, Claims, JobInfo};
 use crate::{
     Bytes, CallOptions, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target, Txn,
 };
@@ -24,6 +25,9 @@ pub struct QueueStats {
     pub scheduled: u64,
     /// Jobs that were dead-lettered.
     pub dead: u64,
+    /// When the waiting job that has waited longest became due, or `None` if no job is waiting. A job that was revived or given
+    /// back, or whose worker has died, counts from the time at which it was first due.
+    pub oldest_due: Option<SystemTime>,
 }
 
 /// A job that was dead-lettered.
@@ -63,20 +67,80 @@ impl Queue {
     /// The errors of a list.
     pub async fn stats(&self) -> Result<QueueStats> {
         let layout = self.layout();
-        let now = name_after(self.now(), Duration::ZERO);
+        let now = self.now();
+        let present = name_after(now, Duration::ZERO);
         let count = async |span: Span| span.list(&self.kv).count().await;
-        let claims = async { self.kv.list(&layout.prefix(Directory::Claims)).await };
         let dead = async { self.kv.count(&layout.prefix(Directory::Dead)).await };
         let (jobs, in_backoff, scheduled, claims, dead) = tokio::try_join!(
-            count(layout.jobs_unless_scheduled_from(&now)),
-            count(layout.span(Directory::Failed, &now, AFTER_ALL_NAMES)),
-            count(layout.span(Directory::Scheduled, &now, AFTER_ALL_NAMES)),
-            claims,
+            count(layout.jobs_unless_scheduled_from(&present)),
+            count(layout.span(Directory::Failed, &present, AFTER_ALL_NAMES)),
+            count(layout.span(Directory::Scheduled, &present, AFTER_ALL_NAMES)),
+            Claims::read(self),
             dead
         )?;
-        let claimed = claims.iter().filter(|claim| Claim::of(claim) != Claim::Restored).count() as u64 + in_backoff;
-        let retrying = claims.iter().filter(|claim| Claim::of(claim) == Claim::Failed).count() as u64 + in_backoff;
-        Ok(QueueStats { waiting: jobs.saturating_sub(claimed), claimed, retrying, scheduled, dead })
+        let claimed = claims.len() as u64 + in_backoff;
+        let retrying = claims.ids(Claim::Failed).count() as u64 + in_backoff;
+        let waiting = jobs.saturating_sub(claimed);
+        let oldest_due = if waiting > 0 { listing::oldest_due(self, &claims, now).await? } else { None };
+        Ok(QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due })
+    }
+
+    /// Returns the first `limit` jobs of a state, in the order in which they are due. Dead jobs are in the order of their ids.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// use kvdb::recipes::{JobState, Queue};
+    ///
+    /// let mail = Queue::new(&kv, "mail");
+    /// # let id = mail.put("welcome user 7").await?;
+    /// # mail.next().await?.fail_with("the mail server is down").await?;
+    /// for job in mail.jobs(JobState::Retrying, 100).await? {
+    ///     println!("{} has failed {:?} times: {:?}", job.id, job.attempts, job.reason);
+    ///     mail.make_due(&job.id).await?; // the mail server is back
+    /// }
+    /// # assert_eq!(mail.next().await?.attempt, 2);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The list is not a snapshot, so a job that changes its state during the call can be missing or out of date. With NATIVE_TXN,
+    /// the store returns only the claims and about as many jobs as you ask for, however long the backlog is.
+    ///
+    /// # Errors
+    /// Fails if a read fails.
+    pub async fn jobs(&self, state: JobState, limit: usize) -> Result<Vec<JobInfo>> {
+        listing::first_jobs(self, state, limit).await
+    }
+
+    /// Looks up a job by its id. Returns `None` if the job has finished, was removed, or never existed.
+    ///
+    /// # Errors
+    /// Fails if the read fails.
+    pub async fn job(&self, id: &str) -> Result<Option<JobInfo>> {
+        listing::one_job(self, id).await
+    }
+
+    /// Makes a retrying or scheduled job due now. The job keeps its attempts, and goes behind the jobs that are already due.
+    ///
+    /// Returns `false`, and changes nothing, if the job is in another state or does not exist. Use [`revive`](Self::revive) for
+    /// a dead job.
+    ///
+    /// # Errors
+    /// Fails if the transaction fails. If its outcome is unknown, call this again: `false` can then also mean that it succeeded.
+    pub async fn make_due(&self, id: &str) -> Result<bool> {
+        let layout = self.layout();
+        loop {
+            let job = JobKeys::read(&self.kv, layout, id).await?;
+            let now = self.now();
+            let (Some(state @ (JobState::Retrying | JobState::Scheduled)), Some(copy)) =
+                (job.state(layout, now), job.live_copy())
+            else {
+                return Ok(false);
+            };
+            if self.commit(layout.make_due(&job, state, copy.value.clone(), now)).await? {
+                return Ok(true);
+            }
+        }
     }
 
     /// Returns the sorted names of the queues that have jobs, also dead ones. This reads the names of all keys of the domain.
@@ -134,6 +198,10 @@ impl Queue {
     pub async fn dead_jobs(&self) -> Result<Vec<DeadJob>> {
         let layout = self.layout();
         let dead = self.dead().await?;
+        // Retrying jobs have reasons too, and there can be many.
+        if dead.is_empty() {
+            return Ok(Vec::new());
+        }
         let reasons = self.kv.list(&layout.prefix(Directory::Reasons)).await?;
         let reasons: BTreeMap<&str, &KvPair> =
             reasons.iter().filter_map(|pair| Some((layout.name_in(Directory::Reasons, &pair.key)?, pair))).collect();

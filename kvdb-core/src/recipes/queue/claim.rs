@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::layout::{Candidate, ClaimReply, ParkedReply, Parking, Pause, Tries};
+use super::layout::{Candidate, ClaimReply, Directory, FailedAttempt, LastFailure, ParkedReply, Parking, Pause, Tries};
 use super::leases::{self, ClaimLease};
 use super::outcome::{log_if_failed, report_buried};
 use super::{Job, Queue};
@@ -135,8 +135,10 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
     }
     // The job may crash its workers. Its backoff separates it from the jobs that ran beside it.
     if queue.is_supervised && attempts > 1 && candidate.has_expired() {
+        let reason = &last_reason(queue, &candidate).await?;
         let parking = |value| {
-            let pause = Pause::Backoff(queue.retry_policy().pause_after(attempts, queue.kv.engine().random()));
+            let length = queue.retry_policy().pause_after(attempts, queue.kv.engine().random());
+            let pause = Pause::Backoff { length, reason };
             layout.park(Parking { id: &candidate.id, value, attempts, pause, now: queue.now() })
         };
         return move_waiting(queue, &candidate, parking).await.map(ControlFlow::Break);
@@ -178,18 +180,28 @@ async fn send(queue: &Queue, parts: Vec<Txn>) -> Vec<Result<TxnReply>> {
 
 /// Moves a waiting job that has no attempt left to the dead jobs.
 async fn bury_waiting(queue: &Queue, candidate: &Candidate) -> Result<ClaimOutcome> {
-    let attempts = candidate.attempts();
-    let reason = &if candidate.has_expired() {
-        format!("the claim of attempt {attempts} expired, for example because its worker crashed")
-    } else {
-        format!("it has had {attempts} attempts, and the worker that found it allows no more")
-    };
-    let burial = |value| queue.layout().bury(&candidate.id, value, queue.now(), reason);
+    let reason = &last_reason(queue, candidate).await?;
+    let failure = FailedAttempt { attempt: candidate.attempts(), at: queue.now(), reason };
+    let burial = |value| queue.layout().bury(&candidate.id, value, failure);
     let outcome = move_waiting(queue, candidate, burial).await?;
     if matches!(outcome, ClaimOutcome::Moved) {
         report_buried(queue, &candidate.id, reason);
     }
     Ok(outcome)
+}
+
+/// Returns why the last attempt of a waiting job has failed.
+async fn last_reason(queue: &Queue, candidate: &Candidate) -> Result<String> {
+    let attempts = candidate.attempts();
+    let why = queue.kv.get(&queue.layout().key(Directory::Reasons, &candidate.id)).await?;
+    let failure = why.as_ref().map(LastFailure::read).filter(|failure| failure.attempt == Some(attempts));
+    Ok(match failure.and_then(|failure| failure.reason) {
+        Some(reason) => reason,
+        None if candidate.has_expired() => {
+            format!("the claim of attempt {attempts} expired, for example because its worker crashed")
+        }
+        None => format!("it has had {attempts} attempts, and the worker that found it allows no more"),
+    })
 }
 
 /// Commits the writes that `writes` makes of the value of a job, if the job is still waiting.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_core::future::BoxFuture;
 
 use super::Queue;
-use super::layout::{Candidate, Directory, FinishReply, Parking, Pause};
+use super::layout::{Candidate, Directory, FailedAttempt, FinishReply, Parking, Pause};
 use super::leases::{self, ClaimLease};
 use super::outcome::{DROPPED, Outcome, OutcomeReporter, log_if_failed, report_buried};
 use crate::engine::for_recipes::HeldKey;
@@ -81,7 +81,8 @@ impl Job {
         lease.kept.revoke_on_drop(false);
         let id = candidate.id.to_string();
         let attempt = candidate.attempts() + 1;
-        let burial = || Burial { queue: queue.clone(), id: id.clone(), value: value.clone(), fence: fence.clone() };
+        let burial =
+            || Burial { queue: queue.clone(), id: id.clone(), value: value.clone(), attempt, fence: fence.clone() };
         let last_try = LastTry(Mutex::new(queue.retry_policy().is_last(attempt).then(burial)));
         Self {
             outcome: OutcomeReporter::new(queue, &id, Some(attempt)),
@@ -195,7 +196,7 @@ impl Job {
     }
 
     pub(super) async fn bury(&self, reason: &str) -> Result<()> {
-        let burial = self.queue.layout().bury(&self.id, self.value.clone(), self.queue.now(), reason);
+        let burial = self.queue.layout().bury(&self.id, self.value.clone(), self.failure(reason));
         self.end(burial, Outcome::Dead(reason)).await
     }
 
@@ -208,7 +209,11 @@ impl Job {
         self.end(self.parking(self.attempt - 1, Pause::Snooze(pause)), Outcome::Snoozed).await
     }
 
-    fn parking(&self, attempts: u32, pause: Pause) -> Vec<TxnOp> {
+    fn failure<'a>(&self, reason: &'a str) -> FailedAttempt<'a> {
+        FailedAttempt { attempt: self.attempt, at: self.queue.now(), reason }
+    }
+
+    fn parking(&self, attempts: u32, pause: Pause<'_>) -> Vec<TxnOp> {
         let now = self.queue.now();
         self.queue.layout().park(Parking { id: &self.id, value: self.value.clone(), attempts, pause, now })
     }
@@ -223,11 +228,11 @@ impl Job {
         self.outcome.report(failed);
         let Self { queue, id, attempt, .. } = self;
         if queue.is_supervised {
-            let pause = queue.retry_policy().pause_after(*attempt, queue.kv.engine().random());
-            let parked = self.end(self.parking(*attempt, Pause::Backoff(pause)), failed).await;
+            let length = queue.retry_policy().pause_after(*attempt, queue.kv.engine().random());
+            let parked = self.end(self.parking(*attempt, Pause::Backoff { length, reason }), failed).await;
             log_if_failed(&parked, "park", queue, id);
         } else {
-            let then = queue.layout().mark_failed(id, &self.lease.kept.id);
+            let then = queue.layout().mark_failed(id, &self.lease.kept, self.failure(reason));
             let mark = Txn { then, fence: Some(self.fence()), ..Txn::default() };
             log_if_failed(&queue.kv.txn_opts(mark, CallOptions::default()).await, "mark_failed", queue, id);
         }
@@ -274,7 +279,7 @@ impl Job {
     /// As [`Job::fail`]. After the last attempt it waits until the job is dead-lettered, and stores the time and `reason` with it, which
     /// [`Queue::dead_jobs`] returns. Returns whether the job is dead now.
     ///
-    /// After an earlier try it marks the job, so that [`Queue::stats`] counts it as `retrying`. In an outage it waits for that
+    /// After an earlier attempt it marks the job as retrying, and stores `reason` for [`Queue::job`]. In an outage it waits for that
     /// write until the handle's timeout, and logs its error.
     ///
     /// ```
@@ -368,15 +373,16 @@ struct Burial {
     queue: Queue,
     id: String,
     value: Bytes,
+    attempt: u32,
     fence: Fence,
 }
 
 impl Drop for LastTry {
     fn drop(&mut self) {
-        let Some(Burial { queue, id, value, fence }) = self.0.lock().take() else { return };
+        let Some(Burial { queue, id, value, attempt, fence }) = self.0.lock().take() else { return };
         // If this fails, the next worker that finds the job dead-letters it.
         queue.kv.engine().runtime().clone().spawn(async move {
-            let then = queue.layout().bury(&id, value, queue.now(), DROPPED);
+            let then = queue.layout().bury(&id, value, FailedAttempt { attempt, at: queue.now(), reason: DROPPED });
             let burial = Txn { then, fence: Some(fence), ..Txn::default() };
             let buried = queue.kv.txn_opts(burial, CallOptions::default()).await;
             log_if_failed(&buried, "bury", &queue, &id);

@@ -10,7 +10,7 @@
 //! | [`next`] | the worker behind [`Queue::next`] |
 //! | [`worker`], [`dispatcher`], [`candidates`] | the worker behind [`Queue::run_until`], which claims and finishes many jobs with one request |
 //! | [`leases`], [`restored`] | the leases of claims, and claims that have lost theirs in an import |
-//! | [`delayed`], [`admin`] | the calls of producers and operators |
+//! | [`delayed`], [`admin`], [`listing`] | the calls of producers and operators |
 //!
 //! Timing: a worker takes the first waiting job immediately, by a search and a claim. If there is none, it queues for the
 //! *watch lock*. The holder of that lock watches for jobs, and the other idle workers send nothing. Busy workers leave the first
@@ -28,6 +28,7 @@ mod finder;
 mod job;
 mod layout;
 mod leases;
+mod listing;
 mod next;
 mod outcome;
 mod restored;
@@ -46,8 +47,10 @@ pub use self::delayed::Delayed;
 use self::delayed::Due;
 use self::finder::JobFinder;
 pub use self::job::Job;
+pub use self::layout::JobState;
 use self::layout::Layout;
 use self::leases::SpareLeases;
+pub use self::listing::JobInfo;
 use self::retry_policy::RetryPolicy;
 pub use self::worker::RunningJob;
 use super::supervisor::{DEFAULT_DRAIN, JobTimeout, OnFailure, RetryDelay};

@@ -14,6 +14,7 @@ mod persistent_faults;
 mod prefix;
 mod prefix_faults;
 mod queue;
+mod queue_operator;
 mod queue_parts;
 mod queue_workers;
 mod rw_lock;
@@ -56,6 +57,8 @@ tests! {
         "13.35 jobs of the largest size fit into batches, also when they are due or retried", needs(LEASES) => @alone queue_workers::largest_jobs;
         "13.36 a delayed job waits for its time, and is counted", needs(LEASES) => queue_workers::delays;
         "13.16 a job that an import has doubled runs once", needs(LEASES) => queue_workers::second_copies;
+        "13.38 the jobs of each state are listed in due order, with their last failures", needs(LEASES) => queue_operator::lists;
+        "13.38 a retrying or scheduled job is made due with its attempts", needs(LEASES) => queue_operator::makes_due;
         "13.37 a job can be cancelled unless it runs", needs(LEASES) => queue_workers::cancels;
         "13.34 a failed job goes behind the due ones, and a snooze is no attempt", needs(LEASES) => queue_workers::retries;
         "13.29 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;

@@ -7,12 +7,13 @@
 //! |---|---|---|
 //! | waiting | `jobs/ID`, or a parked key that is due | `claim` → running; `bury` → dead if no attempt is left; `park` → retrying if a later attempt has crashed; `cancel` → gone |
 //! | running | `jobs/ID`, and `claims/ID` on the worker's lease | `finish` → gone; `give_back` → waiting; `park` → retrying or scheduled; `mark_failed` → retrying; `bury` → dead; the lease expires → waiting |
-//! | retrying | the parked key `jobs-failed/NAME`; or `jobs/ID`, and `claims/ID` with the value `failed` | its time comes, or the lease expires → waiting; `cancel` → gone |
-//! | scheduled | the parked key `jobs_scheduled/ID` if it was added with a delay, or `jobs_scheduled/NAME` if it was snoozed | its time comes → waiting; `cancel` → gone |
+//! | retrying | the parked key `jobs-failed/NAME`; or `jobs/ID`, and `claims/ID` with the value `failed` | its time comes, the lease expires, or `make_due` → waiting; `cancel` → gone |
+//! | scheduled | the parked key `jobs_scheduled/ID` if it was added with a delay, or `jobs_scheduled/NAME` if it was snoozed | its time comes, or `make_due` → waiting; `cancel` → gone |
 //! | dead | `dead/ID` | `revive` → waiting; `discard` → gone |
 //!
 //! Exactly one of `jobs/ID`, a parked key and `dead/ID` has the job's value. Two more keys describe a job without deciding its
-//! state: `tries/ID` counts its attempts and names its parked key ([`Tries`]), and `why/ID` has its last failure ([`LastFailure`]).
+//! state: `tries/ID` counts its attempts and names its parked key ([`Tries`]), and `why/ID` has its last failure ([`LastFailure`])
+//! until its next claim.
 //! Idle workers queue for the lock `turn`.
 //!
 //! An import, `del` or `mv` can leave any other combination of keys. [`JobKeys::state`] gives each one a state: a claim on a lease
@@ -34,9 +35,10 @@ use std::ops::Bound;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) use self::candidate::Candidate;
-pub(super) use self::state::{Claim, JobKeys, JobState};
+pub use self::state::JobState;
+pub(super) use self::state::{Claim, JobKeys};
 pub(super) use self::transitions::{ClaimReply, FinishReply, ParkedReply, Parking, Pause, is_worker_step};
-pub(super) use self::values::{LastFailure, Tries};
+pub(super) use self::values::{FailedAttempt, LastFailure, Tries};
 use crate::builders::List;
 use crate::engine::for_recipes::{microseconds, unix_microseconds};
 use crate::{Handle, KvdbExt as _};
@@ -112,6 +114,19 @@ impl Layout<'_> {
     /// Returns the name of a parked key within its directory, or `None` for any other key.
     pub(super) fn parked_name(self, key: &str) -> Option<&str> {
         self.name_in(Directory::Failed, key).or_else(|| self.name_in(Directory::Scheduled, key))
+    }
+
+    /// Returns the name of a key that has the value of a job.
+    pub(super) fn job_name(self, key: &str) -> Option<&str> {
+        Directory::WITH_JOBS.into_iter().find_map(|directory| self.name_in(directory, key))
+    }
+
+    /// Returns the id of the job whose value a key has.
+    pub(super) fn id_of(self, key: &str) -> Option<&str> {
+        match self.parked_name(key) {
+            Some(name) => JobName::parse(name).map(|name| name.id),
+            None => self.job_name(key),
+        }
     }
 
     pub(super) fn watch_lock(self) -> String {

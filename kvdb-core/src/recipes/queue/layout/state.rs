@@ -1,16 +1,18 @@
 //! Derives the state of a job from its keys.
 
+use std::fmt;
 use std::time::SystemTime;
 
 use super::{Directory, JobName, Layout, Tries};
 use crate::{Compare, Handle, KvPair, KvdbExt as _, Result, Revision, txn};
 
-/// The state of a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::recipes::queue) enum JobState {
-    /// The job is due, and no worker has it.
+/// The state of a job in a [`Queue`](crate::recipes::Queue). It is displayed as its name in lower case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum JobState {
+    /// The job is due, and no worker has it. This includes a retry whose time has come.
     Waiting,
-    /// A worker has the job.
+    /// A worker has the job, or has died or dropped it less than a TTL ago.
     Running,
     /// The job has failed, and its next attempt is not due yet.
     Retrying,
@@ -18,6 +20,32 @@ pub(in crate::recipes::queue) enum JobState {
     Scheduled,
     /// The job was dead-lettered.
     Dead,
+}
+
+impl JobState {
+    /// Returns the state of a job that is not dead, by the key that has its value and by its claim.
+    pub(in crate::recipes::queue) fn of(layout: Layout<'_>, key: &str, claim: Option<Claim>, now: SystemTime) -> Self {
+        let is_due = layout.parked_name(key).and_then(JobName::parse).is_none_or(|name| name.due <= now);
+        match claim {
+            Some(Claim::Held) => Self::Running,
+            Some(Claim::Failed) => Self::Retrying,
+            Some(Claim::Restored) | None if is_due => Self::Waiting,
+            Some(Claim::Restored) | None if layout.name_in(Directory::Failed, key).is_some() => Self::Retrying,
+            Some(Claim::Restored) | None => Self::Scheduled,
+        }
+    }
+}
+
+impl fmt::Display for JobState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Waiting => "waiting",
+            Self::Running => "running",
+            Self::Retrying => "retrying",
+            Self::Scheduled => "scheduled",
+            Self::Dead => "dead",
+        })
+    }
 }
 
 /// What the key `claims/ID` means.
@@ -55,7 +83,8 @@ pub(in crate::recipes::queue) struct JobKeys {
     delayed: Option<KvPair>,
     pub(in crate::recipes::queue) dead: Option<KvPair>,
     /// The parked key that `tries` names.
-    pub(super) parked: Option<KvPair>,
+    parked: Option<KvPair>,
+    pub(in crate::recipes::queue) why: Option<KvPair>,
 }
 
 impl JobKeys {
@@ -66,46 +95,49 @@ impl JobKeys {
     /// Reads the keys of a job. That takes a second request if `tries/ID` names a parked key.
     pub(in crate::recipes::queue) async fn read(kv: &Handle, layout: Layout<'_>, id: &str) -> Result<Self> {
         let keys = Self::DIRECTORIES.map(|directory| layout.key(directory, id));
+        let why = layout.key(Directory::Reasons, id);
         let mut parked_key = None;
         loop {
-            let reply = keys.iter().chain(&parked_key).fold(kv.txn(), |reads, key| reads.then(txn::get(key))).await?;
+            let reply = keys
+                .iter()
+                .chain([&why])
+                .chain(&parked_key)
+                .fold(kv.txn(), |reads, key| reads.then(txn::get(key)))
+                .await?;
             let mut pairs = reply.results.iter().map(|result| result.pair().cloned());
-            let [claim, tries, job, delayed, dead, parked] = std::array::from_fn(|_| pairs.next().flatten());
+            let [claim, tries, job, delayed, dead, why, parked] = std::array::from_fn(|_| pairs.next().flatten());
             let tries = tries.map(|pair| Tries::read(layout, &pair));
             let named = tries.as_ref().and_then(Tries::parked_key).map(str::to_owned);
             let named = named.filter(|named| !keys.contains(named));
             if named == parked_key {
-                return Ok(Self { id: id.to_owned(), claim, tries, job, delayed, dead, parked });
+                return Ok(Self { id: id.to_owned(), claim, tries, job, delayed, dead, parked, why });
             }
             parked_key = named;
         }
     }
 
     /// Returns the key that has the job's value, not counting a dead job.
-    pub(super) fn live_copy(&self) -> Option<&KvPair> {
+    pub(in crate::recipes::queue) fn live_copy(&self) -> Option<&KvPair> {
         self.job.as_ref().or(self.delayed.as_ref()).or(self.parked.as_ref())
     }
 
     /// Returns the state of the job, or `None` if it is gone.
     pub(in crate::recipes::queue) fn state(&self, layout: Layout<'_>, now: SystemTime) -> Option<JobState> {
         let claim = self.claim.as_ref().map(Claim::of);
-        let Some(copy) = self.live_copy() else {
-            return match claim {
-                // Its worker still has the value.
-                Some(Claim::Held) => Some(JobState::Running),
-                Some(Claim::Failed | Claim::Restored) | None => self.dead.as_ref().map(|_| JobState::Dead),
-            };
-        };
-        let is_due = layout.parked_name(&copy.key).and_then(JobName::parse).is_none_or(|name| name.due <= now);
-        Some(match claim {
-            Some(Claim::Held) => JobState::Running,
-            Some(Claim::Failed) => JobState::Retrying,
-            Some(Claim::Restored) | None if is_due => JobState::Waiting,
-            Some(Claim::Restored) | None if layout.name_in(Directory::Failed, &copy.key).is_some() => {
-                JobState::Retrying
-            }
-            Some(Claim::Restored) | None => JobState::Scheduled,
-        })
+        match self.live_copy() {
+            Some(copy) => Some(JobState::of(layout, &copy.key, claim, now)),
+            // Its worker still has the value.
+            None if claim == Some(Claim::Held) => Some(JobState::Running),
+            None => self.dead.as_ref().map(|_| JobState::Dead),
+        }
+    }
+
+    pub(in crate::recipes::queue) fn attempts(&self) -> u32 {
+        self.tries.as_ref().map_or(0, |tries| tries.count)
+    }
+
+    pub(super) fn parked_keys(&self) -> impl Iterator<Item = &str> {
+        self.delayed.iter().chain(&self.parked).map(|parked| parked.key.as_str())
     }
 
     /// Returns the conditions that none of the keys has changed since it was read.

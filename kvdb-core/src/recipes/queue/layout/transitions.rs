@@ -7,17 +7,20 @@ use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
 use super::{
-    Candidate, Claim, Directory, JobKey, JobKeys, JobName, JobState, LastFailure, Layout, Tries, WATCH_LOCK, claimed_id,
+    Candidate, Claim, Directory, FailedAttempt, JobKey, JobKeys, JobName, JobState, Layout, Tries, WATCH_LOCK,
+    claimed_id,
 };
-use crate::{Bytes, Compare, Fence, KvPair, LeaseId, NativeOp, NativeTxn, Op, Txn, TxnOp, TxnReply, TxnResult, txn};
+use crate::{
+    Bytes, Compare, Fence, KvPair, Lease, LeaseId, NativeOp, NativeTxn, Op, Txn, TxnOp, TxnReply, TxnResult, txn,
+};
 
 /// The most bytes that a worker may add to a full store with one transition, not counting the job that it moves.
 const MOST_NEW_BYTES: usize = 4096;
 
 /// Why a job is parked.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::recipes::queue) enum Pause {
-    Backoff(Duration),
+pub(in crate::recipes::queue) enum Pause<'a> {
+    Backoff { length: Duration, reason: &'a str },
     Snooze(Duration),
 }
 
@@ -28,7 +31,7 @@ pub(in crate::recipes::queue) struct Parking<'a> {
     pub(in crate::recipes::queue) value: Bytes,
     /// The attempts that count.
     pub(in crate::recipes::queue) attempts: u32,
-    pub(in crate::recipes::queue) pause: Pause,
+    pub(in crate::recipes::queue) pause: Pause<'a>,
     pub(in crate::recipes::queue) now: SystemTime,
 }
 
@@ -64,6 +67,9 @@ impl Layout<'_> {
             None => txn::get(key(Directory::Jobs)),
         });
         then.extend(job.parked_keys().map(txn::delete));
+        if job.tries.as_ref().is_some_and(Tries::may_have_failed) {
+            then.push(txn::delete(key(Directory::Reasons)));
+        }
         let otherwise = vec![txn::get(key(Directory::Claims)), txn::get(key(Directory::Tries))];
         Txn { when: self.is_waiting(job), then, otherwise, ..Txn::default() }
     }
@@ -111,30 +117,64 @@ impl Layout<'_> {
 
     /// Running → retrying or scheduled.
     pub(in crate::recipes::queue) fn park(self, job: Parking<'_>) -> Vec<TxnOp> {
-        let (directory, pause) = match job.pause {
-            Pause::Backoff(pause) => (Directory::Failed, pause),
-            Pause::Snooze(pause) => (Directory::Scheduled, pause),
-        };
-        let name = JobName::format(job.id, job.now, pause);
+        let Parking { id, value, attempts, pause, now } = job;
+        match pause {
+            Pause::Snooze(length) => {
+                self.parked_in(Directory::Scheduled, id, &JobName::format(id, now, length), value, attempts)
+            }
+            Pause::Backoff { length, reason } => {
+                let mut writes =
+                    self.parked_in(Directory::Failed, id, &JobName::format(id, now, length), value, attempts);
+                writes.push(self.why(id, FailedAttempt { attempt: attempts, at: now, reason }, None));
+                writes
+            }
+        }
+    }
+
+    fn parked_in(self, directory: Directory, id: &str, name: &str, value: Bytes, attempts: u32) -> Vec<TxnOp> {
         vec![
-            txn::delete(self.key(Directory::Jobs, job.id)),
-            txn::delete(self.key(Directory::Claims, job.id)),
-            txn::put(self.key(Directory::Tries, job.id), Tries::of_parked_job(job.attempts, directory, &name)),
-            txn::put(self.key(directory, &name), job.value),
+            txn::delete(self.key(Directory::Jobs, id)),
+            txn::delete(self.key(Directory::Claims, id)),
+            txn::put(self.key(Directory::Tries, id), Tries::of_parked_job(attempts, directory, name)),
+            txn::put(self.key(directory, name), value),
         ]
     }
 
+    fn why(self, id: &str, failure: FailedAttempt<'_>, retry_at: Option<SystemTime>) -> TxnOp {
+        txn::put(self.key(Directory::Reasons, id), failure.value(retry_at))
+    }
+
     /// Running → retrying, until the lease expires. This is how a worker without a backoff fails a job.
-    pub(in crate::recipes::queue) fn mark_failed(self, id: &str, lease: &LeaseId) -> Vec<TxnOp> {
-        vec![txn::put(self.key(Directory::Claims, id), Claim::FAILED).lease(lease)]
+    pub(in crate::recipes::queue) fn mark_failed(
+        self,
+        id: &str,
+        lease: &Lease,
+        failure: FailedAttempt<'_>,
+    ) -> Vec<TxnOp> {
+        let mark = txn::put(self.key(Directory::Claims, id), Claim::FAILED).lease(&lease.id);
+        vec![mark, self.why(id, failure, failure.at.checked_add(lease.ttl))]
     }
 
     /// Running → dead.
-    pub(in crate::recipes::queue) fn bury(self, id: &str, value: Bytes, now: SystemTime, reason: &str) -> Vec<TxnOp> {
-        let why = txn::put(self.key(Directory::Reasons, id), LastFailure::value(now, reason));
+    pub(in crate::recipes::queue) fn bury(self, id: &str, value: Bytes, failure: FailedAttempt<'_>) -> Vec<TxnOp> {
         let mut writes = self.finish(id);
-        writes.extend([txn::put(self.key(Directory::Dead, id), value), why]);
+        writes.extend([txn::put(self.key(Directory::Dead, id), value), self.why(id, failure, None)]);
         writes
+    }
+
+    /// Retrying or scheduled → waiting. The job is parked under the present time, with its attempts and its last failure.
+    pub(in crate::recipes::queue) fn make_due(
+        self,
+        job: &JobKeys,
+        state: JobState,
+        value: Bytes,
+        now: SystemTime,
+    ) -> Txn {
+        let directory = if state == JobState::Retrying { Directory::Failed } else { Directory::Scheduled };
+        let name = JobName::format(&job.id, now, Duration::ZERO);
+        let mut then = self.parked_in(directory, &job.id, &name, value, job.attempts());
+        then.extend(job.parked_keys().map(txn::delete));
+        Txn { when: job.unchanged(self), then, ..Txn::default() }
     }
 
     /// Deletes a [`Claim::Restored`], which no lease would ever end.
@@ -145,9 +185,9 @@ impl Layout<'_> {
 
     /// Waiting, retrying or scheduled → gone.
     pub(in crate::recipes::queue) fn cancel(self, job: &JobKeys) -> Txn {
-        let directories = [Directory::Claims, Directory::Tries, Directory::Jobs, Directory::Scheduled];
-        let mut then = Vec::from(directories.map(|directory| txn::delete(self.key(directory, &job.id))));
-        then.extend(job.parked.iter().map(|parked| txn::delete(&parked.key)));
+        let mut then = self.finish(&job.id);
+        then.extend(job.parked_keys().map(txn::delete));
+        then.extend(job.why.iter().filter(|_| job.dead.is_none()).map(|why| txn::delete(&why.key)));
         Txn { when: job.unchanged(self), then, ..Txn::default() }
     }
 

@@ -31,7 +31,7 @@ pub(super) enum LastStep {
 }
 
 impl Tries {
-    pub(super) fn read(layout: Layout<'_>, pair: &KvPair) -> Self {
+    pub(in crate::recipes::queue) fn read(layout: Layout<'_>, pair: &KvPair) -> Self {
         let mut words = pair.text().unwrap_or_default().splitn(2, ' ');
         let count = words.next().unwrap_or_default();
         // A claim deletes the key that is named here, so it must be a parked key of this job.
@@ -45,6 +45,11 @@ impl Tries {
             None => LastStep::Claimed,
         };
         Self { count: count.parse().unwrap_or(0), revision: pair.modified_index, last_step }
+    }
+
+    /// Returns whether the job can have a key `why/ID`. If the job was given back, its claim has deleted that key.
+    pub(super) fn may_have_failed(&self) -> bool {
+        self.count > 0 && self.last_step != LastStep::GivenBack
     }
 
     pub(super) fn parked_key(&self) -> Option<&str> {
@@ -68,26 +73,49 @@ impl Tries {
     }
 }
 
-/// The key `why/ID`: JSON with `at` in Unix milliseconds, and `reason`.
+/// The key `why/ID`: JSON with `at` in Unix milliseconds, `reason`, `attempt`, and for a failed claim `retry_at`.
+///
+/// 0.1.4 and earlier write it only for dead jobs, and without `attempt`. They leave it behind when they claim or cancel a retry.
 #[derive(Clone, Debug, Default)]
 pub(in crate::recipes::queue) struct LastFailure {
     pub(in crate::recipes::queue) at: Option<SystemTime>,
     pub(in crate::recipes::queue) reason: Option<String>,
+    pub(in crate::recipes::queue) attempt: Option<u32>,
+    /// When a [`Claim::Failed`](super::Claim::Failed) expires. The name of a parked key has that time itself.
+    pub(in crate::recipes::queue) retry_at: Option<SystemTime>,
 }
 
 impl LastFailure {
     pub(in crate::recipes::queue) fn read(pair: &KvPair) -> Self {
         let fields: Value = pair.json().unwrap_or_default();
-        let at = fields.get("at").and_then(Value::as_u64);
+        let time = |name| UNIX_EPOCH.checked_add(Duration::from_millis(fields.get(name)?.as_u64()?));
         Self {
-            at: at.and_then(|at| UNIX_EPOCH.checked_add(Duration::from_millis(at))),
+            at: time("at"),
             reason: fields.get("reason").and_then(Value::as_str).map(str::to_owned),
+            attempt: fields.get("attempt").and_then(|attempt| attempt.as_u64()?.try_into().ok()),
+            retry_at: time("retry_at"),
         }
     }
+}
 
-    pub(super) fn value(at: SystemTime, reason: &str) -> String {
-        let at = at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs().saturating_mul(1000));
-        let reason: String = reason.chars().take(REASON_CHARS).collect();
-        json!({ "at": at, "reason": reason }).to_string()
+/// An attempt that has just failed.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::recipes::queue) struct FailedAttempt<'a> {
+    pub(in crate::recipes::queue) attempt: u32,
+    pub(in crate::recipes::queue) at: SystemTime,
+    pub(in crate::recipes::queue) reason: &'a str,
+}
+
+impl FailedAttempt<'_> {
+    /// Returns the value of `why/ID`. Its times are whole seconds.
+    pub(super) fn value(self, retry_at: Option<SystemTime>) -> String {
+        let milliseconds =
+            |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs().saturating_mul(1000));
+        let reason: String = self.reason.chars().take(REASON_CHARS).collect();
+        let mut fields = json!({ "at": milliseconds(self.at), "attempt": self.attempt, "reason": reason });
+        if let (Value::Object(fields), Some(retry_at)) = (&mut fields, retry_at) {
+            fields.insert("retry_at".to_owned(), milliseconds(retry_at).into());
+        }
+        fields.to_string()
     }
 }
