@@ -19,6 +19,7 @@ pub mod network;
 pub mod outages;
 pub mod portworx;
 pub mod profiles;
+pub mod queue_commands;
 pub mod queue_costs;
 mod run;
 mod simulated;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use kvdb_tests::{
     Tier, command, compat, coverage, demo, dumps, exclusive, facade, guide, mirror, outages, portworx, profiles,
-    queue_costs, statements, stores, tiers, wrappers,
+    queue_commands, queue_costs, statements, stores, tiers, wrappers,
 };
 
 fn main() -> ExitCode {
@@ -25,6 +25,7 @@ fn main() -> ExitCode {
     tests.extend(mirror::tests(&stores.plain));
     tests.extend(outages::tests(&plain));
     tests.extend(exclusive::tests(&plain));
+    tests.extend(queue_commands::tests(&plain));
     tests.extend(queue_costs::tests(&plain));
     tests.extend(stores.units.iter().flat_map(|unit| (unit.own_tests)()));
     tests.extend(stores.tests());

@@ -1,3 +1,5 @@
+mod jobs;
+
 use std::ffi::OsString;
 use std::future::poll_fn;
 use std::io::{IsTerminal as _, Seek as _, Write as _};
@@ -5,13 +7,14 @@ use std::path::Path;
 use std::pin::pin;
 use std::process::ExitStatus;
 use std::task::Poll;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use kvdb::prelude::*;
 use kvdb::recipes::{self, DeadJob, Job, QueueStats};
 use serde_json::json;
 
+use self::jobs::{List, rfc3339};
 use super::Run;
 use super::cluster::table;
 use super::lock::this_process;
@@ -24,7 +27,7 @@ use crate::store::{Context, MissingFile, describe};
 use crate::terminal::confirm;
 use crate::{arguments, key, outage};
 
-/// Add jobs to a queue, work on them, and count them
+/// Add jobs to a queue, work on them, and list, retry or cancel them
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -33,6 +36,9 @@ Examples:
   kvdb queue work mail -- ./send.sh    the job is on its stdin
   kvdb queue work mail --until-empty --timeout 30s -- ./send.sh    for cron
   kvdb queue stats
+  kvdb queue ls mail --state retrying    why they fail, and when they are tried again
+  kvdb queue retry mail ID
+  kvdb queue cancel mail ID
   kvdb queue dead mail
   kvdb queue retry mail --all
   kvdb queue drop mail ID
@@ -45,7 +51,7 @@ TERM, INT and HUP stop the worker. They reach the command, and unless it exits w
 If the store cannot be reached, the command is ended as described in `kvdb lock --help`, before another worker can get the job.
 
 CLAIMED jobs run, or wait for their next attempt after a failure or a crash. RETRYING counts those whose work has failed. \
-SCHEDULED jobs are not due yet.")]
+SCHEDULED jobs are not due yet. OLDEST is how long the first waiting job has been due.")]
 pub(crate) struct Queue {
     #[command(subcommand)]
     action: Action,
@@ -76,8 +82,17 @@ enum Action {
         #[arg(value_parser = key::parse)]
         name: String,
     },
-    /// Put dead jobs back into the queue
+    /// List jobs with their states, due times, attempts and last failures, in the order in which they are due
+    Ls(List),
+    /// Run retrying or scheduled jobs now, and put dead jobs back into the queue
     Retry(Chosen),
+    /// Remove jobs that are waiting, retrying or scheduled
+    Cancel {
+        #[arg(value_parser = key::parse)]
+        name: String,
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
+    },
     /// Delete dead jobs; --all asks first
     Drop {
         #[command(flatten)]
@@ -155,7 +170,8 @@ impl Run for Queue {
             // A queue without jobs and workers has no keys, so nothing tells it from a misspelt one. Under cron, it is no news.
             let name = match &self.action {
                 Action::Work(work) if work.until_empty && std::io::stderr().is_terminal() => Some(&work.name),
-                Action::Stats { name: Some(name) } | Action::Dead { name } => Some(name),
+                Action::Stats { name: Some(name) } | Action::Dead { name } | Action::Cancel { name, .. } => Some(name),
+                Action::Ls(list) => Some(&list.name),
                 Action::Retry(jobs) | Action::Drop { jobs, .. } => Some(&jobs.name),
                 _ => None,
             };
@@ -192,14 +208,17 @@ impl Run for Queue {
                     }
                     Ok(())
                 }
-                Action::Retry(Chosen { name, ids, all }) => {
+                Action::Retry(Chosen { name, all: true, .. }) => {
                     let queue = recipes::Queue::new(kv, &name);
-                    for id in if all { dead_ids(&queue).await? } else { ids } {
+                    for id in dead_ids(&queue).await? {
                         queue.revive(&id).await?;
                         out.print(|| json!({ "id": id }), || format!("{} is in the queue again", key::shown(&id)))?;
                     }
                     Ok(())
                 }
+                Action::Retry(Chosen { name, ids, .. }) => jobs::change_each(kv, &name, &ids, jobs::retry, out).await,
+                Action::Cancel { name, ids } => jobs::change_each(kv, &name, &ids, jobs::cancel, out).await,
+                Action::Ls(list) => list.run(kv, out).await,
             }
         };
         outage::with_store(&context, if is_patient { Duration::MAX } else { Duration::ZERO }, act).await
@@ -212,10 +231,7 @@ async fn dead_ids(queue: &recipes::Queue) -> Result<Vec<String>, Failure> {
 
 /// Scripts read the id and the value from a line, so the last failure goes to stderr.
 fn print_dead(job: DeadJob, out: Output) -> Result<(), Failure> {
-    let failed_at = job
-        .failed_at
-        .filter(|at| *at < UNIX_EPOCH + YEAR_10000)
-        .map(|at| humantime::format_rfc3339_seconds(at).to_string());
+    let failed_at = job.failed_at.and_then(rfc3339);
     let json = || json!({ "id": job.id, "value": output::value_json(&job.value), "failed_at": failed_at, "reason": job.reason });
     out.print(json, || out.pair(&KvPair::new(job.id.clone(), job.value.clone())))?;
     if let (Some(at), Some(reason), false) = (failed_at, job.reason, out.is_json()) {
@@ -228,8 +244,8 @@ fn print_dead(job: DeadJob, out: Output) -> Result<(), Failure> {
 async fn is_in_use(kv: &Handle, name: &str) -> Result<bool, Error> {
     let jobs = recipes::Queue::new(kv, name).stats().await?;
     let has_jobs = jobs.waiting + jobs.claimed + jobs.scheduled + jobs.dead > 0;
-    let idle_workers = format!("{name}/turn");
-    Ok(has_jobs || kv.lock_holder(&idle_workers).await?.is_some())
+    // Idle workers use this layout, whatever the option `lock_layout` is.
+    Ok(has_jobs || kv.engine().lock_queue(&format!("{name}/turn"), kvdb::LockLayout::Kvdb).await? > 0)
 }
 
 async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> Result<(), Failure> {
@@ -242,9 +258,10 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
     }
     let mut rows = Vec::new();
     for name in &names {
-        let QueueStats { waiting, claimed, retrying, scheduled, dead, .. } =
+        let QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due, .. } =
             recipes::Queue::new(kv, name).stats().await?;
         let name = key::shown(name);
+        let age = oldest_due.map(|due| due.elapsed().unwrap_or_default());
         if out.is_json() {
             let json = json!({
                 "name": name,
@@ -253,6 +270,8 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
                 "dead": dead,
                 "retrying": retrying,
                 "scheduled": scheduled,
+                "oldest_due": oldest_due.and_then(rfc3339),
+                "oldest_age_ms": age.map(output::milliseconds),
             });
             out.line(&json.to_string())?;
         } else if retrying > 0 {
@@ -260,14 +279,14 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
                 "`{name}`: RETRYING jobs also count as CLAIMED; they failed, and are retried after the TTL or their backoff"
             ));
         }
-        rows.push([&name as &dyn ToString, &waiting, &claimed, &dead, &retrying, &scheduled].map(ToString::to_string));
+        let age = age.map_or_else(|| "-".to_owned(), jobs::rounded);
+        rows.push(
+            [&name as &dyn ToString, &waiting, &claimed, &dead, &retrying, &scheduled, &age].map(ToString::to_string),
+        );
     }
-    let head = ["NAME", "WAITING", "CLAIMED", "DEAD", "RETRYING", "SCHEDULED"];
+    let head = ["NAME", "WAITING", "CLAIMED", "DEAD", "RETRYING", "SCHEDULED", "OLDEST"];
     if out.is_json() { Ok(()) } else { out.line(&table(head, rows.into_iter())) }
 }
-
-/// Later times have no text form.
-const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 
 /// The TTL of a queue without `--ttl`, as far as the store grants it.
 const DEFAULT_TTL: Duration = Duration::from_secs(16);

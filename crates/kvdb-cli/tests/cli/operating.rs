@@ -49,7 +49,11 @@ fn a_failed_job_keeps_its_delay_when_its_worker_ends() {
     kvdb.ok(&["queue", "put", "mail", "job"]);
     assert_eq!(kvdb.run(&["queue", "work", "mail", "--count", "1", "--ttl", "1h", "--", "false"]).code, 0);
     let stats = kvdb.run(&["queue", "stats", "mail", "--json"]).json();
-    assert_eq!(stats, json!({ "name": "mail", "waiting": 0, "claimed": 1, "dead": 0, "retrying": 1, "scheduled": 0 }));
+    let expected = json!({
+        "name": "mail", "waiting": 0, "claimed": 1, "dead": 0, "retrying": 1, "scheduled": 0,
+        "oldest_due": null, "oldest_age_ms": null,
+    });
+    assert_eq!(stats, expected);
     let ran = kvdb.run(&["queue", "stats"]);
     assert!(ran.out.contains("RETRYING") && ran.err.contains("are retried after the TTL"), "{ran:?}");
 }
@@ -129,10 +133,9 @@ fn a_job_fails_dies_is_retried_and_writes_its_result() {
     let stats = || kvdb.run(&["queue", "stats", "mail", "--json"]).json();
     let id = kvdb.run_with(&["queue", "put", "mail", "-"], b"$(hello)").out.trim().to_owned();
     kvdb.fails(127, &["queue", "work", "mail", "--", "no-such-command"]);
-    assert_eq!(
-        stats(),
-        json!({ "name": "mail", "waiting": 1, "claimed": 0, "dead": 0, "retrying": 0, "scheduled": 0 })
-    );
+    let counts = stats();
+    assert_eq!(["waiting", "claimed", "dead", "retrying", "scheduled"].map(|name| &counts[name]), [1, 0, 0, 0, 0]);
+    assert!(counts["oldest_due"].is_string() && counts["oldest_age_ms"].is_u64(), "{counts}");
     let failing = kvdb.start(&["queue", "work", "mail", "--tries", "1", "--ttl", "1h", "--", "false"]);
     until("the job is dead", || (stats()["dead"] == 1).then_some(()));
     failing.signal(rustix::process::Signal::TERM);
@@ -145,6 +148,43 @@ fn a_job_fails_dies_is_retried_and_writes_its_result() {
     let script = "$0 put done/$KVDB_JOB_ID/$KVDB_JOB_ATTEMPT - --fenced";
     kvdb.ok(&["queue", "work", "mail", "--count", "1", "--", "sh", "-c", script, inner.to_str().unwrap()]);
     assert_eq!(kvdb.ok(&["ls"]), format!("done/{id}/1\t$(hello)\n"));
+}
+
+#[test]
+fn ls_prints_jobs_in_due_order_and_as_text() {
+    let kvdb = Kvdb::new();
+    let put = |arguments: &[&str]| kvdb.ok(&[&["queue", "put", "mail"], arguments].concat()).trim().to_owned();
+    let dead = put(&["dead"]);
+    kvdb.run(&["queue", "work", "mail", "--count", "1", "--tries", "1", "--", "false"]);
+    let retrying = put(&["retrying"]);
+    kvdb.run(&["queue", "work", "mail", "--count", "1", "--ttl", "1h", "--", "sh", "-c", "exit 7"]);
+    let scheduled = put(&["scheduled", "--delay", "72h"]);
+    let waiting = put(&["\x1b[2Jwaiting\n"]);
+    let why = json!({ "at": 0, "attempt": 1, "reason": "\x1b]0;title\x07" });
+    kvdb.ok(&["put", &format!("mail/why/{dead}"), &why.to_string()]);
+
+    let listed = kvdb.ok(&["queue", "ls", "mail", "--json"]);
+    let jobs: Vec<serde_json::Value> = listed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(Vec::from_iter(jobs.iter().map(|job| &job["state"])), ["waiting", "retrying", "scheduled", "dead"]);
+    assert!(jobs[1]["id"] == retrying && jobs[1]["attempts"] == 1 && jobs[1]["value"] == "retrying", "{listed}");
+    assert!(jobs[1]["due"].as_str() > jobs[1]["failed_at"].as_str() && jobs[3]["due"].is_null(), "{listed}");
+    let table = kvdb.ok(&["queue", "ls", "mail"]);
+    assert!(table.contains("exit status: 7") && table.contains("in 2days 23h") && !table.contains('\x1b'), "{table}");
+    let first = kvdb.run(&["queue", "ls", "mail", "--limit", "1", "--state", "dead", "--state", "scheduled"]);
+    assert!(
+        first.out.contains(&scheduled) && !first.out.contains(&dead) && first.err.contains("more jobs"),
+        "{first:?}"
+    );
+    kvdb.fails(2, &["queue", "ls", "mail", "--state", "claimed"]);
+
+    let cancelled = kvdb.run(&["queue", "cancel", "mail", "unknown", &dead, &waiting]);
+    assert!(cancelled.code == 4 && cancelled.out.contains(&waiting), "{cancelled:?}");
+    assert!(cancelled.err.contains("no job has this id") && cancelled.err.contains("queue drop"), "{cancelled:?}");
+    kvdb.ok(&["queue", "retry", "mail", "--all"]);
+    assert_eq!(kvdb.run(&["queue", "stats", "mail", "--json"]).json()["waiting"], 1, "`--all` revives only dead jobs");
+    kvdb.ok(&["queue", "retry", "mail", &retrying, &scheduled]);
+    assert_eq!(kvdb.ok(&["queue", "work", "mail", "--until-empty", "--", "cat"]), "deadretryingscheduled");
+    assert_eq!(kvdb.ok(&["ls"]), "");
 }
 
 #[test]

@@ -1,0 +1,171 @@
+//! `kvdb queue ls`, `retry` and `cancel`.
+
+use std::collections::HashSet;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use kvdb::prelude::*;
+use kvdb::recipes::{JobInfo, JobState, Queue};
+use serde_json::json;
+
+use crate::commands::cluster::table;
+use crate::failure::Failure;
+use crate::key;
+use crate::output::{self, Output, note};
+
+/// In the order in which jobs usually move, so that a job which moves on during a list is found in its later state.
+const STATES: [JobState; 5] =
+    [JobState::Scheduled, JobState::Waiting, JobState::Running, JobState::Retrying, JobState::Dead];
+
+/// Later times have no text form.
+const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
+
+#[derive(Debug, Args)]
+pub(super) struct List {
+    #[arg(value_parser = key::parse)]
+    pub(super) name: String,
+    /// Only the jobs in this state; can be repeated
+    #[arg(long, value_parser = PossibleValuesParser::new(["waiting", "running", "retrying", "scheduled", "dead"]).try_map(state))]
+    state: Vec<JobState>,
+    /// The most jobs to print
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+}
+
+fn state(name: String) -> Result<JobState, String> {
+    STATES.into_iter().find(|state| state.to_string() == name).ok_or(name)
+}
+
+impl List {
+    pub(super) async fn run(self, kv: &Handle, out: Output) -> Result<(), Failure> {
+        let queue = Queue::new(kv, &self.name);
+        let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
+        let mut jobs = Vec::new();
+        for state in STATES.into_iter().filter(|state| self.state.is_empty() || self.state.contains(state)) {
+            jobs.extend(queue.jobs(state, limit.saturating_add(1)).await?);
+        }
+        // A job that has moved during the list appears once, as it was read last.
+        let mut listed = HashSet::new();
+        let mut jobs: Vec<JobInfo> = jobs.into_iter().rev().filter(|job| listed.insert(job.id.clone())).collect();
+        jobs.sort_by_cached_key(|job| (job.state == JobState::Dead, job.due.is_none(), job.due, job.id.clone()));
+        let has_more = jobs.len() > limit;
+        jobs.truncate(limit);
+        if out.is_json() {
+            jobs.iter().try_for_each(|job| out.line(&as_json(job).to_string()))?;
+        } else {
+            out.line(&table(["ID", "STATE", "DUE", "ATTEMPTS", "REASON", "VALUE"], jobs.iter().map(as_row)))?;
+        }
+        if has_more {
+            note(&format!("there are more jobs than these {limit}; raise --limit, or choose a --state"));
+        }
+        Ok(())
+    }
+}
+
+fn as_json(job: &JobInfo) -> serde_json::Value {
+    json!({
+        "id": job.id,
+        "state": job.state.to_string(),
+        "due": job.due.and_then(rfc3339),
+        "attempts": job.attempts,
+        "failed_at": job.failed_at.and_then(rfc3339),
+        "reason": job.reason,
+        "value": output::value_json(&job.value),
+    })
+}
+
+fn as_row(job: &JobInfo) -> [String; 6] {
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let due = job.due.map(|due| match due.elapsed() {
+        Ok(age) => format!("{} ago", rounded(age)),
+        Err(ahead) => format!("in {}", rounded(ahead.duration())),
+    });
+    [
+        key::shown(&job.id).into_owned(),
+        job.state.to_string(),
+        or_dash(due),
+        or_dash(job.attempts.map(|attempts| attempts.to_string())),
+        or_dash(job.reason.as_ref().map(|reason| output::inline(reason.as_bytes()).into_owned())),
+        output::brief(&job.value),
+    ]
+}
+
+pub(super) fn rfc3339(time: SystemTime) -> Option<String> {
+    (time < UNIX_EPOCH + YEAR_10000).then(|| humantime::format_rfc3339_seconds(time).to_string())
+}
+
+/// Returns the two largest units of a duration, such as `2h 5m`.
+pub(super) fn rounded(time: Duration) -> String {
+    let text = humantime::format_duration(Duration::from_secs(time.as_secs())).to_string();
+    text.split(' ').take(2).collect::<Vec<_>>().join(" ")
+}
+
+/// Applies `change` to each job, and prints what it has done. A job in the wrong state does not keep the others from changing,
+/// but fails the command.
+pub(super) async fn change_each(
+    kv: &Handle,
+    name: &str,
+    ids: &[String],
+    change: impl AsyncFn(&Queue, &str) -> Result<&'static str>,
+    out: Output,
+) -> Result<(), Failure> {
+    let queue = Queue::new(kv, name);
+    let mut refusal: Option<Error> = None;
+    for id in ids {
+        let error = match change(&queue, id).await {
+            Ok(done) => {
+                out.print(|| json!({ "id": id }), || format!("{} {done}", key::shown(id)))?;
+                continue;
+            }
+            Err(error) => error,
+        };
+        let is_about_this_job = error == ErrorKind::NotFound || error == ErrorKind::Modified;
+        if let Some(earlier) = refusal.replace(error) {
+            note(&earlier.to_string());
+        }
+        if !is_about_this_job {
+            break;
+        }
+    }
+    refusal.map_or(Ok(()), |error| Err(error.into()))
+}
+
+pub(super) async fn retry(queue: &Queue, id: &str) -> Result<&'static str> {
+    loop {
+        match queue.revive(id).await {
+            Err(error) if error == ErrorKind::NotFound => {}
+            revived => return revived.map(|()| "is in the queue again"),
+        }
+        if queue.make_due(id).await? {
+            return Ok("is due now");
+        }
+        // Scripts expect the exit code of `NotFound` for every job that cannot be retried.
+        let message = match queue.job(id).await?.map(|job| job.state) {
+            None => return Err(no_job(id)),
+            Some(JobState::Waiting) => "the job is already due, and is waiting for a worker",
+            Some(JobState::Running) => "the job is running now",
+            // It has just failed.
+            Some(_) => continue,
+        };
+        return Err(Error::new(ErrorKind::NotFound, message).with_key(id));
+    }
+}
+
+pub(super) async fn cancel(queue: &Queue, id: &str) -> Result<&'static str> {
+    while !queue.cancel(id).await? {
+        let message = match queue.job(id).await?.map(|job| job.state) {
+            None => return Err(no_job(id)),
+            Some(JobState::Running) => "the job is running; cancel it again if this attempt fails",
+            Some(JobState::Dead) => "the job is dead; delete it with `kvdb queue drop`",
+            // It has just failed, or was given back.
+            Some(_) => continue,
+        };
+        return Err(Error::new(ErrorKind::Modified, message).with_key(id));
+    }
+    Ok("is cancelled")
+}
+
+fn no_job(id: &str) -> Error {
+    Error::new(ErrorKind::NotFound, "no job has this id; it may have finished").with_key(id)
+}
