@@ -183,6 +183,8 @@ withStore("requests without the token, from another site, or that write are refu
     [value, { method: "DELETE" }],
     [`${url}api/locks?key=a&token=2`, { method: "DELETE" }],
     [`${url}api/dead?key=a&id=1`, { method: "POST" }],
+    [`${url}api/jobs?key=a&id=1`, { method: "POST" }],
+    [`${url}api/jobs?key=a&id=1`, { method: "DELETE" }],
   ]) {
     assert.equal(await status(address, options), 403, `${address} ${JSON.stringify(options)}`);
   }
@@ -301,6 +303,38 @@ withStore("a dead job shows its failure, and is retried after a question", async
   await answer(page, button(page, "Retry"), true);
   await page.getByRole("row", { name: "mail 1 0 0" }).waitFor();
   assert.deepEqual([await page.getByText("to bob").count(), page.errors], [0, []]);
+});
+
+withStore("the jobs of each state are listed, retried and cancelled", async (store) => {
+  const put = (...rest) => store.run(["queue", "put", "mail", ...rest]).trim();
+  const failing = put(`<i>to ann</i> ${"long ".repeat(60)}`);
+  store.run(["queue", "work", "mail", "--ttl", "1h", "--count", "1", "--", "sh", "-c", "exit 7"]);
+  const page = await store.open(browser, `${await store.serve("--write")}#queues`);
+  await button(page, "1 retrying").click();
+  await page.getByRole("row", { name: /in \d+ min 1 <i>to ann<\/i>.* ago .*7/ }).waitFor();
+  await screenshot(page, "retrying");
+  assert.ok((await page.getByText(failing).boundingBox()).height < 30, "the id is on one line");
+  assert.match(await answer(page, button(page, "Retry"), true), /^Run the job \S+ of the queue mail now/);
+  await page.getByRole("row", { name: "mail 1 0 0 0" }).waitFor();
+
+  const delayed = put("later", "--delay", "1h");
+  await page.getByRole("row", { name: "mail 1 0 1 0" }).waitFor();
+  await page.getByTitle("The scheduled jobs").click();
+  await sees(page, delayed);
+  const reader = await store.open(browser, `${await store.serve()}#queues`);
+  await reader.getByTitle("The scheduled jobs").click();
+  await sees(reader, delayed);
+  assert.deepEqual([await button(reader, "Retry").count(), await button(reader, "Cancel").count()], [0, 0]);
+  assert.match(await answer(page, button(page, "Cancel"), true), /^Cancel the job/);
+  await reader.getByRole("row", { name: "mail 1 0 0 0" }).waitFor();
+
+  // Nothing is written when a job becomes due.
+  put("soon", "--delay", "3s");
+  await page.getByRole("row", { name: "mail 2 0 0 0" }).waitFor();
+  store.start(["queue", "work", "mail", "--", "sleep", "600"]);
+  await button(page, "1 running").click();
+  await sees(page, failing);
+  assert.deepEqual([await button(page, "Cancel").count(), page.errors], [0, []]);
 });
 
 withStore("10,000 locks have pages and a filter", async (store, context) => {

@@ -1,4 +1,4 @@
-//! Locks, queues and the members of a cluster.
+//! Locks, and the members of a cluster.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,23 +6,19 @@ use axum::Json;
 use axum::extract::{Query, State};
 use kvdb::key_text::escape;
 use kvdb::prelude::*;
-use kvdb::recipes::{DeadJob, LockInspector, LockState, Queue};
+use kvdb::recipes::{LockInspector, LockState};
 use kvdb::{AdminReply, AdminRequest, LockHolder, MemberInfo, Revision};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::page::Shared;
-use crate::reply::{Name, Named, Reply};
-
-/// How many dead jobs are shown, and how many characters of each value.
-const DEAD_JOBS: usize = 50;
-const BRIEF: usize = 200;
+use crate::reply::{Name, Reply};
 
 /// How long a member may take to reply, and how long the search for other domains may take.
 const WITHIN: Duration = Duration::from_secs(2);
 
 /// Returns a time as JavaScript counts it.
-fn milliseconds(time: Option<SystemTime>) -> Option<f64> {
+pub(crate) fn milliseconds(time: Option<SystemTime>) -> Option<f64> {
     Some(time?.duration_since(UNIX_EPOCH).ok()?.as_secs_f64() * 1e3)
 }
 
@@ -64,44 +60,6 @@ pub(crate) async fn break_lock(State(app): Shared, Query(Held { key, token }): Q
         let message = "that holder has left, or is not a kvdb process; nothing was removed";
         return Err(Error::new(ErrorKind::Modified, message).with_key(key.0).into());
     }
-    Ok(Json(Value::Null))
-}
-
-pub(crate) async fn queue_names(State(app): Shared) -> Reply {
-    Ok(Json(Queue::names(&app.kv).await?.iter().map(|name| escape(name)).collect()))
-}
-
-pub(crate) async fn queue(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
-    let stats = Queue::new(&app.kv, &key.0).stats().await?;
-    Ok(Json(json!({
-        "waiting": stats.waiting,
-        "claimed": stats.claimed,
-        "retrying": stats.retrying,
-        "scheduled": stats.scheduled,
-        "dead": stats.dead,
-    })))
-}
-
-/// Returns the first dead `jobs` of a queue, and the `count` of all.
-pub(crate) async fn dead_jobs(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
-    let job = |job: &DeadJob| {
-        let text = String::from_utf8_lossy(&job.value);
-        let value: String = text.chars().take(BRIEF).chain(text.chars().nth(BRIEF).map(|_| '…')).collect();
-        json!({ "id": escape(&job.id), "value": value, "failed_at": milliseconds(job.failed_at), "reason": job.reason })
-    };
-    let dead = Queue::new(&app.kv, &key.0).dead_jobs().await?;
-    Ok(Json(json!({ "jobs": dead.iter().take(DEAD_JOBS).map(job).collect::<Value>(), "count": dead.len() })))
-}
-
-/// A queue with the id of one of its dead jobs.
-#[derive(Debug, Deserialize)]
-pub(crate) struct Dead {
-    key: Name,
-    id: Name,
-}
-
-pub(crate) async fn retry(State(app): Shared, Query(Dead { key, id }): Query<Dead>) -> Reply {
-    Queue::new(&app.kv, &key.0).revive(&id.0).await?;
     Ok(Json(Value::Null))
 }
 

@@ -19,6 +19,7 @@ mod browse;
 mod changes;
 mod coordination;
 mod page;
+mod queues;
 mod reply;
 mod values;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::header::CONTENT_TYPE;
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Json, Router, middleware};
 use kvdb::prelude::*;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 
 use crate::access::{self, Access};
 use crate::changes::{self, Changes};
-use crate::{browse, coordination, values};
+use crate::{browse, coordination, queues, values};
 
 /// The path, the type and the content of each built-in file.
 const ASSETS: &[(&str, &str, &str)] = &[
@@ -58,7 +58,7 @@ impl Page {
         Ok(Self { listener, access, app })
     }
 
-    /// Sets whether the page can create, edit and delete keys, break locks and retry dead jobs.
+    /// Sets whether the page can create, edit and delete keys, break locks, and retry or cancel jobs.
     #[must_use]
     pub const fn writable(mut self, is_writable: bool) -> Self {
         (self.access.allows_writes, self.app.is_writable) = (is_writable, is_writable);
@@ -89,9 +89,10 @@ impl Page {
             .route(&path("api/history"), get(values::history))
             .route(&path("api/locks"), get(coordination::locks).delete(coordination::break_lock))
             .route(&path("api/domains"), get(coordination::lock_domains))
-            .route(&path("api/queues"), get(coordination::queue_names))
-            .route(&path("api/queue"), get(coordination::queue))
-            .route(&path("api/dead"), get(coordination::dead_jobs).post(coordination::retry))
+            .route(&path("api/queues"), get(queues::names))
+            .route(&path("api/queue"), get(queues::counts))
+            .route(&path("api/jobs"), get(queues::jobs).post(queues::make_due).delete(queues::cancel))
+            .route(&path("api/dead"), post(queues::revive))
             .route(&path("api/members"), get(coordination::members))
             // JSON needs up to six bytes for one.
             .layer(DefaultBodyLimit::max(8 * values::TEXT_BYTES))

@@ -14,7 +14,7 @@ Examples:
 Prints the address of a web UI on this machine, and serves it until Ctrl-C. The address has a random token: keep it to yourself. \
 The web UI watches the whole domain, so name a narrow one on a large store.")]
 pub(crate) struct Ui {
-    /// Allow the web UI to create, edit and delete keys, break locks and retry dead jobs
+    /// Allow the web UI to create, edit and delete keys, break locks, and retry or cancel jobs
     #[arg(long)]
     write: bool,
     /// The port on 127.0.0.1 [default: any free one]
