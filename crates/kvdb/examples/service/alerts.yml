@@ -54,6 +54,18 @@ groups:
         for: 10m
         annotations:
           summary: "The queue {{ $labels.name }} has due jobs, and none is finished"
+      - alert: KvdbJobsWaitTooLong
+        expr: max by (cluster, namespace, job, name) (kvdb_queue_oldest_job_age_seconds) > 3 * 60
+        for: 20m
+        annotations:
+          summary: "The workers of {{ $labels.name }} do not keep up with its jobs"
+      - alert: KvdbJobsOnlySnooze
+        expr: |
+          sum by (cluster, namespace, job, name) (increase(kvdb_jobs_total{outcome="snoozed"}[10m])) > 10
+          unless sum by (cluster, namespace, job, name) (increase(kvdb_jobs_total{outcome="finished"}[10m])) > 0
+        for: 15m
+        annotations:
+          summary: "The jobs of {{ $labels.name }} keep snoozing, and none is finished"
       - alert: KvdbDeadJobs
         expr: max by (cluster, namespace, job, name) (kvdb_queue_jobs{state="dead"}) > 0
         for: 1m

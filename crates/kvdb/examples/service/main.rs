@@ -7,7 +7,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -162,21 +162,31 @@ fn start_metrics() {
     describe_counter!("kvdb_work_progress_total", "Steps that a leader or a shard has completed");
     describe_gauge!("kvdb_queue_jobs", "The jobs of a queue, by their state");
     describe_gauge!("kvdb_queue_retrying_jobs", "Those of the claimed jobs that wait for a retry");
+    describe_gauge!("kvdb_queue_oldest_job_age_seconds", "How long the first waiting job has been due");
     describe_gauge!("kvdb_service_started", "0 while the process waits for the store at its start");
     describe_gauge!("process_start_time_seconds", "When the process was started");
     gauge!("kvdb_service_started").set(0);
     gauge!("process_start_time_seconds").set(UNIX_EPOCH.elapsed().unwrap_or_default());
 }
 
-/// The depth of a queue costs requests, so the app decides how often it is read.
-async fn measure_queue(mail: Queue, prometheus: PrometheusHandle) {
+/// Counting jobs costs requests, so the app decides how often to do it. A queue that is not in `names` has no gauges and no alerts.
+async fn measure_queues(
+    kv: Handle,
+    names: &[&'static str],
+    now: impl Fn() -> SystemTime,
+    prometheus: PrometheusHandle,
+) {
     loop {
-        if let Ok(QueueStats { waiting, claimed, retrying, scheduled, dead, .. }) = mail.stats().await {
+        for &name in names {
+            let Ok(stats) = Queue::new(&kv, name).stats().await else { continue };
+            let QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due, .. } = stats;
             let states = [("waiting", waiting), ("claimed", claimed), ("scheduled", scheduled), ("dead", dead)];
             for (state, jobs) in states {
-                gauge!("kvdb_queue_jobs", "name" => "mail", "state" => state).set(jobs as f64);
+                gauge!("kvdb_queue_jobs", "name" => name, "state" => state).set(jobs as f64);
             }
-            gauge!("kvdb_queue_retrying_jobs", "name" => "mail").set(retrying as f64);
+            gauge!("kvdb_queue_retrying_jobs", "name" => name).set(retrying as f64);
+            let age = oldest_due.and_then(|due| now().duration_since(due).ok());
+            gauge!("kvdb_queue_oldest_job_age_seconds", "name" => name).set(age.unwrap_or_default());
         }
         prometheus.run_upkeep();
         sleep(Duration::from_secs(15)).await;
@@ -218,7 +228,7 @@ async fn main() -> anyhow::Result<()> {
     let starting = async { Service::start(through_outages(|| kvdb::connect(&store)).await?).await };
     let Some(service) = stop.run_until_cancelled(starting).await.transpose()? else { return Ok(()) };
     let service = started.get_or_init(|| service);
-    tokio::spawn(measure_queue(service.mail.clone(), prometheus));
+    tokio::spawn(measure_queues(service.kv.clone(), &["mail"], SystemTime::now, prometheus));
 
     let ended = service.run(&address, &stop).await;
     if let Err(error) = service.kv.close().await {

@@ -122,6 +122,51 @@ fn the_alert_rules_fire_if_a_clock_was_ahead() {
     });
 }
 
+/// Adds a job to the service's second queue every 20 s, and runs `work` for each.
+async fn second_queue(scene: &Scene<'_>, work: impl AsyncFn(RunningJob) -> kvdb::Result<()>) -> anyhow::Result<()> {
+    let hooks = Queue::new(&scene.service().kv, "hooks");
+    let adding = async {
+        while hooks.put("hook").await.is_ok() {
+            sleep(MINUTE / 3).await;
+        }
+    };
+    Ok(hooks.run_until(adding, |job| work(job)).await?)
+}
+
+async fn take_a_minute(_: RunningJob) -> kvdb::Result<()> {
+    sleep(MINUTE).await;
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs promtool: ./test redis"]
+fn the_alert_rules_fire_if_the_backlog_of_a_second_queue_grows() {
+    assert_fires(&["KvdbJobsWaitTooLong"], async |scene| second_queue(scene, take_a_minute).await);
+}
+
+#[test]
+#[ignore = "needs promtool: ./test redis"]
+fn the_alert_rules_fire_if_every_job_snoozes() {
+    assert_fires(&["KvdbJobsOnlySnooze"], async |scene| {
+        second_queue(scene, async |job| job.snooze(120 * MINUTE).await).await
+    });
+}
+
+#[test]
+#[ignore = "needs promtool: ./test redis"]
+fn the_alert_rules_are_silent_for_a_batch_that_drains_in_20_minutes() {
+    let nightly = record(CALM + SOON, async |scene| {
+        scene.start()?;
+        sleep(CALM * MINUTE).await;
+        let hooks = Queue::new(&scene.service().kv, "hooks");
+        for _ in 0..20 {
+            hooks.put("hook").await?;
+        }
+        Ok(hooks.run_until(pending::<()>(), take_a_minute).await?)
+    });
+    assert_alerts(&[nightly.of("healthy", "a")], &[]);
+}
+
 /// An idle queue, a delayed job, a job that snoozes, single failures, a deploy and a schedule that rests.
 async fn ordinary_life(scene: &Scene<'_>) -> anyhow::Result<()> {
     scene.start()?;

@@ -47,12 +47,10 @@ impl Scene<'_> {
         start_metrics();
         let backend = Injected::new(self.sim.backend("a"), Arc::<Troubled>::clone(&self.trouble));
         let kv = Handle::open("etcd", Arc::new(backend), "", &Options::new())?;
-        // The clock of `promtool` starts at 0, too.
-        let began = self.began;
-        kv.engine().set_clock(move || UNIX_EPOCH + began.elapsed());
+        kv.engine().set_clock(clock(self.began));
         let started = Started::default();
         let stop = CancellationToken::new();
-        let task = tokio::spawn(run(kv, recorder.handle(), Arc::clone(&started), stop.clone()));
+        let task = tokio::spawn(run(kv, self.began, recorder.handle(), Arc::clone(&started), stop.clone()));
         self.replica.replace(Some(Replica { prometheus: recorder.handle(), started, stop, task }));
         Ok(())
     }
@@ -87,11 +85,22 @@ impl Scene<'_> {
     }
 }
 
-async fn run(kv: Handle, prometheus: PrometheusHandle, started: Started, stop: CancellationToken) -> kvdb::Result<()> {
+/// The clock of `promtool` starts at 0, too.
+fn clock(began: Instant) -> impl Fn() -> SystemTime {
+    move || UNIX_EPOCH + began.elapsed()
+}
+
+async fn run(
+    kv: Handle,
+    began: Instant,
+    prometheus: PrometheusHandle,
+    started: Started,
+    stop: CancellationToken,
+) -> kvdb::Result<()> {
     let service = Service { tick: SLOW_TICK, ..Service::start(kv).await? };
     let service = started.get_or_init(|| service);
     let mut tasks = JoinSet::new();
-    tasks.spawn(measure_queue(service.mail.clone(), prometheus));
+    tasks.spawn(measure_queues(service.kv.clone(), &["mail", "hooks"], clock(began), prometheus));
     service.run("a", &stop).await?;
     service.kv.close().await
 }
