@@ -23,8 +23,8 @@ use crate::backend::Recovery;
 use crate::monitor::{Monitor, MonitorSlot};
 use crate::random::Generator;
 use crate::{
-    Bytes, Capabilities, Fence, Key, KvPair, LeaseId, Limits, LockHolder, LockLayout, LockOptions, Operation, Result,
-    Revision, Target,
+    Batch, Bytes, Capabilities, Fence, Key, KvPair, LeaseId, Limits, LockHolder, LockLayout, LockOptions, Op,
+    Operation, Result, Revision, Target,
 };
 
 /// Checks the key and the size of a put in a domain, as the put itself does.
@@ -261,6 +261,13 @@ impl Engine {
             Ok(fetched.entry.map(|entry| (entry.value, entry.modified)))
         };
         result.await.map_err(|error| self.core.explain(Operation::Get, &key.to_string(), error))
+    }
+
+    /// Deletes a note, if it exists.
+    pub(crate) async fn delete_note(&self, key: Key) -> Result<()> {
+        self.core.ensure_open()?;
+        let batch = Batch { guards: Vec::new(), ops: vec![Op::Delete { key, previous: false }] };
+        self.core.deadline(None).write(|| self.core.backend.commit(&batch)).await.map(drop)
     }
 
     /// Returns whether a directory can have keys in common with the same directory of another handle, if both have the same

@@ -16,7 +16,7 @@ use crate::meter::Meter;
 use crate::services::{MINUTE, START, on_every_profile, wall_clock};
 
 /// Returns a schedule with ticks at these seconds of the simulation.
-fn ticks(seconds: &'static [f64]) -> impl Fn(SystemTime) -> Option<SystemTime> {
+pub(crate) fn ticks(seconds: &'static [f64]) -> impl Fn(SystemTime) -> Option<SystemTime> {
     let start = UNIX_EPOCH + Duration::from_secs(START);
     move |after| seconds.iter().map(|second| start + Duration::from_secs_f64(*second)).find(|tick| *tick > after)
 }
@@ -27,7 +27,7 @@ fn every_ten_seconds(after: SystemTime) -> Option<SystemTime> {
 }
 
 /// Runs replicas for this time, and returns the numbers of their attempts, as seconds of the simulation.
-async fn attempts(jobs: &[Once], time: Duration, works: impl Fn(u64) -> bool) -> Result<Vec<u64>> {
+pub(crate) async fn attempts(jobs: &[Once], time: Duration, works: impl Fn(u64) -> bool) -> Result<Vec<u64>> {
     let numbers = RefCell::new(Vec::new());
     let work = |turn: OnceTurn| {
         assert!(wall_clock()() >= UNIX_EPOCH + Duration::from_secs(turn.number()));

@@ -32,6 +32,7 @@ mod services;
 mod shards;
 mod shards_faults;
 mod shards_growth;
+mod timetables;
 mod transactions;
 mod transform;
 mod watches;

@@ -15,3 +15,5 @@ mod options;
 mod pages;
 mod process;
 mod service;
+#[cfg(feature = "sim")]
+mod summer_time;

@@ -356,6 +356,41 @@ fn the_due_time_is_that_of_the_oldest_undone_period() {
 }
 
 #[test]
+fn once_logs_each_option_that_a_call_ignores() {
+    observe(Profile::Etcd, async |scene| {
+        let work = |_| ready(Ok::<_, Error>(()));
+        let schema = Once::new(&scene.kv, "schema");
+        schema.clone().wait(SECOND).run(1, work).await?;
+        assert_log(&[]);
+        let slow = async |_| {
+            sleep(5 * SECOND).await;
+            Ok::<_, Error>(())
+        };
+        schema.clone().job_timeout(SECOND).run(2, slow).await?;
+        assert_log(&["WARN option_ignored schema job_timeout"]);
+        schema.clone().every(SECOND).drain(SECOND).on_failure(|_, _| ()).run(3, work).await?;
+        assert_log(&["option_ignored every", "option_ignored drain", "option_ignored on_failure"]);
+        schema.wait(SECOND).every(SECOND).run_until(sleep(SECOND), work).await?;
+        assert_log(&["WARN option_ignored schema wait"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_schedule_logs_its_end_and_a_tick_in_the_past_once() {
+    observe(Profile::Etcd, async |scene| {
+        let work = |_| ready(Ok::<_, Error>(()));
+        Once::new(&scene.kv, "ended").schedule(|_| None).run_until(sleep(600 * SECOND), work).await?;
+        assert_log(&["WARN schedule_ended ended"]);
+        let mends = std::time::UNIX_EPOCH + 1_893_459_600 * SECOND;
+        let late = move |after| Some(if after < mends { std::time::UNIX_EPOCH } else { after + SECOND });
+        Once::new(&scene.kv, "late").schedule(late).run_until(sleep(600 * SECOND), work).await?;
+        assert_log(&["WARN tick_in_the_past late"]);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_standby_of_a_periodic_job_logs_only_a_wait_for_another_holder() {
     for profile in Profile::ALL {
         observe(*profile, async |scene| {

@@ -2,9 +2,17 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::Once;
 use crate::{Error, Result};
+
+/// For how many minutes a schedule may return ticks in the past. The longest change of summer time repeats two hours.
+const LONGEST_REPETITION: u64 = 120;
+
+/// The first Unix second of the year 10000, which RFC 3339 cannot express.
+const END_OF_DATES: u64 = 253_402_300_800;
 
 /// The closure of [`Once::schedule`](super::Once::schedule).
 #[derive(Clone)]
@@ -16,7 +24,14 @@ pub(super) enum Calendar<'a> {
         period: u64,
         offset: u64,
     },
-    Ticks(&'a Schedule),
+    Ticks(Ticks<'a>),
+}
+
+/// A schedule as one call of `run_until` uses it.
+pub(super) struct Ticks<'a> {
+    schedule: &'a Schedule,
+    job: &'a str,
+    has_warned: AtomicBool,
 }
 
 pub(super) struct Period {
@@ -25,9 +40,12 @@ pub(super) struct Period {
 }
 
 impl<'a> Calendar<'a> {
-    pub(super) fn new(period: Option<Duration>, offset: Duration, schedule: Option<&'a Schedule>) -> Result<Self> {
-        match (period, schedule) {
-            (None, Some(schedule)) if offset.is_zero() => Ok(Self::Ticks(schedule)),
+    pub(super) fn of(job: &'a Once) -> Result<Self> {
+        let offset = job.offset;
+        match (job.period, &job.schedule) {
+            (None, Some(schedule)) if offset.is_zero() => {
+                Ok(Self::Ticks(Ticks { schedule, job: &job.name, has_warned: AtomicBool::new(false) }))
+            }
             (_, Some(_)) => {
                 Err(Error::invalid("`schedule` replaces `every` and `offset`; remove these, or the schedule"))
             }
@@ -47,7 +65,7 @@ impl<'a> Calendar<'a> {
             Self::Every { period, offset } => {
                 Ok((number - (number - offset) % period).checked_add(period).map(Duration::from_secs))
             }
-            Self::Ticks(schedule) => schedule.after_second(number),
+            Self::Ticks(ref ticks) => ticks.after_second(number),
         }
     }
 
@@ -55,7 +73,7 @@ impl<'a> Calendar<'a> {
     pub(super) fn first(&self, now: Duration) -> Result<Option<Duration>> {
         match self {
             Self::Every { .. } => Ok(Some(now)),
-            Self::Ticks(schedule) => schedule.after(now),
+            Self::Ticks(ticks) => ticks.after(now),
         }
     }
 
@@ -66,27 +84,43 @@ impl<'a> Calendar<'a> {
             Self::Every { period, offset } => {
                 now_second.checked_sub(offset).map_or(0, |shifted| now_second - shifted % period)
             }
-            Self::Ticks(schedule) => schedule.latest(due.as_secs(), now)?,
+            Self::Ticks(ref ticks) => ticks.latest(due.as_secs(), now)?,
         };
         Ok(Period { number, ends: self.after(number)?.unwrap_or(Duration::MAX) })
     }
 }
 
-impl Schedule {
+impl Ticks<'_> {
+    /// Returns the first tick after a time. Scheduler crates can return a tick in the past during the hour that the end of summer
+    /// time repeats, so this then asks with later times.
     fn after(&self, time: Duration) -> Result<Option<Duration>> {
-        let Some(argument) = UNIX_EPOCH.checked_add(time) else { return Ok(None) };
-        let Some(tick) = (self.0)(argument) else { return Ok(None) };
-        if tick <= argument {
-            return Err(Error::invalid(
-                "the schedule returned a tick that is not after its argument; return the next one",
-            ));
+        // Single seconds come first, so that a schedule that only rounds its argument loses no tick.
+        let second = time.as_secs();
+        let seconds = (0..60).map(|step| second.saturating_add(step));
+        let minutes = (1..=LONGEST_REPETITION).map(|step| (second / 60 + step).saturating_mul(60).saturating_add(59));
+        for asked in std::iter::once(time).chain(seconds.chain(minutes).map(end_of_second)) {
+            let Some(argument) = UNIX_EPOCH.checked_add(asked) else { return Ok(None) };
+            let Some(tick) = (self.schedule.0)(argument) else { return Ok(None) };
+            if tick > argument {
+                return Ok(tick.duration_since(UNIX_EPOCH).ok());
+            }
+            if !self.has_warned.swap(true, Ordering::Relaxed) {
+                tracing::warn!(
+                    event = "tick_in_the_past",
+                    job = self.job,
+                    "the schedule returned a tick that is not after its argument, so it is asked for a later one; \
+                     end its iterator with `.find(|tick| *tick > after)`"
+                );
+            }
         }
-        Ok(tick.duration_since(UNIX_EPOCH).ok())
+        Err(Error::invalid(
+            "the schedule returns no tick that is after its argument, also for the next two hours; return the next one",
+        ))
     }
 
     /// A second has one tick at most, because it is the tick's number.
     fn after_second(&self, second: u64) -> Result<Option<Duration>> {
-        self.after(Duration::new(second, 999_999_999))
+        self.after(end_of_second(second))
     }
 
     /// Returns the second of the last tick up to `now`, by bisection from that of a known tick: at most two calls for each bit.
@@ -104,6 +138,19 @@ impl Schedule {
         }
         Ok(known)
     }
+}
+
+const fn end_of_second(second: u64) -> Duration {
+    Duration::new(second, 999_999_999)
+}
+
+/// Returns a time in RFC 3339, if it has a date.
+pub(super) fn format_time(time: Duration) -> Option<String> {
+    (time.as_secs() < END_OF_DATES).then(|| humantime::format_rfc3339(UNIX_EPOCH + time).to_string())
+}
+
+pub(super) fn parse_time(text: &str) -> Option<Duration> {
+    humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok()
 }
 
 impl fmt::Debug for Schedule {

@@ -1,7 +1,9 @@
 //! A job that runs once across replicas (contract 13.22).
 //!
 //! Keys: the lock with the job's name, and the record `once/<name>`. That is an ordinary key with JSON:
-//! `{"number":7,"at":"2026-01-02T03:04:05Z","by":"host:pid","token":42}`. A bare number is a record, too.
+//! `{"number":7,"at":"2026-01-02T03:04:05Z","by":"host:pid","token":42}`. A bare number is a record, too. A periodic job adds
+//! the tick that it expects after this one, as `"next":"2026-01-03T03:00:00Z"`. A schedule without a record has a hidden key, which
+//! [`first_seen`] describes.
 //!
 //! Timing: a job that is done costs one read. Waiters queue up for the lock, and also watch the record. After a crash of the
 //! runner, the next one begins within the failover of a lock.
@@ -9,17 +11,19 @@
 //! Loss: the work is dropped, and its record cannot be written any more.
 
 mod calendar;
+mod first_seen;
 mod periodic;
+mod timetable;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use self::calendar::Schedule;
+use self::calendar::{Schedule, format_time, parse_time};
 use super::follow::{Follow, Keys, Step, is_temporary};
 use super::supervisor::{DEFAULT_DRAIN, Ended, JobTimeout, OnFailure, Ownership, Tenure, can_pass, has_tenure};
 use crate::backend::{Backoff, sleep};
@@ -82,7 +86,7 @@ pub struct Once {
     schedule: Option<Schedule>,
     drain: Duration,
     job_timeout: JobTimeout,
-    on_failure: OnFailure<u64>,
+    on_failure: Option<OnFailure<u64>>,
 }
 
 /// How a call of [`Once::run`] has ended.
@@ -106,6 +110,8 @@ pub struct OnceRecord {
     pub by: String,
     /// The fencing token of its lock; zero after a reset.
     token: u64,
+    /// The Unix time of the tick that its writer expected next.
+    next: Option<Duration>,
     revision: Revision,
 }
 
@@ -118,16 +124,19 @@ struct Stored {
     by: String,
     #[serde(default)]
     token: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
 }
 
 impl OnceRecord {
     fn read(pair: &KvPair) -> Result<Self> {
         let bare = |_| pair.json().map(|number| Stored { number, ..Stored::default() });
-        let Stored { number, at, by, token } = pair.json().or_else(bare).map_err(|_| {
+        let Stored { number, at, by, token, next } = pair.json().or_else(bare).map_err(|_| {
             let message = "this is not the record of a job: write the last number that is done into it, or delete it";
             Error::new(ErrorKind::Serialization, message).with_key(pair.key.as_str())
         })?;
-        Ok(Self { number, at: humantime::parse_rfc3339(&at).ok(), by, token, revision: pair.modified_index })
+        let next = next.as_deref().and_then(parse_time);
+        Ok(Self { number, at: humantime::parse_rfc3339(&at).ok(), by, token, next, revision: pair.modified_index })
     }
 }
 
@@ -136,6 +145,8 @@ impl OnceRecord {
 pub struct OnceTurn {
     once: Once,
     number: u64,
+    /// The Unix time of the following tick, if the job is periodic.
+    next: Option<Duration>,
     last: Option<OnceRecord>,
     tenure: Tenure,
     began: Instant,
@@ -143,8 +154,8 @@ pub struct OnceTurn {
     refusal_limit: Duration,
     /// Whether a write of the record was begun.
     may_have_written: Arc<AtomicBool>,
-    /// Whether `finish_with` has succeeded.
-    is_finished: Arc<AtomicBool>,
+    /// The revision of this run's record, once it is written.
+    recorded: Arc<OnceLock<Revision>>,
 }
 
 has_tenure!(OnceTurn);
@@ -172,7 +183,7 @@ impl Once {
             schedule: None,
             drain: DEFAULT_DRAIN,
             job_timeout: JobTimeout::default(),
-            on_failure: OnFailure::default(),
+            on_failure: None,
         }
     }
 
@@ -223,10 +234,13 @@ impl Once {
 
     /// Records this number as the last one, or none, so that higher numbers run again. Work that runs now still records its own.
     ///
+    /// Replicas in [`run_until`](Self::run_until) follow a reset to a number within about a minute. A reset to `None` affects only
+    /// replicas that start later, because a running one cannot tell it from a record that the store has lost.
+    ///
     /// # Errors
     /// The errors of a write.
     pub async fn reset(&self, number: Option<u64>) -> Result<()> {
-        let write = number.map_or_else(|| Ok(txn::delete(&self.key)), |number| self.record(number, 0))?;
+        let write = number.map_or_else(|| Ok(txn::delete(&self.key)), |number| self.record(number, 0, None))?;
         self.kv.txn().then(write).await.map(drop)
     }
 
@@ -235,6 +249,9 @@ impl Once {
     ///
     /// A call tries `work` at most once, and drops it as soon as the lock is lost. The error of `work` can be the app's own
     /// type. Lower numbers can be skipped, so a migration applies all steps that its database lacks.
+    ///
+    /// The options of [`run_until`](Self::run_until), such as [`job_timeout`](Self::job_timeout), do not apply here. The call logs
+    /// a warning for each one that is set. To limit the work, wrap it in `tokio::time::timeout`.
     ///
     /// # Errors
     /// The error of `work`. `LockLost` if the lock was lost before the record was written. With a [`wait`](Self::wait),
@@ -251,6 +268,7 @@ impl Once {
     {
         let began = Instant::now();
         self.kv.engine().check_lock(&self.name, self.lock_options(began))?;
+        self.warn_of_periodic_options();
         self.report(Report::Works("once"));
         let (lock, turn) = match self.patiently(began, || self.take_turn(number, self.lock_options(began))).await? {
             Waited::Turn { lock, turn } => (lock, turn),
@@ -259,7 +277,7 @@ impl Once {
         let mut value = None;
         let working = async {
             value = Some(work(OnceTurn::clone(&turn)).await?);
-            Ok::<_, E>(if turn.is_finished.load(Ordering::Acquire) {
+            Ok::<_, E>(if turn.recorded.get().is_some() {
                 Ok(())
             } else {
                 turn.write(Vec::new(), Duration::ZERO).await
@@ -342,12 +360,13 @@ impl Once {
         let turn = OnceTurn {
             once: self.clone(),
             number,
+            next: None,
             last,
             tenure: lock.tenure(),
             began: Instant::now(),
             refusal_limit: Duration::ZERO,
             may_have_written: Arc::default(),
-            is_finished: Arc::default(),
+            recorded: Arc::default(),
         };
         Ok(Waited::Turn { lock, turn: Box::new(turn) })
     }
@@ -382,14 +401,38 @@ impl Once {
         );
     }
 
+    fn warn_of_periodic_options(&self) {
+        let options = [
+            ("job_timeout", self.job_timeout.0.is_some()),
+            ("every", self.period.is_some()),
+            ("offset", !self.offset.is_zero()),
+            ("schedule", self.schedule.is_some()),
+            ("drain", self.drain != DEFAULT_DRAIN),
+            ("on_failure", self.on_failure.is_some()),
+        ];
+        for (option, _) in options.into_iter().filter(|(_, is_set)| *is_set) {
+            self.warn_of_ignored(option, "run_until");
+        }
+    }
+
+    fn warn_of_ignored(&self, option: &str, call: &str) {
+        tracing::warn!(
+            event = "option_ignored",
+            job = self.name,
+            option,
+            "this call ignores `{option}`, which applies only to `Once::{call}`"
+        );
+    }
+
     fn lock_options(&self, began: Instant) -> LockOptions {
         let wait = Some(self.wait.saturating_sub(began.elapsed()));
         LockOptions { id: Some(self.id.clone()), wait, ttl: self.ttl, reports_recovery: true, ..LockOptions::default() }
     }
 
-    fn record(&self, number: u64, token: u64) -> Result<TxnOp> {
+    fn record(&self, number: u64, token: u64, next: Option<Duration>) -> Result<TxnOp> {
         let at = humantime::format_rfc3339_seconds(self.kv.engine().now().max(SystemTime::UNIX_EPOCH)).to_string();
-        Ok(txn::put(&self.key, to_json(&Stored { number, at, by: self.id.clone(), token })?))
+        let next = next.and_then(|tick| format_time(Duration::from_secs(tick.as_secs())));
+        Ok(txn::put(&self.key, to_json(&Stored { number, at, by: self.id.clone(), token, next })?))
     }
 }
 
@@ -415,9 +458,7 @@ impl OnceTurn {
     /// `LockLost`; the errors of a transaction; `Modified` if this number or a higher one was recorded meanwhile. The
     /// error is ambiguous if a reply was lost and a later run has replaced the record.
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
-        self.write(results.into_iter().collect(), self.refusal_limit).await?;
-        self.is_finished.store(true, Ordering::Release);
-        Ok(())
+        self.write(results.into_iter().collect(), self.refusal_limit).await
     }
 
     async fn write(&self, results: Vec<TxnOp>, refusal_limit: Duration) -> Result<()> {
@@ -428,19 +469,21 @@ impl OnceTurn {
         let mut is_unknown = false;
         self.may_have_written.store(true, Ordering::Release);
         let mut backoff = Backoff::new();
-        loop {
+        let revision = loop {
             // With this condition, only one of several attempts can be applied.
             let unchanged = kv.txn().fenced_by(self).when(txn::modified(key).eq(known));
-            let record = self.once.record(self.number, self.tenure.fence.token().get())?;
+            let record = self.once.record(self.number, self.tenure.fence.token().get(), self.next)?;
             let failed = match results.iter().cloned().chain([record]).fold(unchanged, |all, op| all.then(op)).await {
-                Ok(reply) if reply.succeeded => return Ok(()),
+                Ok(reply) if reply.succeeded => break reply.revision,
                 reply => reply.err(),
             };
             is_unknown |= failed.as_ref().is_some_and(|error| error.retry() == Retry::Ambiguous);
             // A later record, or none that can be read, does not tell whether an attempt was applied.
             let doubt = move |error: Error| if is_unknown { error.with_retry(Retry::Ambiguous) } else { error };
             match self.once.last().await {
-                Ok(Some(record)) if self.has_written(&record) && (is_unknown || results.is_empty()) => return Ok(()),
+                Ok(Some(record)) if self.has_written(&record) && (is_unknown || results.is_empty()) => {
+                    break record.revision;
+                }
                 Ok(Some(record)) if record.number >= self.number => {
                     return Err(doubt(failed.unwrap_or_else(changed_record)));
                 }
@@ -455,7 +498,9 @@ impl OnceTurn {
                 Some(error) if !may_retry(&error) => return Err(error),
                 _ => backoff.pause().await,
             }
-        }
+        };
+        self.recorded.get_or_init(|| revision);
+        Ok(())
     }
 
     fn span(&self) -> tracing::Span {

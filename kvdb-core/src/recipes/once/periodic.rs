@@ -1,21 +1,22 @@
-//! A job that runs once in each period (contract 13.33).
+//! A job that runs once in each period (contract 13.33 and 13.39).
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::calendar::{Calendar, Period, Schedule};
+use super::first_seen::FirstSeen;
+use super::timetable::{Done, Timetable};
 use super::{Once, OnceTurn, Waited};
 use crate::monitor::Report;
 use crate::recipes::supervisor::{Ended, Failure, JobTimeout, OnFailure, RetryDelay, Supervisor};
 use crate::types::LockPurpose;
-use crate::{Error, LockOptions, Result};
+use crate::{Error, KvdbExt as _, LockOptions, Result};
 
-/// How often a wait reads the wall clock, which can be set and goes on while a machine is suspended.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a wait reads the record, and the wall clock, which can be set and goes on while a machine is suspended.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Once {
     /// Sets the period of [`run_until`](Self::run_until), in whole seconds. Periods count from 1970-01-01, a Thursday, 00:00 UTC.
@@ -31,7 +32,7 @@ impl Once {
     /// after its argument, or `None` if there is none. Its result must depend only on that argument.
     ///
     /// Each tick begins a period that ends at the next tick. A job without a record waits for its first tick. After the last one,
-    /// the call waits for `stop`. The page `kvdb::guide::recipes` shows a cron expression with a time zone.
+    /// the call logs a warning and waits for `stop`. A deploy that moves a tick into the past does not cause a run. The page `kvdb::guide::recipes` shows a cron expression with a time zone.
     #[must_use]
     pub fn schedule(mut self, next_tick: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static) -> Self {
         self.schedule = Some(Schedule(Arc::new(next_tick)));
@@ -64,7 +65,7 @@ impl Once {
     /// job timeout or the drain time. Each failure is also logged as a warning. `report` must not block.
     #[must_use]
     pub fn on_failure(mut self, report: impl Fn(u64, Failure) + Send + Sync + 'static) -> Self {
-        self.on_failure = OnFailure(Arc::new(report));
+        self.on_failure = Some(OnFailure(Arc::new(report)));
         self
     }
 
@@ -72,13 +73,14 @@ impl Once {
     ///
     /// [`OnceTurn::number`] is the Unix second at which the period began. `Ok` records the period as done, also after
     /// [`OnceTurn::leaving`]. After a failure another replica tries, and this one tries again after a backoff of 1 s to 30 s,
-    /// until the period is done or over. Running work may outlast its period. Missed periods are skipped.
+    /// until the period is done or over. Running work may outlast its period. Missed periods are skipped. An idle
+    /// replica reads the record once a minute, so that it follows a [`reset`](Self::reset).
     ///
     /// [`Once`] opens with an example.
     ///
     /// # Errors
-    /// A wrong configuration, at the start. `InvalidArgument` for a tick that is not after the argument of the schedule. Later only
-    /// errors that cannot pass, see [contract 13.31](crate::contract#13.31).
+    /// A wrong configuration, at the start. `InvalidArgument` if the schedule returns no tick after its argument, even for
+    /// arguments up to two hours later. Later only errors that cannot pass, see [contract 13.31](crate::contract#13.31).
     ///
     /// # Cancel safety
     /// If the future is dropped, the work is dropped without a drain.
@@ -88,50 +90,87 @@ impl Once {
         E: Into<Failure>,
     {
         let named = |error: Error| error.with_key(self.name.as_str());
-        let calendar = Calendar::new(self.period, self.offset, self.schedule.as_ref()).map_err(named)?;
-        let first_due = calendar.first(self.unix_time()).map_err(named)?;
+        let calendar = Calendar::of(self).map_err(named)?;
+        let mut timetable = Timetable { calendar, started: self.unix_time(), done: None, sighting: None };
+        timetable.due().map_err(named)?;
         self.job_timeout.check(&self.name)?;
         self.kv.engine().check_lock(&self.name, self.lock_options(Instant::now()))?;
+        if self.wait != Duration::MAX {
+            self.warn_of_ignored("wait", "run");
+        }
         self.report(Report::Works("once"));
         if let Some(period) = self.period {
             self.report(Report::Period(period));
         }
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
-        let due_after = |done: Option<u64>| done.map_or(Ok(first_due), |number| calendar.after(number));
         let periods = async {
-            let mut done = supervisor.start(|| self.last()).await?.flatten().map(|last| last.number);
-            if due_after(done)?.is_none_or(|due| due > self.unix_time()) {
+            timetable.done = supervisor.start(|| self.last()).await?.flatten().as_ref().map(Done::from);
+            let mut first_seen = FirstSeen::Nothing;
+            supervisor.unless_stopped(Box::pin(first_seen.update(self, &mut timetable))).await;
+            if timetable.due()?.is_none_or(|due| due > self.unix_time()) {
                 Box::pin(supervisor.check_writes(&self.name, self.lock_options(Instant::now()))).await?;
             }
+            let mut has_ended = false;
             while !supervisor.is_stopping() {
                 let now = self.unix_time();
-                if done > Some(now.as_secs()) {
-                    done = self.wait_while_ahead(&supervisor, &calendar).await?;
+                if timetable.done.is_some_and(|done| done.number > now.as_secs()) {
+                    timetable.done = self.wait_while_ahead(&supervisor, &timetable.calendar).await?;
                     continue;
                 }
-                let due = due_after(done)?;
+                let due = timetable.due()?;
                 self.report(Report::Due(due));
-                match due.filter(|due| *due <= now) {
-                    Some(due) => {
-                        let period = calendar.current(due, now)?;
-                        done = self.run_period(&supervisor, &calendar, &period, &mut work).await?.or(done);
-                    }
-                    None => supervisor.pause(self.pause_until(due)).await?,
+                if due.is_none() && !has_ended {
+                    tracing::warn!(event = "schedule_ended", job = self.name, "the schedule has no further tick");
                 }
+                has_ended = due.is_none();
+                if let Some(due) = due.filter(|due| *due <= now) {
+                    let period = timetable.calendar.current(due, now)?;
+                    self.run_period(&supervisor, &mut timetable, &period, &mut work).await?;
+                    // Also at a stop, so that the key does not outlast the record of the first run.
+                    if supervisor.is_stopping() && timetable.done.is_some() {
+                        Box::pin(first_seen.update(self, &mut timetable)).await;
+                    }
+                } else {
+                    self.idle(&supervisor, &mut timetable, due).await?;
+                }
+                supervisor.unless_stopped(Box::pin(first_seen.update(self, &mut timetable))).await;
             }
             Ok(())
         };
         supervisor.run(stop, periods).await
     }
 
-    /// Returns the recorded number when it is no longer in the future. Until then the job counts as overdue.
-    async fn wait_while_ahead(&self, supervisor: &Supervisor<'_>, calendar: &Calendar<'_>) -> Result<Option<u64>> {
+    /// Waits until the job is due, or else for a minute, and then reads the record.
+    async fn idle(
+        &self,
+        supervisor: &Supervisor<'_>,
+        timetable: &mut Timetable<'_>,
+        due: Option<Duration>,
+    ) -> Result<()> {
+        let pause = self.pause_until(due);
+        supervisor.pause(pause).await?;
+        if pause < CHECK_INTERVAL || due.is_some_and(|due| due <= self.unix_time()) {
+            return Ok(());
+        }
+        // A strict read can cost a write, and a stale record changes nothing.
+        let read = async { self.kv.get(&self.key).await?.map(|pair| self.read(&pair)).transpose() };
+        match supervisor.unless_stopped(Box::pin(read)).await {
+            // The writer's clock may be only slightly ahead, so a record in the future waits for the next tick.
+            Some(Ok(Some(record))) if record.number <= self.unix_time().as_secs() => timetable.learn(&record),
+            Some(Err(error)) => supervisor.tolerate(error)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the record when it is no longer in the future. Until then the job counts as overdue.
+    async fn wait_while_ahead(&self, supervisor: &Supervisor<'_>, calendar: &Calendar<'_>) -> Result<Option<Done>> {
         let mut logged = None;
         loop {
             let last = supervisor.retry(|| self.last()).await?.flatten();
             let now = self.unix_time().as_secs();
             let Some(record) = last.as_ref().filter(|record| record.number > now) else {
-                return Ok(last.map(|record| record.number));
+                return Ok(last.as_ref().map(Done::from));
             };
             if logged.replace(record.number) != Some(record.number) {
                 self.warn_of_skip("each period", record);
@@ -141,14 +180,14 @@ impl Once {
         }
     }
 
-    /// Returns the recorded number when the period is done. Returns `None` when it is over, or the call stops.
+    /// Returns when the period is done or over, or the call stops.
     async fn run_period<W, E>(
         &self,
         supervisor: &Supervisor<'_>,
-        calendar: &Calendar<'_>,
+        timetable: &mut Timetable<'_>,
         period: &Period,
         work: &mut impl FnMut(OnceTurn) -> W,
-    ) -> Result<Option<u64>>
+    ) -> Result<()>
     where
         W: Future<Output = Result<(), E>>,
         E: Into<Failure>,
@@ -166,33 +205,39 @@ impl Once {
         while is_due() {
             let (lock, mut turn) = match supervisor.retry(|| Box::pin(self.stand_by(number, &options))).await? {
                 Some(Waited::Turn { lock, turn }) => (lock, turn),
-                Some(Waited::Done(record)) => return Ok(Some(record.number)),
+                Some(Waited::Done(record)) => {
+                    timetable.learn(&record);
+                    break;
+                }
                 None => break,
             };
             // Ticks that are relative, such as "an hour later", differ among replicas until these have seen one record.
-            let due = turn.last().map_or(Ok(Some(Duration::ZERO)), |last| calendar.after(last))?;
-            if !is_due() || due.is_none_or(|due| due > self.unix_time()) {
-                lock.release().await;
-                return Ok(turn.last());
+            if let Some(record) = &turn.last {
+                timetable.learn(record);
             }
+            if !is_due() || timetable.due()?.is_none_or(|due| due > self.unix_time()) {
+                lock.release().await;
+                break;
+            }
+            turn.next = Some(ends).filter(|ends| *ends != Duration::MAX);
             turn.refusal_limit = self.ttl.unwrap_or_else(|| self.kv.lock_ttl());
             let attempt = self.job_timeout.apply(supervisor.attempt(|| work(OnceTurn::clone(&turn))));
             let mut ended = supervisor.supervise(&lock, attempt.instrument(turn.span())).await;
-            if matches!(ended, Ended::Done) && !turn.is_finished.load(Ordering::Acquire) {
+            if matches!(ended, Ended::Done) && turn.recorded.get().is_none() {
                 ended = supervisor.record(&*lock.owned, || turn.write(Vec::new(), Duration::ZERO)).await;
             }
             turn.report(&ended);
-            let is_done = matches!(ended, Ended::Done);
-            if let Ended::Failed(failure) = ended {
-                (self.on_failure.0)(number, failure);
+            if let (Ended::Failed(failure), Some(report)) = (ended, &self.on_failure) {
+                (report.0)(number, failure);
             }
             lock.release().await;
-            if is_done {
-                return Ok(Some(number));
+            if let Some(&revision) = turn.recorded.get() {
+                timetable.done = Some(Done { number, next: turn.next, revision });
+                break;
             }
             supervisor.pause(backoff.next_pause().min(self.pause_until(Some(ends)))).await?;
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Waits for the replica that runs the period, without a write. If that one fails, the others queue up, so that each gets a turn.
@@ -210,6 +255,6 @@ impl Once {
     }
 
     fn pause_until(&self, time: Option<Duration>) -> Duration {
-        time.unwrap_or(Duration::MAX).saturating_sub(self.unix_time()).min(CLOCK_CHECK_INTERVAL)
+        time.unwrap_or(Duration::MAX).saturating_sub(self.unix_time()).min(CHECK_INTERVAL)
     }
 }

@@ -155,10 +155,16 @@ impl<'a> Supervisor<'a> {
 
     /// Waits for the store's first good reply. Returns `None` at the stop.
     pub(super) async fn start<T, F: Future<Output = Result<T>>>(&self, read: impl FnMut() -> F) -> Result<Option<T>> {
+        let Some(read) = self.unless_stopped(self.retry(read)).await else { return Ok(None) };
+        read.inspect(|_| self.note_reply())
+    }
+
+    /// Runs a step, and drops it at the stop.
+    pub(super) async fn unless_stopped<T>(&self, step: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            () = self.stopped() => Ok(None),
-            read = self.retry(read) => read.inspect(|_| self.note_reply()),
+            () = self.stopped() => None,
+            result = step => Some(result),
         }
     }
 
