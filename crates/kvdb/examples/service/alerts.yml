@@ -38,10 +38,15 @@ groups:
         for: 5m
         annotations:
           summary: "The periodic job {{ $labels.name }} is overdue, or has a record in the future"
+      # The `unless` excuses a periodic job that has succeeded once in the range, because its failures came before that success.
       - alert: KvdbJobsFail
         expr: |
           sum by (cluster, namespace, job, name) (increase(kvdb_jobs_total{outcome=~"failed|dead|lost"}[12m]))
             > sum by (cluster, namespace, job, name) (increase(kvdb_jobs_total{outcome="finished"}[12m]))
+          unless (
+            max by (cluster, namespace, job, name) (kvdb_job_last_success_timestamp_seconds) > time() - 12 * 60
+            unless sum by (cluster, namespace, job, name) (increase(kvdb_jobs_total{outcome="finished"}[12m])) > 1.5
+          )
         for: 13m
         annotations:
           summary: "Most attempts of {{ $labels.name }} fail"

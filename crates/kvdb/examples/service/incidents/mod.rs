@@ -52,7 +52,7 @@ fn the_alert_rules_fire_if_all_jobs_fail() {
 #[test]
 #[ignore = "needs promtool: ./test redis"]
 fn the_alert_rules_fire_if_a_nightly_job_fails_or_hangs() {
-    assert_fires(&["KvdbJobOverdue"], async |scene| {
+    assert_fires(&["KvdbJobOverdue", "KvdbJobsFail"], async |scene| {
         let nightly = Once::new(&scene.service().kv, "nightly").every(DAY);
         Ok(nightly.run_until(pending::<()>(), fail).await?)
     });
@@ -60,6 +60,35 @@ fn the_alert_rules_fire_if_a_nightly_job_fails_or_hangs() {
         let nightly = Once::new(&scene.service().kv, "nightly").every(DAY);
         Ok(nightly.run_until(pending::<()>(), |_| pending::<kvdb::Result<()>>()).await?)
     });
+}
+
+/// Runs a periodic job whose work fails for this time in each period.
+async fn late_job(scene: &Scene<'_>, period: Duration, delay: Duration) -> anyhow::Result<()> {
+    let mut first_attempts = std::collections::HashMap::new();
+    let work = |turn: kvdb::recipes::OnceTurn| {
+        let began = first_attempts.entry(turn.number()).or_insert_with(tokio::time::Instant::now);
+        std::future::ready(if began.elapsed() < delay { Err("the dependency is down") } else { Ok(()) })
+    };
+    Ok(Once::new(&scene.service().kv, "late").every(period).run_until(pending::<()>(), work).await?)
+}
+
+#[test]
+#[ignore = "needs promtool: ./test redis"]
+fn the_alert_rules_are_silent_for_a_nightly_job_that_succeeds_late() {
+    for minutes in [2, 10] {
+        let nightly = record(CALM + SOON, async |scene| {
+            scene.start()?;
+            sleep(CALM * MINUTE).await;
+            late_job(scene, DAY, minutes * MINUTE).await
+        });
+        assert_alerts(&[nightly.of("healthy", "a")], &[]);
+    }
+}
+
+#[test]
+#[ignore = "needs promtool: ./test redis"]
+fn the_alert_rules_fire_if_most_attempts_of_a_frequent_job_fail() {
+    assert_fires(&["KvdbJobsFail"], async |scene| late_job(scene, MINUTE, MINUTE / 6).await);
 }
 
 #[test]
