@@ -10,14 +10,14 @@ use futures_util::TryStreamExt;
 use kvdb::backend::{Backend, Batch, KeyRange, Op, Page, Scan};
 use kvdb::prelude::*;
 use kvdb::recipes::{
-    Election, ElectionOptions, LockInspector, Mirror, MirrorStage, Once, OnceOutcome, Queue, RunningJob, RwLock,
-    Semaphore, Shard, Shards,
+    Election, ElectionOptions, JobState, LockInspector, Mirror, MirrorStage, Once, OnceOutcome, Queue, RunningJob,
+    RwLock, Semaphore, Shard, Shards,
 };
 use kvdb_memory::{MemoryBackend, MemoryConfig};
 use serde::{Deserialize, Serialize};
 
 /// The releases that have a fixture, oldest first.
-const RELEASES: [&str; 5] = ["439cbd7", "48c1b1e", "0.1.2", "0.1.3", "0.1.4"];
+const RELEASES: [&str; 6] = ["439cbd7", "48c1b1e", "0.1.2", "0.1.3", "0.1.4", "after-0.1.4"];
 
 /// A key as the backend has it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -214,6 +214,44 @@ async fn write_once() -> Result<Vec<Row>> {
     Ok(rows)
 }
 
+/// 2026-01-02T03:04:05.5Z
+fn fixed_time() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(1_767_323_045_500)
+}
+
+/// Returns a job that ticks at this time after each full hour, in a store whose clock stands `elapsed` after the fixed time.
+fn hourly(store: &Store, offset: u64, elapsed: Duration) -> Once {
+    store.kv.engine().set_clock(move || fixed_time() + elapsed);
+    Once::new(&store.kv, "report").id("runner").schedule(move |after| {
+        let second = after.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs();
+        Some(SystemTime::UNIX_EPOCH + Duration::from_secs((second + 1 - offset).next_multiple_of(3600) + offset))
+    })
+}
+
+/// Runs a replica until the store has the wanted row, and returns all rows.
+async fn rows_after_replica(store: &Store, job: &Once, is_wanted: impl Fn(&Row) -> bool) -> Result<Vec<Row>> {
+    let written = async {
+        while !store.rows().await.iter().any(&is_wanted) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    Box::pin(job.run_until(written, async |_| Ok::<_, Error>(()))).await?;
+    Ok(store.rows().await)
+}
+
+async fn write_new_schedule() -> Result<Vec<Row>> {
+    let store = Store::new();
+    let mut rows = rows_after_replica(&store, &hourly(&store, 0, Duration::ZERO), |row| !row.leased).await?;
+    rows.retain(|row| !row.leased);
+    Ok(rows)
+}
+
+/// Runs the first tick of a new schedule, an hour after it was first seen.
+async fn run_first_tick(first_seen: &[Row]) -> Result<Vec<Row>> {
+    let store = Store::load(first_seen).await?;
+    rows_after_replica(&store, &hourly(&store, 0, HOUR), |row| row.key.ends_with("once/report")).await
+}
+
 async fn until_leaving(shard: Shard) -> Result<()> {
     shard.leaving().await;
     Ok(())
@@ -266,6 +304,9 @@ async fn written() -> Result<Layouts> {
         ("second member".into(), Box::pin(write_second_member()).await?),
         ("parked jobs".into(), Box::pin(write_parked_jobs()).await?),
         ("periodic job".into(), Box::pin(write_periodic_job()).await?),
+        ("new schedule".into(), Box::pin(write_new_schedule()).await?),
+        ("scheduled run".into(), Box::pin(run_first_tick(&Box::pin(write_new_schedule()).await?)).await?),
+        ("parked jobs with reasons".into(), Box::pin(write_parked_jobs()).await?),
     ]))
 }
 
@@ -305,12 +346,13 @@ async fn recipes_write_the_released_layouts() -> Result<()> {
     let written = soon(written()).await?;
     for release in RELEASES {
         for (recipe, rows) in fixture(release) {
-            // Releases record the last failure for fewer jobs, and ignore that key beside the others.
-            let is_reason = |shape: &String| shape.contains("/why/");
             let released = shapes(&rows);
             let mut written = shapes(&written[&recipe]);
-            if !released.iter().any(is_reason) {
-                written.retain(|shape| !is_reason(shape));
+            // Up to 0.1.4, only dead jobs have the key `why/ID`. Those releases ignore it beside other jobs, and ignore its further fields.
+            if !released.iter().any(|shape| shape.contains("/why/")) {
+                written.retain(|shape| !shape.contains("/why/"));
+            } else if !released.iter().any(|shape| shape.contains(r#""attempt":"#)) {
+                written = Vec::from_iter(written.iter().map(|shape| shape.replace(r#""attempt":1,"#, "")));
             }
             assert_eq!(written, released, "{recipe} of {release}");
         }
@@ -458,6 +500,31 @@ async fn a_released_record_of_a_job_counts() -> Result<()> {
     assert_eq!(record.by, "runner");
     assert_eq!(record.at, Some(SystemTime::UNIX_EPOCH + Duration::from_secs(1_767_323_045)));
     assert_eq!(once.run(8, work).await?, OnceOutcome::Ran(()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_first_tick_of_a_released_schedule_runs_after_a_restart() -> Result<()> {
+    let rows = soon(run_first_tick(&released()["new schedule"])).await?;
+    assert_eq!(Vec::from_iter(rows.iter().map(|row| &row.value)), [&released()["scheduled run"][0].value]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_next_tick_keeps_a_moved_tick_from_running() -> Result<()> {
+    let store = Store::load(&released()["scheduled run"]).await?;
+    let moved = hourly(&store, 60, HOUR);
+    Box::pin(moved.run_until(tokio::time::sleep(HOUR), async |_| Ok::<_, Error>(()))).await?;
+    assert_eq!(moved.last().await?.unwrap().number, 1_767_326_400);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_reason_of_a_released_retry_is_read() -> Result<()> {
+    let store = Store::load(&released()["parked jobs with reasons"]).await?;
+    store.kv.engine().set_clock(fixed_time);
+    let retry = Queue::new(&store.kv, "mail").jobs(JobState::Retrying, 1).await?.remove(0);
+    assert!(retry.reason.unwrap().contains("no mailbox") && retry.failed_at.is_some());
     Ok(())
 }
 

@@ -55,6 +55,7 @@ const SINCE_0_1_4: &[(&str, Scenario)] = &[
     ("a parked job that was snoozed is counted, cancelled and run by the other", scenarios::snoozed_job),
     ("a job that is given back keeps its attempts, and gets no backoff from the other", scenarios::given_back_job),
     ("a replica stands by for the other's periodic job, and takes it over", scenarios::periodic_job),
+    ("replicas of both follow one schedule and each other's records", scenarios::scheduled_job),
 ];
 
 type RedisScenario = fn(Version, Version);

@@ -98,6 +98,21 @@ async fn replica(kv: Handle, id: String) {
     report.run_until(exists(&kv, &format!("stop/{id}")), work).await.unwrap();
 }
 
+// From 0.1.4 on, up to the next empty line.
+/// Runs a replica of a job that ticks at these Unix seconds, until the key `stop/ID` exists. Each run adds a key to `runs/`.
+async fn scheduled_replica(kv: Handle, id: String, ticks: Vec<u64>) {
+    let next_tick = move |after| {
+        ticks.iter().map(|tick| std::time::UNIX_EPOCH + Duration::from_secs(*tick)).find(|tick| *tick > after)
+    };
+    let work = async |turn: kvdb::recipes::OnceTurn| {
+        let run = format!("runs/{}/{}", turn.number(), kv.count("runs").await?);
+        turn.finish_with([txn::put(run, "")]).await
+    };
+    let report = kvdb::recipes::Once::new(&kv, "report").id(&id).schedule(next_tick);
+    report.run_until(exists(&kv, &format!("stop/{id}")), work).await.unwrap();
+    kv.put(&format!("stopped/{id}"), "").await.unwrap();
+}
+
 fn ok<T>(_: T) -> String {
     "ok".to_owned()
 }
@@ -260,6 +275,10 @@ impl Peer {
                 format!("{waiting} waiting, {claimed} claimed, {retrying} retrying, {scheduled} scheduled")
             }
             ["start-replica"] => ok(tokio::spawn(replica(kv.clone(), id.to_owned()))),
+            ["start-schedule", ref ticks @ ..] => {
+                let ticks = ticks.iter().map(|tick| tick.parse()).collect::<std::result::Result<_, _>>()?;
+                ok(tokio::spawn(scheduled_replica(kv.clone(), id.to_owned(), ticks)))
+            }
             ["last-runner"] => {
                 kvdb::recipes::Once::new(kv, "report").last().await?.map_or("nobody".to_owned(), |record| record.by)
             }

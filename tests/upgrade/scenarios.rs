@@ -422,3 +422,36 @@ pub(crate) fn periodic_job(a: Client, b: Client) {
     a.does("put go 1");
     a.eventually_says("last-runner", "b");
 }
+
+/// `a` records a tick. `b` reads that record and runs the tick that it has missed. Then both share the following ticks.
+pub(crate) fn scheduled_job(a: Client, b: Client) {
+    let start = |client: &Client, ticks: &[u64]| {
+        client.does(&format!("start-schedule {}", Vec::from_iter(ticks.iter().map(u64::to_string)).join(" ")));
+    };
+    a.does("put once/report 1");
+    start(&a, &[1000]);
+    b.eventually_says("last-runner", "a");
+    a.does("put stop/a 1");
+    b.eventually_says("count stopped", "1");
+    a.does("delete stop/a");
+    a.does("delete stopped/a");
+
+    let soon = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 3;
+    start(&b, &[1000, 2000]);
+    a.eventually_says("count runs/2000", "1");
+    for client in [&a, &b] {
+        start(client, &[1000, 2000, soon, soon + 3600]);
+    }
+    a.eventually_says(&format!("count runs/{soon}"), "1");
+    a.does("put stop/a 1");
+    a.does("put stop/b 1");
+    a.eventually_says("count stopped", "2");
+    a.says("count runs", "3");
+
+    // `b` must read the record of this repeated run, which has a next tick if `a` knows that field.
+    a.does(&format!("put once/report {}", soon - 1));
+    a.does("delete-tree stop");
+    start(&a, &[soon, soon + 3600]);
+    b.eventually_says(&format!("count runs/{soon}"), "2");
+    b.says("once 7", &format!("{soon} done by a"));
+}
