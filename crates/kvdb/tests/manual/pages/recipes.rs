@@ -63,7 +63,8 @@ mod calendar {
     use std::time::SystemTime;
 
     fn next_tick(cron: &cron::Schedule, after: SystemTime) -> Option<SystemTime> {
-        cron.after(&DateTime::<Utc>::from(after).with_timezone(&Berlin)).next().map(SystemTime::from)
+        let local = DateTime::<Utc>::from(after).with_timezone(&Berlin);
+        cron.after(&local).map(SystemTime::from).find(|tick| *tick > after)
     }
 
     /// Sends a report on weekdays at 06:30 in Berlin.
