@@ -16,14 +16,14 @@ async fn main() -> anyhow::Result<()> {
     let uri = std::env::args().nth(1).unwrap_or_else(|| "redb:kvdb.redb?domain=examples&shared=true".to_owned());
     let kv = kvdb::connect(&uri).await?;
     let emails = Queue::new(&kv, "emails").concurrency(8);
-    emails.put("ann").await?;
+    emails.put_value("ann").await?;
     emails.run_until(stop, send).await?;
     Ok(kv.close().await?)
 }
 
 /// After an error, the job is retried for more than an hour.
 async fn send(job: RunningJob) -> kvdb::Result<()> {
-    let Some(user) = job.text() else { return job.dead_letter("the name is not UTF-8").await };
+    let user: String = job.json()?;
     println!("welcome, {user}");
     job.finish_with([txn::put(format!("sent/{user}"), "yes")]).await
 }

@@ -93,12 +93,11 @@ impl Service {
         Ok(())
     }
 
+    /// A job that does not decode fails and is retried, because a newer replica may understand it.
     async fn send(&self, job: RunningJob) -> kvdb::Result<()> {
+        let number: u64 = job.json()?;
         let greeting = self.greeting.borrow().clone();
-        match job.json::<u64>() {
-            Ok(number) => job.finish_with([txn::put(format!("sent/{}", number % 1000), greeting)]).await,
-            Err(error) => job.dead_letter(&error.to_string()).await,
-        }
+        job.finish_with([txn::put(format!("sent/{}", number % 1000), greeting)]).await
     }
 
     async fn report(&self, turn: OnceTurn) -> kvdb::Result<()> {

@@ -76,10 +76,8 @@ const SPREAD_LASTS: Duration = Duration::from_secs(1);
 /// use kvdb::recipes::{Queue, RunningJob};
 ///
 /// async fn send(job: RunningJob) -> kvdb::Result<()> {
-///     match job.json::<String>() {
-///         Ok(user) => job.finish_with([txn::put(format!("sent/{user}"), "yes")]).await,
-///         Err(error) => job.dead_letter(&error.to_string()).await,
-///     }
+///     let user: String = job.json()?; // after an error, the job is retried
+///     job.finish_with([txn::put(format!("sent/{user}"), "yes")]).await
 /// }
 ///
 /// let emails = Queue::new(&kv, "emails").concurrency(8).job_timeout(Duration::from_secs(60));
@@ -212,7 +210,7 @@ impl Queue {
     /// Adds a job and returns its id, which no other job ever has.
     ///
     /// Jobs of one process are given out in the order in which they were added, those of several processes in the order of
-    /// their clocks. Workers that ask at the same moment get the next few in any order.
+    /// their clocks. Workers that compete choose among the first 1,024 free jobs.
     ///
     /// # Errors
     /// The errors of a put. If the outcome of the put is unknown, the job may be there, and calling this again may add it twice.
@@ -236,6 +234,7 @@ impl Queue {
     /// So a leader can add jobs under its fence, and in one step with other writes. Pass it to `txn().then(..)`,
     /// [`Tx::write`](crate::Tx::write) or a `finish_with`. The job's place in the queue is that of this moment, so commit it soon.
     /// The transaction must be of the queue's store and domain: otherwise no worker sees the job.
+    /// The last part of the operation's [key](TxnOp::key) is the job's id.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

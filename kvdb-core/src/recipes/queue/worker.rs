@@ -51,7 +51,8 @@ impl RunningJob {
         retry(&job.queue, || job.remove(results.clone())).await
     }
 
-    /// Moves the job to the [dead jobs](Queue::dead_jobs) without further attempts, for example because it is invalid. Call it last.
+    /// Moves the job to the [dead jobs](Queue::dead_jobs) without further attempts. Call it last, and only if no version of your
+    /// program can do the job. If you cannot decode a job, return the error instead, so that a newer replica can get it.
     ///
     /// # Errors
     /// As [`finish_with`](Self::finish_with).

@@ -35,8 +35,8 @@ pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) const DEFAULT_DRAIN: Duration = Duration::from_secs(10);
 
-/// How long a stop waits for the store after the drain time. With the default drain and the 10 s of `close`, that fits the
-/// 30 s that Kubernetes gives a pod.
+/// How long a stop waits for the store after the drain time. With the default drain, and a `close` that waits for the store
+/// too, a shutdown in an outage can take 35 s.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A user who may read but not write is refused within this time after the first reply.
