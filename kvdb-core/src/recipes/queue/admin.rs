@@ -10,23 +10,28 @@ use crate::{
     Bytes, CallOptions, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target, Txn,
 };
 
-/// The numbers of a queue's jobs. They are counted one after the other, so a job that moves meanwhile can count in the wrong state.
-/// But `waiting` and `claimed` together miss no job that is neither scheduled nor dead.
+/// The number of jobs in each state of a queue.
+///
+/// The states are counted one after another, so a job that changes state in the meantime may be counted under the wrong
+/// one. However, `waiting` and `claimed` together include every job that is neither scheduled nor dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueStats {
-    /// Jobs that are due, and that no worker has.
+    /// The number of jobs that are due and that no worker holds.
     pub waiting: u64,
-    /// Jobs that a worker has, or that wait for their next attempt because they have failed or their worker has died.
+    /// The number of jobs that a worker holds, or that are waiting for their next attempt because they have failed or
+    /// their worker has died.
     pub claimed: u64,
-    /// Those of the claimed jobs that wait after a failure in [`Queue::run_until`] or [`Job::fail_with`](super::Job::fail_with).
+    /// The number of claimed jobs that are waiting to be retried after a failure in [`Queue::run_until`] or a call to
+    /// [`Job::fail_with`](super::Job::fail_with).
     pub retrying: u64,
-    /// Jobs that were added with a delay or were snoozed, and are not due yet.
+    /// The number of delayed or snoozed jobs that are not due yet.
     pub scheduled: u64,
-    /// Jobs that were dead-lettered.
+    /// The number of jobs that have been dead-lettered.
     pub dead: u64,
-    /// When the waiting job that has waited longest became due, or `None` if no job is waiting. A job that was revived or given
-    /// back, or whose worker has died, counts from the time at which it was first due.
+    /// The time at which the longest-waiting job became due, or `None` if no job is waiting.
+    ///
+    /// If a job was revived or given back, or if its worker has died, its wait is measured from when it was first due.
     pub oldest_due: Option<SystemTime>,
 }
 
@@ -34,21 +39,25 @@ pub struct QueueStats {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadJob {
-    /// Its id.
+    /// The job's id.
     pub id: String,
-    /// Its value.
+    /// The job's value.
     pub value: Bytes,
-    /// When it was dead-lettered, by the worker's clock. Workers of 0.1.4 and earlier do not always record this and the reason.
+    /// The time at which the job was dead-lettered, according to the worker's clock.
+    ///
+    /// Workers running version 0.1.4 or earlier do not always record this time or the reason.
     pub failed_at: Option<SystemTime>,
     /// The first 200 characters of the reason that the worker gave.
     pub reason: Option<String>,
 }
 
 impl Queue {
-    /// Returns how many jobs are not finished, including those that workers have and those that are not due. Dead ones do not count.
+    /// Returns the number of unfinished jobs.
+    ///
+    /// The count includes jobs that workers currently hold and jobs that are not due yet. It excludes dead jobs.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails if listing the keys fails.
     pub async fn len(&self) -> Result<u64> {
         self.layout().unfinished_jobs().list(&self.kv).count().await
     }
@@ -56,15 +65,17 @@ impl Queue {
     /// Returns whether all jobs are finished or dead.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails if listing the keys fails.
     pub async fn is_empty(&self) -> Result<bool> {
         Ok(self.len().await? == 0)
     }
 
-    /// Counts the jobs. This reads all their names.
+    /// Counts the jobs in each state.
+    ///
+    /// This method reads the name of every job.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails if listing the keys fails.
     pub async fn stats(&self) -> Result<QueueStats> {
         let layout = self.layout();
         let now = self.now();
@@ -85,7 +96,9 @@ impl Queue {
         Ok(QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due })
     }
 
-    /// Returns the first `limit` jobs of a state, in the order in which they are due. Dead jobs are in the order of their ids.
+    /// Returns the first `limit` jobs that are in the given state.
+    ///
+    /// Jobs are sorted by when they are due, except for dead jobs, which are sorted by id.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -103,8 +116,10 @@ impl Queue {
     /// # Ok(()) }
     /// ```
     ///
-    /// The list is not a snapshot, so a job that changes its state during the call can be missing or out of date. With NATIVE_TXN,
-    /// the store returns only the claims and about as many jobs as you ask for, however long the backlog is.
+    /// The list is not a snapshot, so if a job changes state during the call, it may be missing or out of date.
+    ///
+    /// If the store supports `NATIVE_TXN`, it returns only the claims and about as many jobs as you ask for, however
+    /// long the backlog is.
     ///
     /// # Errors
     /// Fails if a read fails.
@@ -112,7 +127,9 @@ impl Queue {
         listing::first_jobs(self, state, limit).await
     }
 
-    /// Looks up a job by its id. Returns `None` if the job has finished, was removed, or never existed.
+    /// Looks up a job by its id.
+    ///
+    /// Returns `None` if the job has finished, was removed, or never existed.
     ///
     /// # Errors
     /// Fails if the read fails.
@@ -120,13 +137,16 @@ impl Queue {
         listing::one_job(self, id).await
     }
 
-    /// Makes a retrying or scheduled job due now. The job keeps its attempts, and goes behind the jobs that are already due.
+    /// Makes a retrying or scheduled job due now.
     ///
-    /// Returns `false`, and changes nothing, if the job is in another state or does not exist. Use [`revive`](Self::revive) for
-    /// a dead job.
+    /// The job keeps its attempt count, and queues behind the jobs that are already due.
+    ///
+    /// If the job is in another state or does not exist, this method changes nothing and returns `false`. To retry a
+    /// dead job, use [`revive`](Self::revive).
     ///
     /// # Errors
-    /// Fails if the transaction fails. If its outcome is unknown, call this again: `false` can then also mean that it succeeded.
+    /// Fails if the transaction fails. If its outcome is unknown, call `make_due` again. In that case, `false` can also
+    /// mean that the first call succeeded.
     pub async fn make_due(&self, id: &str) -> Result<bool> {
         let layout = self.layout();
         loop {
@@ -143,10 +163,12 @@ impl Queue {
         }
     }
 
-    /// Returns the sorted names of the queues that have jobs, also dead ones. This reads the names of all keys of the domain.
+    /// Returns the sorted names of all queues that contain jobs, including dead jobs.
+    ///
+    /// This function reads the name of every key in the domain.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails if listing the keys fails.
     pub async fn names(kv: &Handle) -> Result<Vec<String>> {
         let mut pages =
             kv.list_opts(Target::Tree(""), ListOptions { keys_only: true, ..ListOptions::default() }).await?;
@@ -157,13 +179,16 @@ impl Queue {
         Ok(names.into_iter().collect())
     }
 
-    /// Removes a job that waits: for a worker, for its time or for its next attempt.
+    /// Removes a job that is waiting for a worker, for its scheduled time, or for its next attempt.
     ///
-    /// Returns `false` if the job is running, has finished or is dead. A job also counts as running for one TTL after its worker
-    /// has died, has dropped it, or has called [`Job::fail`](super::Job::fail), because the store looks the same in these cases.
+    /// Returns `false` if the job is currently running, has already finished, or has been dead-lettered.
+    ///
+    /// If a worker dies, drops its job, or calls [`Job::fail`](super::Job::fail), the job still counts as running for
+    /// one TTL, because it looks the same in the store as a running job.
     ///
     /// # Errors
-    /// The errors of a transaction. If the outcome is unknown, call it again: `false` can then also mean that it was removed.
+    /// Fails if the transaction fails. If its outcome is unknown, call `cancel` again. In that case, `false` can also
+    /// mean that the first call removed the job.
     pub async fn cancel(&self, id: &str) -> Result<bool> {
         let layout = self.layout();
         loop {
@@ -178,10 +203,12 @@ impl Queue {
         }
     }
 
-    /// Returns the jobs that were claimed too often without being finished. The keys are their ids.
+    /// Returns the dead jobs, such as those that were claimed too many times without being finished.
+    ///
+    /// Each pair's key is the job's id.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails if listing the keys fails.
     pub async fn dead(&self) -> Result<Vec<KvPair>> {
         let directory = self.layout().prefix(Directory::Dead);
         let mut dead = self.kv.list(&directory).await?;
@@ -191,10 +218,10 @@ impl Queue {
         Ok(dead)
     }
 
-    /// As [`Queue::dead`], with the time and the reason of each last failure.
+    /// Like [`Queue::dead`], but also returns when and why each job last failed.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails if listing the keys fails.
     pub async fn dead_jobs(&self) -> Result<Vec<DeadJob>> {
         let layout = self.layout();
         let dead = self.dead().await?;
@@ -212,19 +239,20 @@ impl Queue {
         Ok(dead.into_iter().map(job).collect())
     }
 
-    /// Deletes a dead job for good.
+    /// Permanently deletes a dead job.
     ///
     /// # Errors
-    /// `NotFound` if no dead job has this id.
+    /// Returns `NotFound` if no dead job has this id.
     pub async fn discard(&self, id: &str) -> Result<()> {
         if self.commit(self.layout().discard(id)).await? { Ok(()) } else { Err(self.not_dead(id)) }
     }
 
-    /// Puts a dead job back into the queue, as if it had never been tried. On Consul and ZooKeeper up to 1/64 of the backlog can
-    /// pass it at each worker.
+    /// Puts a dead job back into the queue, as if it had never been tried.
+    ///
+    /// On Consul and ZooKeeper, each worker may take up to 1/64 of the backlog ahead of the revived job.
     ///
     /// # Errors
-    /// `NotFound` if no dead job has this id.
+    /// Returns `NotFound` if no dead job has this id.
     pub async fn revive(&self, id: &str) -> Result<()> {
         let layout = self.layout();
         loop {

@@ -5,7 +5,9 @@ use std::time::{Duration, SystemTime};
 use super::Queue;
 use crate::{IntoValue, KvdbExt as _, Result, TxnOp, txn};
 
-/// Adds jobs that are due later. Returned by [`Queue::after`] and [`Queue::at`].
+/// A builder for adding jobs that become due later.
+///
+/// It is returned by [`Queue::after`] and [`Queue::at`].
 #[derive(Clone, Copy, Debug)]
 #[must_use = "this adds no job until one of its puts is called"]
 pub struct Delayed<'a> {
@@ -35,35 +37,37 @@ impl Delayed<'_> {
         NewJob { key: self.queue.layout().new_job(&id, is_delayed), id }
     }
 
-    /// As [`Queue::put`], for a job that is due later.
+    /// Like [`Queue::put`], but the job becomes due later.
     ///
     /// # Errors
-    /// As [`Queue::put`].
+    /// Returns the same errors as [`Queue::put`].
     pub async fn put(self, value: impl IntoValue + Send) -> Result<String> {
         let NewJob { id, key } = self.new_job();
         self.queue.kv.create(&key, value.into_value()).await?;
         Ok(id)
     }
 
-    /// As [`Queue::put_value`], for a job that is due later.
+    /// Like [`Queue::put_value`], but the job becomes due later.
     ///
     /// # Errors
-    /// As [`Queue::put_value`].
+    /// Returns the same errors as [`Queue::put_value`].
     pub fn put_value<T: serde::Serialize + ?Sized>(self, value: &T) -> impl Future<Output = Result<String>> + Send {
         let value = crate::types::to_json(value);
         async move { self.put(value?).await }
     }
 
-    /// As [`Queue::put_op`], for a job that is due later. The last part of the operation's [key](TxnOp::key) is the job's id.
+    /// Like [`Queue::put_op`], but the job becomes due later.
+    ///
+    /// The job's id is the last part of the operation's [key](TxnOp::key).
     #[must_use = "the job is added when a transaction commits this"]
     pub fn put_op(self, value: impl IntoValue) -> TxnOp {
         txn::put(self.new_job().key, value)
     }
 
-    /// As [`Queue::put_value_op`], for a job that is due later.
+    /// Like [`Queue::put_value_op`], but the job becomes due later.
     ///
     /// # Errors
-    /// `Serialization`.
+    /// Returns `Serialization` if the value cannot be serialized as JSON.
     pub fn put_value_op<T: serde::Serialize + ?Sized>(self, value: &T) -> Result<TxnOp> {
         Ok(self.put_op(crate::types::to_json(value)?))
     }

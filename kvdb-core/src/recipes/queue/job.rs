@@ -19,9 +19,9 @@ use crate::{CallOptions, ErrorKind, Fence, Kvdb as _, KvdbExt, Result, Retry, Tx
 
 reads_value!(Job, value, id);
 
-/// A job that this worker has. Returned by [`Queue::next`].
+/// A job that this worker has claimed with [`Queue::next`].
 ///
-/// If it is dropped without [`Job::finish`], it is retried after the TTL of the queue. After too many attempts it is dead-lettered.
+/// Do the work, and then call [`Job::finish`] to remove the job from the queue:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -48,13 +48,16 @@ reads_value!(Job, value, id);
 /// # assert!(emails.is_empty().await?);
 /// # Ok(()) }
 /// ```
+///
+/// If you drop the job without finishing it, it is retried after the queue's TTL. Once it has used up its attempts, it
+/// is dead-lettered.
 #[must_use = "the job is retried when this is dropped"]
 pub struct Job {
-    /// Its id. It stays the same at every try.
+    /// The job's id, which is the same for every attempt.
     pub id: String,
-    /// Its value.
+    /// The job's value.
     pub value: Bytes,
-    /// 1 for the first attempt, 2 for the second.
+    /// The number of the current attempt, starting at 1.
     pub attempt: u32,
     pub(super) queue: Queue,
     lease: ClaimLease,
@@ -242,16 +245,19 @@ impl Job {
     /// Removes the job from the queue.
     ///
     /// # Errors
-    /// `LockLost` if the job was lost: another worker may have it. If the outcome is unknown, the job may be done again.
+    /// Returns `LockLost` if this worker has lost the job, in which case another worker may have it. If the outcome is
+    /// unknown, the job may run again.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the job is removed or is retried.
+    /// If you drop the future, the job is either removed or retried.
     #[doc(alias("ack", "complete"))]
     pub async fn finish(self) -> Result<()> {
         self.finish_with([]).await
     }
 
-    /// Removes the job and writes its results in one step: they are there exactly once, whatever happens meanwhile.
+    /// Removes the job and writes its results atomically.
+    ///
+    /// Use this to store the results exactly once, whatever happens in the meantime:
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -265,22 +271,25 @@ impl Job {
     /// ```
     ///
     /// # Errors
-    /// As [`Job::finish`]. If the outcome is unknown, both are done or neither. `TooLarge` if job and results do not fit into
-    /// one transaction, see `kv.limits()`. After any error the job is retried.
+    /// Returns the same errors as [`Job::finish`], or `TooLarge` if the job and its results do not fit into one
+    /// transaction (see `kv.limits()`).
+    ///
+    /// If the outcome is unknown, either both the removal and the writes took effect, or neither did. After any error,
+    /// the job is retried unless they took effect.
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
         self.remove(results.into_iter().collect()).await.map(|()| self.keep_lease())
     }
 
-    /// Ends this attempt, because the work failed; the same as dropping the job. It is retried after the TTL of the queue. After
-    /// its last attempt it is dead-lettered in the background.
+    /// Ends this attempt because the work has failed.
+    ///
+    /// This is the same as dropping the job, which is then retried after the queue's TTL. If this was its last attempt,
+    /// the job is dead-lettered in the background instead.
     #[doc(alias = "nack")]
     pub fn fail(self) {}
 
-    /// As [`Job::fail`]. After the last attempt it waits until the job is dead-lettered, and stores the time and `reason` with it, which
-    /// [`Queue::dead_jobs`] returns. Returns whether the job is dead now.
+    /// Like [`Job::fail`], but records the reason and returns whether the job is now dead.
     ///
-    /// After an earlier attempt it marks the job as retrying, and stores `reason` for [`Queue::job`]. In an outage it waits for that
-    /// write until the handle's timeout, and logs its error.
+    /// Use this so that you can find out later why a job failed:
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -292,24 +301,34 @@ impl Job {
     /// # Ok(()) }
     /// ```
     ///
+    /// If this was the job's last attempt, `fail_with` waits until the job has been dead-lettered. It stores the time
+    /// and `reason` with the job, and you can read them with [`Queue::dead_jobs`].
+    ///
+    /// If the job has attempts left, `fail_with` marks it as retrying and stores `reason`, which you can read with
+    /// [`Queue::job`]. During an outage, it waits for that write until the handle's timeout expires, and then logs the
+    /// error.
+    ///
     /// # Errors
-    /// `LockLost` if the job was lost. After any error, the next worker that claims the job decides by its own `tries`.
+    /// Returns `LockLost` if this worker has lost the job. After any error, the next worker that claims the job uses
+    /// its own `tries` setting to decide whether to try it again.
     pub async fn fail_with(self, reason: &str) -> Result<bool> {
         self.fail_attempt(reason).await.inspect(|_| self.keep_lease())
     }
 
-    /// Gives the job to another worker immediately, without counting this attempt: for a worker that shuts down.
+    /// Makes the job available to another worker immediately, without counting this attempt.
+    ///
+    /// Use this when your worker is shutting down.
     ///
     /// # Errors
-    /// `LockLost` if the job was lost. If the store cannot be reached, another worker gets the job when it is back, and the
-    /// try counts.
+    /// Returns `LockLost` if this worker has lost the job. If the store is unreachable, the attempt counts, and another
+    /// worker receives the job once the store is back.
     #[doc(alias = "requeue")]
     pub async fn give_back(self) -> Result<()> {
         self.unclaim().await?;
         self.lease.kept.close().await
     }
 
-    /// Resolves when another worker may get the job, because the store was unreachable for too long.
+    /// Resolves when another worker may receive the job because the store has been unreachable for too long.
     pub async fn lost(&self) {
         tokio::select! {
             biased;
@@ -319,15 +338,19 @@ impl Job {
         self.mark_lost();
     }
 
-    /// Returns the earliest moment at which the claim of the job can expire: one TTL after the last successful keep-alive was
-    /// sent. `None` once the job is lost. Work that needs time to stop watches this, as with
-    /// [`LockGuard::valid_until`](crate::LockGuard::valid_until). A job has no lock delay on Consul.
+    /// Returns the earliest time at which the claim on this job can expire, or `None` if the job has been lost.
+    ///
+    /// If your work needs time to stop, watch this deadline as you would
+    /// [`LockGuard::valid_until`](crate::LockGuard::valid_until). It falls one TTL after the last successful keep-alive
+    /// was sent. On Consul, a job has no lock delay.
     #[must_use]
     pub fn valid_until(&self) -> Option<std::time::Instant> {
         self.lease.kept.valid_until().filter(|_| !self.claim.is_lost())
     }
 
-    /// Returns a fence for writes that must not happen after the job was lost: `kv.put(..).fenced_by(&job)`.
+    /// Returns a fence for writes that must not happen once the job has been lost.
+    ///
+    /// To fence a write, call `kv.put(..).fenced_by(&job)`.
     #[must_use]
     pub fn fence(&self) -> Fence {
         self.fence.clone()

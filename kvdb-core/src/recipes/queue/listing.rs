@@ -9,7 +9,7 @@ use super::layout::{
 };
 use crate::{Bytes, KvPair, KvdbExt as _, Result};
 
-/// A job as [`Queue::jobs`] and [`Queue::job`] return it.
+/// Information about a job, returned by [`Queue::jobs`] and [`Queue::job`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobInfo {
@@ -17,14 +17,19 @@ pub struct JobInfo {
     pub id: String,
     /// The job's state when it was read.
     pub state: JobState,
-    /// When the job is or was due. A job that is running, was revived or was given back has the time at which it was first due.
+    /// The time at which the job is or was due.
     ///
-    /// This is `None` for a dead job, and for one that [`Job::fail_with`](super::Job::fail_with) of 0.1.4 or earlier has failed.
+    /// If the job is running, was revived or was given back, this is the time at which it was first due. It is `None`
+    /// if the job is dead, or if a worker running version 0.1.4 or earlier failed it with
+    /// [`Job::fail_with`](super::Job::fail_with).
     pub due: Option<SystemTime>,
-    /// How many attempts count against the job's limit, including a running one. `None` for a job that 0.1.4 or earlier has
-    /// dead-lettered.
+    /// The number of attempts that count against the job's limit, including one that is currently running.
+    ///
+    /// This is `None` if the job was dead-lettered by version 0.1.4 or earlier.
     pub attempts: Option<u32>,
-    /// When the last attempt failed, by the worker's clock. It is kept until the next attempt starts.
+    /// The time at which the last attempt failed, according to the worker's clock.
+    ///
+    /// This time is kept until the next attempt starts.
     pub failed_at: Option<SystemTime>,
     /// The first 200 characters of the reason for that failure.
     pub reason: Option<String>,

@@ -64,10 +64,11 @@ const TTL: Duration = Duration::from_secs(16);
 /// A worker takes the first job again if no worker of its `Queue` has lost a job to another one for this long.
 const SPREAD_LASTS: Duration = Duration::from_secs(1);
 
-/// A work queue with at-least-once delivery. Many workers can work at the same time, and each job is given to one of them.
+/// A work queue with at-least-once delivery.
 ///
-/// Every worker process calls [`run_until`](Self::run_until). It retries failed jobs with a backoff, outlasts outages, and
-/// shuts down gracefully:
+/// Use a queue to share jobs among many concurrent workers, with each job going to one of them. In every worker
+/// process, call [`run_until`](Self::run_until), which retries failed jobs with a backoff, survives outages, and shuts
+/// down gracefully:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -87,18 +88,22 @@ const SPREAD_LASTS: Duration = Duration::from_secs(1);
 /// # Ok(()) }
 /// ```
 ///
-/// A job whose worker dies or loses it is given to another one. So a job can be done twice, also because its worker died
-/// just after the work. [`RunningJob::finish_with`] writes the result and removes the job in one step, so that each result
-/// is there once. A job that hangs stays with its worker, unless there is a [`job_timeout`](Self::job_timeout).
+/// To delay a job, use [`after`](Self::after) or [`at`](Self::at). To write your own worker loop, use
+/// [`next`](Self::next), which claims a single job.
 ///
-/// [`after`](Self::after) and [`at`](Self::at) delay a job. [`next`](Self::next) claims a single job, for a loop of your own.
+/// A job can run twice. If a worker dies or loses its job, another worker receives the job, even if the first had just
+/// completed the work. To store each result only once, use [`RunningJob::finish_with`], which writes the result and
+/// removes the job atomically.
 ///
-/// If a worker is killed while it waits for a job, the others that wait get none for about 5 s; on Consul it takes longer.
+/// A job that hangs stays with its worker unless you set a [`job_timeout`](Self::job_timeout).
 ///
-/// Keep the queue, and give clones of it to the tasks of a process: they share what they have read. On Consul and ZooKeeper a new
-/// `Queue` reads the ids of all jobs for its first one.
+/// If a worker is killed while it is waiting for a job, the other waiting workers receive no jobs for about 5 seconds,
+/// or longer on Consul.
 ///
-/// Jobs that were tried too often are dead-lettered, until somebody decides about them:
+/// Reuse the queue and give clones of it to your process's tasks, because clones share what they have read. On Consul
+/// and ZooKeeper, a new `Queue` has to read every job's id to find its first job.
+///
+/// When a job has used up its attempts, it is dead-lettered and kept until you decide what to do with it:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -161,7 +166,9 @@ impl fmt::Debug for Shared {
 }
 
 impl Queue {
-    /// Returns the queue with this name. It is a directory of the store. Sends nothing.
+    /// Returns the queue with the given name.
+    ///
+    /// A queue is a directory in the store. This function does not contact the store.
     #[must_use]
     pub fn new(kv: &Handle, name: &str) -> Self {
         let ttl = kv.limits().nearest_ttl(TTL);
@@ -181,17 +188,22 @@ impl Queue {
         }
     }
 
-    /// Sets how often a job is tried before it is dead-lettered. `u32::MAX` never gives up. The default is 5 for
-    /// [`next`](Self::next), and enough for an hour in [`run_until`](Self::run_until). The worker with the lowest limit decides.
+    /// Sets how many times a job is tried before it is dead-lettered.
     ///
-    /// Without this setting, `next` uses the default of `run_until` for a job that another worker has granted more than 5 attempts.
+    /// By default, [`next`](Self::next) allows 5 attempts, and [`run_until`](Self::run_until) allows enough to keep
+    /// retrying for an hour. Pass `u32::MAX` to retry forever.
+    ///
+    /// If workers have different limits, the lowest one applies. If you set no limit and another worker has already
+    /// granted a job more than 5 attempts, `next` uses `run_until`'s default for that job.
     #[must_use]
     pub fn tries(mut self, tries: u32) -> Self {
         self.tries = Some(tries.max(1));
         self
     }
 
-    /// Sets after what time a job is retried if its worker died or dropped it. 16 s by default. Only workers need this.
+    /// Sets how long it takes for a job to be retried after its worker has died or dropped it.
+    ///
+    /// The default is 16 seconds. Only workers need this setting.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
@@ -200,41 +212,45 @@ impl Queue {
         self
     }
 
-    /// Sets the name under which a waiting worker appears in the list of locks. It need not be unique. Random by default.
+    /// Sets the name under which a waiting worker appears in the list of locks.
+    ///
+    /// The name does not have to be unique, and is random by default.
     #[must_use]
     pub fn worker_id(mut self, id: impl Into<String>) -> Self {
         self.worker_id = Some(id.into());
         self
     }
 
-    /// Adds a job and returns its id, which no other job ever has.
+    /// Adds a job to the queue and returns its unique id, which is never reused.
     ///
-    /// Jobs of one process are given out in the order in which they were added, those of several processes in the order of
-    /// their clocks. Workers that compete choose among the first 1,024 free jobs.
+    /// Jobs from one process are handed out in the order in which they were added. Jobs from different processes are
+    /// ordered by those processes' clocks. When workers compete for jobs, they choose among the first 1,024 free ones.
     ///
     /// # Errors
-    /// The errors of a put. If the outcome of the put is unknown, the job may be there, and calling this again may add it twice.
-    /// If that matters, put an id of your own into the value. Write the result with `kv.create(..).fenced_by(&job)`, take
-    /// `AlreadyExists` as done, and then call [`Job::finish`].
+    /// Fails if the write fails. If its outcome is unknown, the job may have been added, so calling `put` again may
+    /// create a duplicate.
+    ///
+    /// If duplicates matter, include your own id in the value. In the worker, write the result with
+    /// `kv.create(..).fenced_by(&job)`, treat `AlreadyExists` as success, and then call [`Job::finish`].
     #[doc(alias("push", "enqueue"))]
     pub async fn put(&self, value: impl IntoValue + Send) -> Result<String> {
         self.after(Duration::ZERO).put(value).await
     }
 
-    /// Adds a job with a value as JSON, which [`Job::json`] reads. Returns its id.
+    /// Adds a job whose value is serialized as JSON, and returns the job's id.
+    ///
+    /// Workers can read the value with [`Job::json`].
     ///
     /// # Errors
-    /// As [`Queue::put`]; `Serialization` if the value cannot be written as JSON.
+    /// Returns `Serialization` if the value cannot be serialized as JSON. Otherwise, it fails like [`Queue::put`].
     pub fn put_value<T: serde::Serialize + ?Sized>(&self, value: &T) -> impl Future<Output = Result<String>> + Send {
         self.after(Duration::ZERO).put_value(value)
     }
 
-    /// Returns the write that adds a job, as a part of a transaction. Sends nothing.
+    /// Returns an operation that adds a job as part of a transaction.
     ///
-    /// So a leader can add jobs under its fence, and in one step with other writes. Pass it to `txn().then(..)`,
-    /// [`Tx::write`](crate::Tx::write) or a `finish_with`. The job's place in the queue is that of this moment, so commit it soon.
-    /// The transaction must be of the queue's store and domain: otherwise no worker sees the job.
-    /// The last part of the operation's [key](TxnOp::key) is the job's id.
+    /// Use this to add a job atomically with other writes, or under a leader's fence. Pass the operation to
+    /// `txn().then(..)`, [`Tx::write`](crate::Tx::write) or a `finish_with` method:
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -245,20 +261,27 @@ impl Queue {
     /// assert_eq!(queue.len().await?, 1);
     /// # Ok(()) }
     /// ```
+    ///
+    /// The transaction must use the same store and domain as the queue, or no worker will see the job. Commit it soon,
+    /// because the job's position in the queue is determined when you call `put_op`.
+    ///
+    /// This method does not contact the store. The job's id is the last part of the operation's [key](TxnOp::key).
     #[must_use = "the job is added when a transaction commits this"]
     pub fn put_op(&self, value: impl IntoValue) -> TxnOp {
         self.after(Duration::ZERO).put_op(value)
     }
 
-    /// As [`Queue::put_op`], with the value as JSON.
+    /// Like [`Queue::put_op`], but serializes the value as JSON.
     ///
     /// # Errors
-    /// `Serialization`.
+    /// Returns `Serialization` if the value cannot be serialized as JSON.
     pub fn put_value_op<T: serde::Serialize + ?Sized>(&self, value: &T) -> Result<TxnOp> {
         Ok(self.put_op(crate::types::to_json(value)?))
     }
 
-    /// Delays the jobs of the following put. No worker gets such a job before it is due by that worker's clock.
+    /// Schedules jobs to become due after a delay.
+    ///
+    /// To add a delayed job, call one of the `put` methods on the returned value:
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -271,18 +294,23 @@ impl Queue {
     /// assert!(mail.cancel(&id).await?);
     /// # Ok(()) }
     /// ```
+    ///
+    /// A worker never receives the job before it is due according to that worker's own clock.
     #[doc(alias("delay", "schedule"))]
     pub const fn after(&self, delay: Duration) -> Delayed<'_> {
         Delayed { queue: self, due: Due::After(delay) }
     }
 
-    /// As [`Queue::after`], with the time at which the jobs are due. A time in the past puts them before later jobs.
+    /// Like [`Queue::after`], but schedules jobs to become due at the given time.
+    ///
+    /// If the time is in the past, the jobs are placed ahead of those that became due later.
     pub const fn at(&self, time: SystemTime) -> Delayed<'_> {
         Delayed { queue: self, due: Due::At(time) }
     }
 
-    /// Waits for a job and claims it. Several workers that wait get jobs in FIFO order. They can also be
-    /// tasks of one process, with clones of this queue. A service uses [`run_until`](Self::run_until) instead.
+    /// Waits for a job and claims it.
+    ///
+    /// Use this to write your own worker loop. In a service, use [`run_until`](Self::run_until) instead.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -295,20 +323,24 @@ impl Queue {
     /// # Ok(()) }
     /// ```
     ///
-    /// A job that is dropped because its work failed is retried after the [TTL](Self::ttl). So a short outage of something that
-    /// the work needs does not use up all attempts. [`Job::give_back`] lets another worker have it immediately. Limit work that
-    /// can hang with `tokio::time::timeout`.
+    /// Waiting workers receive jobs in FIFO order. They can also be tasks in one process that use clones of this queue.
     ///
-    /// Poll the future until it returns, or drop it. If it is not polled for 5 s, for example because another branch of the same
-    /// `select!` is awaiting something long, it loses its position among the waiting workers. If it was the first, the other workers get no
-    /// jobs until then. A job that was being claimed at that moment stays claimed until the future is polled or dropped.
+    /// If your work fails and you drop the job, it is retried after the [TTL](Self::ttl). This delay keeps a
+    /// dependency's short outage from using up all the attempts. To let another worker have the job immediately, call
+    /// [`Job::give_back`]. If your work can hang, wrap it in `tokio::time::timeout`.
+    ///
+    /// Either poll the future until it completes, or drop it. If it is not polled for 5 seconds, it loses its position
+    /// among the waiting workers. This can happen when another branch of the same `select!` is awaiting something slow.
+    /// If the future was first in line, the other workers receive no jobs until it loses that position. If it was
+    /// claiming a job when you stopped polling, that job stays claimed until you poll or drop the future.
     ///
     /// # Errors
-    /// Only errors that waiting does not solve, such as `PermissionDenied` and `Closed`; `Unsupported` without LEASES.
+    /// Fails only on errors that waiting cannot resolve, such as `PermissionDenied` and `Closed`. Returns `Unsupported`
+    /// if the store lacks `LEASES`.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no job stays claimed. A job that was being claimed is given back in the background, without a
-    /// counted attempt. The attempt counts if the process exits or closes the handle before that.
+    /// Dropping the future leaves no job claimed. If the future was claiming a job, kvdb returns the job to the queue
+    /// in the background. This does not count as an attempt unless the process exits or closes the handle first.
     #[doc(alias("pop", "dequeue"))]
     pub async fn next(&self) -> Result<Job> {
         outcome::report_start(self);
@@ -332,24 +364,26 @@ impl Queue {
         }
     }
 
-    /// Returns whether a claim waits for the store's reply, so that an exit now may use up an attempt.
+    /// Returns whether a claim is waiting for the store's reply, in which case exiting now may use up an attempt.
     #[doc(hidden)] // For the command.
     #[must_use]
     pub fn is_claiming(&self) -> bool {
         Arc::strong_count(&self.shared.claiming) > 1
     }
 
-    /// Returns whether a key has the name of a claim of a job. A copy of a claim without its lease counts as expired.
+    /// Returns whether a key is named like a worker's claim on a job.
     ///
     /// ```
     /// assert!(!kvdb::recipes::Queue::is_claim("insurance/claims/7"));
     /// ```
+    ///
+    /// If you copy a claim without its lease, the copy counts as expired.
     #[must_use]
     pub fn is_claim(key: &str) -> bool {
         layout::claimed_id(key).is_some()
     }
 
-    /// Returns whether a worker needs this transaction to wait for a job, to claim it, or to end it with a small result.
+    /// Returns whether a worker needs this transaction to wait for a job, claim one, or end one with a small result.
     #[doc(hidden)] // For a store that is full.
     #[must_use]
     pub fn is_worker_step(txn: &NativeTxn) -> bool {

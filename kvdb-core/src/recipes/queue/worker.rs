@@ -21,15 +21,17 @@ use crate::{Bytes, Error, ErrorKind, KvdbExt as _, Result, TxnOp};
 
 const MOST_WORKERS: usize = 65_536;
 
-/// A job that [`Queue::run_until`] has given to the work. It can fence a write: `.fenced_by(&job)`.
+/// A job that [`Queue::run_until`] has passed to your handler.
+///
+/// You can fence a write with it by calling `.fenced_by(&job)`.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct RunningJob {
-    /// Its id, which is the same at every attempt. Use it as an idempotency key.
+    /// The job's id, which is the same for every attempt. Use it as an idempotency key.
     pub id: String,
-    /// Its value.
+    /// The job's value.
     pub value: Bytes,
-    /// 1 for the first attempt, 2 for the second.
+    /// The number of the current attempt, starting at 1.
     pub attempt: u32,
     job: Weak<Job>,
     tenure: Tenure,
@@ -39,35 +41,40 @@ has_tenure!(RunningJob);
 reads_value!(RunningJob, value, id);
 
 impl RunningJob {
-    /// Removes the job and writes its results in one transaction. Call it last.
+    /// Removes the job and writes its results in one transaction.
     ///
-    /// It retries through an outage, or a refusal that can pass such as `StorageFull`, for one [TTL](Queue::ttl).
+    /// Call this as your handler's last step. During an outage, or after a transient error such as `StorageFull`, it
+    /// keeps retrying for one [TTL](Queue::ttl).
     ///
     /// # Errors
-    /// As [`Job::finish_with`].
+    /// Returns the same errors as [`Job::finish_with`].
     pub async fn finish_with(&self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
         let results = Vec::from_iter(results);
         let job = self.job()?;
         retry(&job.queue, || job.remove(results.clone())).await
     }
 
-    /// Moves the job to the [dead jobs](Queue::dead_jobs) without further attempts. Call it last, and only if no version of your
-    /// program can do the job. If you cannot decode a job, return the error instead, so that a newer replica can get it.
+    /// Moves the job to the [dead jobs](Queue::dead_jobs) without any further attempts.
+    ///
+    /// Call this as your handler's last step, and only if no version of your program can process the job. If you cannot
+    /// decode a job, return the error instead, so that a newer replica can pick the job up.
     ///
     /// # Errors
-    /// As [`finish_with`](Self::finish_with).
+    /// Returns the same errors as [`finish_with`](Self::finish_with).
     pub async fn dead_letter(&self, reason: &str) -> Result<()> {
         let job = self.job()?;
         retry(&job.queue, || job.bury(reason)).await
     }
 
-    /// Ends this attempt without a failure, and lets the job be due again after `pause`. The attempt does not count. Call it last.
+    /// Ends this attempt without a failure, and makes the job due again after `pause`.
     ///
-    /// Use it when a service asks you to come back later, as with the HTTP header `Retry-After`. Nothing limits how often a job is
-    /// snoozed.
+    /// Use this when a service asks you to come back later, for example with the HTTP `Retry-After` header. Call it as
+    /// your handler's last step.
+    ///
+    /// The attempt does not count, and there is no limit on how many times a job can be snoozed.
     ///
     /// # Errors
-    /// As [`finish_with`](Self::finish_with).
+    /// Returns the same errors as [`finish_with`](Self::finish_with).
     pub async fn snooze(&self, pause: Duration) -> Result<()> {
         let job = self.job()?;
         retry(&job.queue, || job.snooze(pause)).await
@@ -85,65 +92,84 @@ impl std::fmt::Debug for RunningJob {
 }
 
 impl Queue {
-    /// Sets the name that others see. It need not be unique. Default in `run_until`: the host and the process id.
+    /// Sets the name under which others see this worker.
+    ///
+    /// The name does not have to be unique. In `run_until`, it defaults to the host name and the process id.
     #[must_use]
     pub fn id(self, id: impl Into<String>) -> Self {
         self.worker_id(id)
     }
 
-    /// Sets how many jobs [`run_until`](Self::run_until) works on concurrently, from 1 to 65,536. Default: 1.
+    /// Sets how many jobs [`run_until`](Self::run_until) processes concurrently.
+    ///
+    /// The value must be between 1 and 65,536. The default is 1.
     #[must_use]
     pub const fn concurrency(mut self, jobs: usize) -> Self {
         self.concurrency = jobs;
         self
     }
 
-    /// Sets the first and the longest pause after a failure in [`run_until`](Self::run_until). The pause doubles with each
-    /// attempt, and is multiplied by a random factor from 1 to 2. Default: one [TTL](Self::ttl), and five minutes.
+    /// Sets the first and the longest pause before [`run_until`](Self::run_until) retries a failed job.
     ///
-    /// It does not change the number of attempts, which is 20 with the default TTL. Set [`tries`](Self::tries) for that.
+    /// The pause doubles with each attempt, and is multiplied by a random factor between 1 and 2. By default, `first`
+    /// is one [TTL](Self::ttl) and `longest` is five minutes.
+    ///
+    /// The backoff does not affect the number of attempts, which is 20 with the default TTL. To change that number, set
+    /// [`tries`](Self::tries).
     #[must_use]
     pub const fn backoff(mut self, first: Duration, longest: Duration) -> Self {
         self.backoff = Some(RetryDelay::between(first, longest));
         self
     }
 
-    /// Sets the time after which [`run_until`](Self::run_until) drops an attempt, as a failure. Default: no limit, and a warning
-    /// after 10 minutes. Work that blocks its thread is dropped at its next `.await`.
+    /// Sets how long an attempt may run before [`run_until`](Self::run_until) drops it and counts it as a failure.
+    ///
+    /// By default there is no limit, but kvdb logs a warning after 10 minutes. If your handler blocks its thread, it is
+    /// not dropped until its next `.await`.
     #[must_use]
     pub const fn job_timeout(mut self, limit: Duration) -> Self {
         self.job_timeout = JobTimeout(Some(limit));
         self
     }
 
-    /// Sets how long work may go on after [`RunningJob::leaving`]. Default: 10 s.
+    /// Sets how long a handler may keep running after [`RunningJob::leaving`] resolves.
+    ///
+    /// The default is 10 seconds.
     #[must_use]
     pub const fn drain(mut self, drain: Duration) -> Self {
         self.drain = drain;
         self
     }
 
-    /// Calls `report` with the job's id whenever the work of [`run_until`](Self::run_until) fails, panics, or outlasts the
-    /// job timeout or the drain time. Each failure is also logged as a warning. `report` must not block.
+    /// Sets a callback that is told about failures in [`run_until`](Self::run_until).
+    ///
+    /// kvdb calls `report` with the job's id whenever your handler fails, panics, or exceeds the job timeout or the
+    /// drain time. Each failure is also logged as a warning.
+    ///
+    /// The callback must not block.
     #[must_use]
     pub fn on_failure(mut self, report: impl Fn(String, Failure) + Send + Sync + 'static) -> Self {
         self.on_failure = OnFailure(Arc::new(report));
         self
     }
 
-    /// Runs `work` for each job until `stop` resolves. Delivery is at-least-once, so the work must be idempotent.
+    /// Runs the handler `work` for each job until `stop` resolves.
     ///
-    /// `Ok` finishes the job. After a failure the job is due again after its [backoff](Self::backoff), behind the jobs that were due
-    /// before. It is retried for more than an hour, unless [`tries`](Self::tries) or the backoff is set. A job that fails or is dropped
-    /// during the drain is given back without a counted attempt. So return an error to abandon a job at [`RunningJob::leaving`].
+    /// See [`Queue`] for an example. Delivery is at-least-once, so your handler must be idempotent.
     ///
-    /// [`Queue`] opens with an example.
+    /// If the handler returns `Ok`, the job is finished. If it fails, the job becomes due again after its
+    /// [backoff](Self::backoff), and queues behind the jobs that were due earlier. Retries continue for more than an
+    /// hour unless you set [`tries`](Self::tries) or the backoff.
+    ///
+    /// If the handler fails or is dropped during the drain, the job returns to the queue and the attempt does not
+    /// count. You can therefore abandon a job by returning an error when [`RunningJob::leaving`] resolves.
     ///
     /// # Errors
-    /// A wrong configuration, at the start. Later only errors that cannot pass, see [contract 13.31](crate::contract#13.31).
+    /// Returns an error at startup if the configuration is invalid. Once running, it fails only on unrecoverable
+    /// errors, as described in [contract 13.31](crate::contract#13.31).
     ///
     /// # Cancel safety
-    /// If the future is dropped, the work is dropped without a drain.
+    /// If you drop the future, any running handlers are dropped without a drain.
     pub async fn run_until<W, E>(&self, stop: impl Future, work: impl FnMut(RunningJob) -> W) -> Result<()>
     where
         W: Future<Output = Result<(), E>>,
