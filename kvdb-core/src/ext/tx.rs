@@ -19,12 +19,10 @@ use crate::{
     Result, Revision, Target, Txn, TxnOp, txn,
 };
 
-/// A transaction that reads and writes like a store, and is committed in one step. The closure of
-/// [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction) gets one.
+/// A transaction that lets you read and write keys as you would on a store, and then commit all the writes atomically.
 ///
-/// It sees its own writes, and repeated reads of a key return the same. The commit fails with `Modified` if another writer
-/// changed something that it read, so transactions are serializable. `run_transaction` then runs the closure again.
-/// With [`KvdbExt::tx`](crate::KvdbExt::tx) you commit it yourself, and nothing runs again:
+/// [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction) passes a `Tx` to your closure. You can also create one
+/// with [`KvdbExt::tx`](crate::KvdbExt::tx) and commit it yourself:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -39,7 +37,7 @@ use crate::{
 /// # Ok(()) }
 /// ```
 ///
-/// With a lock, and with a check before a step that cannot be undone:
+/// You can fence a transaction with a lock, and check that it would commit before you take a step that can't be undone:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -57,7 +55,14 @@ use crate::{
 /// # Ok(()) }
 /// ```
 ///
-/// A clone is cheap and is the same transaction. If it is dropped without a commit, nothing is written.
+/// Transactions are serializable: if another writer has changed anything that the transaction read, the commit fails
+/// with `Modified`. In that case, `run_transaction` runs your closure again. If you commit the transaction yourself,
+/// nothing is retried.
+///
+/// A transaction sees its own writes, and repeated reads of a key return the same result.
+///
+/// Cloning a `Tx` is cheap, and all clones refer to the same transaction. If the transaction is dropped without being
+/// committed, nothing is written.
 pub struct Tx<'a, K: ?Sized> {
     kv: &'a K,
     state: Arc<Mutex<Buffer>>,
@@ -121,10 +126,13 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         if name.split('/').any(str::is_empty) { self.kv.info().stored_name(name) } else { name.into() }
     }
 
-    /// Reads a key. Returns the transaction's own write, or the state at the first read of this key.
+    /// Reads a key within the transaction.
+    ///
+    /// If the transaction has written the key, you get that write. Otherwise, you get the key as it was when the
+    /// transaction first read it.
     ///
     /// # Errors
-    /// The errors of a read; `InvalidArgument` after the transaction has ended.
+    /// Fails if the read fails. Returns `InvalidArgument` if the transaction has ended.
     pub async fn get(&self, key: &str) -> Result<Option<KvPair>> {
         let key = &*self.stored_name(key);
         if let Some(known) = self.open()?.known(key) {
@@ -140,20 +148,15 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// Reads a key and decodes its value as JSON.
     ///
     /// # Errors
-    /// The errors of [`Tx::get`]; `Serialization` naming the key.
+    /// Returns the same errors as [`Tx::get`]. If the value can't be decoded, returns a `Serialization` error that
+    /// names the key.
     pub async fn get_value<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
         self.get(key).await?.map(|pair| pair.json()).transpose()
     }
 
-    /// Lists the keys below a directory, with the transaction's own writes. The commit fails with `Modified` if somebody else
-    /// has added, written or deleted a key there.
+    /// Lists the keys below a directory, including the transaction's own writes.
     ///
-    /// The commit uses one operation for each listed key, and two for the directory. They count against
-    /// [`Limits::batch_ops`](crate::Limits::batch_ops), so with etcd's default of 128, a transaction that lists 126 keys and
-    /// writes one fails with `TooLarge`. For a large directory, use a counter as on Consul.
-    ///
-    /// Consul and ZooKeeper cannot check a directory. There, let every writer of the directory also change one key, such as a
-    /// counter, in the same transaction. Read that key with [`Tx::get`], then list the directory with `kv.list(..)`.
+    /// If another writer has since added, written or deleted a key in the directory, the commit fails with `Modified`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -169,9 +172,18 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// # assert_eq!(kv.count("seats").await?, 2); Ok(()) }
     /// ```
     ///
+    /// Consul and ZooKeeper can't check a directory for changes. On those stores, have every writer of the directory
+    /// also change one shared key, such as a counter, in the same transaction. Read that key with [`Tx::get`], and then
+    /// list the directory with `kv.list(..)`.
+    ///
+    /// The commit uses one operation for each listed key, plus two for the directory, and these count against
+    /// [`Limits::batch_ops`](crate::Limits::batch_ops). For example, with etcd's default limit of 128, a transaction
+    /// that lists 126 keys and writes one fails with `TooLarge`. For a large directory, use a counter as described
+    /// above.
+    ///
     /// # Errors
-    /// The errors of a list; `Unsupported` without NATIVE_TXN, that is on Consul and ZooKeeper; `InvalidArgument` after the
-    /// transaction has ended.
+    /// Fails if the listing fails. Returns `Unsupported` if the store lacks `NATIVE_TXN`, as Consul and ZooKeeper do,
+    /// and `InvalidArgument` if the transaction has ended.
     pub async fn list(&self, directory: &str) -> Result<Vec<KvPair>> {
         let directory = &*self.stored_name(directory);
         let inside = crate::engine::for_recipes::directory(directory);
@@ -212,22 +224,23 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// Writes a value as JSON when the transaction is committed.
     ///
     /// # Errors
-    /// `Serialization`; `InvalidArgument` for an invalid key, or after the transaction has ended.
+    /// Returns `Serialization` if the value can't be encoded, and `InvalidArgument` if the key is invalid or the
+    /// transaction has ended.
     pub fn put_value<T: serde::Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<TxPut> {
         self.put(key, to_json(value).map_err(|error| error.with_key(key))?)
     }
 
-    /// Deletes a key when the transaction is committed. It is Ok if it does not exist.
+    /// Deletes a key when the transaction is committed.
+    ///
+    /// Deleting a key that doesn't exist is not an error.
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid key, or after the transaction has ended.
+    /// Returns `InvalidArgument` if the key is invalid or the transaction has ended.
     pub fn delete(&self, key: &str) -> Result<()> {
         self.write(txn::delete(key))
     }
 
-    /// Runs an operation of the module [`txn`] when the transaction is committed.
-    ///
-    /// A [`txn::delete_all`] also discards the transaction's earlier puts in that span, and later reads don't see its keys.
+    /// Applies an operation from the [`txn`] module when the transaction is committed.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -240,9 +253,13 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// # Ok(()) }
     /// ```
     ///
+    /// A [`txn::delete_all`] also discards any puts that the transaction has already made in that span, and later reads
+    /// don't see the span's keys.
+    ///
     /// # Errors
-    /// Fails with `InvalidArgument` for an invalid key or range, for a put into a span that this transaction deletes, and
-    /// after the transaction has ended. A read is `InvalidArgument` too: use [`Tx::get`] or [`Tx::list`].
+    /// Returns `InvalidArgument` if the key or range is invalid, if `op` puts a key in a span that this transaction
+    /// deletes, or if the transaction has ended. Read operations also fail with `InvalidArgument`, so use [`Tx::get`]
+    /// or [`Tx::list`] instead.
     pub fn write(&self, op: TxnOp) -> Result<()> {
         match &op {
             TxnOp::Put { key, .. } | TxnOp::Delete { key } => {
@@ -265,23 +282,27 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         }
     }
 
-    /// Makes the commit fail with `LockLost` if the lock of this fence is no longer held. If the transaction has several
-    /// fences, all of their locks must be held.
+    /// Makes the commit fail with `LockLost` if the fence's lock is no longer held.
+    ///
+    /// If you add several fences to a transaction, all of their locks must be held.
     ///
     /// # Errors
-    /// `InvalidArgument` after the transaction has ended.
+    /// Returns `InvalidArgument` if the transaction has ended.
     pub fn fenced_by(&self, fence: impl Into<Fence>) -> Result<()> {
         fence.into().add_to(&mut self.open()?.fence);
         Ok(())
     }
 
-    /// Checks whether the commit would succeed now: everything that was read is unchanged, every fence holds, and the store
-    /// accepts the writes.
+    /// Checks whether the transaction would commit successfully right now.
     ///
-    /// A lease that has ended is detected only if the store has LEASE_INFO, which Consul and ZooKeeper lack.
+    /// The check passes if everything the transaction read is unchanged, every fence still holds, and the store accepts
+    /// the writes.
+    ///
+    /// It can detect that a lease has ended only if the store has `LEASE_INFO`, which Consul and ZooKeeper lack.
     ///
     /// # Errors
-    /// Fails with the error that the commit would return, such as `Modified`, `LockLost`, `TooLarge` or `LeaseNotFound`.
+    /// Fails with the error that the commit would return, such as `Modified`, `LockLost`, `TooLarge` or
+    /// `LeaseNotFound`.
     pub async fn prepare(&self) -> Result<()> {
         let dry_run = self.open()?.dry_run();
         let mut leases = BTreeSet::new();
@@ -326,12 +347,16 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         self.send(checks).await.map(drop)
     }
 
-    /// Commits everything in one step and ends the transaction. Returns the revision of its writes.
+    /// Commits all writes atomically, ends the transaction, and returns the revision of the writes.
     ///
     /// # Errors
-    /// `Modified` if something that was read has changed, and `LockLost` if the lock of its fence was lost; then nothing was
-    /// written. If the store did not reply, the error has [`Retry::Ambiguous`](crate::Retry::Ambiguous): everything was written
-    /// or nothing. After any error, start a new transaction.
+    /// Returns `Modified` if anything the transaction read has changed, and `LockLost` if a fence's lock has been lost.
+    /// In both cases, nothing was written.
+    ///
+    /// If the store didn't reply, the error is marked [`Retry::Ambiguous`](crate::Retry::Ambiguous), which means that
+    /// either all of the writes were applied or none were.
+    ///
+    /// After any error, start a new transaction.
     pub async fn commit(&self) -> Result<Revision> {
         let txn = {
             let mut state = self.open()?;
@@ -343,10 +368,10 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         committed
     }
 
-    /// Ends the transaction. Nothing is written.
+    /// Ends the transaction without writing anything.
     ///
     /// # Errors
-    /// `InvalidArgument` after the transaction has ended.
+    /// Returns `InvalidArgument` if the transaction has already ended.
     pub fn abort(&self) -> Result<()> {
         self.open()?.ended = true;
         Ok(())
@@ -364,19 +389,25 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     }
 }
 
-/// A put of a transaction that is not committed yet. Returned by [`Tx::put`]; it can be ignored.
+/// An uncommitted put in a transaction, returned by [`Tx::put`].
+///
+/// You can ignore this value unless you want to give the key a TTL or a lease.
 pub struct TxPut {
     state: Arc<Mutex<Buffer>>,
     key: String,
 }
 
 impl TxPut {
-    /// Deletes the key after this time. Has no effect after the commit.
+    /// Makes the key expire after the given duration.
+    ///
+    /// This has no effect if the transaction has already been committed.
     pub fn ttl(self, after: Duration) {
         self.change(|op| op.ttl(after));
     }
 
-    /// Attaches the key to a lease. Has no effect after the commit.
+    /// Attaches the key to a lease.
+    ///
+    /// This has no effect if the transaction has already been committed.
     pub fn lease(self, id: &LeaseId) {
         self.change(|op| op.lease(id));
     }

@@ -39,11 +39,10 @@ mod term;
 pub use campaign::{Campaign, ElectionEvent};
 pub use term::Term;
 
-/// Elects one leader among any number of candidates. The first candidate leads; the others follow in their order. A
-/// candidate that dies keeps its position until its TTL is over, even if it was only waiting.
+/// Elects one leader from any number of candidates.
 ///
-/// Every replica of a service calls [`run_until`](Self::run_until). It runs the work while this process leads, and campaigns
-/// again after a failure or a loss:
+/// In a service, have every replica call [`run_until`](Self::run_until). It runs your work while this process is the
+/// leader, and campaigns again if the work fails or leadership is lost:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -63,11 +62,16 @@ pub use term::Term;
 /// # Ok(()) }
 /// ```
 ///
-/// [`run`](Self::run) leads for one piece of work, and returns its result. [`campaign`](Self::campaign) shows each step.
+/// To lead for a single piece of work and get its result, use [`run`](Self::run). To follow each step of the election
+/// yourself, use [`campaign`](Self::campaign).
 ///
-/// An election uses the exclusive lock with its name, so a holder of that lock is the leader, too. With the option
-/// `lock_layout=etcd`, `etcdctl elect` and Go's `concurrency.Election` take part. The value of a candidate is then stored
-/// without encoding, and its id only if it has no value.
+/// Candidates become leader in the order they joined. If a candidate dies, it keeps its place until its TTL expires,
+/// even if it was only waiting.
+///
+/// An election uses the exclusive lock of the same name, so any process that holds that lock is also the leader.
+///
+/// With the `lock_layout=etcd` option, `etcdctl elect` and Go's `concurrency.Election` can take part in the election.
+/// In that layout, a candidate's value is stored unencoded, and its id is stored only if it has no value.
 #[derive(Clone, Debug)]
 pub struct Election {
     kv: Handle,
@@ -79,40 +83,43 @@ pub struct Election {
     on_failure: OnFailure<Revision>,
 }
 
-/// Options of a candidate.
+/// Options for a candidate in an election.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ElectionOptions {
-    /// The id that others see. `None`: a random one.
+    /// The id that other processes see. If `None`, a random id is used.
     pub id: Option<String>,
-    /// How long it takes until another one leads after a crash of the leader. `None`: the TTL of the handle's locks (16 s).
+    /// How long it takes for another candidate to take over after the leader crashes. If `None`, the handle's lock TTL
+    /// (16 seconds) is used.
     pub ttl: Option<Duration>,
-    /// How long each round trip may take. `None`: the handle's timeout.
+    /// How long each round trip may take. If `None`, the handle's timeout is used.
     pub timeout: Option<Duration>,
 }
 
 impl ElectionOptions {
-    /// Makes options with a random id, and the handle's TTL and timeout.
+    /// Creates options that use a random id and the handle's TTL and timeout.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets the id that others see.
+    /// Sets the id that other processes see.
     #[must_use]
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
         self
     }
 
-    /// Sets how long it takes until another one leads after a crash of the leader.
+    /// Sets how long it takes for another candidate to take over after the leader crashes.
     #[must_use]
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// Sets how long each round trip may take. A candidate waits without a limit until it leads.
+    /// Sets how long each round trip may take.
+    ///
+    /// A candidate still waits indefinitely to become the leader.
     #[must_use]
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -134,17 +141,18 @@ impl ElectionOptions {
     }
 }
 
-/// The leader of an election, or a candidate as the leader that it will be.
+/// Describes an election's leader, or a candidate that is waiting to become the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// Its id.
+    /// The leader's id.
     pub id: String,
-    /// The value of its campaign, such as its address.
+    /// The value that the leader campaigned with, such as its address.
     pub value: Bytes,
-    /// Its fencing token. Every later leader has a greater one.
+    /// The leader's fencing token. Every later leader has a greater token.
     pub token: Revision,
-    /// When it became a candidate, by its own clock. `None` for other programs, see [`crate::LockLayout::Etcd`].
+    /// When the leader became a candidate, according to its own clock. This is `None` for candidates from other
+    /// programs (see [`crate::LockLayout::Etcd`]).
     pub since: Option<SystemTime>,
 }
 
@@ -157,7 +165,7 @@ impl From<LockHolder> for Leader {
 }
 
 impl Election {
-    /// Returns the election with this name. Sends nothing.
+    /// Creates an `Election` with the given name, without contacting the store.
     #[must_use]
     pub fn new(kv: &Handle, name: &str) -> Self {
         Self {
@@ -182,24 +190,31 @@ impl Election {
         self.kv.engine().check_lock(&self.name, options.clone()).map(|()| options)
     }
 
-    /// Becomes a candidate. It leads after all earlier candidates have left, until it resigns or the campaign is dropped.
+    /// Enters the election as a candidate, without waiting to become the leader.
     ///
-    /// Use [`Election::run_until`] unless the process must see each step, for example to work while it does not lead.
-    /// This call does not wait until it leads; [`Campaign::elected`] does. Others see `value`, such as the address of the leader.
+    /// Use this method if you need to see each step, for example to do other work while this process isn't the leader.
+    /// Otherwise, prefer [`Election::run_until`]. Other processes can see `value`, which might be the leader's address.
+    ///
+    /// The candidate becomes the leader once all earlier candidates have left, which you can wait for with
+    /// [`Campaign::elected`]. It then leads until it resigns or you drop the campaign.
     ///
     /// # Errors
-    /// `InvalidArgument` or `TooLarge` for a name or value that the store does not take; `TtlNotSupported`; `Unsupported`
-    /// without LEASES; `Closed`.
+    /// Returns `InvalidArgument` or `TooLarge` if the store doesn't accept the name or value, and `TtlNotSupported` if
+    /// it doesn't support the TTL. Returns `Unsupported` if the store lacks `LEASES`, and `Closed` if the handle has
+    /// been closed.
     #[allow(clippy::unused_async, reason = "all calls that take something at the store are async")]
     pub async fn campaign(&self, value: impl IntoValue, options: ElectionOptions) -> Result<Campaign> {
         let options = self.lock_options(options, value.into_value())?;
         Ok(Campaign::start(&self.kv, &self.name, options))
     }
 
-    /// Like [`Election::run`], but only for work that returns `kvdb::Result`. It repeats the work after each `LockLost`.
+    /// Like [`Election::run`], but only for work that returns `kvdb::Result`.
+    ///
+    /// The work is run again after each `LockLost` error.
     ///
     /// # Errors
-    /// The errors of `work`, except `LockLost`; those of [`Election::campaign`]. `Closed` after the handle was closed.
+    /// Returns any error from `work` other than `LockLost`, and any error from [`Election::campaign`]. Returns `Closed`
+    /// if the handle has been closed.
     #[deprecated(since = "0.1.3", note = "use `run`, or `run_until` in a service")]
     pub async fn lead<T, W: IntoFuture<Output = Result<T>>>(
         &self,
@@ -244,14 +259,10 @@ impl Election {
         }
     }
 
-    /// Runs `work` while this process leads, and returns its result. Others see `value`, such as the address of the leader.
+    /// Runs `work` while this process is the leader, and returns its result.
     ///
-    /// `work` gets the fence for its writes. It is dropped as soon as another process may lead, and called again when this
-    /// process leads again. Tasks that it has started are not stopped. When it ends, also with an error, the next candidate
-    /// leads; a service uses [`Election::run_until`], which campaigns again. Its error can be the app's own type.
-    ///
-    /// An error of `work` is returned, unless the store shows that this process no longer leads. In that case the loss may
-    /// have caused the error, and `work` runs again when this process leads again.
+    /// `work` receives a fence to protect its writes. Other processes can see `value`, which might be the leader's
+    /// address.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -267,11 +278,21 @@ impl Election {
     /// # }
     /// ```
     ///
+    /// As soon as another process might be the leader, `work` is cancelled, although any tasks it spawned keep running.
+    /// It is called again when this process regains leadership.
+    ///
+    /// When `work` finishes, even with an error, the next candidate becomes the leader. In a service, use
+    /// [`Election::run_until`], which campaigns again.
+    ///
     /// # Errors
-    /// The errors of `work` and of [`Election::campaign`]. `Closed` after the handle was closed.
+    /// If `work` fails, returns its error, which can be your own error type. However, if the store shows that this
+    /// process is no longer the leader, losing leadership may have caused the error. In that case, the error isn't
+    /// returned, and `work` runs again when this process regains leadership.
+    ///
+    /// Also returns any error from [`Election::campaign`], and `Closed` if the handle has been closed.
     ///
     /// # Cancel safety
-    /// If the future is dropped, `work` is dropped, and the next candidate leads.
+    /// Dropping the future cancels `work`, and the next candidate becomes the leader.
     pub async fn run<T, E: From<Error>, W: IntoFuture<Output = Result<T, E>>>(
         &self,
         value: impl IntoValue,
@@ -293,7 +314,7 @@ impl Election {
         led.await?
     }
 
-    /// Returns the current leader, or `None`. For a moment, this may be a candidate that is just leaving.
+    /// Returns the current leader, or `None` if there isn't one.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -303,23 +324,26 @@ impl Election {
     /// # Ok(()) }
     /// ```
     ///
+    /// For a moment, the result may be a candidate that is just leaving the election.
+    ///
     /// # Errors
-    /// The errors of a read; `InvalidLock` if something else uses the lock with this name.
+    /// Fails if the read fails. Returns `InvalidLock` if something else is using the lock with this name.
     pub async fn leader(&self) -> Result<Option<Leader>> {
         Ok(self.kv.lock_holder_opts(&self.name, CallOptions::default()).await?.map(Leader::from))
     }
 
-    /// Returns all candidates in the order in which they will lead, so the leader comes first. During Consul's lock delay
-    /// the first one does not lead yet.
+    /// Returns all candidates in the order they will lead, starting with the current leader.
+    ///
+    /// During Consul's lock delay, the first candidate isn't the leader yet.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails if listing the candidates fails.
     pub async fn candidates(&self) -> Result<Vec<Leader>> {
         let locks = locks(&self.kv, AdminRequest::ListLocks { name: Some(self.name.clone()) }).await?;
         Ok(locks.into_iter().flat_map(|lock| [lock.holders, lock.waiters]).flatten().map(Leader::from).collect())
     }
 
-    /// Watches who leads. It asks the store once at the start, so that an unreachable store is an error immediately.
+    /// Watches the election for changes of leader.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -334,7 +358,8 @@ impl Election {
     /// ```
     ///
     /// # Errors
-    /// As [`Election::leader`].
+    /// Returns the same errors as [`Election::leader`]. This method queries the store once before it starts watching,
+    /// so it fails immediately if the store is unreachable.
     pub async fn observe(&self) -> Result<LeaderWatch> {
         self.leader().await?;
         let holders = self.kv.engine().holders(&self.name)?;
@@ -342,20 +367,25 @@ impl Election {
     }
 }
 
-/// The leaders of an election over time, starting with the current one. `None` means that nobody leads.
+/// A stream of an election's leaders, starting with the current one.
 ///
-/// A slow reader gets only the newest one. While the store is unreachable nothing is returned. An error is the last item.
+/// The stream yields `Ok(None)` when the election has no leader.
+///
+/// If you read slowly, you get only the latest leader. The stream yields nothing while the store is unreachable, and it
+/// ends after yielding an error.
 #[must_use = "the watch must be read with `next`"]
 pub struct LeaderWatch(BoxStream<'static, Result<Option<Leader>>>);
 
 impl LeaderWatch {
-    /// Waits for the next leader. `None` inside of the result means that nobody leads.
+    /// Waits for the next leader.
+    ///
+    /// Returns `Some(Ok(None))` if the election has no leader.
     ///
     /// # Errors
-    /// Only errors that waiting does not solve, such as `Closed`. It is the last item.
+    /// Fails only on errors that waiting cannot resolve, such as `Closed`. The watch ends after an error.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is lost.
+    /// You can drop the future without losing an update.
     pub async fn next(&mut self) -> Option<Result<Option<Leader>>> {
         self.0.next().await
     }

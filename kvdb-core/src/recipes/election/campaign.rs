@@ -18,26 +18,26 @@ use crate::{Error, ErrorKind, Fence, Handle, Kvdb, LockGuard, LockOptions, Opera
 /// only after all of them were read.
 const EVENTS: usize = 4;
 
-/// An event of a [`Campaign`], which has an example.
+/// A change in a candidate's state. See [`Campaign`] for an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ElectionEvent {
-    /// It waits to become the leader.
+    /// The candidate is waiting to become the leader.
     Candidate,
-    /// It leads now.
+    /// The candidate has become the leader.
     Leader {
-        /// Its fencing token. Every later leader has a greater one.
+        /// The leader's fencing token. Every later leader has a greater token.
         token: Revision,
     },
-    /// It no longer leads, although it did not resign. After this was read, it waits to become the leader again.
+    /// The candidate has lost leadership without resigning. After you read this event, it waits to become the leader
+    /// again.
     Lost,
 }
 
-/// A candidate in an [`Election`](super::Election): a stream of [`ElectionEvent`]s. It ends when it resigns or is dropped.
-/// Most apps use [`Election::run`](super::Election::run) instead.
+/// A candidate in an [`Election`](super::Election), which reports its progress as a stream of [`ElectionEvent`]s.
 ///
-/// It continues while the store is unreachable. A process that was suspended may notice late that it no longer leads. So
-/// use [`Campaign::fence`] for everything that only the leader may write.
+/// Most applications use [`Election::run`](super::Election::run) instead. With a `Campaign`, you handle each event
+/// yourself:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -62,6 +62,11 @@ pub enum ElectionEvent {
 /// }
 /// # Ok(()) }
 /// ```
+///
+/// If the process is suspended, it may be slow to notice that it is no longer the leader, so use [`Campaign::fence`]
+/// for every write that only the leader may make.
+///
+/// The campaign keeps running while the store is unreachable. It ends when you resign or drop it.
 #[must_use = "the candidate resigns when this is dropped"]
 pub struct Campaign {
     /// An abort drops the lock call or the guard. Both leave the queue in the background.
@@ -114,11 +119,13 @@ impl Campaign {
         }
     }
 
-    /// Waits for the next event. Returns `None` after it has resigned. An error is one that waiting does not solve, such as
-    /// `Closed`, and ends the campaign.
+    /// Waits for the next event, or returns `None` if the candidate has resigned.
+    ///
+    /// # Errors
+    /// Fails only on errors that waiting cannot resolve, such as `Closed`. An error ends the campaign.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no event is lost.
+    /// You can drop the future without losing an event.
     pub async fn next(&mut self) -> Option<Result<ElectionEvent>> {
         let kv = self.kv.clone();
         tokio::select! {
@@ -140,14 +147,17 @@ impl Campaign {
         event
     }
 
-    /// Waits until it leads, and returns its fence. Events before that are skipped. [`Campaign::next`] then reports the loss;
-    /// only after that it campaigns again.
+    /// Waits until this candidate is the leader, and returns its fence.
+    ///
+    /// Any earlier events are skipped. If the candidate later loses leadership, [`Campaign::next`] reports the loss.
+    /// The candidate doesn't campaign again until you have read that event.
     ///
     /// # Errors
-    /// Those that waiting does not solve. `LockLost` if it has resigned.
+    /// Returns `LockLost` if the candidate has resigned. Otherwise, it fails only on errors that waiting cannot
+    /// resolve.
     ///
     /// # Cancel safety
-    /// If the future is dropped, it stays a candidate, and the next call returns the fence.
+    /// If you drop the future, the candidate stays in the election, and the next call returns the fence.
     pub async fn elected(&mut self) -> Result<Fence> {
         loop {
             // Also if the lease seems to have expired: if it has, `Lost` is the next event. A late renewal sends none.
@@ -165,40 +175,50 @@ impl Campaign {
         self.common.leads.lock().clone()
     }
 
-    /// Returns whether it leads, as far as this process knows. The clock stands still while a machine is suspended.
+    /// Returns whether this candidate is the leader, as far as this process knows.
+    ///
+    /// The answer can be out of date, because the clock stops while the machine is suspended.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.common.leads.lock().as_ref().is_some_and(|lock| lock.is_held())
     }
 
-    /// While it leads, returns the earliest time at which another one can lead. See [`LockGuard::valid_until`].
+    /// Returns the earliest time at which another candidate could take over, or `None` if this one isn't the leader.
+    ///
+    /// See [`LockGuard::valid_until`] for details.
     #[must_use]
     pub fn valid_until(&self) -> Option<Instant> {
         self.common.leads.lock().as_ref().and_then(|lock| lock.valid_until())
     }
 
-    /// After a loss, returns until when no other one can lead. See [`LockGuard::reserved_until`]. That ends earlier when
-    /// the campaign resigns, is dropped, or is asked for the event after `Lost`.
+    /// After leadership is lost, returns the time until which no other candidate can become the leader.
+    ///
+    /// The reservation ends early if you resign, drop the campaign, or ask for the next event after `Lost`. See
+    /// [`LockGuard::reserved_until`] for details.
     #[must_use]
     pub fn reserved_until(&self) -> Option<Instant> {
         let leads = self.common.leads.lock().clone();
         leads.or_else(|| self.common.lost.lock().clone())?.reserved_until()
     }
 
-    /// While it leads, returns its fence. A write with it fails with `LockLost` if it no longer leads.
+    /// Returns this candidate's fence, or `None` if it isn't the leader.
+    ///
+    /// A write that uses the fence fails with `LockLost` if the candidate has since lost leadership.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
         self.common.leads.lock().as_ref().filter(|lock| lock.is_held()).map(|lock| lock.fence())
     }
 
-    /// Ends the campaign. After this has returned, another one may lead. It is Ok to resign twice.
+    /// Ends the campaign.
+    ///
+    /// Once this method returns, another candidate may become the leader. Resigning twice is not an error.
     ///
     /// # Errors
-    /// If the store cannot be reached. The candidate's key is then deleted in the background when the store is back, or ends
-    /// with its lease.
+    /// Fails if the store is unreachable. In that case, the candidate's key is either deleted in the background when
+    /// the store comes back, or expires with its lease.
     ///
     /// # Cancel safety
-    /// After the first poll it resigns, even if the future is dropped.
+    /// Once the future has been polled, the candidate resigns even if you drop the future.
     pub async fn resign(&self) -> Result<()> {
         self.resigned.send_replace(true);
         let mut ended = self.ended.clone();

@@ -12,7 +12,9 @@ use crate::recipes::once::process_id;
 use crate::recipes::supervisor::{Ended, Failure, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure};
 use crate::{Kvdb as _, Result, Revision};
 
-/// The time in which this process leads. It can fence a write: `.fenced_by(&term)`.
+/// A period during which this process is the leader.
+///
+/// To fence a write with the term, use `.fenced_by(&term)`.
 #[derive(Clone, Debug)]
 pub struct Term {
     tenure: Tenure,
@@ -21,54 +23,61 @@ pub struct Term {
 has_tenure!(Term);
 
 impl Election {
-    /// Sets the name that others see. It need not be unique. Default in `run_until`: the host and the process id.
+    /// Sets the name that other processes see for this candidate.
+    ///
+    /// The name doesn't have to be unique. In `run_until`, it defaults to the host name and process id.
     #[must_use]
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.defaults.id = Some(id.into());
         self
     }
 
-    /// Sets the address that [`run_until`](Self::run_until) announces. Others read it with [`Leader::text`](super::Leader::text).
+    /// Sets the address that [`run_until`](Self::run_until) announces.
+    ///
+    /// Other processes can read the address with [`Leader::text`](super::Leader::text).
     #[must_use]
     pub fn address(mut self, address: impl Into<String>) -> Self {
         self.address = address.into();
         self
     }
 
-    /// Sets how long the leadership outlives a crash of this process. Default: the option `lock_ttl`.
+    /// Sets how long this process remains the leader after it crashes. Defaults to the `lock_ttl` option.
     #[must_use]
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.defaults.ttl = Some(ttl);
         self
     }
 
-    /// Sets how long work may go on after [`Term::leaving`]. Default: 10 s.
+    /// Sets how long the work may keep running after [`Term::leaving`] resolves. Defaults to 10 seconds.
     #[must_use]
     pub const fn drain(mut self, drain: Duration) -> Self {
         self.drain = drain;
         self
     }
 
-    /// Calls `report` with the term's token whenever the work of [`run_until`](Self::run_until) fails, panics or outlasts the
-    /// drain time. Each failure is also logged as a warning. `report` must not block.
+    /// Registers a callback for failures in the work that [`run_until`](Self::run_until) runs.
+    ///
+    /// `report` is called with the term's token whenever the work fails, panics or exceeds the drain time. The callback
+    /// must not block. Each failure is also logged as a warning.
     #[must_use]
     pub fn on_failure(mut self, report: impl Fn(Revision, Failure) + Send + Sync + 'static) -> Self {
         self.on_failure = OnFailure(Arc::new(report));
         self
     }
 
-    /// Campaigns until `stop` resolves, and runs `work` whenever this process leads.
+    /// Campaigns until `stop` resolves, and runs `work` whenever this process is the leader.
     ///
-    /// The work should run until [`Term::leaving`]. If it ends earlier, that is a failure: the leader resigns so that another
-    /// host can try, and campaigns again after a backoff of 1 s to 30 s. At a loss the work is dropped.
+    /// Your work should keep running until [`Term::leaving`] resolves. See [`Election`] for an example.
     ///
-    /// [`Election`] opens with an example.
+    /// If the work ends earlier, that counts as a failure. The leader resigns so that another host can try, and
+    /// campaigns again after a backoff of 1 to 30 seconds. If this process loses leadership, the work is cancelled.
     ///
     /// # Errors
-    /// A wrong configuration, at the start. Later only errors that cannot pass, see [contract 13.31](crate::contract#13.31).
+    /// Returns an error at startup if the configuration is invalid. Once running, it fails only on unrecoverable errors
+    /// (see [contract 13.31](crate::contract#13.31)).
     ///
     /// # Cancel safety
-    /// If the future is dropped, the work is dropped without a drain.
+    /// Dropping the future cancels the work without giving it time to drain.
     pub async fn run_until<W, E>(&self, stop: impl Future, mut work: impl FnMut(Term) -> W) -> Result<()>
     where
         W: Future<Output = Result<(), E>>,

@@ -37,9 +37,10 @@ use crate::{
 /// How long a call waits for the lock before it also watches the record.
 const UNWATCHED: Duration = Duration::from_millis(200);
 
-/// Runs a job on one of several replicas: once in each period, or once for each number. Every replica makes the same call.
+/// Runs a job on one of several replicas, either once per period or once per number that you supply.
 ///
-/// [`run_until`](Self::run_until) runs a periodic job, and retries it until its period is done or over:
+/// Every replica makes the same call. For a periodic job, use [`run_until`](Self::run_until), which retries the job
+/// until it succeeds or its period ends:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -58,8 +59,8 @@ const UNWATCHED: Duration = Duration::from_millis(200);
 /// # Ok(()) }
 /// ```
 ///
-/// [`run`](Self::run) takes the number from the app, such as the version of a schema, and returns when that number is done.
-/// [Contract 13.22](crate::contract#13.22) has the promise.
+/// For a one-off job such as a migration, call [`run`](Self::run) with a number of your choice, for example a schema
+/// version. The call returns once that number is done:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -72,6 +73,8 @@ const UNWATCHED: Duration = Duration::from_millis(200);
 /// assert!(matches!(schema.run(7, migrate).await?, OnceOutcome::Done(_)));
 /// # Ok(()) }
 /// ```
+///
+/// See [contract 13.22](crate::contract#13.22) for the exact guarantees.
 #[derive(Clone, Debug)]
 #[doc(alias("cron", "migration"))]
 pub struct Once {
@@ -89,24 +92,25 @@ pub struct Once {
     on_failure: Option<OnFailure<u64>>,
 }
 
-/// How a call of [`Once::run`] has ended.
+/// The outcome of a call to [`Once::run`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OnceOutcome<T> {
-    /// This call ran the work, and the number is recorded.
+    /// This call ran the work, and the number has been recorded as done.
     Ran(T),
-    /// This number or a higher one is recorded as done.
+    /// This number or a higher one has already been recorded as done.
     Done(OnceRecord),
 }
 
-/// The last number that is done.
+/// The record of a job's last completed number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OnceRecord {
-    /// The number.
+    /// The number that was completed.
     pub number: u64,
-    /// When it was recorded, by the clock of that process. `None` if somebody wrote a bare number.
+    /// When the number was recorded, according to the recording process's clock. This is `None` if the record was
+    /// written as a bare number.
     pub at: Option<SystemTime>,
-    /// The [id](Once::id) of that process.
+    /// The [id](Once::id) of the process that recorded the number.
     pub by: String,
     /// The fencing token of its lock; zero after a reset.
     token: u64,
@@ -140,7 +144,9 @@ impl OnceRecord {
     }
 }
 
-/// The right to run the work for one number. It can fence a write: `.fenced_by(&turn)`.
+/// The right to run a job's work for one number.
+///
+/// To fence a write with the turn, use `.fenced_by(&turn)`.
 #[derive(Clone, Debug)]
 pub struct OnceTurn {
     once: Once,
@@ -167,7 +173,7 @@ enum Waited {
 }
 
 impl Once {
-    /// Returns the job with this name. Sends nothing.
+    /// Creates a `Once` for the job with the given name, without contacting the store.
     #[must_use]
     pub fn new(kv: &Handle, name: &str) -> Self {
         let name = kv.info().stored_name(name).into_owned();
@@ -187,31 +193,33 @@ impl Once {
         }
     }
 
-    /// Sets how long [`run`](Self::run) waits for another runner, or for the store. Zero declines to wait. Default: no limit.
+    /// Sets how long [`run`](Self::run) waits for another runner or for the store.
+    ///
+    /// By default, there is no limit. Pass zero if you don't want to wait at all.
     #[must_use]
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
     }
 
-    /// Sets how long the lock outlives a crash of the runner. Default: the option `lock_ttl`.
+    /// Sets how long the lock stays held after the runner crashes. Defaults to the `lock_ttl` option.
     #[must_use]
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// Sets the name of this process in the lock and in the record. Default: its host and process id.
+    /// Sets the name that identifies this process in the lock and the record. Defaults to its host name and process id.
     #[must_use]
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = id.into();
         self
     }
 
-    /// Returns the last number that is done, with when and by whom.
+    /// Returns the last completed number, along with when it was recorded and by whom.
     ///
     /// # Errors
-    /// The errors of a read; `Serialization` if the key `once/<name>` has something else.
+    /// Fails if the read fails. Returns `Serialization` if the key `once/<name>` holds something other than a record.
     pub async fn last(&self) -> Result<Option<OnceRecord>> {
         // A strict read can cost a write.
         let is_newest = self.kv.capabilities().contains(Capabilities::LINEARIZABLE_READS);
@@ -232,35 +240,46 @@ impl Once {
         self.kv.engine().monitor().report(&self.name, report);
     }
 
-    /// Records this number as the last one, or none, so that higher numbers run again. Work that runs now still records its own.
+    /// Overwrites the last completed number so that higher numbers run again.
     ///
-    /// Replicas in [`run_until`](Self::run_until) follow a reset to a number within about a minute. A reset to `None` affects only
-    /// replicas that start later, because a running one cannot tell it from a record that the store has lost.
+    /// Pass `None` to clear the record. Any work that is currently running will still record its own number.
+    ///
+    /// If you reset to a number, replicas in [`run_until`](Self::run_until) pick up the change within about a minute.
+    /// Resetting to `None` affects only replicas that start later, because a running replica cannot tell whether the
+    /// record was cleared or the store lost it.
     ///
     /// # Errors
-    /// The errors of a write.
+    /// Fails if the write fails.
     pub async fn reset(&self, number: Option<u64>) -> Result<()> {
         let write = number.map_or_else(|| Ok(txn::delete(&self.key)), |number| self.record(number, 0, None))?;
         self.kv.txn().then(write).await.map(drop)
     }
 
-    /// Returns when this number or a higher one is done. If it is not, one caller runs `work` under a lock and records the
-    /// number. The others wait, and one of them takes over if the work fails or its process dies.
+    /// Runs `work` on one replica, unless `number` or a higher number is already done.
     ///
-    /// A call tries `work` at most once, and drops it as soon as the lock is lost. The error of `work` can be the app's own
-    /// type. Lower numbers can be skipped, so a migration applies all steps that its database lacks.
+    /// One caller runs `work` under a lock and then records the number. The other callers wait until that number or a
+    /// higher one is done. If the work fails or its process dies, one of them takes over.
     ///
-    /// The options of [`run_until`](Self::run_until), such as [`job_timeout`](Self::job_timeout), do not apply here. The call logs
-    /// a warning for each one that is set. To limit the work, wrap it in `tokio::time::timeout`.
+    /// Each call attempts `work` at most once, and cancels it as soon as the lock is lost. Lower numbers can be
+    /// skipped, so a migration should apply every step that its database is missing.
+    ///
+    /// Options for [`run_until`](Self::run_until), such as [`job_timeout`](Self::job_timeout), don't apply here, and
+    /// `run` logs a warning for each one you have set. To limit how long the work takes, wrap it in
+    /// `tokio::time::timeout`.
     ///
     /// # Errors
-    /// The error of `work`. `LockLost` if the lock was lost before the record was written. With a [`wait`](Self::wait),
-    /// `LockTimeout` if the work still runs elsewhere, `Recovering` if nobody runs it and the store grants no lock yet, or the
-    /// error of an outage. That error is ambiguous if the record may have been written. `Modified` if somebody else
-    /// recorded this number or a higher one while the work ran.
+    /// If `work` fails, returns its error, which can be your own error type. Returns `LockLost` if the lock was lost
+    /// before the record was written, and `Modified` if another writer recorded this number or a higher one while the
+    /// work was running.
+    ///
+    /// If you have set a [`wait`](Self::wait) limit and it runs out, the error depends on the cause:
+    ///
+    /// - You get `LockTimeout` if the work is still running elsewhere.
+    /// - You get `Recovering` if no process is running the work but the store isn't granting locks yet.
+    /// - During an outage, you get the outage's error, which is ambiguous if the record may have been written.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the work is dropped, and the lock is released in the background.
+    /// Dropping the future cancels the work and releases the lock in the background.
     pub async fn run<T, E, W>(&self, number: u64, work: impl FnOnce(OnceTurn) -> W) -> Result<OnceOutcome<T>, E>
     where
         E: From<Error>,
@@ -443,20 +462,24 @@ impl OnceTurn {
         self.number
     }
 
-    /// Returns the last number that was done before this run.
+    /// Returns the last number that was completed before this run.
     #[must_use]
     pub fn last(&self) -> Option<u64> {
         self.last.as_ref().map(|record| record.number)
     }
 
-    /// Writes the results of the work and the record in one step, so that the results are written once. Call it last.
+    /// Writes the work's results and the completion record atomically, so that the results are written only once.
     ///
-    /// It goes on through an outage, until `run` drops the work at a loss. After a lost reply it reads the record.
-    /// Under [`Once::run_until`] it also retries a refusal that can pass, such as `StorageFull`, for one TTL.
+    /// Call this as the last step of your work.
+    ///
+    /// During an outage, this method keeps retrying until the lock is lost and `run` cancels the work. If the store's
+    /// reply is lost, it reads the record to find out whether the write succeeded. Under [`Once::run_until`], it also
+    /// retries transient rejections, such as `StorageFull`, for one TTL.
     ///
     /// # Errors
-    /// `LockLost`; the errors of a transaction; `Modified` if this number or a higher one was recorded meanwhile. The
-    /// error is ambiguous if a reply was lost and a later run has replaced the record.
+    /// Returns `LockLost` if the lock has been lost, and `Modified` if this number or a higher one was recorded in the
+    /// meantime. Also fails if the transaction fails. The error is ambiguous if a reply was lost and a later run has
+    /// since replaced the record.
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
         self.write(results.into_iter().collect(), self.refusal_limit).await
     }

@@ -19,71 +19,88 @@ use crate::{Error, KvdbExt as _, LockOptions, Result};
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Once {
-    /// Sets the period of [`run_until`](Self::run_until), in whole seconds. Periods count from 1970-01-01, a Thursday, 00:00 UTC.
+    /// Sets the period for [`run_until`](Self::run_until), in whole seconds.
     ///
-    /// A job without a record runs immediately, for the current period. With [`schedule`](Self::schedule) it waits instead.
+    /// Periods are counted from 00:00 UTC on 1970-01-01, which was a Thursday.
+    ///
+    /// If the job has no record yet, it runs immediately for the current period. A job that uses
+    /// [`schedule`](Self::schedule) waits instead.
     #[must_use]
     pub const fn every(mut self, period: Duration) -> Self {
         self.period = Some(period);
         self
     }
 
-    /// Lets [`run_until`](Self::run_until) follow a calendar instead of [`every`](Self::every). `next_tick` returns the first tick
-    /// after its argument, or `None` if there is none. Its result must depend only on that argument.
+    /// Makes [`run_until`](Self::run_until) follow a calendar instead of the fixed period set by
+    /// [`every`](Self::every).
     ///
-    /// Each tick begins a period that ends at the next tick. A job without a record waits for its first tick. After the last one,
-    /// the call logs a warning and waits for `stop`. A deploy that moves a tick into the past does not cause a run. The page `kvdb::guide::recipes` shows a cron expression with a time zone.
+    /// `next_tick` must return the first tick after the time it is given, or `None` if there are no more ticks. Its
+    /// result must depend only on that argument. Each tick starts a period that lasts until the next tick. See
+    /// `kvdb::guide::recipes` for an example that uses a cron expression with a time zone.
+    ///
+    /// If the job has no record yet, it waits for its first tick. Deploying a schedule that moves a tick into the past
+    /// doesn't trigger a run. After the last tick, `run_until` logs a warning and waits for `stop`.
     #[must_use]
     pub fn schedule(mut self, next_tick: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static) -> Self {
         self.schedule = Some(Schedule(Arc::new(next_tick)));
         self
     }
 
-    /// Moves the beginning of each period, in whole seconds: a daily job with an offset of two hours runs at 02:00 UTC.
+    /// Shifts the start of each period by `offset`, in whole seconds.
+    ///
+    /// For example, a daily job with an offset of two hours runs at 02:00 UTC.
     #[must_use]
     pub const fn offset(mut self, offset: Duration) -> Self {
         self.offset = offset;
         self
     }
 
-    /// Sets the time after which [`run_until`](Self::run_until) drops an attempt, as a failure. Default: no limit, and a warning
-    /// after 10 minutes. Work that blocks its thread is dropped at its next `.await`.
+    /// Sets how long an attempt may take before [`run_until`](Self::run_until) cancels it and counts it as a failure.
+    ///
+    /// By default, there is no limit, but a warning is logged after 10 minutes. If the work blocks its thread, it isn't
+    /// cancelled until its next `.await`.
     #[must_use]
     pub const fn job_timeout(mut self, limit: Duration) -> Self {
         self.job_timeout = JobTimeout(Some(limit));
         self
     }
 
-    /// Sets how long work may go on after [`OnceTurn::leaving`]. Default: 10 s.
+    /// Sets how long the work may keep running after [`OnceTurn::leaving`] resolves. Defaults to 10 seconds.
     #[must_use]
     pub const fn drain(mut self, drain: Duration) -> Self {
         self.drain = drain;
         self
     }
 
-    /// Calls `report` with the turn's number whenever the work of [`run_until`](Self::run_until) fails, panics, or outlasts the
-    /// job timeout or the drain time. Each failure is also logged as a warning. `report` must not block.
+    /// Registers a callback for failed attempts in [`run_until`](Self::run_until).
+    ///
+    /// `report` is called with the turn's number whenever the work fails, panics, or exceeds the job timeout or the
+    /// drain time. The callback must not block. Each failure is also logged as a warning.
     #[must_use]
     pub fn on_failure(mut self, report: impl Fn(u64, Failure) + Send + Sync + 'static) -> Self {
         self.on_failure = Some(OnFailure(Arc::new(report)));
         self
     }
 
-    /// Runs `work` on one replica in each period of [`every`](Self::every) or [`schedule`](Self::schedule), until `stop` resolves.
+    /// Runs `work` on one replica in each period, until `stop` resolves.
     ///
-    /// [`OnceTurn::number`] is the Unix second at which the period began. `Ok` records the period as done, also after
-    /// [`OnceTurn::leaving`]. After a failure another replica tries, and this one tries again after a backoff of 1 s to 30 s,
-    /// until the period is done or over. Running work may outlast its period. Missed periods are skipped. An idle
-    /// replica reads the record once a minute, so that it follows a [`reset`](Self::reset).
+    /// Define the periods with [`every`](Self::every) or [`schedule`](Self::schedule). Inside the work,
+    /// [`OnceTurn::number`] returns the period's start as a Unix timestamp in seconds. See [`Once`] for an example.
     ///
-    /// [`Once`] opens with an example.
+    /// Returning `Ok` records the period as done, even after [`OnceTurn::leaving`] has resolved. If the work fails,
+    /// another replica attempts it, and this replica retries after a backoff of 1 to 30 seconds. Retries continue until
+    /// an attempt succeeds or the period ends.
+    ///
+    /// Work that has already started may run past the end of its period, and missed periods are skipped. While a
+    /// replica is idle, it reads the record once a minute so that it notices a [`reset`](Self::reset).
     ///
     /// # Errors
-    /// A wrong configuration, at the start. `InvalidArgument` if the schedule returns no tick after its argument, even for
-    /// arguments up to two hours later. Later only errors that cannot pass, see [contract 13.31](crate::contract#13.31).
+    /// Returns an error at startup if the configuration is invalid. Returns `InvalidArgument` if the schedule fails to
+    /// return a tick later than its argument, even when given arguments up to two hours later. Otherwise, once running,
+    /// it fails only on unrecoverable errors (see [contract 13.31](crate::contract#13.31)).
     ///
     /// # Cancel safety
-    /// If the future is dropped, the work is dropped without a drain.
+    /// Dropping the future cancels the work without giving it time to drain.
     pub async fn run_until<W, E>(&self, stop: impl Future, mut work: impl FnMut(OnceTurn) -> W) -> Result<()>
     where
         W: Future<Output = Result<(), E>>,

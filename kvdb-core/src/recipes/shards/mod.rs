@@ -33,9 +33,9 @@ pub use work::Shard;
 /// Each member has the owners of all shards in memory.
 const MOST_SHARDS: u32 = 65_536;
 
-/// Shares a fixed number of partitions among the replicas of a service. Every replica makes the same call.
+/// Distributes a fixed number of partitions among the replicas of a service.
 ///
-/// Each shard is a lock, so it has one owner at a time. [Contract 13.24](crate::contract#13.24) has the promise.
+/// Every replica makes the same call and works on the shards that it owns:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -52,6 +52,9 @@ const MOST_SHARDS: u32 = 65_536;
 /// Shards::new(&kv, "ingest", 64).run_until(stop, |shard| consume(kv.clone(), shard)).await?;
 /// # Ok(()) }
 /// ```
+///
+/// Each shard is a lock, so it has one owner at a time. See [contract 13.24](crate::contract#13.24) for the exact
+/// guarantees.
 #[derive(Clone)]
 #[doc(alias = "partitions")]
 pub struct Shards {
@@ -69,16 +72,18 @@ pub struct Shards {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShardOwner {
-    /// Its [id](Shards::id).
+    /// The owner's [id](Shards::id).
     pub id: String,
-    /// Its [address](Shards::address); empty if it gave none.
+    /// The owner's [address](Shards::address), or an empty string if it didn't set one.
     pub address: String,
-    /// The shard's fencing token, which rises with every owner.
+    /// The shard's fencing token, which increases with each new owner.
     pub token: Revision,
 }
 
 impl Shards {
-    /// Returns the set with this name, whose shards have the numbers from 0 to `count - 1`. Sends nothing.
+    /// Creates a `Shards` for the set with the given name, without contacting the store.
+    ///
+    /// The shards are numbered from 0 to `count - 1`.
     #[must_use]
     pub fn new(kv: &Handle, name: &str, count: u32) -> Self {
         Self {
@@ -93,7 +98,9 @@ impl Shards {
         }
     }
 
-    /// Sets the name that others see. It need not be unique. Default: the host and the process id.
+    /// Sets the name that other processes see for this member.
+    ///
+    /// The name doesn't have to be unique, and defaults to the host name and process id.
     #[must_use]
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = id.into();
@@ -107,44 +114,50 @@ impl Shards {
         self
     }
 
-    /// Sets how long the shards outlive a crash of this member. Default: the option `lock_ttl`.
+    /// Sets how long this member's shards stay held after it crashes. Defaults to the `lock_ttl` option.
     #[must_use]
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// Sets how long work may go on after [`Shard::leaving`]. Default: 10 s.
+    /// Sets how long the work may keep running after [`Shard::leaving`] resolves. Defaults to 10 seconds.
     #[must_use]
     pub const fn drain(mut self, drain: Duration) -> Self {
         self.drain = drain;
         self
     }
 
-    /// Calls `report` with the shard's number whenever its work fails, panics, returns early or outlasts the drain time.
-    /// These are also logged as warnings, at a limited rate. `report` must not block.
+    /// Registers a callback for failures in a shard's work.
+    ///
+    /// `report` is called with the shard's number whenever the work fails, panics, returns early or exceeds the drain
+    /// time. The callback must not block. These failures are also logged as rate-limited warnings.
     #[must_use]
     pub fn on_failure(mut self, report: impl Fn(u32, Failure) + Send + Sync + 'static) -> Self {
         self.on_failure = OnFailure(Arc::new(report));
         self
     }
 
-    /// Joins the set, and runs `work` for each shard that this member owns, until `stop` resolves. It then drains and releases
-    /// all shards, so others take them immediately. It goes on through outages.
+    /// Joins the set and runs `work` for each shard that this member owns, until `stop` resolves.
     ///
-    /// Work that ends before [`Shard::leaving`] is reported to [`on_failure`](Self::on_failure). The member keeps the
-    /// shard, and starts the work again after a pause that grows from 1 s to 30 s.
+    /// The member keeps running through outages. When `stop` resolves, it drains and releases all its shards so that
+    /// other members can take them over immediately. See [`Shards`] for an example.
     ///
-    /// All work runs inside of this future, like the branches of a `select!`. Move blocking work to another thread.
+    /// If a shard's work ends before [`Shard::leaving`] resolves, it is reported to [`on_failure`](Self::on_failure).
+    /// The member keeps the shard and restarts the work after a delay that grows from 1 to 30 seconds.
     ///
-    /// [`Shards`] opens with an example.
+    /// The work for all shards runs inside this future, like the branches of a `select!`, so move any blocking work to
+    /// another thread.
+    ///
+    /// If you close the handle during the drain, the work is cancelled immediately.
     ///
     /// # Errors
-    /// `InvalidArgument` if the set has another number of shards. A wrong configuration, at the start. Later only errors that
-    /// cannot pass, see [contract 13.31](crate::contract#13.31). A handle that is closed during the drain drops the work immediately.
+    /// Returns `InvalidArgument` if the set has a different number of shards. Returns an error at startup if the
+    /// configuration is invalid. Once running, it fails only on unrecoverable errors (see
+    /// [contract 13.31](crate::contract#13.31)).
     ///
     /// # Cancel safety
-    /// If the future is dropped, all work is dropped without a drain, and the shards are released in the background.
+    /// Dropping the future cancels all work without giving it time to drain, and releases the shards in the background.
     pub async fn run_until<W, E>(&self, stop: impl Future, work: impl FnMut(Shard) -> W) -> Result<()>
     where
         W: Future<Output = Result<(), E>>,
@@ -161,10 +174,12 @@ impl Shards {
         }
     }
 
-    /// As [`run_until`](Self::run_until), but without a graceful shutdown: it ends only with an error, or when it is dropped.
+    /// Like [`run_until`](Self::run_until), but without a graceful shutdown.
+    ///
+    /// The future keeps running until it fails or you drop it.
     ///
     /// # Errors
-    /// As [`run_until`](Self::run_until).
+    /// Returns the same errors as [`run_until`](Self::run_until).
     pub async fn run<W, E>(&self, work: impl FnMut(Shard) -> W) -> Result<()>
     where
         W: Future<Output = Result<(), E>>,
@@ -173,10 +188,12 @@ impl Shards {
         self.run_until(std::future::pending::<()>(), work).await
     }
 
-    /// Returns the owner of each shard, by its number. A shard has none while it moves, or if no member runs.
+    /// Returns the owner of each shard, indexed by shard number.
+    ///
+    /// An entry is `None` while the shard is moving between members, or if no member is running.
     ///
     /// # Errors
-    /// The errors of a list; `InvalidArgument` if the set has another number of shards.
+    /// Fails if listing the owners fails. Returns `InvalidArgument` if the set has a different number of shards.
     pub async fn owners(&self) -> Result<Vec<Option<ShardOwner>>> {
         self.check()?;
         let mut roster = Roster::new(self);
@@ -184,7 +201,9 @@ impl Shards {
         roster.owners()
     }
 
-    /// Follows the owners with one watch, without joining the set. Sends nothing before the first [`ShardOwners::next`].
+    /// Watches for changes in shard ownership without joining the set.
+    ///
+    /// This uses a single watch, and doesn't contact the store until you first call [`ShardOwners::next`].
     #[must_use]
     pub fn watch_owners(&self) -> ShardOwners {
         ShardOwners { shards: self.clone(), changes: None, roster: Roster::new(self), returned: None }
@@ -206,7 +225,7 @@ impl fmt::Debug for Shards {
     }
 }
 
-/// The owners of a set of shards, now and after each change. Returned by [`Shards::watch_owners`].
+/// A watch that reports a shard set's current owners and later changes, returned by [`Shards::watch_owners`].
 pub struct ShardOwners {
     shards: Shards,
     changes: Option<BoxStream<'static, Result<ChangedLocks>>>,
@@ -215,14 +234,16 @@ pub struct ShardOwners {
 }
 
 impl ShardOwners {
-    /// Returns the present owners, and in later calls the next that differ. A slow reader gets only the newest. It waits
-    /// through outages.
+    /// Returns the current owners on the first call, and waits for them to change on later calls.
+    ///
+    /// If you read slowly, you get only the latest owners. During an outage, this method keeps waiting.
     ///
     /// # Errors
-    /// As [`Shards::run_until`]. A call after an error starts again with the present owners.
+    /// Returns the same errors as [`Shards::run_until`]. After an error, the next call starts over with the current
+    /// owners.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// You can drop the future without losing an update.
     pub async fn next(&mut self) -> Result<Vec<Option<ShardOwner>>> {
         self.shards.check()?;
         loop {
@@ -246,13 +267,16 @@ impl fmt::Debug for ShardOwners {
     }
 }
 
-/// Returns the shard of a key, from 0 to `count - 1`. The result is the same on every machine and in every release.
+/// Returns the shard that a key belongs to, from 0 to `count - 1`.
 ///
-/// With `h` the 64-bit FNV-1a hash of the key's bytes, it is `(h XOR (h >> 32)) mod count`. A count of 0 is taken as 1.
+/// The result is the same on every machine and in every release.
 ///
 /// ```
 /// assert_eq!(kvdb::recipes::shard_of("tenant-7", 64), 21);
 /// ```
+///
+/// The shard is computed as `(h XOR (h >> 32)) mod count`, where `h` is the 64-bit FNV-1a hash of the key's bytes. A
+/// `count` of 0 is treated as 1.
 #[must_use]
 pub fn shard_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);

@@ -11,7 +11,9 @@ use crate::monitor::Report;
 use crate::recipes::supervisor::{Ended, Failure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure};
 use crate::types::Mutex;
 
-/// One partition that this member owns. It can fence a write: `.fenced_by(&shard)`.
+/// A partition that this member owns.
+///
+/// To fence a write with the shard, use `.fenced_by(&shard)`.
 #[derive(Clone, Debug)]
 pub struct Shard {
     number: u32,
@@ -21,7 +23,7 @@ pub struct Shard {
 has_tenure!(Shard);
 
 impl Shard {
-    /// Returns its number, from 0.
+    /// Returns the shard's number, counting from 0.
     #[must_use]
     pub const fn number(&self) -> u32 {
         self.number
