@@ -95,9 +95,9 @@ impl Once {
     /// replica is idle, it reads the record once a minute so that it notices a [`reset`](Self::reset).
     ///
     /// # Errors
-    /// Returns an error at startup if the configuration is invalid. Returns `InvalidArgument` if the schedule fails to
-    /// return a tick later than its argument, even when given arguments up to two hours later. Otherwise, once running,
-    /// it fails only on unrecoverable errors (see [contract 13.31](crate::contract#13.31)).
+    /// Returns an error at startup if the configuration is invalid. Returns `InvalidArgument` if the schedule keeps
+    /// returning ticks that aren't after its argument, even for arguments up to two hours later. Otherwise, once
+    /// running, it fails only on unrecoverable errors (see [contract 13.31](crate::contract#13.31)).
     ///
     /// # Cancel safety
     /// Dropping the future cancels the work without giving it time to drain.
