@@ -224,8 +224,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// Writes a value as JSON when the transaction is committed.
     ///
     /// # Errors
-    /// Returns `Serialization` if the value can't be encoded, and `InvalidArgument` if the key is invalid or the
-    /// transaction has ended.
+    /// Returns `Serialization` if the value can't be encoded, and otherwise the same errors as [`Tx::put`].
     pub fn put_value<T: serde::Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<TxPut> {
         self.put(key, to_json(value).map_err(|error| error.with_key(key))?)
     }

@@ -90,7 +90,7 @@ pub struct ElectionOptions {
     /// The id that other processes see. If `None`, a random id is used.
     pub id: Option<String>,
     /// How long it takes for another candidate to take over after the leader crashes. If `None`, the handle's lock TTL
-    /// (16 seconds) is used.
+    /// (16 seconds by default) is used.
     pub ttl: Option<Duration>,
     /// How long each round trip may take. If `None`, the handle's timeout is used.
     pub timeout: Option<Duration>,

@@ -472,7 +472,7 @@ impl OnceTurn {
     ///
     /// Call this as the last step of your work.
     ///
-    /// During an outage, this method keeps retrying until the lock is lost and `run` cancels the work. If the store's
+    /// During an outage, this method keeps retrying until the lock is lost and the work is cancelled. If the store's
     /// reply is lost, it reads the record to find out whether the write succeeded. Under [`Once::run_until`], it also
     /// retries transient rejections, such as `StorageFull`, for one TTL.
     ///

@@ -328,7 +328,7 @@ impl Job {
         self.lease.kept.close().await
     }
 
-    /// Resolves when another worker may receive the job because the store has been unreachable for too long.
+    /// Resolves when another worker may receive the job, for example because the store has been unreachable for too long.
     pub async fn lost(&self) {
         tokio::select! {
             biased;

@@ -112,7 +112,7 @@ impl Queue {
     /// Sets the first and the longest pause before [`run_until`](Self::run_until) retries a failed job.
     ///
     /// The pause doubles with each attempt, and is multiplied by a random factor between 1 and 2. By default, `first`
-    /// is one [TTL](Self::ttl) and `longest` is five minutes.
+    /// is one [TTL](Self::ttl) and `longest` is five minutes, or the TTL if that is longer.
     ///
     /// The backoff does not affect the number of attempts, which is 20 with the default TTL. To change that number, set
     /// [`tries`](Self::tries).
