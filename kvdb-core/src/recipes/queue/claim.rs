@@ -38,7 +38,7 @@ pub(super) enum ClaimOutcome {
 enum Request {
     /// Reads a parked job.
     Read(Candidate),
-    Claim(SentClaim),
+    Claim(Box<SentClaim>),
 }
 
 /// A claim that the store may have. If it is dropped with its lease, its job has reached no worker. The job is then given back
@@ -157,7 +157,7 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
         epoch: queue.kv.engine().recovery().map_or(0, |recovery| recovery.epoch),
         _claiming: Arc::clone(&queue.shared.claiming),
     };
-    Ok(ControlFlow::Continue((Request::Claim(claim), txn)))
+    Ok(ControlFlow::Continue((Request::Claim(Box::new(claim)), txn)))
 }
 
 /// Runs transactions that have conditions and share no key: in one batch if possible, and otherwise concurrently.

@@ -79,7 +79,8 @@ impl Search<'_> {
     /// Returns `false` for a job that a clone is claiming, and for a key that this handle cannot name because it trims slashes.
     fn may_pick(&self, id: &str) -> bool {
         let has_stray_slash = id.split('/').any(str::is_empty);
-        !self.picked.contains(id) && !(has_stray_slash && self.queue.kv.info().slashes == Slashes::Trim)
+        let is_out_of_reach = has_stray_slash && self.queue.kv.info().slashes == Slashes::Trim;
+        !is_out_of_reach && !self.picked.contains(id)
     }
 }
 
