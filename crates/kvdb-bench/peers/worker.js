@@ -9,6 +9,7 @@ const BULK = 1000;
 
 const [url, name] = process.argv.slice(2);
 const microseconds = () => Number(process.hrtime.bigint() / 1000n);
+const newJob = () => ({ at: String(microseconds()).padStart(JOB_BYTES - '{"at":""}'.length, "0") });
 
 let since = microseconds();
 let jobs = 0;
@@ -32,6 +33,10 @@ async function bullmq() {
       queue ??= new Queue(name, { connection });
       await queue.addBulk(values.map((data) => ({ name, data })));
     },
+    async addOne(data) {
+      queue ??= new Queue(name, { connection });
+      await queue.add(name, data);
+    },
     async start(concurrency) {
       const worker = new Worker(name, (job) => work(job.data), { connection, concurrency });
       await worker.waitUntilReady();
@@ -49,6 +54,10 @@ async function graphileWorker() {
       utils ??= await makeWorkerUtils(options);
       await utils.addJobs(values.map((payload) => ({ identifier: "work", payload })));
     },
+    async addOne(payload) {
+      utils ??= await makeWorkerUtils(options);
+      await utils.addJob("work", payload);
+    },
     async start(concurrency) {
       const runner = await run({ ...options, concurrency, noHandleSignals: true, taskList: { work } });
       return () => runner.stop();
@@ -63,8 +72,11 @@ for await (const line of createInterface({ input: process.stdin })) {
   const number = Number(argument);
   if (command === "add") {
     for (let left = number; left > 0; left -= BULK) {
-      const job = { at: String(microseconds()).padStart(JOB_BYTES - '{"at":""}'.length, "0") };
-      await peer.add(Array(Math.min(left, BULK)).fill(job));
+      await peer.add(Array(Math.min(left, BULK)).fill(newJob()));
+    }
+  } else if (command === "add-each") {
+    for (let left = number; left > 0; left -= 1) {
+      await peer.addOne(newJob());
     }
   } else if (command === "start") {
     stop = await peer.start(number);

@@ -188,7 +188,7 @@ const REPORTED: Goal = Goal::of(Target::None);
 const BATCHED: [Goal; 4] = [Goal::of(Target::AtLeast(3.0)), Goal::of(Target::AtLeast(3.0)), WITHIN, WITHIN];
 
 const HALF: Goal = Goal::of(Target::AtLeast(0.5));
-const QUEUE_GOALS: [Goal; 7] = [HALF, HALF, HALF, HALF, HALF, REPORTED, REPORTED];
+const QUEUE_GOALS: [Goal; 8] = [HALF, HALF, HALF, HALF, HALF, REPORTED, REPORTED, REPORTED];
 
 /// All rows, store by store.
 pub(crate) const ROWS: &[Row] = &[
@@ -332,7 +332,7 @@ pub(crate) const ROWS: &[Row] = &[
         name: "queue-redis",
         alias: None,
         server: ALL_SERVERS,
-        what: "a backlog with 1x1 to 16x8 workers, a burst and a single job, against BullMQ; needs Node.js",
+        what: "a backlog with 1x1 to 16x8 workers, a burst, a series and a single job, against BullMQ; needs Node.js",
         goals: &QUEUE_GOALS,
         open: queue!(queue::redis),
     },

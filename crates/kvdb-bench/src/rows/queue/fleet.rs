@@ -37,6 +37,8 @@ pub(super) enum Load {
     Backlog,
     /// So many jobs arrive before idle workers. The value is their median wait.
     Arrivals(usize),
+    /// The same, but the producer adds each job when the previous one is acknowledged, and not all in one request.
+    Series(usize),
 }
 
 /// Dropping it kills the process.
@@ -102,7 +104,8 @@ impl Fleet {
 
     fn add(&mut self, jobs: u64) -> Result<(), Failure> {
         self.backlog += jobs;
-        ask(&mut self.producer, &format!("add {jobs}")).map(drop)
+        let command = if matches!(self.shape.load, Load::Series(_)) { "add-each" } else { "add" };
+        ask(&mut self.producer, &format!("{command} {jobs}")).map(drop)
     }
 
     fn ask_workers(&mut self, command: &str) -> Result<Vec<Tally>, Failure> {
@@ -171,7 +174,9 @@ impl Side for Fleet {
         }
         match self.shape.load {
             Load::Backlog => self.drain(window),
-            Load::Arrivals(jobs) => self.while_running(|fleet| fleet.wait_for_arrivals(jobs, window)),
+            Load::Arrivals(jobs) | Load::Series(jobs) => {
+                self.while_running(|fleet| fleet.wait_for_arrivals(jobs, window))
+            }
         }
     }
 

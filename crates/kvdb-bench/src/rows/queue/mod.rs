@@ -24,13 +24,14 @@ const PEER_SOURCES: [(&str, &str); 2] = [
     ("worker.js", include_str!("../../../peers/worker.js")),
 ];
 
-const SHAPES: [(&str, Shape); 7] = [
+const SHAPES: [(&str, Shape); 8] = [
     ("drain a backlog, 1x1", Shape { processes: 1, concurrency: 1, load: Load::Backlog }),
     ("drain a backlog, 1x8", Shape { processes: 1, concurrency: 8, load: Load::Backlog }),
     ("drain a backlog, 1x64", Shape { processes: 1, concurrency: 64, load: Load::Backlog }),
     ("drain a backlog, 4x8", Shape { processes: 4, concurrency: 8, load: Load::Backlog }),
     ("drain a backlog, 16x8", Shape { processes: 16, concurrency: 8, load: Load::Backlog }),
     ("median wait in a burst of 100 jobs, 16x8", Shape { processes: 16, concurrency: 8, load: Load::Arrivals(100) }),
+    ("median wait in a series of 100 jobs, 16x8", Shape { processes: 16, concurrency: 8, load: Load::Series(100) }),
     ("wait of a single job, 4x8", Shape { processes: 4, concurrency: 8, load: Load::Arrivals(1) }),
 ];
 

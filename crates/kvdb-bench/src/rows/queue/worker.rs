@@ -1,7 +1,8 @@
 //! A worker process of kvdb. `peers/worker.js` is the same for the other queues.
 //!
-//! It reads the commands `add JOBS`, `start CONCURRENCY`, `stop` and `count`, and prints a [`Tally`] after each one. A job does
-//! nothing. Its value is the time at which it was added, by the monotonic clock that all processes share.
+//! It reads the commands `add JOBS`, `add-each JOBS`, `start CONCURRENCY`, `stop` and `count`, and prints a [`Tally`] after each one.
+//! `add` sends jobs in bulk, and `add-each` one after another. A job does nothing. Its value is the time at which it was added, by
+//! the monotonic clock that all processes share.
 
 use std::future::ready;
 use std::io::Write as _;
@@ -59,6 +60,7 @@ pub(crate) fn serve(arguments: &[String]) -> Result<(), Failure> {
     for line in std::io::stdin().lines() {
         match line?.split_whitespace().collect::<Vec<_>>()[..] {
             ["add", jobs] => runtime.block_on(add(&kv, name, jobs.parse()?))?,
+            ["add-each", jobs] => runtime.block_on(add_each(&kv, name, jobs.parse()?))?,
             ["start", concurrency] => {
                 let queue = Queue::new(&kv, name).concurrency(concurrency.parse()?);
                 let tally = Arc::clone(&tally);
@@ -86,11 +88,23 @@ async fn add(kv: &Handle, name: &str, mut left: usize) -> kvdb_core::Result<()> 
     let queue = Queue::new(kv, name);
     while left > 0 {
         let count = left.min(BULK).min(kv.limits().batch_ops);
-        let job = format!("{:0JOB_BYTES$}", microseconds(ClockId::Monotonic));
+        let job = new_job();
         (0..count).fold(kv.txn(), |all, _| all.then(queue.put_op(job.clone()))).await?.or_err()?;
         left -= count;
     }
     Ok(())
+}
+
+async fn add_each(kv: &Handle, name: &str, jobs: usize) -> kvdb_core::Result<()> {
+    let queue = Queue::new(kv, name);
+    for _ in 0..jobs {
+        queue.put(new_job()).await?;
+    }
+    Ok(())
+}
+
+fn new_job() -> String {
+    format!("{:0JOB_BYTES$}", microseconds(ClockId::Monotonic))
 }
 
 fn count(tally: &Mutex<Tally>, job: &RunningJob) -> kvdb_core::Result<()> {
