@@ -1,5 +1,39 @@
 //! `docs/queues.md`
 
+use std::sync::Arc;
+
+use kvdb::prelude::*;
+use kvdb::recipes::{Queue, RunningJob};
+use tokio_util::sync::CancellationToken;
+
+/// The state of a service, from which its handlers borrow.
+struct App {
+    kv: Handle,
+    stop: CancellationToken,
+}
+
+impl App {
+    async fn send(&self, job: RunningJob) -> anyhow::Result<()> {
+        self.kv.put("sent", job.value.clone()).await?;
+        Ok(())
+    }
+}
+
+/// Spawns a worker, which needs its future to be `Send`, and wants it to finish a job of this queue.
+async fn run_spawned<W>(queue: &str, worker: impl FnOnce(Arc<App>) -> W) -> anyhow::Result<()>
+where
+    W: Future<Output = anyhow::Result<()>> + Send + 'static,
+{
+    let app = Arc::new(App { kv: kvdb::sim::Sim::new().client("a")?, stop: CancellationToken::new() });
+    let queue = Queue::new(&app.kv, queue);
+    queue.put_value(&5).await?;
+    let running = tokio::spawn(worker(Arc::clone(&app)));
+    super::until(async || queue.is_empty().await).await;
+    assert!(queue.dead_jobs().await?.is_empty());
+    app.stop.cancel();
+    running.await?
+}
+
 mod first {
     use kvdb::prelude::*;
     use kvdb::recipes::{Queue, RunningJob};
@@ -12,20 +46,23 @@ mod first {
     }
 
     async fn send(job: RunningJob) -> anyhow::Result<()> {
-        let Ok(user) = job.json::<String>() else { return Ok(job.dead_letter("not a name").await?) };
+        let user: String = job.json()?; // after an error, the job is retried
         println!("welcome, {user}");
         Ok(()) // finishes the job
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_good_job_is_finished_and_a_bad_one_is_dead() -> anyhow::Result<()> {
+    async fn a_good_job_is_finished_and_a_new_kind_waits_for_a_newer_replica() -> anyhow::Result<()> {
         let kv = kvdb::sim::Sim::new().client("a")?;
         let emails = Queue::new(&kv, "emails");
-        emails.put("no JSON").await?;
-        work(&kv, tokio::time::sleep(Duration::from_secs(1))).await?;
-        assert!(emails.is_empty().await?);
-        let reasons = Vec::from_iter(emails.dead_jobs().await?.into_iter().filter_map(|job| job.reason));
-        assert_eq!(reasons, ["not a name"]);
+        emails.put_value(&["ann", "bob"]).await?;
+        tokio::spawn(async move { work(&kv, tokio::time::sleep(Duration::from_secs(600))).await }).await??;
+        assert_eq!(emails.len().await?, 1);
+        assert!(emails.dead_jobs().await?.is_empty());
+
+        let newer = async |job: RunningJob| job.json::<Vec<String>>().map(drop);
+        emails.run_until(crate::pages::until(async || emails.is_empty().await), newer).await?;
+        assert!(emails.dead_jobs().await?.is_empty());
         Ok(())
     }
 }
@@ -35,7 +72,7 @@ mod payment {
     use kvdb::recipes::RunningJob;
 
     async fn book(kv: &Handle, job: RunningJob) -> kvdb::Result<()> {
-        let Ok(amount) = job.json::<u64>() else { return job.dead_letter("not an amount").await };
+        let amount: u64 = job.json()?;
         let booked = format!("booked/{}", job.id);
         let booking = kv.run_transaction(async |tx| {
             if tx.get(&booked).await?.is_none() {
@@ -91,6 +128,41 @@ mod payment {
             });
         }
         assert!(repeated_bookings.get() > 0, "no fault came between a booking and the end of its job");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
+        super::run_spawned("payments", |app| async move {
+            Ok(kvdb::recipes::Queue::new(&app.kv, "payments")
+                .run_until(app.stop.cancelled(), |job| book(&app.kv, job))
+                .await?)
+        })
+        .await
+    }
+}
+
+mod job_id {
+    use kvdb::prelude::*;
+    use kvdb::recipes::Queue;
+    use std::time::Duration;
+
+    /// Stores a trial together with the id of its reminder, so that a purchase can cancel the reminder.
+    async fn start_trial(kv: &Handle, mail: &Queue, user: &str) -> kvdb::Result<()> {
+        let reminder = mail.after(Duration::from_secs(30 * 24 * 3600)).put_value_op(user)?;
+        let id = reminder.key().rsplit('/').next().unwrap_or_default().to_owned();
+        kv.txn().then(txn::put(format!("trials/{user}"), id)).then(reminder).await?.or_err()?;
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_stored_id_cancels_the_reminder() -> anyhow::Result<()> {
+        let kv = kvdb::sim::Sim::new().client("a")?;
+        let mail = Queue::new(&kv, "mail");
+        let client = kv.clone();
+        tokio::spawn(async move { start_trial(&client, &Queue::new(&client, "mail"), "ann").await }).await??;
+        assert!(mail.cancel(kv.get("trials/ann").await?.unwrap().text().unwrap()).await?);
+        assert!(mail.is_empty().await?);
+        Ok(())
     }
 }
 
@@ -149,6 +221,60 @@ mod retries {
         assert_eq!((accepted - refused).as_secs(), 60);
         Ok(())
     }
+
+    impl Client for super::App {
+        async fn post(&self, _: &[u8]) -> anyhow::Result<Reply> {
+            Ok(Reply::Accepted)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
+        super::run_spawned("hooks", |app| async move { Ok(deliver(&app.kv, &*app, app.stop.cancelled()).await?) }).await
+    }
+}
+
+mod unique_until_it_begins {
+    use kvdb::prelude::*;
+    use kvdb::recipes::{Queue, RunningJob};
+
+    /// Returns false if a job for this document is already waiting.
+    async fn request_reindex(kv: &Handle, reindexing: &Queue, document: u64) -> kvdb::Result<bool> {
+        let marker = format!("stale/{document}");
+        let add = kv.txn().when(txn::absent(&marker)).then(txn::put(&marker, "yes"));
+        Ok(add.then(reindexing.put_value_op(&document)?).await?.succeeded)
+    }
+
+    async fn reindex(kv: &Handle, job: RunningJob) -> kvdb::Result<()> {
+        let document: u64 = job.json()?;
+        kv.delete(&format!("stale/{document}")).await?; // from now on, a request adds a new job
+        let text: Option<String> = kv.get_value(&format!("documents/{document}")).await?;
+        println!("indexing {text:?}");
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_is_dropped_only_while_a_job_waits() -> anyhow::Result<()> {
+        for profile in kvdb::sim::Profile::ALL {
+            let kv = kvdb::sim::Sim::like(*profile).client("a")?;
+            let running = tokio::spawn(async move {
+                let reindexing = Queue::new(&kv, "reindexing");
+                let request = || request_reindex(&kv, &reindexing, 7);
+                assert_eq!([request().await?, request().await?], [true, false]);
+                let stop = tokio::sync::Notify::new();
+                let work = async |job| {
+                    reindex(&kv, job).await?;
+                    stop.notify_one();
+                    request().await.map(drop)
+                };
+                reindexing.run_until(stop.notified(), work).await?;
+                assert!(!request().await?);
+                reindexing.len().await
+            });
+            assert_eq!(running.await??, 1);
+        }
+        Ok(())
+    }
 }
 
 mod unique {
@@ -158,12 +284,12 @@ mod unique {
     /// Returns false if an export of this user is queued or running already.
     async fn request_export(kv: &Handle, exports: &Queue, user: &str) -> kvdb::Result<bool> {
         let marker = format!("exporting/{user}");
-        let add = kv.txn().when(txn::absent(&marker)).then(txn::put(&marker, "yes")).then(exports.put_op(user));
-        Ok(add.await?.succeeded)
+        let add = kv.txn().when(txn::absent(&marker)).then(txn::put(&marker, "yes"));
+        Ok(add.then(exports.put_value_op(user)?).await?.succeeded)
     }
 
     async fn export(job: RunningJob) -> kvdb::Result<()> {
-        let Some(user) = job.text() else { return job.dead_letter("not a name").await };
+        let user: String = job.json()?;
         println!("exporting the data of {user}");
         job.finish_with([txn::delete(format!("exporting/{user}"))]).await
     }
@@ -183,6 +309,19 @@ mod unique {
         }
         Ok(())
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
+        let kv = kvdb::sim::Sim::new().client("a")?;
+        let running = tokio::spawn(async move {
+            let exports = Queue::new(&kv, "exports");
+            request_export(&kv, &exports, "ann").await?;
+            exports.run_until(tokio::time::sleep(crate::pages::SECOND), export).await?;
+            kv.count("").await
+        });
+        assert_eq!(running.await??, 0);
+        Ok(())
+    }
 }
 
 mod priorities {
@@ -190,17 +329,13 @@ mod priorities {
     use kvdb::recipes::{Queue, RunningJob};
     use tokio_util::sync::CancellationToken;
 
-    async fn work(
-        kv: &Handle,
-        stop: &CancellationToken,
-        send: impl AsyncFn(RunningJob) -> anyhow::Result<()>,
-    ) -> kvdb::Result<()> {
+    async fn work<W>(kv: &Handle, stop: &CancellationToken, send: impl Fn(RunningJob) -> W) -> kvdb::Result<()>
+    where
+        W: Future<Output = anyhow::Result<()>>,
+    {
         let urgent = Queue::new(kv, "urgent-mail").concurrency(8);
         let bulk = Queue::new(kv, "bulk-mail").concurrency(2);
-        tokio::try_join!(
-            urgent.run_until(stop.cancelled(), |job| send(job)),
-            bulk.run_until(stop.cancelled(), |job| send(job)),
-        )?;
+        tokio::try_join!(urgent.run_until(stop.cancelled(), &send), bulk.run_until(stop.cancelled(), &send))?;
         Ok(())
     }
 
@@ -232,6 +367,12 @@ mod priorities {
         tokio::try_join!(work(&kv, &stop, send), check)?;
         Ok(())
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
+        super::run_spawned("bulk-mail", |app| async move { Ok(work(&app.kv, &app.stop, |job| app.send(job)).await?) })
+            .await
+    }
 }
 
 mod rate_limit {
@@ -241,11 +382,10 @@ mod rate_limit {
     use tokio::time::MissedTickBehavior;
 
     /// Starts 10 jobs a second at most.
-    async fn work(
-        kv: &Handle,
-        stop: impl Future,
-        send: impl AsyncFn(RunningJob) -> anyhow::Result<()>,
-    ) -> kvdb::Result<()> {
+    async fn work<W>(kv: &Handle, stop: impl Future, send: impl Fn(RunningJob) -> W) -> kvdb::Result<()>
+    where
+        W: Future<Output = anyhow::Result<()>>,
+    {
         let mut ticks = tokio::time::interval(Duration::from_millis(100));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay); // no burst after an idle time
         let ticks = tokio::sync::Mutex::new(ticks);
@@ -291,6 +431,15 @@ mod rate_limit {
         assert!(*starts.last().unwrap() - *starts.first().unwrap() < 25 * SECOND);
         Ok(())
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
+        super::run_spawned(
+            "texts",
+            |app| async move { Ok(work(&app.kv, app.stop.cancelled(), |job| app.send(job)).await?) },
+        )
+        .await
+    }
 }
 
 mod outbox {
@@ -331,18 +480,21 @@ mod outbox {
 
     /// The first deletion of the row 2 fails.
     struct Table {
-        rows: std::cell::RefCell<Vec<Row>>,
-        has_failed: std::cell::Cell<bool>,
+        rows: tokio::sync::Mutex<Vec<Row>>,
+        has_failed: std::sync::atomic::AtomicBool,
     }
 
     impl Outbox for Table {
         async fn oldest(&self) -> anyhow::Result<Option<Row>> {
-            Ok(self.rows.borrow().first().cloned())
+            Ok(self.rows.lock().await.first().cloned())
         }
 
         async fn delete(&self, id: i64) -> anyhow::Result<()> {
-            anyhow::ensure!(id != 2 || self.has_failed.replace(true), "the connection broke");
-            self.rows.borrow_mut().retain(|row| row.id != id);
+            anyhow::ensure!(
+                id != 2 || self.has_failed.swap(true, std::sync::atomic::Ordering::Relaxed),
+                "the connection broke"
+            );
+            self.rows.lock().await.retain(|row| row.id != id);
             Ok(())
         }
     }
@@ -351,10 +503,15 @@ mod outbox {
     async fn each_row_becomes_a_job_and_only_a_failure_repeats_one() -> anyhow::Result<()> {
         let sim = kvdb::sim::Sim::new();
         let rows = Vec::from_iter((1..=3).map(|id| Row { id, job: "welcome".to_owned() }));
-        let table = Table { rows: rows.into(), has_failed: false.into() };
-        let replica = async |name| relay(&sim.client(name)?, &table, tokio::time::sleep(Duration::from_secs(60))).await;
-        tokio::try_join!(replica("a"), replica("b"))?;
-        assert!(table.rows.borrow().is_empty());
+        let table = std::sync::Arc::new(Table { rows: rows.into(), has_failed: false.into() });
+        let mut replicas = tokio::task::JoinSet::new();
+        for name in ["a", "b"] {
+            let kv = sim.client(name)?;
+            let table = std::sync::Arc::clone(&table);
+            replicas.spawn(async move { relay(&kv, &*table, tokio::time::sleep(Duration::from_secs(60))).await });
+        }
+        replicas.join_all().await.into_iter().collect::<kvdb::Result<()>>()?;
+        assert!(table.rows.lock().await.is_empty());
 
         let mail = Queue::new(&sim.client("worker")?, "mail");
         let mut ids = Vec::new();
@@ -377,11 +534,10 @@ mod breaker {
 
     const MOST_FAILURES: u32 = 20;
 
-    async fn work(
-        kv: &Handle,
-        stop: &CancellationToken,
-        send: impl AsyncFn(RunningJob) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    async fn work<W>(kv: &Handle, stop: &CancellationToken, send: impl Fn(RunningJob) -> W) -> anyhow::Result<()>
+    where
+        W: Future<Output = anyhow::Result<()>>,
+    {
         let failures = Arc::new(AtomicU32::new(0));
         let give_up = stop.child_token();
         let mail = Queue::new(kv, "mail").on_failure({
@@ -427,5 +583,10 @@ mod breaker {
         };
         tokio::try_join!(work(&kv, &stop, &send), drained)?;
         Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
+        super::run_spawned("mail", |app| async move { work(&app.kv, &app.stop, |job| app.send(job)).await }).await
     }
 }
