@@ -54,6 +54,9 @@ async fn run(store: &'static str) -> Proof {
     let queue = Queue::new(&kv, "mail").ttl(kv.limits().nearest_ttl(HOUR)).concurrency(4).tries(u32::MAX);
     each_state(&uri, &queue).await?;
     race(&uri, &queue).await?;
+    if store == "etcd" {
+        idle_worker_in_another_layout(&uri, &kv, &queue).await?;
+    }
     ensure_eq!(kv.list("mail").names().await?, Vec::<String>::new());
     Ok(kv.close().await?)
 }
@@ -124,4 +127,25 @@ async fn race(uri: &str, queue: &Queue) -> Proof {
     let faults = faults.into_inner().unwrap();
     ensure!(faults.is_empty(), "these ran after their cancellation, or twice: {faults:?}");
     checked
+}
+
+/// `stats` doubts the name of an empty queue only if that has no worker either.
+async fn idle_worker_in_another_layout(uri: &str, kv: &Handle, queue: &Queue) -> Proof {
+    let is_doubted = async |name| {
+        let mut stats =
+            command(&["--store", &format!("{uri}&lock_layout=etcd"), "--timeout", "1m", "queue", "stats", name])?;
+        let output = tokio::task::spawn_blocking(move || stats.output()).await??;
+        ensure!(output.status.success(), "{output:?}");
+        Proof::Ok(String::from_utf8_lossy(&output.stderr).contains("check its name"))
+    };
+    let check = async {
+        eventually("the worker waits", async || Ok(kv.lock_holder("mail/turn").await?.is_some())).await?;
+        ensure_eq!([is_doubted("mail").await?, is_doubted("other").await?], [false, true]);
+        Proof::Ok(())
+    };
+    tokio::select! {
+        job = queue.next() => ensure!(false, "the queue is not empty: {job:?}"),
+        checked = check => checked?,
+    }
+    Ok(())
 }

@@ -387,7 +387,8 @@ fn cancel_only_job(client: &Client, id: &str) {
 /// The release does not know that a retry has the key `why/ID`, and leaves it behind.
 fn assert_no_job_is_left(client: &Client) {
     let keys = client.ask("list");
-    assert_eq!(keys.matches("queue/").count(), keys.matches("queue/why/").count(), "{keys}");
+    let excused = if matches!(client.version, Version::Released) { keys.matches("queue/why/").count() } else { 0 };
+    assert_eq!(keys.matches("queue/").count(), excused, "{keys}");
 }
 
 fn finish_only_job(client: &Client, job: &str, due: Instant) {
