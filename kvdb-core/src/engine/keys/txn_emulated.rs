@@ -114,8 +114,13 @@ impl Core {
             self.entry(key, &mut view, deadline).await?;
         }
         if view.found.is_empty() {
-            // A transaction that neither reads nor writes still returns a revision.
-            view.revision = self.fetch(&key_inside(&self.target_range(Target::Tree(""))?), deadline).await?.revision;
+            // A transaction that neither reads nor writes still returns a revision. The user may have rights only on its keys.
+            let own_key = txn.otherwise.iter().find_map(|op| match op {
+                NativeOp::Write(write) => written_key(write).cloned(),
+                _ => None,
+            });
+            let key = own_key.unwrap_or(key_inside(&self.target_range(Target::Tree(""))?));
+            view.revision = self.fetch(&key, deadline).await?.revision;
         }
         Ok(view)
     }
