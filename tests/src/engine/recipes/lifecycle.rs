@@ -1,15 +1,15 @@
-//! Contract 13.28 to 13.34: the four calls of `run_until`.
+//! Contract 13.28 to 13.34, and 13.39: the four calls of `run_until`.
 
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, try_join_all};
 use kvdb::sim::inject::{Call, Injected, Transport};
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Election, Once, Queue, Shards};
-use kvdb_testsuite::help::{expect_kind, soon};
+use kvdb_testsuite::help::{eventually, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq, fail};
 use tokio::sync::{mpsc, oneshot};
@@ -116,6 +116,30 @@ pub(super) async fn numbers_periods(ctx: Ctx) -> Proof {
     let _ = replica.next_run().await?.end.send(|| Ok(()));
     replica.stop().await?;
     ensure_eq!(Once::new(&kv, "periodic").last().await?.map(|record| record.number), Some(LONG.as_secs()));
+    Ok(())
+}
+
+pub(super) async fn first_tick(ctx: Ctx) -> Proof {
+    let replica_at = async |second: u64| {
+        let kv = ctx.open().await?;
+        kv.engine().set_clock(move || UNIX_EPOCH + Duration::from_secs(second));
+        let ticks = [3600, 7200].map(|tick| UNIX_EPOCH + Duration::from_secs(tick));
+        let job = Once::new(&kv, "periodic").ttl(ctx.ttl(LONG));
+        Proof::Ok(job.schedule(move |after| ticks.into_iter().find(|tick| *tick > after)))
+    };
+    let kv = ctx.open().await?;
+    let key = kv.engine().note_key("first-seen", "periodic")?;
+    let is_seen = async || Ok(kv.engine().peek(&key).await?.is_some());
+    let work = |_| std::future::ready(Ok::<_, Error>(()));
+
+    replica_at(1000).await?.run_until(eventually("the schedule is seen", is_seen), work).await?;
+    ensure!(is_seen().await? && kv.count("").await? == 0);
+
+    let is_forgotten = async || Ok(kv.engine().peek(&key).await?.is_none());
+    replica_at(4000).await?.run_until(eventually("the hidden key is deleted", is_forgotten), work).await?;
+    ensure!(is_forgotten().await?);
+    let record: serde_json::Value = kv.get_value("once/periodic").await?.unwrap_or_default();
+    ensure!(record["number"] == 3600 && record["next"] == "1970-01-01T02:00:00Z", "{record}");
     Ok(())
 }
 

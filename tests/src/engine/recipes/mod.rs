@@ -51,6 +51,7 @@ tests! {
         "13.28 work holds a lock under the id of its replica", needs(LEASES) => lifecycle::holds_a_lock;
         "13.32 a leader announces its address, and campaigns again if its work returns early", needs(LEASES) => lifecycle::leads_again;
         "13.33 the number of a periodic job is the start of its period", needs(LEASES) => lifecycle::numbers_periods;
+        "13.39 a first tick survives a restart, and its record has the next one", needs(LEASES) => lifecycle::first_tick;
         "13.34 a job that fails after the stop keeps its attempt", needs(LEASES) => lifecycle::gives_back;
         "13.30 at a stop, work drains under its fence, and another replica takes over", needs(LEASES) => lifecycle::drains;
         "13.35 two calls share a backlog, and each job runs once", needs(LEASES) => queue_workers::share_a_backlog;

@@ -13,6 +13,7 @@ tests! {
     EveryStore {
         "4.3 a native transaction is one step and never Contention", needs(NATIVE_TXN) => emulated::native_is_one_step;
         "4.3 without NATIVE_TXN the branch is chosen again after a conflict", lacks(NATIVE_TXN) => emulated::chosen_again;
+        "3.10 two different conditions on one property of a key are InvalidArgument" => combined::contradictions;
         "4.5 a Tx reads its own writes and shows nothing before its commit" => tx::own_writes;
         "4.5 reads of a Tx are repeatable" => tx::repeatable;
         "4.6 prepare fails if the commit would fail, and does not end the transaction" => tx::prepare;
@@ -29,7 +30,6 @@ tests! {
         "4.6 prepare detects a revoked lease if the store has LEASE_INFO", needs(LEASES) => prepare::with_a_revoked_lease;
     }
     EachKind {
-        "3.10 two different conditions on one property of a key are InvalidArgument" => combined::contradictions;
         "8.6 a fence that is given twice counts once", lacks(NATIVE_TXN) => combined::repeated_fence;
         "8.6 several fences can be passed on as one text" => combined::fences_as_text;
         "4.5 a put does not discard the deletion of a prefix", needs(NATIVE_TXN) => tx_model::put_of_a_deleted_prefix;
