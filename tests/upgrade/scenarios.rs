@@ -451,7 +451,7 @@ pub(crate) fn scheduled_job(a: Client, b: Client) {
 
     // `b` must read the record of this repeated run, which has a next tick if `a` knows that field.
     a.does(&format!("put once/report {}", soon - 1));
-    a.does("delete-tree stop");
+    a.says("delete-tree stop", "2");
     start(&a, &[soon, soon + 3600]);
     b.eventually_says(&format!("count runs/{soon}"), "2");
     b.says("once 7", &format!("{soon} done by a"));
