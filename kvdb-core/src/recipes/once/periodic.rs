@@ -15,7 +15,8 @@ use crate::recipes::supervisor::{Ended, Failure, JobTimeout, OnFailure, RetryDel
 use crate::types::LockPurpose;
 use crate::{Error, KvdbExt as _, LockOptions, Result};
 
-/// How often a wait reads the record, and the wall clock, which can be set and goes on while a machine is suspended.
+/// The interval at which an idle replica rereads the record and the wall clock. Unlike a timer, the wall clock can be set, and
+/// keeps running while the machine is suspended.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Once {

@@ -141,7 +141,7 @@ impl Queue {
         self
     }
 
-    /// Sets a callback that is told about failures in [`run_until`](Self::run_until).
+    /// Registers a callback for failed attempts in [`run_until`](Self::run_until).
     ///
     /// kvdb calls `report` with the job's id whenever your handler fails, panics, or exceeds the job timeout or the
     /// drain time. Each failure is also logged as a warning.
