@@ -236,26 +236,32 @@ const WITHOUT_MAIN_THREAD: &str = r#"
         pthread_exit(NULL);
     }"#;
 
+fn kills_the_remaining_thread(script: &str) {
+    let kvdb = Kvdb::new();
+    std::fs::write(kvdb.path("program.c"), WITHOUT_MAIN_THREAD).unwrap();
+    let mut compiler = Command::new("cc");
+    compiler.args(["-pthread", "-o", "program", "program.c"]).current_dir(kvdb.path(""));
+    assert!(compiler.status().unwrap().success());
+    let _server = serve(&kvdb);
+    let mut holder = start(&kvdb, "lock job --ttl 1h", script);
+    let process = holder.processes()[0];
+    let threads = || std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).map_or(0, Iterator::count);
+    until("the main thread has exited", || (!runs(process)).then_some(()));
+    assert_eq!(threads(), 2);
+    kvdb.ok(&arguments("locks break job --yes", ""));
+    holder.exits_with(1);
+    assert!(threads() <= 1, "a thread of `{script}` is still running");
+}
+
 #[test]
 fn row_18_a_broken_lock_kills_a_process_whose_main_thread_has_exited() {
-    // Only its environment shows that the detached process belongs to the command.
-    for_each(["exec ./program", "setsid -f ./program; while [ -e store.redb ]; do sleep 0.2; done"], |script| {
-        let kvdb = Kvdb::new();
-        std::fs::write(kvdb.path("program.c"), WITHOUT_MAIN_THREAD).unwrap();
-        let mut compiler = Command::new("cc");
-        compiler.args(["-pthread", "-o", "program", "program.c"]).current_dir(kvdb.path(""));
-        assert!(compiler.status().unwrap().success());
-        let _server = serve(&kvdb);
-        let mut holder = start(&kvdb, "lock job --ttl 1h", script);
-        let process = holder.processes()[0];
-        let threads =
-            || std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).map_or(0, Iterator::count);
-        until("the main thread has exited", || (!runs(process)).then_some(()));
-        assert_eq!(threads(), 2);
-        kvdb.ok(&arguments("locks break job --yes", ""));
-        holder.exits_with(1);
-        assert!(threads() <= 1, "a thread of `{script}` is still running");
-    });
+    kills_the_remaining_thread("exec ./program");
+}
+
+/// Only its environment shows that this process belongs to the command.
+#[test]
+fn row_18_a_broken_lock_kills_a_detached_process_whose_main_thread_has_exited() {
+    kills_the_remaining_thread("setsid -f ./program; while [ -e store.redb ]; do sleep 0.2; done");
 }
 
 #[test]
