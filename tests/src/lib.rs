@@ -29,5 +29,5 @@ pub mod tiers;
 mod under;
 pub mod wrappers;
 
-pub use run::{Tier, connect, is_long, is_soak, runtime, seed};
+pub use run::{Phase, Tier, connect, is_long, is_soak, runtime, seed};
 pub use stores::{Stores, Unit, ignore_without_server, list_test, stores};

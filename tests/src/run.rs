@@ -34,6 +34,28 @@ impl Tier {
     }
 }
 
+/// The phases of the soak. `./test soak` runs one after the other, so that no flood delays a test with a short deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// Tests that need the real clock to meet a short deadline.
+    Timing,
+    /// Floods, and the tests that pass however slow the machine is.
+    Load,
+}
+
+impl Phase {
+    /// Whether this run has the tests of this phase. It has all tests unless `KVDB_TEST_PHASE` names a phase.
+    #[must_use]
+    pub fn is_selected(self) -> bool {
+        match std::env::var("KVDB_TEST_PHASE").as_deref() {
+            Ok("timing") => self == Self::Timing,
+            Ok("load") => self == Self::Load,
+            Ok(other) => panic!("KVDB_TEST_PHASE={other}: it is `timing`, `load` or not set"),
+            Err(_) => true,
+        }
+    }
+}
+
 /// Whether this run is the soak.
 #[must_use]
 pub fn is_soak() -> bool {

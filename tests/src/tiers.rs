@@ -1,4 +1,5 @@
-//! Decides which cases of the conformance suite each [`Tier`] runs. A case is a test on one configuration of a store.
+//! Decides which cases of the conformance suite each [`Tier`] and each [`Phase`] runs. A case is a test on one
+//! configuration of a store.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -7,10 +8,10 @@ use kvdb::Capabilities;
 use kvdb_testsuite::Test;
 use libtest_mimic::Trial;
 
-use crate::Tier;
 use crate::engine::{self, RunsOn};
 use crate::statements::name_and_store;
 use crate::stores::UNITS;
+use crate::{Phase, Tier};
 
 /// Tests that a stall of the machine can fail, by the beginnings of their names. Only the soak runs them on the real clock.
 /// The other tiers run them in paused time, if the simulator has them.
@@ -36,6 +37,16 @@ const TIMING: &[&str] = &[
     "mirror: killed at any moment",
     "outages: ",
     "queue costs: 20 ",
+];
+
+/// Tests that run in every tier, but also check a short deadline in the soak. They call `engine::checks_timing`.
+const TIMING_IN_THE_SOAK: &[&str] = &[
+    "6.11 a replaced lease stays",
+    "8.2 a lock frees itself within TTL",
+    "8.8 held too long: the fatal callback once",
+    "8.11 locks of a handle share one kept-alive lease",
+    "13.7 ready() returns the put pair",
+    "13.17 a kept lease outlives its TTL",
 ];
 
 /// Tests that flood a store or wait long for it. Outside the soak they run only on memory.
@@ -94,6 +105,14 @@ pub fn tier_of(case: &Trial) -> Tier {
     }
 }
 
+/// Returns the phase of the soak that runs a case.
+#[must_use]
+pub fn phase_of(case: &Trial) -> Phase {
+    let (test, label) = name_and_store(case.name());
+    let has_deadline = is_listed(TIMING, test) || is_listed(TIMING_IN_THE_SOAK, test);
+    if has_deadline && !label.starts_with("simulated ") { Phase::Timing } else { Phase::Load }
+}
+
 fn tier_on_servers(test: &str, label: &str) -> Tier {
     let is_engine_logic = EACH_KIND.get(test).is_some_and(|test| !test.needs.intersects(FOREIGN_LOCKS))
         || test.starts_with("mirror: ") && !is_listed(MIRROR_ON_SERVERS, test);
@@ -117,7 +136,7 @@ fn tier_on_servers(test: &str, label: &str) -> Tier {
 /// Returns the test that each entry of the lists names one of these cases. It needs the cases of all stores.
 #[must_use]
 pub fn lists_test(cases: &[Trial]) -> Trial {
-    let entries = [TIMING, HEAVY, MIRROR_ON_SERVERS].concat().into_iter();
+    let entries = [TIMING, TIMING_IN_THE_SOAK, HEAVY, MIRROR_ON_SERVERS].concat().into_iter();
     let unused: Vec<_> = entries.filter(|entry| !cases.iter().any(|case| case.name().starts_with(entry))).collect();
     let has_all_stores = cfg!(feature = "all-stores") && crate::stores().units.len() == UNITS.len();
     let check = move || if unused.is_empty() { Ok(()) } else { Err(format!("no test begins with {unused:?}").into()) };

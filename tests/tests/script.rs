@@ -10,13 +10,15 @@ const MACHINE: &str = r#"
     for program in tests/conformance backends/consul/consul crates/kvdb-cli/cli; do
         mkdir -p "${program%/*}"
         stub $program '[ "$1" != --bench ] || exec cat "$ROOT_OF_TEST/${0##*/}.ignored"
-            echo "${0##*/} [${KVDB_SERVERS_DIR##*/}] $*: test"; [ "${0##*/} $1" != "$FAILS" ]'
+            echo "${0##*/} [${KVDB_SERVERS_DIR##*/}] $*: test $KVDB_TEST_PHASE"; [ "${0##*/} $1" != "$FAILS" ]'
         printf '{"manifest_path":"%s","target":{"name":"%s"},"profile":{"test":true},"executable":"%s"}\n' \
             "$PWD/${program%/*}/Cargo.toml" "${program##*/}" "$PWD/$program"
     done >programs.json
     export ROOT_OF_TEST=$PWD
-    printf 'test %s ... ignored, why: ./test %s\n' usual consul timed 'soak consul' slow deployments >consul.ignored
-    printf 'test %s ... ignored, why: ./test %s\n' served command mac redb flood 'soak redb' outage soak >cli.ignored
+    printf 'test %s ... ignored, why: ./test %s\n' usual consul timed 'soak consul' follower deployments >consul.ignored
+    echo 'test burst ... ignored, flood, run by ./test deployments' >>consul.ignored
+    printf 'test %s ... ignored, why: ./test %s\n' served command mac redb stopped 'soak redb' outage soak >cli.ignored
+    echo 'test large ... ignored, slow: ./test soak redb' >>cli.ignored
     printf 'test %s ... ignored, needs %s: ./test command\n' users root disk 'a disk, by unshare' >>cli.ignored
     mkdir tests/upgrade; stub tests/upgrade/run 'echo "upgrade: $*."'
     stub bin/cargo 'echo "cargo [$KVDB_TEST_STORES] $*"; grep -v "${UNBUILT:-^$}" programs.json'
@@ -68,14 +70,42 @@ fn the_reason_of_an_ignored_test_selects_its_run() {
         ),
         ("./test command", &["--exact served mac users disk:"]),
         ("./test redb", &["--exact mac:"]),
-        ("./test soak", &["--exact timed slow:", "--exact flood outage:", "set KVDB_SEED="]),
-        ("./test soak memory redb consul", &["--exact timed slow:", "--exact flood:", "upgrade: redb consul."]),
+        ("./test soak", &["--exact timed follower:", "--exact stopped outage:", "set KVDB_SEED="]),
+        ("./test soak memory redb consul", &["--exact timed follower:", "--exact stopped:", "upgrade: redb consul."]),
     ] {
         // `./test command` builds only the tests of the CLI.
         let unbuilt = if command.ends_with("command") { "name.:.con" } else { "" };
         let said = run(&format!("UNBUILT={unbuilt} {command} && echo passed"), 0, "passed");
         assert!(lines.iter().all(|line| said.contains(line)), "{command}: {said}");
     }
+}
+
+#[test]
+fn the_soak_runs_each_test_in_one_phase_and_one_phase_at_a_time() {
+    let said = run("./test soak", 0, "all green");
+    let programs: Vec<&str> = said.lines().filter(|line| line.contains(": test ")).collect();
+    let expected = [
+        "cli [] --ignored --exact stopped outage: test timing",
+        "consul [] --ignored --exact timed follower: test timing",
+        "conformance [] : test timing",
+        "consul [] --ignored --exact burst --test-threads=1: test floods",
+        "cli [] --ignored --exact large: test load",
+        "conformance [] : test load",
+    ];
+    assert_eq!(programs, expected, "{said}");
+}
+
+#[test]
+fn the_soak_goes_on_after_a_failed_phase_and_then_fails() {
+    let said = run("KVDB_SEED=5 FAILS='consul --ignored' ./test soak", 1, "FAILED: tests, with KVDB_SEED=5");
+    assert!(said.contains("error: test failed: backends/consul consul, ignored tests (timing)"), "{said}");
+    assert!(said.contains("test load") && said.contains("upgrade: "), "{said}");
+}
+
+#[test]
+fn an_inherited_phase_does_not_narrow_a_run() {
+    let said = run("KVDB_TEST_PHASE=timing ./test", 0, "all green");
+    assert!(!said.contains("test timing"), "{said}");
 }
 
 /// Runs a shell script in the root of the workspace, and returns its output.

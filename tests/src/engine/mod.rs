@@ -33,7 +33,11 @@ use kvdb_testsuite::{Ctx, Test};
 /// Whether a test also checks that something happens in time, such as the renewal of a short lease. A stall of the machine
 /// can fail such a check, so it runs only in paused time and in the soak.
 fn checks_timing(ctx: &Ctx) -> bool {
-    ctx.store().pauses_time() || crate::is_soak()
+    if ctx.store().pauses_time() {
+        return true;
+    }
+    assert!(crate::Phase::Timing.is_selected(), "a flood could fail this test: list it in `TIMING_IN_THE_SOAK`");
+    crate::is_soak()
 }
 
 /// Returns the TTL of a lease that must survive. It is short enough to wait for only if the test [`checks_timing`].

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use kvdb::prelude::*;
 use kvdb_tests::network;
-use kvdb_tests::{is_soak, runtime, seed};
+use kvdb_tests::{Phase, is_soak, runtime, seed};
 use libtest_mimic::{Arguments, Failed, Trial};
 
 fn main() -> ExitCode {
@@ -29,14 +29,17 @@ fn main() -> ExitCode {
     }
     let seed = seed();
     println!("locks seed: KVDB_SEED={seed}");
+    let checks_timing = is_soak() && Phase::Timing.is_selected();
     let mut tests = Vec::new();
     let stores = kvdb_tests::stores().plain;
     for name in network::names().filter(|name| stores.iter().any(|store| store.name() == *name)) {
         let mut test = |what: &str, run: fn(&'static str, u64) -> Result<(), Failed>| {
             tests.push(Trial::test(format!("{what} [{name}]"), move || run(name, seed)));
         };
-        test("8.1 8.6 two processes pass a lock on and never hold it at once", handover::passed_on);
-        if !is_soak() {
+        if Phase::Load.is_selected() {
+            test("8.1 8.6 two processes pass a lock on and never hold it at once", handover::passed_on);
+        }
+        if !checks_timing {
             continue;
         }
         test("8.2 a lock whose holder's process is killed goes to the next one in time", killed::rounds);
@@ -49,7 +52,7 @@ fn main() -> ExitCode {
             test("13.16 jobs of killed workers come again, and each job is done once", queue::killed_workers);
         }
     }
-    for store in stores.into_iter().filter(|_| is_soak()) {
+    for store in stores.into_iter().filter(|_| checks_timing) {
         let what =
             format!("13.13 a leader that is paused past its TTL cannot write after the next one [{}]", store.name());
         tests.push(Trial::test(what, move || election::paused(&store)));

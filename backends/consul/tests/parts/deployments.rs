@@ -16,7 +16,7 @@ const STORE: Store = Store {
 kvdb_test_helpers::silence_tests!(STORE);
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "flood, run by ./test deployments"]
 async fn thousands_of_puts_locks_and_watches_take_at_most_32_connections() {
     let stock = Stock::start(ConsulSetup::default().default_sessions().durable());
     let kv = stock.connect("timeout=60s").await;

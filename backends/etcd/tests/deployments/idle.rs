@@ -41,7 +41,7 @@ async fn quiet_feeds_take_turns_and_all_get_progress() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "flood, run by ./test deployments"]
 async fn a_thousand_watches_and_locks_send_under_ten_requests_a_second() {
     let etcd = start(EtcdSetup::default());
     let kv = open(&etcd.endpoints(), Options::new()).await.unwrap();

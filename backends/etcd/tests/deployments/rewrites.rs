@@ -8,7 +8,7 @@ use kvdb_servers::EtcdSetup;
 use crate::help::{open, start, until};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "flood, run by ./test deployments"]
 async fn a_thousand_writes_leave_nine_leases() {
     let etcd = start(EtcdSetup::default());
     let kv = open(&etcd.endpoints(), Options::new()).await.unwrap();

@@ -66,7 +66,7 @@ mod deployments {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "flood, run by ./test deployments"]
     async fn a_burst_beside_many_locks_and_watches_leaves_the_neighbour_served() {
         let etcd = start(EtcdSetup::default().default_timing().client_proxy());
         let mut neighbour = etcd_client::Client::connect(etcd.endpoints(), None).await.unwrap();
@@ -93,7 +93,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "flood, run by ./test deployments"]
     async fn keep_alives_do_not_wait_behind_a_burst_on_a_slow_link() {
         let etcd = start(EtcdSetup::default().default_timing().client_proxy());
         let kv = open(&etcd.endpoints(), Options::new().timeout(LIMIT)).await.unwrap();

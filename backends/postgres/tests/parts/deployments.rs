@@ -160,7 +160,7 @@ async fn upkeep_and_vacuum_do_not_hold_up_a_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "flood, run by ./test deployments"]
 async fn thousands_of_calls_share_four_sessions() {
     let server = Postgres::start(PostgresSetup::default()).unwrap();
     let (store, app) = (open(&server, &owner()).await, neighbour(&server.endpoints()[0]).await);

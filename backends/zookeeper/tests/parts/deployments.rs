@@ -33,7 +33,7 @@ fn key(n: usize) -> Key {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "flood, run by ./test deployments"]
 async fn an_ensemble_survives_the_end_of_a_client_with_25000_leased_keys() {
     let (own, neighbour, store) = start(ZooKeeperSetup::default().nodes(3).config("syncLimit=20")).await;
     for part in 0..50 {
@@ -49,7 +49,7 @@ async fn an_ensemble_survives_the_end_of_a_client_with_25000_leased_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "flood, run by ./test deployments"]
 async fn a_list_of_225_megabytes_is_read_in_parts() {
     let (own, neighbour, store) = start(ZooKeeperSetup::default()).await;
     // On a busy machine the server can pause for seconds while it grows.
@@ -65,7 +65,7 @@ async fn a_list_of_225_megabytes_is_read_in_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "flood, run by ./test deployments"]
 async fn bursts_of_calls_wait_in_the_client() {
     let (_own, neighbour, store) = start(ZooKeeperSetup::default()).await;
     for value in ["1", "2"] {
@@ -81,7 +81,7 @@ async fn bursts_of_calls_wait_in_the_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "flood, run by ./test deployments"]
 async fn watches_with_two_megabytes_of_paths_continue_on_a_new_connection() {
     let (own, neighbour, writer) = start(ZooKeeperSetup::default()).await;
     let proxy = Proxy::start(own.member(0).unwrap().port()).unwrap();

@@ -116,7 +116,7 @@ fn another_mirror_is_named_by_user_host_and_process() {
 
 /// After a kill at a random time, the next run continues after the last copied key and reads nothing twice.
 #[test]
-#[ignore = "timing: ./test soak redb"]
+#[ignore = "flood: ./test soak redb"]
 fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
     const KEYS: usize = 10_000;
     let kvdb = Kvdb::new();

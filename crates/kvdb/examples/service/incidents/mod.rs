@@ -226,7 +226,7 @@ fn the_alert_rules_are_silent_for_a_healthy_service() {
 }
 
 #[test]
-#[ignore = "needs promtool, and simulates a day: ./test soak redis"]
+#[ignore = "slow, and needs promtool: ./test soak redis"]
 fn the_alert_rules_are_silent_for_a_healthy_day() {
     assert_alerts(&[record(24 * 60, ordinary_life).of("healthy", "a")], &[]);
 }
