@@ -65,6 +65,11 @@ fn scripts_of_0_1_4_work() {
 }
 
 #[test]
+fn scripts_of_0_1_5_work() {
+    replay(include_str!("0.1.5.txt"), &FILE);
+}
+
+#[test]
 #[ignore = "needs servers: ./test command"]
 fn scripts_of_75ab508_and_48c1b1e_work_on_servers() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
