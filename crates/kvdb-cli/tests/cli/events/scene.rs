@@ -218,6 +218,10 @@ impl Started {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
+    pub(super) fn wait_until_asleep(&self) {
+        until("the process sleeps", || (state(Pid::from_child(&self.child)) == Some('S')).then_some(()));
+    }
+
     /// Waits until no signal is pending. The kernel would merge a further one with a pending one of its kind.
     pub(super) fn wait_until_signals_are_taken(&self) {
         until("no signal is pending", || {

@@ -121,6 +121,8 @@ fn row_10_a_command_cleans_up_under_timeout() {
         let script = r#"trap 'trap "" TERM; echo cleaning; hold; echo cleaned; exit' TERM; up; hold"#;
         let mut timeout = scene.start(&format!("timeout 1h {}", scene.line("", script)));
         timeout.wait_for("up\n");
+        // `timeout` exits without passing a signal on if it has not returned from its `fork` yet.
+        timeout.wait_until_asleep();
         // For `timeout`, ALRM means that the time is over.
         timeout.signal(Signal::ALARM);
         timeout.wait_for("cleaning");
