@@ -144,11 +144,13 @@ pub(super) fn from_ps() -> Option<Vec<Process>> {
 }
 
 fn process(pid: i32, state: &str, parent: &str, group: &str) -> Option<Process> {
+    // Linux's `ps` shows `Zl` if only the main thread has exited.
+    let has_ended = state.starts_with(['Z', 'X']) && !state.contains('l');
     Some(Process {
         pid,
         parent: parent.parse().ok()?,
         group: group.parse().ok()?,
-        state: if state.starts_with(['Z', 'X']) { State::Ended } else { State::Running },
+        state: if has_ended { State::Ended } else { State::Running },
         ..Process::default()
     })
 }
@@ -160,6 +162,13 @@ mod tests {
     /// The `stat` line of a running process, up to the field after `startcode`.
     fn running(startcode: u64) -> String {
         format!("7 (job) R 1 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 0 11059200 304 18446744073709551615 {startcode} 0")
+    }
+
+    #[test]
+    fn a_zombie_of_ps_has_ended_unless_it_has_other_threads() {
+        let state = |shown| process(7, shown, "1", "7").unwrap().state;
+        assert_eq!(state("Z+"), State::Ended);
+        assert_eq!(state("Zsl"), State::Running);
     }
 
     #[test]

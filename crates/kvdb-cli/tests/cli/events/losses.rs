@@ -244,7 +244,7 @@ fn kills_the_remaining_thread(script: &str) {
     assert!(compiler.status().unwrap().success());
     let _server = serve(&kvdb);
     let mut holder = start(&kvdb, "lock job --ttl 1h", script);
-    let process = holder.processes()[0];
+    let process = *holder.processes().first().unwrap();
     let threads = || std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).map_or(0, Iterator::count);
     until("the main thread has exited", || (!runs(process)).then_some(()));
     assert_eq!(threads(), 2);
