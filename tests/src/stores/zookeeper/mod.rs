@@ -168,5 +168,6 @@ const NOT_PLAIN: &[&str] = &[
     "3.8 delete returns the old pair, and refuses an absent key",
     "4.2 a value compare on an absent key is false, also !=",
     "4.3 without NATIVE_TXN absent keys compare alike",
+    "4.5 property: a Tx reads and commits random operations as a map does",
     "7.1 key, tree and range watches deliver puts and deletes of their target only",
 ];
