@@ -58,6 +58,12 @@ const SINCE_0_1_4: &[(&str, Scenario)] = &[
     ("replicas of both follow one schedule and each other's records", scenarios::scheduled_job),
 ];
 
+const SINCE_0_1_5: &[(&str, Scenario)] = &[
+    ("the reason of a retry is read by the other, who hurries the job", scenarios::hurried_retry),
+    ("a first tick that passes during a deploy is run by the other", scenarios::first_tick),
+    ("the other skips a missed tick that precedes the recorded next one", scenarios::next_tick),
+];
+
 type RedisScenario = fn(Version, Version);
 
 const REDIS_SINCE_0_1_3: &[(&str, RedisScenario)] = &[
@@ -90,7 +96,8 @@ fn scenarios() -> impl Iterator<Item = &'static (&'static str, Scenario)> {
         Ok("48c1b1e") => vec![SCENARIOS, SINCE_0_1_1],
         Ok("35e664a") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2],
         Ok("a6208cdc") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3],
-        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4],
+        Ok("c97c4cc2") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4],
+        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5],
     };
     lists.into_iter().flatten()
 }

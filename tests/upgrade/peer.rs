@@ -287,6 +287,16 @@ impl Peer {
                 ok(kv.put(key, value).ttl(Duration::from_secs(seconds.parse()?)).await?)
             }
 
+            // From 0.1.5 on, up to the next empty line.
+            ["job", job] => {
+                let job = queue.job(job).await?.ok_or("no job")?;
+                format!("{:?} after {:?}: {}", job.state, job.attempts, job.reason.unwrap_or_default())
+            }
+            ["make-due", job] => queue.make_due(job).await?.to_string(),
+            ["is-first-seen"] => {
+                kv.engine().peek(&kv.engine().note_key("first-seen", "report")?).await?.is_some().to_string()
+            }
+
             ["add-job", value] => ok(queue.put(value).await?),
             ["claim"] => {
                 let job = self.job.insert(queue.next().await?);

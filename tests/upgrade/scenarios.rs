@@ -238,6 +238,13 @@ pub(crate) fn mirror(a: Client, b: Client) {
     a.does("delete gone");
     a.does("put new 3");
     b.says("mirror", "resumed kept=2 new=3");
+    a.does("delete new");
+    a.does("put kept 4");
+    a.says("mirror", "resumed kept=4");
+    // A run without changes can rewrite the position, too.
+    b.says("mirror", "resumed kept=4");
+    a.does("put kept 5");
+    a.says("mirror", "resumed kept=5");
 }
 
 /// `b` is refused while `a` runs the job, and then finds the record `once/NAME`. The work ends when the key `go` exists.
@@ -384,10 +391,11 @@ fn cancel_only_job(client: &Client, id: &str) {
     assert_no_job_is_left(client);
 }
 
-/// The release does not know that a retry has the key `why/ID`, and leaves it behind.
+/// 0.1.4 does not know that a retry has the key `why/ID`, and leaves it behind.
 fn assert_no_job_is_left(client: &Client) {
     let keys = client.ask("list");
-    let excused = if matches!(client.version, Version::Released) { keys.matches("queue/why/").count() } else { 0 };
+    let is_0_1_4 = matches!(client.version, Version::Released) && std::env::var("KVDB_RELEASE").unwrap() == "c97c4cc2";
+    let excused = if is_0_1_4 { keys.matches("queue/why/").count() } else { 0 };
     assert_eq!(keys.matches("queue/").count(), excused, "{keys}");
 }
 
@@ -455,4 +463,45 @@ pub(crate) fn scheduled_job(a: Client, b: Client) {
     start(&a, &[soon, soon + 3600]);
     b.eventually_says(&format!("count runs/{soon}"), "2");
     b.says("once 7", &format!("{soon} done by a"));
+}
+
+/// `a` stores the key `why/ID` beside a retrying job.
+pub(crate) fn hurried_retry(a: Client, b: Client) {
+    let id = b.ask("add-job-in 0 one");
+    a.says("attempt fail 3600", "one, try 1");
+    let job = b.ask(&format!("job {id}"));
+    assert!(job.starts_with("Retrying after Some(1): ") && job.ends_with("the attempt fails"), "{job}");
+    b.says(&format!("make-due {id}"), "true");
+    finish_only_job(&a, "one, try 2", Instant::now());
+}
+
+fn unix_seconds() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()
+}
+
+/// `a` stores when it first saw a schedule, and dies before the first tick. `b` starts after that tick.
+pub(crate) fn first_tick(a: Client, b: Client) {
+    a.says("is-first-seen", "false");
+    b.says("is-first-seen", "false");
+    let tick = unix_seconds() + 10;
+    let start = format!("start-schedule {tick} {}", tick + 3600);
+    a.does(&start);
+    b.eventually_says("is-first-seen", "true");
+    drop(a);
+    kvdb_test_helpers::until_blocking("the tick has passed", || unix_seconds() > tick);
+    b.does(&start);
+    b.eventually_says("last-runner", "b");
+    b.says(&format!("count runs/{tick}"), "1");
+}
+
+/// `a` stores the field `next`. The schedule of `b` has a missed tick before that one, and another one soon.
+pub(crate) fn next_tick(a: Client, b: Client) {
+    let distant = unix_seconds() + 3600;
+    a.does("put once/report 1");
+    a.does(&format!("start-schedule 1000 {distant}"));
+    b.eventually_says("last-runner", "a");
+    let soon = unix_seconds() + 5;
+    b.does(&format!("start-schedule 1000 2000 {soon} {distant}"));
+    a.eventually_says(&format!("count runs/{soon}"), "1");
+    a.says("count runs/2000", "0");
 }

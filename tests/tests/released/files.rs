@@ -24,7 +24,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("a damaged value is found after a rollback [redb]", damaged_value),
         test("a released dead job has the time and the reason of its failure [redb]", dead_job),
     ];
-    for release in ["75ab508", "48c1b1e", "35e664a", "a6208cdc", "c97c4cc2"] {
+    for release in ["75ab508", "48c1b1e", "35e664a", "a6208cdc", "c97c4cc2", "ff4da9ad"] {
         let name = format!("the jobs of a queue of {release} are counted, handed out and revived [redb]");
         tests.push(test(name, move || queue(release)));
     }
@@ -56,7 +56,11 @@ fn queue(release: &str) {
     let released = fs::read(fixture::path(&format!("{release}/queues.json"))).unwrap();
     let released: Value = serde_json::from_slice(&released).unwrap();
     for (field, value) in released.as_object().unwrap() {
-        assert_eq!(stats[field], *value, "{field}");
+        if field == "oldest_age_ms" {
+            assert!(stats[field].is_u64(), "{stats}");
+        } else {
+            assert_eq!(stats[field], *value, "{field}");
+        }
     }
     kvdb_tests::runtime().block_on(async {
         let kv = kvdb_tests::connect(&store.uri).await.unwrap();
