@@ -99,16 +99,14 @@ impl Engine {
     ) -> Result<Self> {
         let invalid = |error: Error| error.with_operation(Operation::Connect).with_backend(name);
         let mut common: Common = options.common().map_err(invalid)?;
-        let mut domain = domain_name.into();
-        if common.compat == Compat::Portworx {
-            domain = GoStore::of(name).stored(domain_name);
-            if options.get("lock_layout").is_none() && LockLayout::Portworx.check(backend.capabilities()).is_ok() {
-                common.lock_layout = LockLayout::Portworx;
-            }
+        if common.compat == Compat::Portworx
+            && options.get("lock_layout").is_none()
+            && LockLayout::Portworx.check(backend.capabilities()).is_ok()
+        {
+            common.lock_layout = LockLayout::Portworx;
         }
         common.lock_layout.check(backend.capabilities()).map_err(invalid)?;
-        let domain = if common.trim_slashes { Domain::trimmed(&domain) } else { Domain::new(&domain) };
-        let domain = domain.map_err(invalid)?;
+        let domain = Self::domain(name, domain_name, &common).map_err(invalid)?;
         let runtime = present_runtime().map_err(invalid)?;
         let mut core = Core::new(name, backend, domain, common.timeout, runtime);
         core.compat = common.compat;
@@ -124,6 +122,17 @@ impl Engine {
             leases,
             core,
         })
+    }
+
+    /// Makes the checks of [`Engine::open`] that need no backend, because connecting can create a store.
+    pub(crate) fn check_options(name: &'static str, domain_name: &str, options: &Options) -> Result<()> {
+        let checked = options.common().and_then(|common| Self::domain(name, domain_name, &common));
+        checked.map(drop).map_err(|error| error.with_operation(Operation::Connect).with_backend(name))
+    }
+
+    fn domain(backend: &str, name: &str, common: &Common) -> Result<Domain> {
+        let name = if common.compat == Compat::Portworx { GoStore::of(backend).stored(name) } else { name.into() };
+        if common.trim_slashes { Domain::trimmed(&name) } else { Domain::new(&name) }
     }
 
     pub(crate) fn lock_settings(&self) -> MutexGuard<'_, LockSettings> {

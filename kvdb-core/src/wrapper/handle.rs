@@ -92,6 +92,7 @@ impl Handle {
     ) -> Result<Self> {
         // Without a runtime, a client of a network store would panic.
         present_runtime()?;
+        Engine::check_options(factory.name, domain, options)?;
         let outages = options.detect_outages(factory.name);
         let connecting = (factory.connect)(endpoints, options.clone().observed(Arc::clone(&outages)));
         // Reading a large file takes a while, which is no outage for the log.
