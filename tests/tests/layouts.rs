@@ -354,6 +354,11 @@ async fn recipes_write_the_released_layouts() -> Result<()> {
             } else if !released.iter().any(|shape| shape.contains(r#""attempt":"#)) {
                 written = Vec::from_iter(written.iter().map(|shape| shape.replace(r#""attempt":1,"#, "")));
             }
+            // Releases up to 0.1.5 ignore the field `selection` in a mirror's position.
+            if !released.iter().any(|shape| shape.contains(r#""selection":"#)) {
+                let selection = r#","selection":{"keyspace":"","compat":"none","directory":"conf/"}"#;
+                written = Vec::from_iter(written.iter().map(|shape| shape.replace(selection, "")));
+            }
             assert_eq!(written, released, "{recipe} of {release}");
         }
     }

@@ -212,6 +212,7 @@ impl Backend for ConsulBackend {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let mut details = vec![("endpoints", self.0.client.endpoints().join(","))];
+        details.extend(self.0.client.keyspace().map(|keyspace| ("keyspace", keyspace)));
         let filtered = self.0.filtered_lists.load(Ordering::Relaxed);
         details.extend((filtered > 0).then(|| ("filtered_lists", filtered.to_string())));
         details

@@ -197,7 +197,8 @@ impl Backend for PostgresBackend {
         let config = &self.0.client.config;
         let database = config.database.clone().into_iter().map(|database| ("database", database));
         let places = [("endpoints", self.0.client.endpoints().join(",")), ("schema", config.schema.clone())];
-        places.into_iter().chain(database).collect()
+        let keyspace = format!("database={} schema={}", config.effective_database(), config.schema);
+        places.into_iter().chain(database).chain([("keyspace", keyspace)]).collect()
     }
 
     async fn close(&self) -> Result<()> {

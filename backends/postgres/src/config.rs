@@ -1,4 +1,5 @@
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use kvdb_core::options::duration;
@@ -304,6 +305,18 @@ impl PostgresConfig {
                 invalid("the host of an endpoint has characters that no host can have").with_source(source)
             }),
         }
+    }
+
+    /// Returns the role that logs in, which is the user of the process by default.
+    pub(crate) fn effective_user(&self) -> String {
+        // `info` needs the name, and looking it up can take a request to a directory service.
+        static PROCESS_USER: LazyLock<String> = LazyLock::new(|| whoami::username().unwrap_or_default());
+        self.username.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| PROCESS_USER.clone())
+    }
+
+    /// Returns the database, which has the name of the role by default.
+    pub(crate) fn effective_database(&self) -> String {
+        self.database.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| self.effective_user())
     }
 
     /// Returns what PostgreSQL's client needs to log in.

@@ -24,9 +24,8 @@ pub(crate) fn password(file: &Path, address: &Address, config: &PostgresConfig) 
     if std::os::unix::fs::MetadataExt::mode(&metadata) & 0o077 != 0 {
         return Err(unusable("is ignored because other users have access to it: run `chmod 600` on it"));
     }
-    let given = |name: &Option<String>| name.clone().filter(|name| !name.is_empty());
-    let user = given(&config.username).or_else(|| whoami::username().ok()).unwrap_or_default();
-    let database = given(&config.database).unwrap_or_else(|| user.clone());
+    let user = config.effective_user();
+    let database = config.effective_database();
     let (host, port) = (address.name(), address.port.to_string());
     let hosts = [host.as_str(), if address.is_default() { "localhost" } else { &host }];
     find(Secret::from_file(file)?.reveal(), [&hosts, &[&port], &[&database], &[&user]]).ok_or_else(|| {

@@ -192,11 +192,13 @@ impl Backend for RedisBackend {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let Settings { config, addresses, .. } = &*self.client.settings;
+        let master_name = config.master_name.as_deref().unwrap_or_default();
         let mut details = vec![
             ("endpoints", addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
             ("db", config.db.to_string()),
             ("prefix", config.prefix.clone()),
             ("recovery_delay", format!("{:?}", config.recovery_delay)),
+            ("keyspace", format!("master_name={master_name} db={} prefix={}", config.db, config.prefix)),
         ];
         if config.master_name.is_some() && addresses.len() == 1 {
             let advice = "the URI names only one Sentinel, which is less safe in a network partition. Name each one; on \

@@ -236,7 +236,11 @@ impl Backend for ZooKeeperBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        vec![("endpoints", self.shared.endpoints().join(","))]
+        let keyspace = match self.shared.layout() {
+            Layout::Native => "layout=native",
+            Layout::Plain => "layout=plain",
+        };
+        vec![("endpoints", self.shared.endpoints().join(",")), ("keyspace", keyspace.to_owned())]
     }
 
     async fn close(&self) -> Result<()> {

@@ -189,6 +189,10 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Details for `info`, such as the id of a file's store.
+    ///
+    /// A mirror identifies its source by the detail `store`, or else by `endpoints`, and by `keyspace`. If options select
+    /// among several sets of keys on one server, such as databases, put their effective values into `keyspace`. Mirrors
+    /// store these texts, so keep them stable across releases.
     fn details(&self) -> Vec<(&'static str, String)> {
         Vec::new()
     }

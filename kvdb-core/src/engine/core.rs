@@ -219,7 +219,11 @@ impl Core {
 
     /// The range of a target. A key that bounds it must not be too long either (contract 1.7).
     pub(crate) fn target_range(&self, target: Target<'_>) -> Result<KeyRange> {
-        let range = self.domain.range(target)?;
+        self.checked_range(self.domain.range(target)?)
+    }
+
+    /// Returns the range if the store accepts the size of its bounds.
+    pub(crate) fn checked_range(&self, range: KeyRange) -> Result<KeyRange> {
         if let Some(key) = range.as_single() {
             self.check_key_size(key)?;
             return Ok(range);

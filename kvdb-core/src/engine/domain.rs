@@ -31,6 +31,11 @@ impl Domain {
         Ok(Self { slashes: Slashes::Trim, ..Self::new(&Slashes::Trim.name(name))? })
     }
 
+    /// Returns the same domain, in which names keep their slashes.
+    pub(crate) fn untrimmed(&self) -> Self {
+        Self { prefix: self.prefix.clone(), slashes: Slashes::Keep }
+    }
+
     /// A name that opens this domain, without the last slash where that is not needed.
     pub(crate) fn name(&self) -> &str {
         without_slash(&self.prefix)

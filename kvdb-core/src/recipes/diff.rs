@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use super::sorted::{Side, Sorted, next};
-use crate::{Handle, KvPair, Result};
+use super::sorted::{Side, Sorted, next, stored_directory};
+use crate::{Error, Handle, KvPair, Result};
 
 /// Compares the keys of two stores and returns the differences, in the order of the keys.
 ///
 /// Keys are compared by their names relative to each domain, and by their values. Revisions, leases and times to live are
-/// not compared.
+/// not compared. Names are compared as they are stored, so `/a` and `a` differ even with `trim_slashes`.
 ///
 /// Each store is read page by page at one revision. If a store ends a long list early, the rest is read at a newer
 /// revision. Only one page of each store is in memory.
@@ -62,8 +62,14 @@ impl<'a> Diff<'a> {
     /// Prepares to compare the keys below a prefix. `""` means the whole domain of each store. Reads nothing yet.
     ///
     /// # Errors
-    /// `InvalidArgument` for a prefix that no key can have.
+    /// Returns `InvalidArgument` if no key can have the prefix, or if it names different directories in the two stores
+    /// because only one of them has `trim_slashes`.
     pub fn new(left: &'a Handle, right: &'a Handle, prefix: &str) -> Result<Self> {
+        if stored_directory(left, prefix) != stored_directory(right, prefix) {
+            let message = "only one store has `trim_slashes=true`, so this prefix names two different directories; remove \
+                           its extra slashes, or check the copy with a dry run of the mirror";
+            return Err(Error::invalid(message).with_key(prefix));
+        }
         let (left, right) = (Sorted::new(left, prefix, None, None)?, Sorted::new(right, prefix, None, None)?);
         Ok(Self { left, right, compared: 0 })
     }
@@ -71,7 +77,7 @@ impl<'a> Diff<'a> {
     /// Returns the next difference, or `None` if all keys were compared.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails if a store cannot be listed. The next call continues after the last key that was compared.
     ///
     /// # Cancel safety
     /// If the future is dropped, no difference is lost.

@@ -20,16 +20,18 @@ mod batch;
 mod copy;
 mod follow;
 mod leased;
+mod names;
 mod position;
 mod preview;
 mod progress;
+mod route;
 mod tail;
 mod target;
 
 use leased::Leased;
-use position::{Position, identity};
 pub use preview::{MirrorAction, MirrorChange, MirrorPreview};
 pub use progress::{MirrorProgress, MirrorReason, MirrorStage};
+use route::Route;
 use target::Target;
 
 use crate::engine::for_recipes::Deadline;
@@ -46,7 +48,8 @@ const STEADY: Duration = Duration::from_secs(10);
 
 /// Copies a directory of one store (the source) to another one (the target), and keeps both equal.
 ///
-/// It does not begin if it would delete or overwrite keys that others wrote to the target, unless [`Mirror::delete`] is set.
+/// A comparison does not begin if it would delete or overwrite keys that others have written to the target since the mirror's
+/// last commit, unless [`Mirror::delete`] is set.
 ///
 /// Keys have the same names relative to each domain. Keys with a lease become permanent, and are deleted when the source
 /// deletes them. Keys in `_kvdb` are never changed. A transaction of the source is one commit in the target, if it is small
@@ -56,6 +59,9 @@ const STEADY: Duration = Duration::from_secs(10);
 /// the last one ended, if the source still has that history (REVISION_READS, WATCH_RESUME). Otherwise it compares all keys
 /// again and writes the differences. Changes that others make below the prefix of the target are not noticed; use
 /// [`Mirror::compare`] to compare again.
+///
+/// If the target has `trim_slashes`, copies get the trimmed names, and the mirror keeps all names of the source in memory. It
+/// logs a warning and skips the keys that the target lists but cannot name.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -89,9 +95,7 @@ const STEADY: Duration = Duration::from_secs(10);
 /// ```
 #[must_use = "a mirror does nothing until it is run"]
 pub struct Mirror {
-    from: Handle,
-    to: Handle,
-    prefix: String,
+    route: Route,
     once: bool,
     counted: bool,
     delete: bool,
@@ -102,8 +106,6 @@ pub struct Mirror {
     ttl: Option<Duration>,
     wait: Option<Duration>,
     on_progress: Option<OnProgress>,
-    /// The identity of the source. A position with another one is not used.
-    source: String,
     /// Why all keys are compared, independent of the position.
     again: Option<MirrorReason>,
     /// Whether this run began a copy at the first key. Its result is as new as the run.
@@ -119,9 +121,7 @@ impl Mirror {
     /// Mirrors the whole domain of `from` to `to`.
     pub fn new(from: &Handle, to: &Handle) -> Self {
         Self {
-            from: from.clone(),
-            to: to.clone(),
-            prefix: String::new(),
+            route: Route::new(from, to),
             once: false,
             counted: false,
             delete: false,
@@ -131,8 +131,6 @@ impl Mirror {
             ttl: None,
             wait: None,
             on_progress: None,
-            // A source without an identity gets a random one, which no later run has.
-            source: identity(&from.info()).unwrap_or_else(|| format!("{:032x}", rand::random::<u128>())),
             again: None,
             is_whole: false,
             following: None,
@@ -142,7 +140,7 @@ impl Mirror {
 
     /// Mirrors only the keys below this directory.
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
-        self.prefix = prefix.into();
+        self.route.prefix = prefix.into();
         self
     }
 
@@ -166,6 +164,9 @@ impl Mirror {
     /// means any key, later those written after the last commit of this mirror. While it follows the source, a change of a key
     /// there replaces whatever others wrote to that key of the target meanwhile. It also fails if the source is empty and the
     /// target is not, because the source is probably the wrong one then.
+    ///
+    /// Only a comparison looks for such keys. A run that resumes from its position does not notice them, and once it has
+    /// committed again, a later comparison deletes them even without this option.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -244,9 +245,9 @@ impl Mirror {
     /// closed.
     ///
     /// # Errors
-    /// `InvalidArgument` if source and target are the same keys of one store; `LockTimeout` if another mirror writes there
-    /// and does not end; `NotEmpty` without [`Mirror::delete`]; `TooLarge` with the key that the target does not take;
-    /// `Closed`; other errors of a store if they last longer than a minute.
+    /// `InvalidArgument` if source and target are the same keys of one store, or if two keys would have the same name in the
+    /// target; `LockTimeout` if another mirror writes there and does not end; `NotEmpty` without [`Mirror::delete`];
+    /// `TooLarge` with the key that the target does not take; `Closed`; other errors of a store if they last longer than a minute.
     ///
     /// # Cancel safety
     /// If the future is dropped, the mirror ends. Its position is kept, and its lock is released in the background.
@@ -272,7 +273,7 @@ impl Mirror {
     /// Takes the lock, and mirrors while it is held.
     async fn hold(&mut self) -> Result<()> {
         if !self.delete && !self.is_checked {
-            Self::refuse_empty_source(&self.from, &self.to, &self.prefix).await?;
+            Self::refuse_empty_source(&self.route).await?;
             self.is_checked = true;
         }
         let lock = self.take().await?;
@@ -286,9 +287,10 @@ impl Mirror {
         Ok(())
     }
 
-    async fn refuse_empty_source(from: &Handle, to: &Handle, prefix: &str) -> Result<()> {
+    async fn refuse_empty_source(route: &Route) -> Result<()> {
+        let Route { from, to, prefix, .. } = route;
         let source = from.list(prefix).limit(1).names().await?;
-        if source.is_empty() && !to.list(prefix).limit(1).names().await?.is_empty() {
+        if source.is_empty() && !to.list(&route.directory()).limit(1).names().await?.is_empty() {
             return Err(Self::source_is_empty(prefix));
         }
         Ok(())
@@ -300,11 +302,11 @@ impl Mirror {
     }
 
     async fn take(&mut self) -> Result<LockGuard> {
-        let limits = self.to.limits();
+        let limits = self.route.to.limits();
         let ttl = self.ttl.unwrap_or(limits.nearest_ttl(TTL));
-        let delay = self.to.engine().recovery().map_or(Duration::ZERO, |recovery| recovery.delay);
+        let delay = self.route.to.engine().recovery().map_or(Duration::ZERO, |recovery| recovery.delay);
         let wait = self.wait.unwrap_or(ttl.saturating_add(delay).saturating_mul(2).saturating_add(limits.ttl_slack));
-        let name = Target::lock_name(&self.prefix);
+        let name = Target::lock_name(&self.route.prefix);
         let options = |wait| LockOptions {
             // Every write of a mirror carries the fence.
             skips_delay: true,
@@ -317,20 +319,22 @@ impl Mirror {
             layout: Some(LockLayout::Kvdb),
             ..LockOptions::default()
         };
-        match self.to.lock_opts(&name, options(Duration::ZERO)).await {
+        match self.route.to.lock_opts(&name, options(Duration::ZERO)).await {
             Err(error) if !wait.is_zero() => {
                 let ErrorKind::LockTimeout { holder } = error.kind() else { return Err(error) };
                 let (stage, options) = (MirrorStage::Waiting { holder: holder.clone() }, options(wait));
                 self.enter(stage);
-                self.to.lock_opts(&name, options).await
+                self.route.to.lock_opts(&name, options).await
             }
             taken => taken,
         }
     }
 
     async fn under(&mut self, lock: &LockGuard) -> Result<()> {
-        let mut target = Target::new(&self.to, &self.prefix, &self.source, lock.fence())?;
-        if self.from.engine().overlaps(self.to.engine(), &self.prefix)? && target.is_behind(&self.from).await? {
+        let mut target = Target::new(&self.route, lock.fence())?;
+        if self.route.from.engine().overlaps(self.route.to.engine(), &self.route.directory())?
+            && target.is_behind(&self.route.from).await?
+        {
             let message = "source and target are the same keys of one store; mirror to another domain or store";
             return Err(Error::invalid(message));
         }
@@ -346,13 +350,18 @@ impl Mirror {
     /// Mirrors from the stored position on, or from the first key.
     async fn pass(&mut self, target: &mut Target, lock: &LockGuard) -> Result<(), Stop> {
         let kept = target.kept().await?;
-        let position = kept.as_ref().and_then(|kept| Position::read(kept, &self.source));
+        let mut position = kept.as_ref().and_then(|kept| self.route.position(kept));
+        let is_upgraded = position.as_ref().is_some_and(|position| position.selection.is_none());
+        if let Some(position) = &mut position {
+            position.selection = Some(self.route.selection());
+            position.committed = None;
+        }
         if !self.delete
             && self.keeps_history()
             && let Some(position) = &position
         {
             // The source was restored, or began again without its data. The target may have the only copy of the rest.
-            let (copied, now) = (position.revision, follow::present(&self.from, &self.prefix).await?);
+            let (copied, now) = (position.revision, follow::present(&self.route.from, &self.route.prefix).await?);
             if copied > now {
                 let message = format!("the source went back from revision {copied} to {now}; the target may be newer");
                 return Err(Error::new(ErrorKind::NotEmpty, message).into());
@@ -361,13 +370,20 @@ impl Mirror {
         let (position, snapshot) = match (self.again, position) {
             (Some(reason), _) => self.copy(target, None, reason).await?,
             (None, Some(_)) if !self.keeps_history() => self.copy(target, None, MirrorReason::NoHistory).await?,
-            (None, Some(_)) if self.to.list(&self.prefix).limit(1).names().await?.is_empty() => {
+            (None, Some(_)) if self.route.to.list(&self.route.directory()).limit(1).names().await?.is_empty() => {
                 self.copy(target, None, MirrorReason::Emptied).await?
             }
             (None, Some(begun)) if begun.copied.is_some() => {
-                self.copy(target, Some(begun), MirrorReason::Resumed).await?
+                // An earlier release may have deleted copies in the part that it has compared.
+                let is_trusted = !(is_upgraded && self.route.target_trims());
+                self.copy(target, is_trusted.then_some(begun), MirrorReason::Resumed).await?
             }
-            (None, Some(position)) => (position, None),
+            (None, Some(position)) => {
+                if is_upgraded {
+                    target.amend(&position).await?;
+                }
+                (position, None)
+            }
             (None, None) if kept.is_some() => self.copy(target, None, MirrorReason::OtherSource).await?,
             (None, None) => self.copy(target, None, MirrorReason::First).await?,
         };
@@ -376,7 +392,7 @@ impl Mirror {
 
     /// Returns whether the source can be read and followed from a past revision.
     fn keeps_history(&self) -> bool {
-        self.from.capabilities().contains(Capabilities::REVISION_READS | Capabilities::WATCH_RESUME)
+        self.route.from.capabilities().contains(Capabilities::REVISION_READS | Capabilities::WATCH_RESUME)
     }
 
     fn enter(&mut self, stage: MirrorStage) {
@@ -414,6 +430,11 @@ fn gone(error: Error) -> Stop {
     }
 }
 
+/// Converts an error in reading the source's names at a past revision. A clash may have been resolved since then.
+fn outdated(error: Error) -> Stop {
+    if error == ErrorKind::InvalidArgument { Stop::Again(MirrorReason::NameClash) } else { gone(error) }
+}
+
 /// Returns whether the mirror can continue from its position. The position shows whether a failed write was applied.
 fn can_continue(error: &Error) -> bool {
     let changed = matches!(error.kind(), ErrorKind::LockLost | ErrorKind::Modified | ErrorKind::AlreadyExists);
@@ -424,9 +445,9 @@ fn can_continue(error: &Error) -> bool {
 impl fmt::Debug for Mirror {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Mirror")
-            .field("from", &self.from)
-            .field("to", &self.to)
-            .field("prefix", &self.prefix)
+            .field("from", &self.route.from)
+            .field("to", &self.route.to)
+            .field("prefix", &self.route.prefix)
             .field("progress", &self.progress)
             .finish_non_exhaustive()
     }

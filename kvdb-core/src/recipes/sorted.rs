@@ -17,6 +17,7 @@ pub(super) struct Sorted<'a> {
     after: Option<String>,
     /// The revision to read at. `None`: each new list shows the state at its start.
     at: Option<Revision>,
+    keys_only: bool,
     pages: Option<Pages>,
     queue: VecDeque<KvPair>,
     ended: bool,
@@ -27,11 +28,19 @@ pub(super) struct Sorted<'a> {
 impl<'a> Sorted<'a> {
     /// Lists the keys below `prefix` and after the key `after`, at a revision or now.
     pub(super) fn new(kv: &'a dyn Kvdb, prefix: &str, after: Option<String>, at: Option<Revision>) -> Result<Self> {
-        let start = directory(&kv.info().stored_name(prefix)).into_owned();
+        let start = stored_directory(kv, prefix);
         // In byte order, `0` follows `/`.
         let end = start.strip_suffix('/').map(|name| format!("{name}0"));
-        let (queue, revision) = (VecDeque::new(), Revision::ZERO);
-        Ok(Self { kv, start, end, after, at, pages: None, queue, ended: false, revision })
+        // `after` can be a key of another store, which has another name for the directory.
+        let after = after.filter(|after| key_text::order(after, &start).is_ge());
+        let ended = after.as_ref().is_some_and(|after| !after.starts_with(&start));
+        let queue = VecDeque::new();
+        Ok(Self { kv, start, end, after, at, keys_only: false, pages: None, queue, ended, revision: Revision::ZERO })
+    }
+
+    /// Sets whether only the names are read. The pairs then have nothing but their key.
+    pub(super) fn keys_only(self, keys_only: bool) -> Self {
+        Self { keys_only, ..self }
     }
 
     /// Returns the revision that the list shows, after something was read.
@@ -61,15 +70,18 @@ impl<'a> Sorted<'a> {
         Some(pair)
     }
 
+    /// Removes and returns the next pair.
+    pub(super) async fn pop(&mut self) -> Result<Option<KvPair>> {
+        self.peek().await?;
+        Ok(self.take())
+    }
+
     /// Reads a page. Some stores end a list after a while, and a connection may break. Then a new list continues after the
     /// last key, as long as each list returns at least a page.
     async fn read(&mut self) -> Result<()> {
         let begun = self.pages.is_some();
         match self.page().await {
-            Err(error) if begun && may_go_on(error.kind(), error.retry()) => {
-                self.pages = None;
-                self.page().await
-            }
+            Err(error) if begun && may_go_on(error.kind(), error.retry()) => self.page().await,
             read => read,
         }
     }
@@ -84,9 +96,16 @@ impl<'a> Sorted<'a> {
         }
     }
 
+    fn options(&self) -> ListOptions {
+        ListOptions { at: self.at, keys_only: self.keys_only, has_listed_bounds: true, ..ListOptions::default() }
+    }
+
     /// Counts the remaining keys.
     pub(super) async fn count(&mut self) -> Result<u64> {
-        let options = ListOptions { at: self.at, count_only: true, ..ListOptions::default() };
+        if self.ended {
+            return Ok(0);
+        }
+        let options = ListOptions { count_only: true, ..self.options() };
         Ok(self.kv.list_opts(self.rest(), options).await?.collect().await?.count)
     }
 
@@ -94,19 +113,26 @@ impl<'a> Sorted<'a> {
         let pages = match &mut self.pages {
             Some(pages) => pages,
             None => {
-                let options = ListOptions { at: self.at, ..ListOptions::default() };
+                let options = self.options();
                 self.pages.insert(self.kv.list_opts(self.rest(), options).await?)
             }
         };
-        match pages.next().await.transpose()? {
+        // A list ends after an error, although keys remain. The next read must start a new one.
+        match pages.next().await.transpose().inspect_err(|_| self.pages = None)? {
             Some(page) => {
                 self.revision = page.revision;
                 self.queue.extend(page.pairs);
+                self.queue.extend(page.names.into_iter().map(|name| KvPair::new(name, "")));
             }
             None => self.ended = true,
         }
         Ok(())
     }
+}
+
+/// Returns the text with which the keys of a directory begin in the lists of this handle.
+pub(super) fn stored_directory(kv: &dyn Kvdb, prefix: &str) -> String {
+    directory(&kv.info().stored_name(prefix)).into_owned()
 }
 
 fn may_go_on(kind: &ErrorKind, retry: Retry) -> bool {

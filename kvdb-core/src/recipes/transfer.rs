@@ -117,9 +117,9 @@ impl Transfer {
     /// Copies the keys.
     ///
     /// # Errors
-    /// Before anything is written: `NotFound` without keys, `AlreadyExists`, and `InvalidArgument` for a key with a lease or
-    /// directories that contain each other. `Modified` if somebody wrote one of the keys meanwhile. The message tells if a
-    /// part was done.
+    /// Before anything is written: `NotFound` without keys, `AlreadyExists`, and `InvalidArgument` for a key with a lease, a key
+    /// that the handle cannot name because of `trim_slashes`, or directories that contain each other. `Modified` if another
+    /// writer has changed one of the keys. The message says whether a part was done.
     ///
     /// # Cancel safety
     /// If the future is dropped, a part of the keys may be copied. No value is lost, and [`Transfer::resume`] continues.
@@ -187,8 +187,13 @@ impl Transfer {
         if self.resumes && pairs.iter().any(|pair| taken.contains_key(&self.target(pair))) {
             taken = kv.list(to).await?.into_iter().map(as_copy).collect();
         }
+        let info = kv.info();
         for pair in &pairs {
             let target = self.target(pair);
+            if info.stored_name(&pair.key) != pair.key {
+                let message = "this key cannot be named with `trim_slashes=true`; open the store without that option";
+                return Err(Error::invalid(message).with_key(&pair.key));
+            }
             if pair.lease.is_some() {
                 return Err(Error::invalid("it has a TTL or a lease, which its copy would outlive").with_key(&pair.key));
             }

@@ -91,6 +91,8 @@ pub struct ListOptions {
     pub limit: Option<usize>,
     /// How long each page may take. `None`: the handle's timeout.
     pub timeout: Option<Duration>,
+    /// Whether the bounds are names that a list has returned, which `trim_slashes` must not change.
+    pub(crate) has_listed_bounds: bool,
 }
 
 /// Options of a write.

@@ -1,4 +1,6 @@
+mod diff;
 mod mirror;
+mod mirror_names;
 mod persistent_lease;
 mod prefix_state;
 mod wait_for;

@@ -225,6 +225,18 @@ impl Client {
         hosts(&self.agents()).map(|host| host.endpoint.to_string()).collect()
     }
 
+    /// Returns the options that select the keys, or `None` if all of them have their defaults.
+    pub(crate) fn keyspace(&self) -> Option<String> {
+        let route = [
+            ("path_prefix", self.settings.path_prefix.trim_matches('/')),
+            ("datacenter", self.settings.datacenter.as_deref().unwrap_or_default()),
+        ];
+        let scope = self.scope.options().filter(|(_, name)| *name != "default");
+        let chosen = route.into_iter().filter(|(_, value)| !value.is_empty()).chain(scope);
+        let options: Vec<_> = chosen.map(|(option, value)| format!("{option}={value}")).collect();
+        (!options.is_empty()).then(|| options.join(" "))
+    }
+
     /// Sends later requests to these agents.
     pub(crate) fn set_endpoints(&self, endpoints: &[String]) -> Result<()> {
         if endpoints.is_empty() {

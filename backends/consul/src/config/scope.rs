@@ -29,7 +29,7 @@ pub(crate) struct Probe<'a> {
 }
 
 impl Scope {
-    fn options(&self) -> impl Iterator<Item = (&'static str, &str)> {
+    pub(crate) fn options(&self) -> impl Iterator<Item = (&'static str, &str)> {
         [("partition", &*self.partition), ("namespace", &*self.namespace)]
             .into_iter()
             .filter(|(_, name)| !name.is_empty())

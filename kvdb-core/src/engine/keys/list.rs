@@ -101,7 +101,11 @@ impl Core {
         if options.at.is_some() {
             self.require(Capabilities::REVISION_READS)?;
         }
-        let range = self.target_range(target)?;
+        let range = if options.has_listed_bounds {
+            self.checked_range(self.domain.untrimmed().range(target)?)?
+        } else {
+            self.target_range(target)?
+        };
         // Names are counted here: the store's own count would include keys that users do not see.
         let names_only = options.keys_only || options.count_only;
         // A store without past revisions may have to be read again for a limit. That pays only if it saves values.

@@ -8,7 +8,7 @@ use crate::{Bytes, Key, KvPair, Limits, TxnOp};
 const OPS: usize = 500;
 /// The most bytes of a commit with several changes.
 const BYTES: usize = 1 << 20;
-/// The size of a position without its source and key.
+/// The most bytes that a position gains during a run, without its key.
 const POSITION: usize = 256;
 
 /// The room of one commit, without its conditions and the position.
@@ -25,9 +25,9 @@ pub(super) struct Room {
 
 impl Room {
     /// Computes the room for a store with these limits. `guards` are the keys of the conditions, `note` is the key of the
-    /// position, which contains `source`.
-    pub(super) fn new(limits: &Limits, domain: &str, guards: [&Key; 2], note: &Key, source: &str) -> Self {
-        let taken = guards.iter().map(|key| key.len()).sum::<usize>() + note.len() + 6 * source.len() + POSITION;
+    /// position, and `position` is its size at the start of a copy.
+    pub(super) fn new(limits: &Limits, domain: &str, guards: [&Key; 2], note: &Key, position: usize) -> Self {
+        let taken = guards.iter().map(|key| key.len()).sum::<usize>() + note.len() + position + POSITION;
         let most = limits.batch_bytes.saturating_sub(taken);
         let ops = limits.batch_ops.saturating_sub(guards.len() + 1).clamp(1, OPS);
         Self { ops, bytes: most.min(BYTES), most, domain: domain.len() + 1 }
@@ -109,6 +109,10 @@ impl Batch {
         let mut changes = self.changes.iter();
         let (key, value) = changes.next()?;
         changes.next().is_none().then_some((key, value.as_ref()))
+    }
+
+    pub(super) fn into_changes(self) -> impl Iterator<Item = (String, Option<Bytes>)> {
+        self.changes.into_iter()
     }
 
     pub(super) fn ops(&self) -> Vec<TxnOp> {

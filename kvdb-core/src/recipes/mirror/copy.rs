@@ -1,11 +1,13 @@
 //! Compares all keys of both stores and writes the differences.
 
 use super::batch::{Batch, is_same};
+use super::names::Names;
 use super::position::Position;
+use super::route::Route;
 use super::target::Target;
-use super::{Mirror, MirrorPreview, MirrorReason, MirrorStage, Stop, gone};
+use super::{Mirror, MirrorPreview, MirrorReason, MirrorStage, Stop, gone, outdated};
 use crate::recipes::sorted::{Side, Sorted, next};
-use crate::{Kvdb, Snapshot};
+use crate::{Kvdb, Result, Revision, Snapshot};
 
 /// After this many equal keys the position is written, although there is nothing to copy.
 const SAME: u64 = 5_000;
@@ -21,10 +23,11 @@ impl Mirror {
         reason: MirrorReason,
     ) -> Result<(Position, Option<Snapshot>), Stop> {
         if !self.delete {
-            MirrorPreview::check(&self.from, &self.to, &self.prefix, &self.source, self.leased.skips).await?;
+            MirrorPreview::check(&self.route, self.leased.skips).await?;
         }
         self.enter(MirrorStage::Copying(reason));
-        let (from, to, prefix) = (self.from.clone(), self.to.clone(), self.prefix.clone());
+        let Route { from, to, .. } = self.route.clone();
+        let prefix = self.route.directory();
         let snapshot = match self.keeps_history() {
             true => None,
             false => Some(from.snapshot_opts(&[&prefix], crate::SnapshotOptions::default()).await?),
@@ -34,23 +37,26 @@ impl Mirror {
             Some(snapshot) => Sorted::new(snapshot, &prefix, after.clone(), None)?,
             None => Sorted::new(&from, &prefix, after.clone(), begun.as_ref().map(|begun| begun.revision))?,
         };
-        let mut present = Sorted::new(&to, &prefix, after, None)?;
+        let mut present = Sorted::new(&to, &prefix, after.clone(), None)?;
         let is_empty = source.peek().await.map_err(gone)?.is_none();
         // The source had keys when the run began. It may have lost its data since.
         if is_empty && begun.is_none() && !self.delete && present.peek().await?.is_some() {
-            return Err(Self::source_is_empty(&prefix).into());
+            return Err(Self::source_is_empty(&self.route.prefix).into());
         }
         if snapshot.is_none() {
             source.pin();
         }
         self.progress.revision = snapshot.as_ref().map_or(source.revision(), Snapshot::revision);
+        let names = self.names(snapshot.as_ref(), self.progress.revision).await;
+        let mut names = names.map_err(if begun.is_some() { outdated } else { gone })?;
+        names.read_copies(&self.route, after.as_deref().unwrap_or_default()).await?;
         if self.counted {
             self.progress.total = Some(source.count().await.map_err(gone)?);
         }
         let mut position = match begun {
             Some(begun) => begun,
             None => {
-                let position = Position::begin(&self.source, self.progress.revision);
+                let position = self.route.begin(self.progress.revision);
                 // From now on, a restart continues this copy instead of anything older.
                 self.write(target, &Batch::default(), &position).await?;
                 self.is_whole = true;
@@ -64,7 +70,7 @@ impl Mirror {
             source.peek().await.map_err(gone)?;
             let Some(side) = next(&mut source, &mut present).await? else { break };
             self.progress.read += u64::from(!matches!(side, Side::Right(_)));
-            let Some(side) = self.leased.filter(side) else { continue };
+            let Some(side) = self.leased.filter(side).and_then(|side| names.pair_up(side)) else { continue };
             let (key, change) = match side {
                 Side::Both(ours, theirs) if is_same(&ours, &theirs) => (ours.key, None),
                 Side::Left(pair) | Side::Both(pair, _) => (pair.key, Some(Some(pair.value))),
@@ -85,5 +91,13 @@ impl Mirror {
         position.copied = None;
         self.write(target, &batch, &position).await?;
         Ok((position, snapshot))
+    }
+
+    /// Reads the names of the source from its snapshot, or else at this revision.
+    pub(super) async fn names(&mut self, snapshot: Option<&Snapshot>, revision: Revision) -> Result<Names> {
+        match snapshot {
+            Some(snapshot) => Names::read(&self.route, snapshot, None, self.leased.skips).await,
+            None => Names::read(&self.route, &self.route.from, Some(revision), self.leased.skips).await,
+        }
     }
 }

@@ -8,7 +8,7 @@ use super::batch::Batch;
 use super::position::Position;
 use super::tail::Tail;
 use super::target::Target;
-use super::{Mirror, MirrorReason, MirrorStage, Stop, gone};
+use super::{Mirror, MirrorReason, MirrorStage, Stop, gone, outdated};
 use crate::{Capabilities, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions, WatchStart};
 
 /// How often the position is written if the changes are outside of the mirrored directory. It must be more often than stores
@@ -29,7 +29,7 @@ impl Mirror {
         if self.once && (snapshot.is_some() || self.is_whole) {
             return Ok(());
         }
-        let now = present(&self.from, &self.prefix).await?;
+        let now = present(&self.route.from, &self.route.prefix).await?;
         if snapshot.is_none() && position.revision > now {
             return Err(Stop::Again(MirrorReason::Restored));
         }
@@ -37,12 +37,13 @@ impl Mirror {
         if end.is_some_and(|end| position.revision >= end) {
             return Ok(());
         }
+        let mut names = self.names(snapshot.as_ref(), position.revision).await.map_err(outdated)?;
         self.enter(MirrorStage::Following);
         let mut options = WatchOptions { progress: true, ..WatchOptions::default() };
         options.start = snapshot.map_or(WatchStart::After(position.revision), WatchStart::Snapshot);
-        let watch = self.from.watch_opts(crate::Target::Tree(&self.prefix), options).await.map_err(gone)?;
+        let watch = self.route.from.watch_opts(crate::Target::Tree(&self.route.prefix), options).await.map_err(gone)?;
         self.following = Some(Instant::now());
-        let ordered = self.from.capabilities().contains(Capabilities::ORDERED_UPDATES);
+        let ordered = self.route.from.capabilities().contains(Capabilities::ORDERED_UPDATES);
         let mut tail = Tail::new(watch, ordered, target.room());
         let mut kept = Instant::now();
         loop {
@@ -54,7 +55,8 @@ impl Mirror {
             self.progress.read += portion.read;
             let reached = portion.reached.max(self.progress.revision);
             let done = end.is_some_and(|end| reached >= end);
-            let mut parts = portion.batch.parts(target.room()).into_iter().peekable();
+            let batch = names.translate(portion.batch, target.room()).ok_or(Stop::Again(MirrorReason::NameClash))?;
+            let mut parts = batch.parts(target.room()).into_iter().peekable();
             while let Some(part) = parts.next() {
                 if parts.peek().is_none() {
                     if part.is_empty() && !done && kept.elapsed() < KEEP {

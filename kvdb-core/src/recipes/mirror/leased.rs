@@ -25,7 +25,7 @@ impl Leased {
 
     /// Records the new state of a key. Returns whether the target should have the key.
     pub(super) fn admit(&mut self, pair: &KvPair, exists: bool) -> bool {
-        let is_leased = exists && (pair.lease.is_some() || pair.ttl.is_some());
+        let is_leased = exists && is_leased(pair);
         if is_leased && !Queue::is_claim(&pair.key) {
             self.keys.insert(pair.key.clone());
         } else {
@@ -42,4 +42,8 @@ impl Leased {
             side => Some(side),
         }
     }
+}
+
+pub(super) fn is_leased(pair: &KvPair) -> bool {
+    pair.lease.is_some() || pair.ttl.is_some()
 }

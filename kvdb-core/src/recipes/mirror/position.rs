@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::Compat;
 use crate::{Bytes, Info, Result, Revision};
 
 /// The newest format that this version reads, and the one that it writes.
@@ -17,12 +18,46 @@ pub(super) struct Position {
     pub(super) revision: Revision,
     /// The last copied key. `None` after the copy is complete.
     pub(super) copied: Option<String>,
+    /// Releases up to 0.1.5 ignore this field, and drop it when they write the position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) selection: Option<Selection>,
+    /// The target's revision at the mirror's last commit, if this write has only added the selection. Otherwise that write
+    /// would make the keys that others have written since then look like copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) committed: Option<Revision>,
+}
+
+/// Everything that selects the keys of a source, apart from its identity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Selection {
+    /// The backend's options that select keys, such as a database.
+    keyspace: String,
+    compat: String,
+    /// With `trim_slashes`, the positions of `/a` and `a` have the same key.
+    directory: String,
+}
+
+impl Selection {
+    pub(super) fn new(info: &Info, directory: String) -> Self {
+        let compat = match info.compat {
+            Compat::None => "none",
+            Compat::Portworx => "portworx",
+        };
+        Self { keyspace: detail(info, "keyspace").unwrap_or_default().to_owned(), compat: compat.to_owned(), directory }
+    }
 }
 
 impl Position {
     /// Returns the position before the first key of a copy.
-    pub(super) fn begin(source: &str, revision: Revision) -> Self {
-        Self { form: FORM, source: source.to_owned(), revision, copied: Some(String::new()) }
+    pub(super) fn begin(source: &str, selection: Selection, revision: Revision) -> Self {
+        Self {
+            form: FORM,
+            source: source.to_owned(),
+            revision,
+            copied: Some(String::new()),
+            selection: Some(selection),
+            committed: None,
+        }
     }
 
     /// Reads a stored position. Returns `None` for another source or format: then all keys must be compared.
@@ -39,8 +74,7 @@ impl Position {
 /// Returns the identity of a source: the id of its store if it has one, otherwise its endpoints. Returns `None` if it has
 /// neither; then no stored position can be trusted.
 pub(super) fn identity(info: &Info) -> Option<String> {
-    let fact = |name: &str| info.details.iter().find(|(known, _)| *known == name).map(|(_, fact)| fact.as_str());
-    let place = match (fact("store"), fact("endpoints")) {
+    let place = match (detail(info, "store"), detail(info, "endpoints")) {
         (Some(store), _) => store.to_owned(),
         (None, Some(endpoints)) => {
             let mut endpoints: Vec<&str> = endpoints.split(',').collect();
@@ -50,6 +84,10 @@ pub(super) fn identity(info: &Info) -> Option<String> {
         (None, None) => return None,
     };
     Some(format!("{} {place} {}", info.backend, info.domain))
+}
+
+fn detail<'a>(info: &'a Info, name: &str) -> Option<&'a str> {
+    info.details.iter().find(|(known, _)| *known == name).map(|(_, detail)| detail.as_str())
 }
 
 #[cfg(test)]
@@ -67,8 +105,9 @@ mod tests {
 
     #[test]
     fn a_position_belongs_to_one_source() {
-        let kept = Position::begin("one", Revision::new(7)).write().unwrap();
-        assert_eq!(Position::read(&kept, "one"), Some(Position::begin("one", Revision::new(7))));
+        let position = Position::begin("one", Selection::new(&info(&[]), String::new()), Revision::new(7));
+        let kept = position.write().unwrap();
+        assert_eq!(Position::read(&kept, "one"), Some(position));
         assert_eq!(Position::read(&kept, "other"), None);
         assert_eq!(Position::read(b"{\"form\":1}", "one"), None);
         let newer = String::from_utf8(kept.to_vec()).unwrap().replace("\"form\":1", "\"form\":2");

@@ -5,10 +5,11 @@ use std::fmt;
 use super::Mirror;
 use super::batch::is_same;
 use super::leased::Leased;
-use super::position::Position;
+use super::names::Names;
+use super::route::Route;
 use super::target::RECIPE;
 use crate::recipes::sorted::{Side, Sorted, next};
-use crate::{Error, ErrorKind, Handle, Result, Revision, key_text};
+use crate::{Error, ErrorKind, Info, Kvdb as _, Result, Revision, key_text};
 
 /// The keys that a mirror would change if it compared everything now, in key order. Returned by [`Mirror::preview`].
 ///
@@ -33,13 +34,15 @@ pub struct MirrorPreview<'a> {
     /// The revision of this mirror's last commit to the target. Zero if there was none.
     own: Revision,
     leased: Leased,
+    names: Names,
+    target_info: Info,
 }
 
 /// A key of the target that a mirror would change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MirrorChange {
-    /// The key.
+    /// The key, as the target names it.
     pub key: String,
     /// The action.
     pub action: MirrorAction,
@@ -64,40 +67,40 @@ impl Mirror {
     /// continues from its position changes at most some of these keys, unless [`Mirror::compare`] is set.
     ///
     /// # Errors
-    /// `InvalidArgument` for a prefix that no key can have; those of a read.
+    /// Fails if a store cannot be read. Returns `InvalidArgument` if no key can have the prefix, or if two keys would have the
+    /// same name in the target. Unlike a run, it does not detect that the source and the target overlap.
     pub fn preview(&self) -> impl Future<Output = Result<MirrorPreview<'_>>> + Send {
-        MirrorPreview::new(&self.from, &self.to, &self.prefix, &self.source, self.leased.skips)
+        MirrorPreview::new(&self.route, self.leased.skips)
     }
 }
 
 impl<'a> MirrorPreview<'a> {
-    /// `source` is the identity of the source in the position.
-    async fn new(from: &'a Handle, to: &'a Handle, prefix: &str, source: &str, skips_leased: bool) -> Result<Self> {
+    async fn new(route: &'a Route, skips_leased: bool) -> Result<Self> {
+        let Route { from, to, prefix, .. } = route;
         let kept = to.engine().peek(&to.engine().note_key(RECIPE, prefix)?).await?;
-        let ours = kept.filter(|(kept, _)| Position::read(kept, source).is_some());
-        let (source, target) = (Sorted::new(from, prefix, None, None)?, Sorted::new(to, prefix, None, None)?);
+        let own = kept.and_then(|(kept, written)| Some(route.position(&kept)?.committed.unwrap_or(written)));
+        let mut names = Names::read(route, from, None, skips_leased).await?;
+        names.read_copies(route, "").await?;
         Ok(Self {
-            source,
-            target,
-            own: ours.map_or(Revision::ZERO, |(_, written)| written),
+            source: Sorted::new(from, &route.directory(), None, None)?,
+            target: Sorted::new(to, &route.directory(), None, None)?,
+            own: own.unwrap_or(Revision::ZERO),
             leased: Leased::new(skips_leased),
+            names,
+            target_info: to.info(),
         })
     }
 
     /// Fails if a comparison would delete or overwrite keys that others wrote to the target.
-    pub(super) async fn check(
-        from: &'a Handle,
-        to: &'a Handle,
-        prefix: &str,
-        source: &str,
-        skips_leased: bool,
-    ) -> Result<()> {
+    pub(super) async fn check(route: &'a Route, skips_leased: bool) -> Result<()> {
         /// The most keys that the error names.
         const NAMED: usize = 3;
-        if !Self::new(from, to, prefix, source, skips_leased).await?.has_foreign().await? {
+        let mut preview = Self::new(route, skips_leased).await?;
+        if preview.names.folder().is_none() && !has_keys_after(route, preview.own).await? {
             return Ok(());
         }
-        let mut preview = Self::new(from, to, prefix, source, skips_leased).await?;
+        // The comparison that follows gives the warning.
+        preview.names.silence();
         let (mut deleted, mut overwritten, mut named) = (0_u64, 0_u64, Vec::new());
         while let Some(change) = preview.next().await? {
             if !change.foreign {
@@ -121,35 +124,37 @@ impl<'a> MirrorPreview<'a> {
     /// Returns the next key that would change, or `None` if all keys were compared.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails if a store cannot be listed. The next call continues after the last key that was compared.
     ///
     /// # Cancel safety
     /// If the future is dropped, no change is lost.
     pub async fn next(&mut self) -> Result<Option<MirrorChange>> {
         while let Some(side) = next(&mut self.source, &mut self.target).await? {
-            let Some(side) = self.leased.filter(side) else { continue };
+            let Some(side) = self.leased.filter(side).and_then(|side| self.names.pair_up(side)) else { continue };
             let (pair, action) = match side {
                 Side::Both(ours, theirs) if is_same(&ours, &theirs) => continue,
                 Side::Left(pair) => (pair, MirrorAction::Create),
                 Side::Both(_, theirs) => (theirs, MirrorAction::Overwrite),
                 Side::Right(pair) => (pair, MirrorAction::Delete),
             };
-            let foreign = action != MirrorAction::Create && pair.modified_index > self.own;
-            return Ok(Some(MirrorChange { key: pair.key, action, foreign }));
+            let key = self.target_info.stored_name(&pair.key).into_owned();
+            // Earlier comparisons may not have covered the name of the folder key, which lies outside the directory.
+            let is_unchecked = pair.modified_index > self.own || self.names.folder() == Some(&key);
+            return Ok(Some(MirrorChange { key, action, foreign: action != MirrorAction::Create && is_unchecked }));
         }
         Ok(None)
     }
+}
 
-    /// Returns whether others wrote any key of the target. It reads only the target: usually there is no such key, and the
-    /// source is not read twice.
-    async fn has_foreign(&mut self) -> Result<bool> {
-        while self.target.peek().await?.is_some() {
-            if self.target.take().is_some_and(|pair| pair.modified_index > self.own) {
-                return Ok(true);
-            }
+/// Returns whether any key of the target was written after this revision. Usually none was, which saves a comparison.
+async fn has_keys_after(route: &Route, revision: Revision) -> Result<bool> {
+    let mut target = Sorted::new(&route.to, &route.directory(), None, None)?;
+    while let Some(pair) = target.pop().await? {
+        if pair.modified_index > revision {
+            return Ok(true);
         }
-        Ok(false)
     }
+    Ok(false)
 }
 
 impl fmt::Debug for MirrorPreview<'_> {

@@ -63,6 +63,8 @@ pub enum MirrorReason {
     Emptied,
     /// [`Mirror::compare`](crate::recipes::Mirror::compare) was set.
     Asked,
+    /// The target has `trim_slashes`, and the trimmed name of a new key may belong to another key.
+    NameClash,
 }
 
 impl MirrorReason {
@@ -92,6 +94,7 @@ impl MirrorReason {
             Self::OtherSource => "the last run had another source; comparing all keys",
             Self::Emptied => "the target has lost its keys; copying again",
             Self::Asked => "comparing all keys, as requested",
+            Self::NameClash => "a trimmed name may belong to another key; comparing all keys",
         }
     }
 }

@@ -145,7 +145,7 @@ mod tests {
             ttl_slack: std::time::Duration::ZERO,
         };
         let key = crate::Key::from("k");
-        Room::new(&limits, "", [&key, &key], &key, "")
+        Room::new(&limits, "", [&key, &key], &key, 0)
     }
 
     /// Returns the number of keys and the revision of each portion, until no more events come.

@@ -2,6 +2,7 @@
 
 use super::batch::{Batch, Room};
 use super::position::Position;
+use super::route::Route;
 use crate::engine::for_recipes::directory;
 use crate::types::Note;
 use crate::{
@@ -24,9 +25,11 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) fn new(to: &Handle, prefix: &str, source: &str, lock: Fence) -> Result<Self> {
+    pub(super) fn new(route: &Route, lock: Fence) -> Result<Self> {
+        let Route { to, prefix, .. } = route;
+        let position = route.begin(Revision::ZERO).write()?;
         let key = to.engine().note_key(RECIPE, prefix)?;
-        let room = Room::new(&to.limits(), &to.info().domain, [&lock.key, &key], &key, source);
+        let room = Room::new(&to.limits(), &to.info().domain, [&lock.key, &key], &key, position.len());
         let kept = Fence::new(key, Revision::ZERO, Revision::ZERO);
         Ok(Self { to: to.clone(), lock, kept, position: Bytes::new(), room })
     }
@@ -47,6 +50,13 @@ impl Target {
         self.kept.written = token;
         self.position = value.clone().unwrap_or_default();
         Ok(value)
+    }
+
+    /// Rewrites the position without counting that as a commit of the mirror.
+    pub(super) async fn amend(&mut self, position: &Position) -> Result<()> {
+        let mut position = position.clone();
+        position.committed = Some(self.kept.written);
+        self.commit(&Batch::default(), &position).await
     }
 
     /// Writes changes together with their position, all or nothing. Changes that are too large for this are written before

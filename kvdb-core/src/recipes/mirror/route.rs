@@ -1,0 +1,51 @@
+//! What a mirror copies, from which store to which.
+
+use super::position::{Position, Selection, identity};
+use crate::recipes::sorted::stored_directory;
+use crate::types::Slashes;
+use crate::{Handle, Kvdb as _, Revision};
+
+#[derive(Clone)]
+pub(super) struct Route {
+    pub(super) from: Handle,
+    pub(super) to: Handle,
+    /// The directory as the user spelled it. It names the lock and the position.
+    pub(super) prefix: String,
+    /// The identity of the source's server or file, and its domain.
+    source: String,
+}
+
+impl Route {
+    pub(super) fn new(from: &Handle, to: &Handle) -> Self {
+        // A source without an identity gets a random one, which no later run has.
+        let source = identity(&from.info()).unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
+        Self { from: from.clone(), to: to.clone(), prefix: String::new(), source }
+    }
+
+    /// Returns the directory as the source lists it. Copies are written by these names, so the target is read by it, too.
+    pub(super) fn directory(&self) -> String {
+        stored_directory(&self.from, &self.prefix)
+    }
+
+    pub(super) fn target_trims(&self) -> bool {
+        self.to.info().slashes == Slashes::Trim
+    }
+
+    pub(super) fn selection(&self) -> Selection {
+        Selection::new(&self.from.info(), self.directory())
+    }
+
+    /// Returns the position before the first key of a copy.
+    pub(super) fn begin(&self, revision: Revision) -> Position {
+        Position::begin(&self.source, self.selection(), revision)
+    }
+
+    /// Reads a stored position. Returns `None` if it belongs to another source.
+    pub(super) fn position(&self, kept: &[u8]) -> Option<Position> {
+        Position::read(kept, &self.source).filter(|position| match &position.selection {
+            Some(selection) => *selection == self.selection(),
+            // Its writer has looked for foreign keys below `prefix`, which is not always where it wrote the copies.
+            None => stored_directory(&self.to, &self.prefix) == stored_directory(&self.to, &self.directory()),
+        })
+    }
+}

@@ -1,0 +1,37 @@
+use kvdb_core::Options;
+use kvdb_core::prelude::*;
+use kvdb_core::recipes::{Diff, Mirror};
+
+use crate::common::{backend, open, simulated, store};
+
+#[tokio::test(start_paused = true)]
+async fn a_diff_and_a_preview_continue_after_an_error() {
+    let (sim, from) = simulated(&Options::new());
+    let to = store();
+    from.put_many([("both", "1"), ("new", "1")]).await.unwrap();
+    to.put("both", "1").await.unwrap();
+    let mirror = Mirror::new(&from, &to);
+    let mut preview = mirror.preview().await.unwrap();
+    let mut diff = Diff::new(&from, &to, "").unwrap();
+    sim.outage();
+    for _ in 0..2 {
+        diff.next().await.unwrap_err();
+        preview.next().await.unwrap_err();
+    }
+    sim.recover();
+    assert_eq!(diff.next().await.unwrap().unwrap().key(), "new");
+    assert_eq!(diff.next().await.unwrap(), None);
+    assert_eq!(preview.next().await.unwrap().unwrap().key, "new");
+    assert_eq!(preview.next().await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_prefix_that_names_two_directories_is_rejected() {
+    let plain = store();
+    let trimming = open(backend(), &Options::new().set("trim_slashes", true));
+    for [left, right] in [[&plain, &trimming], [&trimming, &plain]] {
+        assert_eq!(Diff::new(left, right, "/config").unwrap_err(), ErrorKind::InvalidArgument);
+        Diff::new(left, right, "config/").unwrap();
+    }
+    Diff::new(&trimming, &trimming, "/config").unwrap();
+}
