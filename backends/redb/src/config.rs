@@ -16,7 +16,8 @@ pub enum Durability {
     #[default]
     #[serde(alias = "fast")]
     Full,
-    /// Once it is in memory. If the process or the machine dies, up to the last 1,024 transactions are lost.
+    /// Once it is in memory. If the process or the machine dies, about the last second of writes is lost, and at most
+    /// 1,024 transactions.
     None,
 }
 

@@ -23,10 +23,15 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// Returns whether it commits a transaction.
+    pub(crate) fn writes(&self) -> bool {
+        !self.staged.is_empty() || self.prune.is_some()
+    }
+
     /// The bytes that its deletions add to the log; `None` if it writes nothing.
     pub(crate) fn deletion_bytes(&self) -> Option<u64> {
         let keys = self.staged.rows.iter().filter(|row| row.value.is_none()).map(|row| row.key.len());
-        (!self.staged.is_empty() || self.prune.is_some()).then(|| deletion_bytes(keys.clone().count(), keys.sum()))
+        self.writes().then(|| deletion_bytes(keys.clone().count(), keys.sum()))
     }
 
     /// Refuses its requests and drops its writes. Its compaction stays.

@@ -63,6 +63,16 @@ impl Request {
         };
         bytes as u64
     }
+
+    /// Returns whether it asks to change a key or a lease.
+    pub(crate) fn is_write(&self) -> bool {
+        match self {
+            Self::Commit { batch, .. } => !batch.ops.is_empty(),
+            Self::Txn { txn, .. } => has_write(txn),
+            Self::Grant { .. } | Self::KeepAlive { .. } | Self::Revoke { .. } => true,
+            Self::Compact { .. } | Self::Wake | Self::Close => false,
+        }
+    }
 }
 
 type Sender = Box<dyn FnOnce(Option<Error>)>;
@@ -180,6 +190,14 @@ fn txn_size(txn: &NativeTxn) -> usize {
         _ => 0,
     });
     ops.sum()
+}
+
+fn has_write(txn: &NativeTxn) -> bool {
+    txn.then.iter().chain(&txn.otherwise).any(|op| match op {
+        NativeOp::Write(_) | NativeOp::PutKeeping { .. } => true,
+        NativeOp::Txn(nested) => has_write(nested),
+        NativeOp::Get { .. } | NativeOp::List { .. } => false,
+    })
 }
 
 /// Returns an error for a request that is not carried out.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvdb_core::backend::{Error, ErrorKind, Gate, Result};
 use kvdb_mvcc::{Clock, Retention, Store};
@@ -26,6 +26,9 @@ use crate::store::{FileStore, Phase};
 
 /// The file is synced after this many transactions without a sync, so that it can reuse freed pages.
 const UNSYNCED: u32 = 1024;
+
+/// The longest time that a transaction waits for its sync. Until then, a crash loses it and a copy of the file lacks it.
+const SYNC_DELAY: Duration = Duration::from_secs(1);
 
 /// The writer thread as the handle sees it.
 #[derive(Debug)]
@@ -102,9 +105,14 @@ struct Writer {
     store: Arc<FileStore>,
     queue: Receiver<Request>,
     retention: Retention,
+    /// The configured limits of the history, until the first write request. A process that only reads must not apply its
+    /// limits to the history of another program.
+    deferred_retention: Option<Retention>,
     durability: Durability,
     /// Transactions since the last sync, with [`Durability::None`].
     unsynced: u32,
+    /// When those transactions must be synced, by the real clock.
+    sync_deadline: Option<Instant>,
     /// The size of the storage library's cache, which holds those transactions.
     cache_bytes: u64,
     /// `None` for a storage that is not a file.
@@ -142,15 +150,16 @@ impl Writer {
                 store.queue().send(Request::Wake);
             }
         }));
-        let (retention, durability) = (config.retention(), config.durability);
         let space = opened.place.clone().map(DiskSpace::new);
         let mut writer = Self {
             opened,
             store,
             queue,
-            retention,
-            durability,
+            retention: Retention::new(0, None, 0),
+            deferred_retention: Some(config.retention()),
+            durability: config.durability,
             unsynced: 0,
+            sync_deadline: None,
             cache_bytes: config.cache_bytes as u64,
             space,
             garbage,
@@ -225,13 +234,10 @@ impl Writer {
                 }
                 return if shrinks { shrink(&mut self.opened).map(drop) } else { Ok(()) };
             }
-            if self.durability == Durability::None {
-                self.unsynced += 1;
-                if self.unsynced >= UNSYNCED {
-                    group::sync(&self.opened.database)?;
-                    self.opened.seal()?;
-                    self.unsynced = 0;
-                }
+            if self.unsynced >= UNSYNCED || self.sync_deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                group::sync(&self.opened.database)?;
+                self.opened.seal()?;
+                self.count_commit(Durability::Full);
             }
         }
     }
@@ -243,11 +249,14 @@ impl Writer {
             let adds = requests.iter().map(Request::adds).sum();
             // Transactions in the cache do not show in the disk's free space, so they are synced while they still fit.
             if durability == Durability::None && space.is_short_of(self.cache_bytes.saturating_add(adds)) {
-                (durability, self.unsynced) = (Durability::Full, 0);
+                durability = Durability::Full;
             }
             if !space.fits(adds, deletion, &self.opened.database)? {
                 requests.extract_if(.., |request| request.adds() > 0).for_each(|request| refuse(request, disk_is_full));
             }
+        }
+        if let Some(retention) = self.deferred_retention.take_if(|_| requests.iter().any(Request::is_write)) {
+            self.retention = retention;
         }
         let mut plan = group::evaluate(&self.store, &mut self.retention, requests, &mut self.compactions);
         if let (Some(space), Some(deletion)) = (&mut self.space, plan.deletion_bytes()) {
@@ -262,10 +271,24 @@ impl Writer {
                 space.make_room(plan.deletion_bytes().unwrap_or_default(), &self.opened.database)?;
             }
         }
+        if plan.writes() {
+            self.count_commit(durability);
+        }
         group::carry_out(&self.store, &self.opened, durability, plan)?;
         self.remove_garbage()?;
         self.space.iter_mut().for_each(DiskSpace::reclaim);
         Ok(())
+    }
+
+    /// Keeps track of the transactions that await a sync. A durable commit syncs the earlier ones, too.
+    fn count_commit(&mut self, durability: Durability) {
+        if durability == Durability::None {
+            self.unsynced += 1;
+            self.sync_deadline.get_or_insert_with(|| Instant::now() + SYNC_DELAY);
+        } else {
+            self.unsynced = 0;
+            self.sync_deadline = None;
+        }
     }
 
     fn bytes_to_delete_all(&self) -> u64 {
@@ -296,16 +319,17 @@ impl Writer {
         Ok(())
     }
 
-    /// Waits for the next request, or until a lease expires. Does not wait while there is garbage.
+    /// Waits for the next request, or until a lease expires or a sync is due. Does not wait while there is garbage.
     fn next(&self) -> Request {
         if !self.garbage.is_empty() {
             return Request::Wake;
         }
         let deadline = self.store.shared().index.leases.next_deadline();
-        let Some(deadline) = deadline else {
+        let until_expiry = deadline.map(|deadline| deadline.saturating_sub(self.store.clock().now()));
+        let until_sync = self.sync_deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let Some(wait) = until_expiry.into_iter().chain(until_sync).min() else {
             return self.queue.recv().unwrap_or(Request::Close);
         };
-        let wait = deadline.saturating_sub(self.store.clock().now());
         match self.queue.recv_timeout(wait.max(Duration::from_micros(100))) {
             Ok(request) => request,
             Err(RecvTimeoutError::Timeout) => Request::Wake,

@@ -1,7 +1,7 @@
 //! Tests of a store on a failing disk.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ struct Shared {
     bytes: Mutex<Vec<u8>>,
     full: AtomicBool,
     no_sync: AtomicBool,
+    syncs: AtomicUsize,
     breaks: AtomicBool,
     stalls: Mutex<Stall>,
     changed: Condvar,
@@ -88,6 +89,7 @@ impl StorageBackend for Disk {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        self.0.syncs.fetch_add(1, Ordering::SeqCst);
         self.0.stall();
         assert!(!self.0.breaks.load(Ordering::SeqCst), "the storage panics on purpose");
         self.check(&self.0.no_sync, io::ErrorKind::Other)
@@ -228,4 +230,30 @@ async fn an_unpolled_commit_writes_nothing() {
     disk.0.set(Stall::Never);
     write(&store, vec![put("b", "1")]).await;
     assert_eq!(read(&store, "a").await.unwrap().version, Some(1));
+}
+
+#[tokio::test]
+async fn without_durability_a_commit_is_synced_soon_and_an_idle_file_is_not() {
+    let disk = Disk::default();
+    let clock = Arc::new(kvdb_redb::ManualClock::new());
+    let config = kvdb_redb::RedbConfig { durability: kvdb_redb::Durability::None, ..config() };
+    let store = RedbBackend::open_with(disk.clone(), config, Arc::clone(&clock) as _).await.unwrap();
+    write(&store, vec![put("a", "1")]).await;
+    kvdb_test_helpers::until("a copy of the disk has the key", async || {
+        let copy = Disk::default();
+        copy.0.bytes.lock().unwrap().clone_from(&disk.0.bytes.lock().unwrap());
+        let Ok(copy) = copy.open().await else { return false };
+        read(&copy, "a").await.is_some()
+    })
+    .await;
+
+    // The reply to a request that commits nothing shows that the writer has finished its sync.
+    let conflict = async || commit(&store, vec![kvdb_core::Guard::Absent(key("a"))], vec![put("a", "2")]).await;
+    conflict().await.unwrap();
+    let syncs = disk.0.syncs.load(Ordering::SeqCst);
+    clock.advance(Duration::from_secs(60));
+    // The writer's timer runs on the real clock.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    conflict().await.unwrap();
+    assert_eq!(disk.0.syncs.load(Ordering::SeqCst), syncs);
 }
