@@ -1,6 +1,7 @@
 //! Users. Each one has a role of the same name, which has its permissions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use etcd_client::{Permission, PermissionType as Kind, RoleRevokePermissionOptions};
 use kvdb_core::{Error, ErrorKind, PermissionType, Result, Secret, UserGrant};
@@ -8,6 +9,9 @@ use kvdb_core::{Error, ErrorKind, PermissionType, Result, Secret, UserGrant};
 use super::{read, unless, write};
 use crate::client::Client;
 use crate::error::messages::{NOT_GRANTED, ROLE_EXISTS, ROLE_NOT_FOUND, USER_EXISTS, USER_NOT_FOUND};
+
+/// Limits the search for remaining grants, so that it leaves most of the default timeout to the revocation itself.
+const OVERLAP_CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Adds a role and a user, and gives the role to the user: three writes of etcd. A role without permissions, or a user
 /// without roles, is treated as left over from an earlier try and completed. The user then gets this password.
@@ -65,12 +69,71 @@ pub(crate) async fn grant(client: &Client, name: &str, permission: PermissionTyp
     client.auth().role_grant_permission(name, granted).await.map(drop).map_err(write)
 }
 
-/// Revokes the grant for `prefix`. If there is none, that is no error.
+/// Revokes the grant for `prefix`. If there is none, that is no error. Warns if the user still has access there.
 pub(crate) async fn revoke(client: &Client, name: &str, prefix: &str) -> Result<()> {
     named(name)?;
     let range = RoleRevokePermissionOptions::new();
     let range = if prefix.is_empty() { range.with_all_keys() } else { range.with_prefix() };
-    unless(NOT_GRANTED, client.auth().role_revoke_permission(name, prefix, Some(range)).await).map(drop)
+    unless(NOT_GRANTED, client.auth().role_revoke_permission(name, prefix, Some(range)).await)?;
+    if !is_for_locks(prefix.as_bytes())
+        && !matches!(
+            tokio::time::timeout(OVERLAP_CHECK_TIMEOUT, warn_of_overlaps(client, name, prefix)).await,
+            Ok(Ok(()))
+        )
+    {
+        let name = name.escape_debug();
+        tracing::warn!(target: "kvdb::notice", "cannot check whether `{name}` still has access; list the user's grants");
+    }
+    Ok(())
+}
+
+/// Returns whether a grant is the one for locks that accompanies the grant of a directory.
+fn is_for_locks(prefix: &[u8]) -> bool {
+    prefix.split(|byte| *byte == b'/').any(|segment| segment == b"_kvdb")
+}
+
+/// Logs each permission of the user's roles that covers a key with this prefix, including those that `list` leaves out.
+async fn warn_of_overlaps(client: &Client, name: &str, prefix: &str) -> Result<()> {
+    let mut auth = client.auth();
+    let Some(user) = found(auth.user_get(name).await)? else { return Ok(()) };
+    for role in user.roles() {
+        let permissions = match role.as_str() {
+            "root" => vec![Permission::read_write("").with_all_keys()],
+            role => found(auth.role_get(role).await)?.map(|role| role.permissions()).unwrap_or_default(),
+        };
+        for granted in permissions.iter().filter(|granted| overlaps(granted, prefix) && !is_for_locks(granted.key())) {
+            tracing::warn!(
+                target: "kvdb::notice",
+                "`{}` can still {}, through the role `{}`",
+                name.escape_debug(),
+                describe(granted),
+                role.escape_debug()
+            );
+        }
+    }
+    Ok(())
+}
+
+fn overlaps(granted: &Permission, prefix: &str) -> bool {
+    let prefix = prefix.as_bytes();
+    granted.key().starts_with(prefix)
+        || (granted.key() < prefix && (granted.is_from_key() || granted.range_end() > prefix))
+}
+
+fn describe(granted: &Permission) -> String {
+    let verb = match Kind::try_from(granted.get_type()) {
+        Ok(Kind::Read) => "read",
+        Ok(Kind::Write) => "write",
+        Ok(Kind::Readwrite) | Err(_) => "read and write",
+    };
+    let key = granted.key().escape_ascii();
+    match granted.key() {
+        b"" | b"\0" if granted.is_from_key() => format!("{verb} all keys"),
+        _ if granted.is_from_key() => format!("{verb} all keys from `{key}` on"),
+        _ if granted.is_prefix() => format!("{verb} the keys that begin with `{key}`"),
+        _ if granted.range_end().is_empty() => format!("{verb} the key `{key}`"),
+        _ => format!("{verb} the keys from `{key}` up to `{}`", granted.range_end().escape_ascii()),
+    }
 }
 
 /// Lists the users with what their roles grant below a prefix. Users and roles that are removed meanwhile are left out.

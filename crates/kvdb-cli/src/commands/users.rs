@@ -69,7 +69,10 @@ both permissions, and so do writes that return the previous value.")]
         #[arg(long)]
         write: bool,
     },
-    /// Remove a permission; no error if it does not exist
+    /// Remove the grant for one directory; no error if it does not exist
+    #[command(after_help = "\
+Grants for directories above or below this one remain, and so do the grants of the user's other roles. The command warns \
+of each one that still gives access to the directory. To take away all access, remove the user.")]
     Revoke {
         name: String,
         /// The directory, as it was granted [default: all keys of the domain]
@@ -108,9 +111,7 @@ impl Run for Users {
                 (AdminRequest::GrantUserAccess { name, permission, subtree: directory }, json, text)
             }
             Action::Revoke { name, directory } => {
-                let json = json!({ "user": name, "directory": directory, "revoked": true });
-                let text = format!("revoked from {name}: {}", below(&directory));
-                (AdminRequest::RevokeUserAccess { name, subtree: directory }, json, text)
+                return context.with_store(async |kv, out| revoke(kv, &name, &directory, out).await).await;
             }
         };
         context
@@ -122,12 +123,42 @@ impl Run for Users {
     }
 }
 
+async fn revoke(kv: &Handle, name: &str, directory: &str, out: Output) -> Result<(), Failure> {
+    // The lists only serve the report, so a failure to read them must not prevent the revocation.
+    let grants = async || match kv.admin(AdminRequest::ListUsers).await {
+        Ok(AdminReply::Users(mut users)) => Some(users.remove(name).unwrap_or_default()),
+        _ => None,
+    };
+    let before = grants().await;
+    kv.admin(AdminRequest::RevokeUserAccess { name: name.to_owned(), subtree: directory.to_owned() }).await?;
+    let removed = before.zip(grants().await).map(|(mut before, after)| {
+        // Two roles can have equal grants, so each remaining grant accounts for only one.
+        for kept in after {
+            if let Some(index) = before.iter().position(|grant| *grant == kept) {
+                before.remove(index);
+            }
+        }
+        before
+    });
+    let keys = below(directory);
+    let text = match removed.as_deref() {
+        Some([]) => format!("revoked nothing: {name} has no direct grant for {keys}"),
+        Some([grant]) => format!("revoked from {name}: the grant to {} {keys}", words(grant.permission).1),
+        _ => format!("revoked from {name}: the grant for {keys}, if there was one"),
+    };
+    let removed = removed.map(|grants| grants.iter().map(grant_json).collect::<Vec<_>>());
+    out.print(|| json!({ "user": name, "directory": directory, "revoked": true, "removed_grants": removed }), || text)
+}
+
+fn grant_json(grant: &UserGrant) -> serde_json::Value {
+    json!({ "directory": grant.subtree, "granted": words(grant.permission).0 })
+}
+
 async fn list(kv: &Handle, out: Output) -> Result<(), Failure> {
     let AdminReply::Users(users) = kv.admin(AdminRequest::ListUsers).await? else { return Err(unexpected()) };
     if out.is_json() {
         return users.iter().try_for_each(|(user, grants)| {
-            let grant = |grant: &UserGrant| json!({ "directory": grant.subtree, "granted": words(grant.permission).0 });
-            out.line(&json!({ "user": user, "grants": grants.iter().map(grant).collect::<Vec<_>>() }).to_string())
+            out.line(&json!({ "user": user, "grants": grants.iter().map(grant_json).collect::<Vec<_>>() }).to_string())
         });
     }
     let rows = users.iter().flat_map(|(user, grants)| {

@@ -74,3 +74,37 @@ fn a_command_runs_under_a_ttl_above_consuls_longest_lock_delay() {
         kvdb.run(&["--store", &consul.uri(), "lock", "job", "--ttl", "1h", "--grace", "5m", "--", "sleep", "0.5"]);
     assert!(ran.code == 0 && ran.err.contains("the grace is 22.5s"), "{ran:?}");
 }
+
+#[test]
+#[ignore = "needs a server: ./test command"]
+fn revoke_says_what_it_removed_and_warns_of_each_grant_that_still_overlaps() {
+    let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
+    let kvdb = Kvdb::new();
+    let users = |arguments: &[&str]| {
+        let ran = kvdb.run_with(&[&["--store", &etcd.uri(), "users"], arguments].concat(), b"password");
+        assert_eq!(ran.code, 0, "{ran:?}");
+        ran
+    };
+    users(&["add", "app"]);
+    users(&["grant", "app", "jobs"]);
+    let ran = users(&["revoke", "app"]);
+    assert!(ran.out.starts_with("revoked nothing"), "{ran:?}");
+    assert!(ran.err.lines().count() == 1 && ran.err.contains("`jobs/`"), "{ran:?}");
+
+    for line in [
+        "role add team",
+        "role grant-permission team write job --prefix",
+        "role grant-permission team read jobs/7",
+        "role grant-permission team read a z",
+        "role grant-permission team read k --from-key",
+        "role grant-permission team read jobs",
+        "user grant-role app team",
+    ] {
+        assert!(etcd.etcdctl(line.split(' ')).unwrap().status.success(), "{line}");
+    }
+    let ran = users(&["revoke", "app", "jobs"]);
+    assert_eq!(ran.out, "revoked from app: the grant to read and write all keys below jobs\n");
+    assert!(ran.err.lines().count() == 3 && ran.err.matches("`team`").count() == 3, "{ran:?}");
+    let json = users(&["revoke", "app", "0", "--json"]);
+    assert!(json.err.is_empty() && json.json()["removed_grants"] == serde_json::json!([]), "{json:?}");
+}
