@@ -39,6 +39,7 @@ Revisions and versions of a key that does not exist are 0; a condition on its va
 Operations are put KEY VALUE [--ttl DURATION | --lease ID], get KEY and del KEY. Except on Consul and ZooKeeper, get and
 del also take TEXT --prefix, KEY --from-key, or a range KEY END without its end. Parts can be empty, and the last ones
 left out. A string with whitespace needs quotes: "\n \t \" \\ \x00 \u00fc are escapes", 'no escapes'.
+Other flags of etcdctl, such as --ignore-value, are an error. To use one as a key or a value, put it in quotes.
 
 Examples:
   printf 'mod("a") = "12"\n\nput a 2\n' | kvdb txn    one conditional write

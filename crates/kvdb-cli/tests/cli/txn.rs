@@ -70,3 +70,21 @@ fn compacting_deletes_the_history_and_keeps_current_values() {
     assert_eq!(kvdb.ok(&["compact", "2"]), "compacted to revision 2\n");
     assert!(kvdb.fails(1, &["compact", "99"]).contains("future"));
 }
+
+#[test]
+fn a_flag_of_etcdctl_is_not_taken_for_a_key_or_a_value() {
+    let kvdb = Kvdb::new();
+    let run = |line: &str| kvdb.run_with(&["txn"], format!("\n{line}\n").as_bytes());
+    for line in
+        ["put k --ignore-value", "put --prev-kv=true k", "put k v --ignore-lease", "del --prefix", "get --rev=3"]
+    {
+        let ran = run(line);
+        assert!(ran.code == 2 && ran.err.contains("line 2"), "{line}: {ran:?}");
+    }
+    for (word, value) in
+        [("'--prev-kv'", "--prev-kv"), ("-- --ignore-value", "--ignore-value"), ("-5", "-5"), ("--x", "--x")]
+    {
+        assert_eq!(run(&format!("put k {word}")).code, 0);
+        assert_eq!(kvdb.ok(&["get", "k"]).trim(), value);
+    }
+}

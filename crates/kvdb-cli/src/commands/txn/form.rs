@@ -10,6 +10,29 @@ use crate::arguments;
 /// The most conditions and operations, far more than any store takes.
 const MOST_LINES: usize = 100_000;
 
+/// The flags of etcdctl's `put` that kvdb lacks. Any other word can be a key or a value, such as `-5`.
+const PUT_FLAGS: &[&str] = &["--ignore-lease", "--ignore-value", "--prev-kv"];
+
+/// The flags of etcdctl's `get` and `del`.
+const RANGE_FLAGS: &[&str] = &[
+    "--consistency",
+    "--count-only",
+    "--from-key",
+    "--keys-only",
+    "--limit",
+    "--max-create-rev",
+    "--max-mod-rev",
+    "--min-create-rev",
+    "--min-mod-rev",
+    "--order",
+    "--prefix",
+    "--prev-kv",
+    "--print-value-only",
+    "--range",
+    "--rev",
+    "--sort-by",
+];
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Part {
     #[default]
@@ -130,12 +153,21 @@ fn operation(text: &str) -> Result<TxnOp, String> {
     let verb = (!verb.quoted).then(|| utf8(verb.bytes.clone())).transpose()?.unwrap_or_default();
     match (verb.as_str(), rest) {
         ("put", rest) => put_op(rest),
+        ("get" | "del" | "delete", [word]) if is_flag(word, RANGE_FLAGS) => {
+            Err(format!("expected a key, found the flag {}; put it in quotes if it is the key", found(&key_of(word))))
+        }
         ("get", [key]) => Ok(TxnOp::Get { key: key_of(key) }),
         ("del" | "delete", [key]) => Ok(TxnOp::Delete { key: key_of(key) }),
         ("get", rest) => span(&verb, rest).map(TxnOp::List),
         ("del" | "delete", rest) => span(&verb, rest).map(TxnOp::DeleteAll),
         _ => Err(format!("expected put KEY VALUE, get KEY, del KEY or an empty line, found {}", found(text))),
     }
+}
+
+/// Returns whether a word is one of these flags, with or without `=VALUE`.
+fn is_flag(word: &Word, flags: &[&str]) -> bool {
+    let name = word.bytes.split(|byte| *byte == b'=').next();
+    !word.quoted && flags.iter().any(|flag| Some(flag.as_bytes()) == name)
 }
 
 /// Reads `TEXT --prefix`, `KEY --from-key` or `KEY END`.
@@ -165,6 +197,11 @@ fn put_op(words: &[Word]) -> Result<TxnOp, String> {
             continue;
         }
         let (name, given) = text.split_once('=').map_or((text, None), |(name, given)| (name, Some(given.to_owned())));
+        if PUT_FLAGS.contains(&name) {
+            return Err(format!(
+                "{FORM}; kvdb does not support {name}. Put it in quotes if it is the key or the value"
+            ));
+        }
         if !matches!(name, "--ttl" | "--lease") {
             plain.push(next);
             continue;
