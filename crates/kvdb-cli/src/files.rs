@@ -21,6 +21,7 @@ pub(crate) use leased::Leased;
 pub(crate) use name::refusal;
 pub(crate) use scan::{BadName, Scan, Selection, scan};
 pub(crate) use spool::Spool;
+pub(crate) use staging::Staging;
 pub(crate) use write::{write_file, write_stdout, write_tree};
 
 use crate::output::note;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use kvdb::{Error, ErrorKind, Handle, Kvdb as _, ListOptions, Operation, Options, Retry, StoreUri, Target};
+use kvdb::{Error, ErrorKind, Handle, Kvdb, KvdbExt as _, ListOptions, Operation, Options, Retry, StoreUri, Target};
 
 use crate::child::{self, Variables};
 use crate::failure::Failure;
@@ -62,6 +62,11 @@ fn file_owner(uri: &str) -> String {
 /// Whether the store is a file.
 pub(crate) fn is_file(uri: &str) -> bool {
     StoreUri::parse(uri).is_ok_and(|uri| uri.is_file())
+}
+
+/// Returns the path of the store, if it is a file.
+pub(crate) fn file_of(uri: &str) -> Option<PathBuf> {
+    StoreUri::parse(uri).ok().filter(StoreUri::is_file)?.endpoints().pop().map(PathBuf::from)
 }
 
 /// Whether a URI sets this option.
@@ -206,7 +211,12 @@ impl Context {
                     tokio::time::sleep(FILE_RETRY.min(wait.saturating_sub(started.elapsed()))).await;
                 }
                 Err(error) if *error.kind() == ErrorKind::StoreNotFound && missing_file == MissingFile::Empty => {
-                    break kvdb::connect_with("mem:", self.options("mem:")?).await?;
+                    let mut options = self.options("mem:")?;
+                    // A dry run must show the names that the file would store.
+                    if let Some(trims) = parse(uri)?.option("trim_slashes") {
+                        options = options.set("trim_slashes", trims);
+                    }
+                    break kvdb::connect_with("mem:", options).await?;
                 }
                 // Opening a file writes to it.
                 Err(error)
@@ -295,16 +305,31 @@ pub(crate) struct ForeignData {
 impl ForeignData {
     /// Prepares to open it; this does not connect.
     pub(crate) fn new(context: &Context) -> Result<Self, Failure> {
-        let uri = context.uri().to_owned();
+        Self::at(context, context.uri())
+    }
+
+    /// Does the same for a store that the command names instead of `--store`.
+    pub(crate) fn at(context: &Context, uri: &str) -> Result<Self, Failure> {
+        let uri = uri.to_owned();
         // A URI that has the option overrides it, and its user has made a choice.
         let setting = parse(&uri)?.conventions().foreign_data.filter(|(option, _)| !has_option(&uri, option));
         Ok(Self { options: context.options(&uri)?, setting, uri })
     }
 
+    /// Prints the advice if `kv` shows no key in this directory.
+    pub(crate) async fn note_if_hidden(&self, kv: &impl Kvdb, directory: &str) {
+        if self.setting.is_some()
+            && kv.list(directory).limit(1).names().await.is_ok_and(|names| names.is_empty())
+            && let Some(advice) = self.advice(Target::Tree(directory)).await
+        {
+            note(&format!("no key found in {}, but {advice}", describe(&self.uri)));
+        }
+    }
+
     /// Returns what to do if other programs stored data there. Call it only if nothing was found, because it connects again.
-    pub(crate) async fn advice(self, target: Target<'_>) -> Option<String> {
+    pub(crate) async fn advice(&self, target: Target<'_>) -> Option<String> {
         let (option, value) = self.setting?;
-        let plain = kvdb::connect_with(&self.uri, self.options.set(option, value)).await.ok()?;
+        let plain = kvdb::connect_with(&self.uri, self.options.clone().set(option, value)).await.ok()?;
         let found = async { plain.list_opts(target, ListOptions::default()).await?.collect().await }.await;
         // This only serves a hint, so errors do not matter.
         let _ = plain.close().await;

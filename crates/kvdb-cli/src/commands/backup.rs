@@ -16,7 +16,8 @@ Example:
 
 The copy has the state at one revision, with history and leases, and can be opened like any store. It works while another \
 process has the store open, where `cp` can give a broken copy. If that process writes without a pause, the command can \
-fail: then the process must make the backup itself, by `kv.backup(path)`.
+fail: then the process must make the backup itself, by `kv.backup(path)`. If it uses `durability=none`, the copy can \
+lack its last second of writes.
 
 It only works on a store in a file; `kvdb snapshot` writes the keys of any store.")]
 pub(crate) struct Backup {
@@ -28,6 +29,10 @@ impl Run for Backup {
     const READS_ONCE: bool = true;
 
     async fn run(self, context: Context) -> Result<(), Failure> {
+        if self.file.as_os_str() == "-" {
+            let message = "a backup cannot be written to stdout; name a file, or use `kvdb snapshot` to print the keys";
+            return Err(Failure::Usage(message.to_owned()));
+        }
         let kv = match context.open().await {
             Err(Failure::Store(error)) if *error.kind() == ErrorKind::AlreadyOpen => context.open_copy().await?,
             opened => opened?,

@@ -9,7 +9,7 @@ use crate::files::remark_if_ignored;
 use crate::key;
 use crate::output::{self, Color, Output};
 use crate::signals::Signals;
-use crate::store::Context;
+use crate::store::{Context, ForeignData};
 
 /// Print the differences between two stores
 #[derive(Debug, Args)]
@@ -24,7 +24,8 @@ A line has a sign, the key, a tab and the value:
   +  only the second store has the key
   ~  both have it with different values, which are both printed
 
-Long values are cut. Keys are relative to the domain of their store. Revisions, leases and TTLs are not compared.
+Long values are cut. Keys are relative to the domain of their store. Revisions, leases and TTLs are not compared. \
+Names are compared as they are stored, so use `kvdb mirror --dry-run` to check a copy whose slashes were trimmed.
 
 Exit codes: 0 no difference, 1 differences or an error, 2 wrong usage. --store is not used. --domain applies to both stores, \
 and a domain in a URI to its own.")]
@@ -48,21 +49,30 @@ impl Run for Diff {
         remark_if_ignored(context.store_is_argument, "--store", "commands that use one store");
         let mut signals = Signals::listen()?;
         let stores = (self.first.as_str(), self.second.as_str());
+        let foreign_in_first = ForeignData::at(&context, &self.first)?;
+        let foreign_in_second = ForeignData::at(&context, &self.second)?;
+        let diff = async |first: &Handle, second: &Handle, out| {
+            let is_same = self.diff(first, second, out).await?;
+            foreign_in_first.note_if_hidden(first, &self.prefix).await;
+            foreign_in_second.note_if_hidden(second, &self.prefix).await;
+            if is_same { Ok(()) } else { Err(Failure::Exit(1)) }
+        };
         context
-            .with_two_stores(stores, async |first, second, out| signals.interrupt(self.diff(first, second, out)).await)
+            .with_two_stores(stores, async |first, second, out| signals.interrupt(diff(first, second, out)).await)
             .await
     }
 }
 
 impl Diff {
-    async fn diff(&self, first: &Handle, second: &Handle, out: Output) -> Result<(), Failure> {
+    /// Prints the differences. Returns whether there were none.
+    async fn diff(&self, first: &Handle, second: &Handle, out: Output) -> Result<bool, Failure> {
         let mut comparison = Comparison::new(first, second, &self.prefix)?;
         let mut same = true;
         while let Some(difference) = comparison.next().await? {
             same = false;
             out.print(|| self.json(&difference), || self.line(&difference, out))?;
         }
-        if same { Ok(()) } else { Err(Failure::Exit(1)) }
+        Ok(same)
     }
 
     fn line(&self, difference: &Difference, out: Output) -> String {

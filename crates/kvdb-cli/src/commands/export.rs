@@ -7,13 +7,13 @@ use serde_json::json;
 
 use super::Run;
 use crate::failure::Failure;
-use crate::files::{Leased, remark_if_ignored, shown, write_file, write_stdout, write_tree};
+use crate::files::{Leased, Staging, remark_if_ignored, shown, write_file, write_stdout, write_tree};
 use crate::formats::{Format, Writer};
 use crate::key;
 use crate::output::{Output, count_keys, note};
 use crate::signals::Signals;
 use crate::slashes::Subject;
-use crate::store::Context;
+use crate::store::{Context, ForeignData, file_of};
 use crate::terminal::progress_bar;
 
 /// Write all keys at one revision to a file or directory
@@ -68,7 +68,8 @@ impl Run for Export {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        let tree = self.dir || self.path.is_dir() || self.path.as_os_str().as_bytes().ends_with(b"/");
+        let is_directory = self.path.as_os_str() != "-" && self.path.is_dir();
+        let tree = self.dir || is_directory || self.path.as_os_str().as_bytes().ends_with(b"/");
         if tree && self.format.is_some() {
             return Err(Failure::Usage(format!("--format is for a file, but {} is a directory", shown(&self.path))));
         }
@@ -108,10 +109,17 @@ pub(super) async fn write(
     skip_leased: bool,
 ) -> Result<(), Failure> {
     let prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
+    let foreign = ForeignData::new(&context)?;
+    let file = file_of(context.uri());
     context
         .with_store(async |kv, out| {
             let mut leased = Leased::new(skip_leased);
-            Signals::listen()?.interrupt(write_to(kv, &prefixes, &destination, force, &mut leased, out)).await?;
+            let mut staging = Staging::new(force);
+            if let Some(file) = &file {
+                staging.protect(file);
+            }
+            let writing = write_to(kv, &prefixes, &destination, staging, &foreign, &mut leased, out);
+            Signals::listen()?.interrupt(writing).await?;
             // These two formats mark leased keys, so `import` prints the note.
             let marks = matches!(
                 destination,
@@ -129,7 +137,8 @@ async fn write_to(
     kv: &Handle,
     prefixes: &[&str],
     destination: &Destination,
-    force: bool,
+    staging: Staging,
+    foreign: &ForeignData,
     leased: &mut Leased,
     out: Output,
 ) -> Result<(), Failure> {
@@ -139,12 +148,15 @@ async fn write_to(
             "the snapshot may be incomplete: the store hides keys that you may not read; ask for permission to read them",
         );
     }
+    for prefix in if prefixes.is_empty() { &[""] } else { prefixes } {
+        foreign.note_if_hidden(&snapshot, prefix).await;
+    }
     let (path, (keys, bytes)) = match destination {
         Destination::Stdout(writer) => return write_stdout(&snapshot, *writer, leased, out).await,
-        Destination::File(path, writer) => (path, write_file(&snapshot, path, *writer, force, leased).await?),
+        Destination::File(path, writer) => (path, write_file(&snapshot, path, *writer, staging, leased).await?),
         Destination::Directory(path) => {
             let progress = progress_bar(None, "keys");
-            let written = write_tree(&snapshot, path, force, leased, &progress).await;
+            let written = write_tree(&snapshot, path, staging, leased, &progress).await;
             progress.finish_and_clear();
             (path, written?)
         }

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::files::Leased;
 use crate::output::Output;
 use crate::signals::Signals;
-use crate::store::{Context, MissingFile, is_file};
+use crate::store::{Context, ForeignData, MissingFile, is_file};
 use crate::terminal::progress_bar;
 use crate::{arguments, key, outage};
 
@@ -38,8 +38,9 @@ TO also stores the revision that has been copied. After any interruption, the sa
 of FROM does not reach back to it, the stores are compared again; from Consul, ZooKeeper and Redis they always are. Changes that others \
 make in TO are only noticed with --compare.
 
-Without --delete, the command refuses to start if FROM is empty, or if it would delete or overwrite keys that others \
-wrote to TO before its first run or since its last commit. Keys that others write to TO while it runs are not protected.
+Without --delete, the command refuses to start if FROM is empty, or if a comparison would delete or overwrite keys that others \
+wrote to TO before its first run or since its last commit. Keys that others write to TO are no longer protected \
+once the mirror has resumed without a comparison and written again, or if they are written while it runs.
 
 Only one mirror at a time can write to TO. Another one waits for a short time and exits with 5. After a crash, the next \
 mirror can start within a few seconds. Ctrl-C is safe at any time: exit code 0, or 130 with --once.
@@ -103,7 +104,12 @@ impl Run for Mirror {
             outage::outlast(outage::start_limit(&context), connect).await?;
         }
         let stores = (self.from.as_str(), self.to.as_str());
-        context.with_two_stores(stores, async |from, to, out| self.mirror(from, to, out).await).await
+        let foreign = ForeignData::at(&context, &self.from)?;
+        let mirror = async |from: &Handle, to: &Handle, out| {
+            foreign.note_if_hidden(from, &self.prefix).await;
+            self.mirror(from, to, out).await
+        };
+        context.with_two_stores(stores, mirror).await
     }
 }
 

@@ -21,7 +21,7 @@ Examples:
 
 `kvdb import` reads the file. The file is complete or not created at all, and only its owner can read it (mode 0600).")]
 pub(crate) struct Snapshot {
-    /// The file [default: stdout]
+    /// The file, or `-` for stdout [default: stdout]
     file: Option<PathBuf>,
     /// Only the keys below this directory; can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = key::parse)]
@@ -39,8 +39,8 @@ impl Run for Snapshot {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        let destination =
-            self.file.map_or(Destination::Stdout(Writer::DUMP), |file| Destination::File(file, Writer::DUMP));
+        let file = self.file.filter(|file| file.as_os_str() != "-");
+        let destination = file.map_or(Destination::Stdout(Writer::DUMP), |file| Destination::File(file, Writer::DUMP));
         write(context, &self.prefix, destination, self.force, false).await
     }
 }

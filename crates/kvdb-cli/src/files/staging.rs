@@ -1,9 +1,9 @@
 //! Creates many files, either all or none.
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File};
+use std::fs::{DirBuilder, File, Metadata};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use tempfile::TempPath;
@@ -21,6 +21,8 @@ const SYNC_THREADS: usize = 16;
 pub(crate) struct Staging {
     /// Whether to replace existing files.
     force: bool,
+    /// The file of the store, which is not replaced even with `force`.
+    store: Option<Metadata>,
     files: Vec<(TempPath, PathBuf)>,
     /// The directories that it created, parents first.
     created: Vec<PathBuf>,
@@ -28,7 +30,16 @@ pub(crate) struct Staging {
 
 impl Staging {
     pub(crate) fn new(force: bool) -> Self {
-        Self { force, files: Vec::new(), created: Vec::new() }
+        Self { force, store: None, files: Vec::new(), created: Vec::new() }
+    }
+
+    /// Rejects the file of the store as a destination, under any of its names.
+    pub(crate) fn protect(&mut self, store: &Path) {
+        self.store = store.metadata().ok();
+    }
+
+    fn is_store(&self, file: &Metadata) -> bool {
+        self.store.as_ref().is_some_and(|store| store.dev() == file.dev() && store.ino() == file.ino())
     }
 
     /// Returns an error if a file cannot be created at this path.
@@ -37,6 +48,9 @@ impl Staging {
             Ok(found) if found.is_dir() => Err(cannot_create(path, "it is a directory")),
             // The rename would replace the link or the device itself, such as /dev/stdout.
             Ok(found) if !found.is_file() => Err(cannot_create(path, "it is not a regular file; `-` is stdout")),
+            Ok(found) if self.is_store(&found) => {
+                Err(cannot_create(path, "it is the store's own file; name another one"))
+            }
             Ok(_) if !self.force => Err(exists(path)),
             Ok(_) => Ok(()),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),

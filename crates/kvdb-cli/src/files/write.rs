@@ -23,15 +23,14 @@ const MAX_PATH: usize = if cfg!(target_os = "linux") { 4096 } else { 1024 };
 /// Writes a snapshot to a file. Returns the number of keys and the size of the file.
 ///
 /// # Errors
-/// If the file exists and `force` is not set; the snapshot is not read then.
+/// If the file exists and may not be replaced; the snapshot is not read then.
 pub(crate) async fn write_file(
     snapshot: &Snapshot,
     path: &Path,
     writer: Writer,
-    force: bool,
+    mut staging: Staging,
     leased: &mut Leased,
 ) -> Result<(u64, u64), Failure> {
-    let mut staging = Staging::new(force);
     staging.check(path)?;
     let file = staging.create(path)?;
     let failed = |error| cannot_write(path, error);
@@ -60,12 +59,12 @@ pub(crate) async fn write_stdout(
 /// Writes every key of a snapshot as a file below `root`, either all or none. Returns the number of keys and bytes.
 ///
 /// # Errors
-/// If a file exists and `force` is not set, a key is too long for a path, or the disk takes two names for one; nothing is
+/// If a file exists and may not be replaced, a key is too long for a path, or the disk takes two names for one; nothing is
 /// written then.
 pub(crate) async fn write_tree(
     snapshot: &Snapshot,
     root: &Path,
-    force: bool,
+    mut staging: Staging,
     leased: &mut Leased,
     progress: &ProgressBar,
 ) -> Result<(u64, u64), Failure> {
@@ -82,7 +81,6 @@ pub(crate) async fn write_tree(
     let directories: BTreeSet<&str> = names.iter().flat_map(|name| parents(name)).collect();
     let path = |key: &str| path_of(key, directories.contains(key));
 
-    let mut staging = Staging::new(force);
     let mut spelling = Spelling::default();
     let mut parents: BTreeSet<PathBuf> = BTreeSet::new();
     for name in &names {

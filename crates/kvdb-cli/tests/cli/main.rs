@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a panic in a helper fails the test")]
 
 mod admin;
+mod backups;
 mod bad_input;
 mod behaviour;
 mod bench;

@@ -297,3 +297,71 @@ fn the_first_mirror_into_a_store_with_other_keys_needs_delete() {
     assert!(out.ends_with("would create 3 keys; this was a dry run\n"), "{out}");
     assert!(!kvdb.path("new.redb").exists());
 }
+
+#[test]
+fn a_trimming_target_is_previewed_by_its_own_names_and_warns_of_old_ones() {
+    const TRIMMING: &str = "redb:other.redb?trim_slashes=true";
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["--store", ONE, "put", "/config/1", "new"]);
+    let preview = kvdb.run(&["mirror", ONE, TRIMMING, "--dry-run"]).out;
+    assert!(preview.contains("config/1") && !preview.contains("/config"), "{preview}");
+    kvdb.ok(&["--store", OTHER, "put", "config/1/", "old"]);
+    let ran = kvdb.run(&["mirror", ONE, TRIMMING, "--once"]);
+    assert!(ran.code == 0 && ran.err.matches("`config/1/`").count() == 1, "{ran:?}");
+    assert_eq!(kvdb.ok(&["--store", OTHER, "get", "config/1"]).trim(), "new");
+}
+
+/// `first` and `same` are two spellings of one source. Each of `others` has other keys on the same server.
+fn assert_sources_are_distinguished(first: &str, same: &str, others: &[String]) {
+    let kvdb = Kvdb::new();
+    let succeeds = |arguments: &[&str]| kvdb.fails(0, arguments);
+    for (source, value) in [(first, "1"), (same, "2")] {
+        succeeds(&["--store", source, "put", "staging", value]);
+        succeeds(&["mirror", source, OTHER, "--once"]);
+    }
+    for other in others {
+        // Its revision must not be behind the position, which a mirror refuses for another reason.
+        for key in ["a", "b", "c", "d"] {
+            succeeds(&["--store", other, "put", key, "1"]);
+        }
+        let ran = kvdb.run(&["mirror", other, OTHER, "--once"]);
+        assert!(ran.code != 0 && ran.err.contains("`staging`") && ran.err.contains("--delete"), "{other}: {ran:?}");
+    }
+    succeeds(&["mirror", &others[0], OTHER, "--once", "--delete"]);
+    succeeds(&["diff", &others[0], OTHER]);
+}
+
+#[test]
+#[ignore = "needs a server: ./test command"]
+fn another_database_or_schema_of_postgres_is_another_source() {
+    let server = kvdb_servers::Postgres::start(kvdb_servers::PostgresSetup::default()).unwrap();
+    server.psql(0, "postgres", "CREATE DATABASE prod").unwrap();
+    server.psql(0, "postgres", "CREATE DATABASE kvdb").unwrap();
+    let uri = format!("postgres://kvdb@127.0.0.1:{}", server.member(0).unwrap().port());
+    let others = [format!("{uri}/prod"), format!("{uri}?schema=prod")];
+    assert_sources_are_distinguished(&uri, &format!("{uri}/kvdb?schema=kvdb"), &others);
+}
+
+#[test]
+#[ignore = "needs a server: ./test command"]
+fn another_database_or_prefix_of_redis_is_another_source() {
+    let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default()).unwrap();
+    let uri = format!("redis://127.0.0.1:{}", server.member(0).unwrap().port());
+    assert_sources_are_distinguished(&uri, &format!("{uri}/0"), &[format!("{uri}/1"), format!("{uri}?prefix=prod")]);
+}
+
+#[test]
+#[ignore = "needs a server: ./test command"]
+fn another_datacenter_of_consul_is_another_source() {
+    let [near, _far] = kvdb_servers::Consul::two_datacenters(kvdb_servers::ConsulSetup::default()).unwrap();
+    let uri = format!("consul://127.0.0.1:{}/app", near.member(0).unwrap().port());
+    assert_sources_are_distinguished(&uri, &uri, &[format!("{uri}?datacenter=dc2")]);
+}
+
+#[test]
+#[ignore = "needs a server: ./test command"]
+fn another_layout_of_zookeeper_is_another_source() {
+    let server = kvdb_servers::ZooKeeper::start(kvdb_servers::ZooKeeperSetup::default()).unwrap();
+    let uri = format!("zk://127.0.0.1:{}/app", server.member(0).unwrap().port());
+    assert_sources_are_distinguished(&uri, &format!("{uri}?layout=native"), &[format!("{uri}?layout=plain")]);
+}

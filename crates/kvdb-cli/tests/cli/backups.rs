@@ -1,0 +1,78 @@
+//! A backup is complete or fails, and leaves its store as it was.
+
+use crate::command::Kvdb;
+
+#[test]
+fn a_dash_is_stdout_and_never_a_file() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["put", "a", "1"]);
+    let dump = kvdb.ok(&["snapshot"]);
+    assert_eq!(kvdb.ok(&["snapshot", "-"]), dump);
+    assert!(kvdb.fails(2, &["backup", "-"]).contains("kvdb snapshot"));
+    assert!(!kvdb.path("-").exists());
+    std::fs::create_dir(kvdb.path("-")).unwrap();
+    assert_eq!(kvdb.ok(&["export", "-"]), dump);
+}
+
+#[test]
+fn an_export_does_not_replace_its_own_store() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["put", "kvdb.redb", "1"]);
+    std::os::unix::fs::symlink("kvdb.redb", kvdb.path("link")).unwrap();
+    for store in ["redb:kvdb.redb", "redb:link", "redb:kvdb.redb?copy=true"] {
+        for [command, path] in [["export", "kvdb.redb"], ["snapshot", "./kvdb.redb"], ["export", "."]] {
+            let ran = kvdb.run(&["--store", store, command, path, "--force"]);
+            assert!(ran.code != 0 && ran.err.contains("the store's own file"), "{ran:?}");
+        }
+    }
+    assert_eq!(kvdb.ok(&["get", "kvdb.redb"]).trim(), "1");
+}
+
+#[test]
+fn an_invalid_option_creates_no_file() {
+    let kvdb = Kvdb::new();
+    for option in ["lock_ttl=soon", "trim_slashes=maybe", "domain=_kvdb"] {
+        assert_ne!(kvdb.run(&["--store", &format!("redb:a.redb?{option}"), "put", "a", "1"]).code, 0);
+        assert!(!kvdb.path("a.redb").exists(), "{option}");
+    }
+}
+
+#[test]
+fn only_a_write_applies_the_limits_of_the_history() {
+    const SHORT: &str = "redb:kvdb.redb?history_revisions=2";
+    let kvdb = Kvdb::new();
+    for value in 0..6 {
+        kvdb.ok(&["put", "a", &value.to_string()]);
+    }
+    kvdb.ok(&["put", "expiring", "1", "--ttl", "1s"]);
+    let history = || kvdb.run(&["history", "a"]).out;
+    let whole = history();
+    for line in ["wait expiring --absent", "get a", "ls", "backup copy", "snapshot", "status", "txn", "compact 1"] {
+        let arguments: Vec<_> = ["--store", SHORT].into_iter().chain(line.split(' ')).collect();
+        let ran = kvdb.run_with(&arguments, b"\nget a\n");
+        assert_eq!(ran.code, 0, "{ran:?}");
+        assert_eq!(history(), whole, "{line}");
+    }
+    kvdb.ok(&["--store", SHORT, "put", "b", "1"]);
+    assert!(history().len() < whole.len());
+}
+
+#[test]
+#[ignore = "needs a server: ./test command"]
+fn an_empty_copy_of_plain_zookeeper_data_has_a_note() {
+    let server = kvdb_servers::ZooKeeper::start(kvdb_servers::ZooKeeperSetup::default()).unwrap();
+    let uri = &format!("zk://127.0.0.1:{}/app", server.member(0).unwrap().port());
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["--store", &format!("{uri}?layout=plain"), "put", "theirs", "1"]);
+    for arguments in [
+        &["--store", uri, "export", "a.json"][..],
+        &["--store", uri, "snapshot"],
+        &["mirror", uri, "mem:", "--once"],
+        &["mirror", uri, "mem:", "--dry-run"],
+        &["diff", uri, "mem:"],
+        &["diff", "mem:", uri],
+    ] {
+        assert!(kvdb.fails(0, arguments).contains("`?layout=plain`"), "{arguments:?}");
+    }
+    kvdb.ok(&["--store", uri, "snapshot", "--prefix", "nothing"]);
+}
