@@ -57,6 +57,23 @@ pub fn names<T: DeserializeOwned>() -> &'static [&'static str] {
     parse::fields::<T>().unwrap_or_default()
 }
 
+/// Reads the value of a boolean option.
+#[doc(hidden)] // For backends.
+#[must_use]
+pub fn boolean(text: &str) -> Option<bool> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "1" | "yes" | "on" => Some(true),
+        "false" | "0" | "no" | "off" => Some(false),
+        _ => None,
+    }
+}
+
+/// Logs that two names of one option have different values. The values may be secrets, so they are left out.
+#[doc(hidden)] // For backends.
+pub fn warn_of_conflict(used: &str, ignored: &str) {
+    tracing::warn!(target: "kvdb::notice", "the options `{used}` and `{ignored}` disagree, and `{used}` is used: remove one");
+}
+
 /// Options of every store.
 const COMMON: &[&str] =
     &["timeout", "connect_wait", "lock_ttl", "lock_wait", "lock_hold", "lock_layout", "trim_slashes", "compat"];
@@ -108,13 +125,20 @@ impl Options {
     #[must_use]
     pub fn set(mut self, name: &str, value: impl fmt::Display) -> Self {
         let alias = ALIASES.iter().find(|(theirs, _)| *theirs == name).map(|(_, ours)| *ours);
-        let name = alias.unwrap_or(name);
+        let value = value.to_string();
+        let ours = alias.unwrap_or(name);
+        let earlier = ALIASES.iter().find(|(_, known)| *known == ours && self.from_go.contains(ours));
+        let earlier = earlier.map_or(ours, |(theirs, _)| theirs);
+        if earlier != name && self.get(ours).is_some_and(|old| !old.is_empty() && old != value) {
+            warn_of_conflict(name, earlier);
+        }
+        let name = ours;
         if alias.is_some() {
             self.from_go.insert(name.to_owned());
         } else {
             self.from_go.remove(name);
         }
-        self.map.insert(name.to_owned(), value.to_string());
+        self.map.insert(name.to_owned(), value);
         self
     }
 

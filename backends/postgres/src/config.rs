@@ -112,6 +112,8 @@ pub(crate) struct Extras {
     pub(crate) hides_name: bool,
     /// `ssl_min_protocol_version=TLSv1.3`. Versions below 1.2 are never used.
     pub(crate) needs_tls_1_3: bool,
+    /// `sslmode=require`, which a unix socket ignores even if another option has raised the mode for TCP.
+    pub(crate) exempts_sockets: bool,
 }
 
 impl Extras {
@@ -122,10 +124,18 @@ impl Extras {
         let rewrite_tables = rewrite_tables.map_err(|_| invalid("`rewrite_tables` is true or false"))?;
         let rest = options.clone().except(&["rewrite_tables"]);
         let mut rest = Rest(if create_on_write { rest.without("create") } else { rest });
+        if options
+            .get("keepalives_count")
+            .zip(options.get("keepalives_retries"))
+            .is_some_and(|(one, other)| one != other)
+        {
+            kvdb_core::options::warn_of_conflict("keepalives_count", "keepalives_retries");
+        }
         let extras = Self {
             password_file: options.password_file().map(PathBuf::from),
             create_on_write,
             rewrite_tables,
+            exempts_sockets: options.get("sslmode") == Some("require"),
             lists: Lists { host: rest.text("host"), hostaddr: rest.text("hostaddr"), port: rest.text("port") },
             keepalives: Keepalives {
                 is_off: rest.number("keepalives")? == Some(0),
@@ -211,7 +221,7 @@ impl PostgresConfig {
     /// # Errors
     /// `InvalidConfig` naming the option.
     pub fn read(options: &Options) -> Result<Self> {
-        let config: Self = dialects::translate(options)?.backend_config()?;
+        let config: Self = dialects::translate(&dialects::settle_sslmode(options))?.backend_config()?;
         config.check()?;
         Ok(config)
     }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use kvdb_core::options::warn_of_conflict;
 use kvdb_core::{Options, Result};
 use kvdb_net::invalid;
 
@@ -130,10 +131,35 @@ fn without_connect_timeout(options: Options) -> Result<Options> {
     Ok(options.set("dial_timeout", format!("{}ms", limit.as_millis())))
 }
 
-fn sslmode(mut options: Options) -> Result<Options> {
-    let has = |options: &Options, name: &str, values: &[&str]| {
-        options.get(name).is_some_and(|given| values.iter().any(|value| given.eq_ignore_ascii_case(value)))
+/// Settles what other drivers' options ask for beside an explicit `sslmode`. Those that ask for a check of the certificate
+/// raise the mode. Against all others, `sslmode` wins.
+pub(crate) fn settle_sslmode(options: &Options) -> Options {
+    let Some(given) = options.get("sslmode").filter(|mode| ENCRYPTED.contains(mode)) else { return options.clone() };
+    let mode = if has(options, "sslaccept", &["strict"]) || has(options, "ssl", &["verify-full"]) {
+        "verify-full"
+    } else if given == "require" && has(options, "ssl", &["verify-ca"]) {
+        "verify-ca"
+    } else {
+        given
     };
+    for (name, values, disagrees) in [
+        ("transport_scheme", &["https"][..], mode != "verify-full"),
+        ("transport_scheme", &["http"], true),
+        ("sslaccept", &["accept_invalid_certs"], mode != "require"),
+        ("ssl", &["false", "0", "disable"], true),
+    ] {
+        if disagrees && has(options, name, values) {
+            warn_of_conflict("sslmode", name);
+        }
+    }
+    options.clone().set("sslmode", mode)
+}
+
+fn has(options: &Options, name: &str, values: &[&str]) -> bool {
+    options.get(name).is_some_and(|given| values.iter().any(|value| given.eq_ignore_ascii_case(value)))
+}
+
+fn sslmode(mut options: Options) -> Result<Options> {
     for (name, values, default) in ASK_FOR_TLS {
         if has(&options, name, values) {
             let mode = options.get("sslmode").unwrap_or(default).to_owned();

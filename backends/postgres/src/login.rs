@@ -1,8 +1,8 @@
 //! Logs in to one server: with which password, and with or without TLS.
 
 use std::error::Error as _;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Once};
 
 use kvdb_core::{Error, ErrorKind, Result, Secret};
 use kvdb_net::{Credential, invalid, tls_problem};
@@ -14,6 +14,7 @@ use crate::config::{ChannelBinding, Extras, PostgresConfig, SslMode};
 use crate::error::login_error;
 use crate::link::Link;
 use crate::passfile;
+use crate::schema::NOTICE;
 use crate::signal::Signal;
 use crate::socket::Route;
 use crate::tls::Tls;
@@ -25,6 +26,7 @@ pub(crate) struct Login {
     password: Credential,
     tls: Option<(Arc<ClientConfig>, SslMode)>,
     signal: Arc<Signal>,
+    fallback_warning: Once,
 }
 
 /// Why one attempt to log in has failed.
@@ -53,14 +55,16 @@ impl Login {
         extras: &Extras,
         signal: &Arc<Signal>,
     ) -> Result<Self> {
-        let tls = config.tls()?.map(|(mut tls, mode)| {
+        let is_exempt = extras.exempts_sockets && servers.iter().all(|server| server.socket().is_some());
+        let tls = if is_exempt { None } else { config.tls()? };
+        let tls = tls.map(|(mut tls, mode)| {
             tls.enable_sni = !extras.hides_name;
             (Arc::new(tls), mode)
         });
         for server in servers {
             if server.socket().is_none() {
                 config.server_name(server)?;
-            } else if matches!(tls, Some((_, SslMode::VerifyCa | SslMode::VerifyFull))) {
+            } else if !extras.exempts_sockets && matches!(tls, Some((_, SslMode::VerifyCa | SslMode::VerifyFull))) {
                 return Err(invalid(
                     "`sslmode` or PGSSLMODE asks for the server's certificate, but a unix socket has no TLS: set \
                      `sslmode=disable`, or name a host",
@@ -69,7 +73,14 @@ impl Login {
         }
         // With an empty password, the server's refusal names the password as the reason.
         let password = Credential::new(config.password.clone().unwrap_or_default(), extras.password_file.clone());
-        Ok(Self { config: config.clone(), extras: extras.clone(), password, tls, signal: Arc::clone(signal) })
+        Ok(Self {
+            config: config.clone(),
+            extras: extras.clone(),
+            password,
+            tls,
+            signal: Arc::clone(signal),
+            fallback_warning: Once::new(),
+        })
     }
 
     /// Opens a connection that is logged in.
@@ -113,7 +124,17 @@ impl Login {
         if !(is_optional && first.had_tls && may_work_in_plain_text) {
             return Err(first.error);
         }
-        self.attempt(server, route, password, None).await.map_err(|second| {
+        let second = self.attempt(server, route, password, None).await;
+        if second.is_ok() && first.cause == Cause::Handshake {
+            self.fallback_warning.call_once(|| {
+                tracing::warn!(
+                    target: NOTICE,
+                    "the TLS handshake with {server} failed, so kvdb uses plain text ({}); `sslmode=require` forbids that",
+                    first.error.message()
+                );
+            });
+        }
+        second.map_err(|second| {
             // The better error is that of the kind of connection which the server accepts.
             let is_wrong_kind = matches!(second.cause, Cause::Rules | Cause::Handshake);
             if is_wrong_kind { first.error } else { second.error }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::options::duration;
+use kvdb_core::options::{boolean, warn_of_conflict};
 use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{Connector, Credential, Endpoint, TlsOptions, invalid, parse_endpoints};
 use serde::Deserialize;
@@ -108,10 +109,25 @@ const IGNORED: &str = "socket_timeout socket_connect_timeout socket_keepalive re
     min_retry_backoff max_retry_backoff pool_fifo pool_size pool_timeout min_idle_conns max_idle_conns max_active_conns \
     conn_max_idle_time conn_max_lifetime idle_timeout max_conn_age family";
 
-/// Translates the options in the URLs of other clients. Our own name of an option wins.
+/// Translates the options in the URLs of other clients. Our own name of an option wins, except that `ssl=true` turns TLS on.
 pub(crate) fn own_options(mut options: Options) -> Options {
-    if options.get("ssl_cert_reqs").is_some_and(|wanted| ["none", "cert_none"].contains(&&*wanted.to_lowercase())) {
-        options = options.set("skip_verify", true);
+    if let Some(wanted) = options.get("ssl_cert_reqs") {
+        let skips = ["none", "cert_none"].contains(&&*wanted.to_lowercase());
+        let disagrees = |name| options.get(name).and_then(boolean) == Some(!skips);
+        let has_own = options.get("insecure_skip_verify").is_some();
+        if disagrees("insecure_skip_verify") {
+            warn_of_conflict("insecure_skip_verify", "ssl_cert_reqs");
+        } else if !has_own && disagrees("skip_verify") {
+            let [used, ignored] =
+                if skips { ["ssl_cert_reqs", "skip_verify"] } else { ["skip_verify", "ssl_cert_reqs"] };
+            warn_of_conflict(used, ignored);
+        }
+        if skips && !has_own {
+            options = options.set("skip_verify", true);
+        }
+    }
+    if options.get("ssl").and_then(boolean) == Some(true) {
+        options = options.set("tls", true);
     }
     for (theirs, ours) in [
         ("ssl", "tls"),
@@ -121,6 +137,11 @@ pub(crate) fn own_options(mut options: Options) -> Options {
         ("skip_verify", "insecure_skip_verify"),
         ("virtual_host", "db"),
     ] {
+        if let Some((own, other)) = options.get(ours).zip(options.get(theirs))
+            && boolean(own).ok_or(own) != boolean(other).ok_or(other)
+        {
+            warn_of_conflict(ours, theirs);
+        }
         let value = options.get(ours).or(options.get(theirs)).map(str::to_owned);
         options = value.into_iter().fold(options.except(&[theirs]), |options, value| options.set(ours, value));
     }

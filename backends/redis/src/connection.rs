@@ -6,16 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Result, Secret};
-use kvdb_net::{Call, ConnectError, invalid, locked, within};
+use kvdb_net::{Call, ConnectError, invalid, locked, tls_problem, within};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, Pipeline, RedisConnectionInfo, ServerError, Value, cmd};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use tokio_util::io::InspectReader;
 
 use crate::config::{Address, Settings};
 use crate::error::{SILENT_HANDSHAKE, broken, no_tls, refused, refused_by_sentinel, unconnected};
+use crate::inspected::Inspected;
 use crate::script::text;
 
 /// How long a connection may send nothing while a reply is due, before another connection is tried.
@@ -45,6 +45,8 @@ pub(crate) struct Connection {
     driver: JoinHandle<()>,
     /// Each byte from the server clears it.
     awaited: Arc<Mutex<Option<Awaited>>>,
+    /// The TLS error that has ended the connection. The client crate drops an error that arrives while no call is waiting.
+    tls_error: Arc<Mutex<Option<Error>>>,
     /// The fields of the reply to HELLO.
     hello: HashMap<String, String>,
 }
@@ -103,7 +105,8 @@ impl Connection {
             let mut connection = Self::start(address, stream).await?;
             connection.peer = peer;
             connection.is_sentinel = is_sentinel;
-            connection.log_in(settings).await?;
+            // With TLS 1.3, a server rejects the client's certificate after the handshake. No write is in flight yet.
+            connection.log_in(settings).await.map_err(|error| locked(&connection.tls_error).take().unwrap_or(error))?;
             accept(&connection).map(|()| connection)
         };
         let connector = &settings.connector;
@@ -139,7 +142,14 @@ impl Connection {
     async fn start(address: &Address, stream: kvdb_net::Connection) -> Result<Self> {
         let awaited = Arc::new(Mutex::new(None));
         let cleared = Arc::clone(&awaited);
-        let stream = InspectReader::new(stream, move |_| *locked(&cleared) = None);
+        let tls_error = Arc::new(Mutex::new(None));
+        let noted = Arc::clone(&tls_error);
+        let on_read = move |read: &std::io::Result<()>| match read.as_ref().map_err(|error| tls_problem(error)) {
+            Ok(()) => *locked(&cleared) = None,
+            Err(Some((kind, advice))) => *locked(&noted) = Some(Error::new(kind, advice)),
+            Err(None) => {}
+        };
+        let stream = Inspected { stream, on_read };
         // The crate sends nothing by itself, and leaves all time limits to the caller.
         let info = RedisConnectionInfo::default().set_skip_set_lib_name();
         let config = AsyncConnectionConfig::new().set_response_timeout(None);
@@ -153,6 +163,7 @@ impl Connection {
             calls,
             driver: tokio::spawn(driver),
             awaited,
+            tls_error,
             hello: HashMap::new(),
         })
     }

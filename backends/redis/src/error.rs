@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvdb_core::backend::Recovery;
 use kvdb_core::{Error, ErrorKind, Key, Result, Retry};
 use kvdb_net::Effect::{NotDone, Refused, Unreadable};
-use kvdb_net::{Call, ConnectError, Failure, root_cause, tls_problem};
+use kvdb_net::{Call, ConnectError, Failure, root_cause};
 use redis::{RedisError, ServerError};
 
 use crate::script::Values;
@@ -98,13 +98,8 @@ pub(crate) fn failed(status: &str, mut details: Values) -> Result<Error> {
 
 /// Returns the error of a call that got no reply.
 pub(crate) fn broken(error: &RedisError, call: Call) -> Error {
-    match tls_problem(error) {
-        Some((kind, advice)) => Error::new(kind, advice),
-        None => {
-            let message = format!("the connection to the server broke: {}", root_cause(error));
-            Failure::new(ErrorKind::Unavailable, kvdb_net::Effect::Unknown, message).error(call)
-        }
-    }
+    let message = format!("the connection to the server broke: {}", root_cause(error));
+    Failure::new(ErrorKind::Unavailable, kvdb_net::Effect::Unknown, message).error(call)
 }
 
 /// Returns the error of a failed TLS handshake, with advice in the words of this store.

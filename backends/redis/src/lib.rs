@@ -14,6 +14,7 @@ mod connection;
 mod conventions;
 mod error;
 mod info;
+mod inspected;
 mod lease;
 mod link;
 mod list;

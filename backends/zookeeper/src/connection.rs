@@ -100,6 +100,13 @@ pub(crate) async fn present_zxid(connector: &Connector, endpoint: &Endpoint) -> 
 
 /// A server gives no reason when it closes a connection that is above its limit.
 fn explain(error: ConnectError) -> Error {
+    // This store does not have the option that the usual advice names.
+    if let Some((kind, advice)) = kvdb_net::tls_problem(&error)
+        && advice.contains("`server_name`")
+    {
+        let advice = "the server's certificate is for other names: use one of them as the endpoint's host";
+        return Error::new(kind, advice).with_source(error);
+    }
     if !error.is_closed() && !matches!(error, ConnectError::Closed(_)) {
         return error.into();
     }
@@ -154,5 +161,17 @@ mod tests {
         let (granted, _stream) = tokio::join!(granted_timeout(&connector, &endpoint, Duration::from_millis(1)), server);
         let error = granted.unwrap_err();
         assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, Retry::Safe));
+    }
+}
+
+#[cfg(test)]
+mod advice_tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_for_a_wrong_name_needs_no_option_that_this_store_rejects() {
+        let error = explain(ConnectError::Tls(rustls::CertificateError::NotValidForName.into()));
+        assert_eq!(error, ErrorKind::Unauthenticated);
+        assert!(error.message().contains("other names") && !error.message().contains("server_name"), "{error}");
     }
 }

@@ -25,6 +25,7 @@ mod pem;
 mod pool;
 mod range;
 mod renewed;
+mod resumption;
 mod tls;
 mod verify;
 mod x509;

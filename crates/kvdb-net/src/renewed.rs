@@ -1,6 +1,8 @@
 //! Certificates that are renewed while the process runs, as cert-manager and Vault do.
 
 use std::fmt;
+#[cfg(unix)]
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
@@ -14,7 +16,7 @@ pub(crate) struct Renewed<T> {
     files: Vec<PathBuf>,
     read: Box<dyn Fn() -> Result<Arc<T>> + Send + Sync>,
     /// When the files were last modified, and what they contained.
-    current: Mutex<(Vec<Option<SystemTime>>, Arc<T>)>,
+    current: Mutex<(Vec<Option<Stamp>>, Arc<T>)>,
 }
 
 impl<T> Renewed<T> {
@@ -41,8 +43,25 @@ impl<T> Renewed<T> {
     }
 }
 
-fn modified(files: &[PathBuf]) -> Vec<Option<SystemTime>> {
-    files.iter().map(|file| file.metadata().and_then(|file| file.modified()).ok()).collect()
+/// Identifies one state of a file. A new file can have the time of the old one, and `chmod` can make a file readable.
+#[derive(PartialEq)]
+struct Stamp {
+    modified: Option<SystemTime>,
+    #[cfg(unix)]
+    inode: u64,
+    #[cfg(unix)]
+    status_changed: [i64; 2],
+}
+
+fn modified(files: &[PathBuf]) -> Vec<Option<Stamp>> {
+    let stamp = |file: std::fs::Metadata| Stamp {
+        modified: file.modified().ok(),
+        #[cfg(unix)]
+        inode: file.ino(),
+        #[cfg(unix)]
+        status_changed: [file.ctime(), file.ctime_nsec()],
+    };
+    files.iter().map(|file| file.metadata().ok().map(stamp)).collect()
 }
 
 impl<T> fmt::Debug for Renewed<T> {

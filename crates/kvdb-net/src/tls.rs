@@ -16,10 +16,10 @@ use rustls_platform_verifier::BuilderVerifierExt as _;
 
 use crate::connect::ConnectError;
 use crate::options::{invalid, set};
-use crate::pem;
 use crate::renewed::Renewed;
 use crate::verify::{Check, Verifier};
 use crate::x509::Certificate;
+use crate::{pem, resumption};
 
 /// The options of TLS. Each field has the name of its option; an empty one is not set.
 ///
@@ -89,7 +89,20 @@ impl<'a> TlsOptions<'a> {
     }
 
     fn config(&self, check: Check) -> Result<ClientConfig> {
+        let files: Vec<_> = self.files().into_iter().filter_map(|(_, path)| path).collect();
+        let resumption = resumption::until_changed(&files)?;
+        let mut config = self.read_files(check)?;
+        config.resumption = resumption;
+        Ok(config)
+    }
+
+    fn read_files(&self, check: Check) -> Result<ClientConfig> {
         let [trusted, ca, (_, certificate), (_, key)] = self.files();
+        if let [(used, Some(one)), (ignored, Some(other))] = [trusted, ca]
+            && one != other
+        {
+            kvdb_core::options::warn_of_conflict(used, ignored);
+        }
         let identity = match (certificate, key) {
             (None, None) => None,
             (Some(certificate), Some(key)) => Some((certificate, key)),
@@ -256,7 +269,7 @@ fn server_certificate(problem: &CertificateError) -> &'static str {
             "the server's certificate is for other names: set `server_name` to one of them, or use it as endpoint"
         }
         CertificateError::Revoked => "the server's certificate was revoked: renew it",
-        _ => "the server's certificate is not accepted: see `ca_file` and `server_name`",
+        _ => "the server's certificate is not accepted: check it and `ca_file`",
     }
 }
 

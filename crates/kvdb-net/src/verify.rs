@@ -3,9 +3,11 @@
 //! rustls decides first. Two kinds that it refuses are accepted, because they prove as much as was asked for: a certificate
 //! that is itself in `ca_file`, and one of version 1 that an authority in `ca_file` has signed, if names are not checked.
 //! Only rustls can check name constraints, so there is no exception for an authority that has them.
+//!
+//! rustls takes every entry of `ca_file` for a CA. An entry with `CA:FALSE` is therefore kept apart, as a pin.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use kvdb_core::Result;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -38,15 +40,83 @@ pub(crate) enum Check {
 }
 
 /// The content of `ca_file`.
+struct TrustFile {
+    /// `None` if the file has only pins.
+    issuers: Option<Authorities>,
+    pins: Vec<Pin>,
+}
+
+/// An entry with `CA:FALSE`. It vouches only for certificates with its own key, such as its renewal, and for its own names.
+struct Pin {
+    certificate: Certificate,
+    der: CertificateDer<'static>,
+    authority: Authorities,
+}
+
+/// What a server has presented.
+#[derive(Clone, Copy)]
+struct Presented<'a> {
+    end_entity: &'a CertificateDer<'a>,
+    intermediates: &'a [CertificateDer<'a>],
+    name: &'a ServerName<'a>,
+    now: UnixTime,
+}
+
+impl TrustFile {
+    fn read(option: &str, path: &Path, check: Check, provider: &Arc<CryptoProvider>) -> Result<Self> {
+        let trust = |entries| Authorities::new(entries, option, path, provider);
+        let mut issuers = Vec::new();
+        let mut pins = Vec::new();
+        for der in certificates(option, path)? {
+            match Certificate::parse(&der).filter(|entry| check != Check::Strict && entry.is_end_entity()) {
+                Some(certificate) => pins.push(Pin { certificate, authority: trust(vec![der.clone()])?, der }),
+                None => issuers.push(der),
+            }
+        }
+        let issuers = if issuers.is_empty() && !pins.is_empty() { None } else { Some(trust(issuers)?) };
+        Ok(Self { issuers, pins })
+    }
+
+    /// Returns the entries that vouch for a server.
+    fn verify(
+        &self,
+        server: Presented<'_>,
+        check: Check,
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> Result<&Authorities, rustls::Error> {
+        let mut verdict = match &self.issuers {
+            Some(issuers) => issuers.verify(server, check, algorithms).map(|_| issuers),
+            None => Err(CertificateError::UnknownIssuer.into()),
+        };
+        let key = Certificate::parse(server.end_entity).map(|certificate| certificate.public_key);
+        for pin in self.pins.iter().filter(|pin| Some(&pin.certificate.public_key) == key.as_ref()) {
+            verdict = verdict.or_else(|_| {
+                if check != Check::AnyName {
+                    check_name(&pin.certificate, &pin.der, server.name)?;
+                }
+                pin.authority.verify(server, check, algorithms).map(|_| &pin.authority)
+            });
+        }
+        verdict
+    }
+}
+
+/// Entries of `ca_file` that rustls uses as trust anchors.
 struct Authorities {
+    expiry_warning: Once,
     verifier: Arc<WebPkiServerVerifier>,
     certificates: Vec<Certificate>,
 }
 
 impl Authorities {
-    fn read(option: &str, path: &Path, provider: &Arc<CryptoProvider>) -> Result<Self> {
+    fn new(
+        entries: Vec<CertificateDer<'_>>,
+        option: &str,
+        path: &Path,
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Self> {
         let (mut roots, mut parsed) = (RootCertStore::empty(), Vec::new());
-        for certificate in certificates(option, path)? {
+        for certificate in entries {
             parsed.extend(Certificate::parse(&certificate));
             roots.add(certificate).map_err(|source| {
                 invalid(format!("`{option}`: `{}` has a certificate that cannot be read", shown(path)))
@@ -56,7 +126,61 @@ impl Authorities {
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
             .build()
             .map_err(|source| invalid(format!("`{option}` has no usable CA certificate")).with_source(source))?;
-        Ok(Self { verifier, certificates: parsed })
+        Ok(Self { expiry_warning: Once::new(), verifier, certificates: parsed })
+    }
+
+    fn verify(
+        &self,
+        server: Presented<'_>,
+        check: Check,
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let Presented { end_entity, intermediates, name, now } = server;
+        let any_name = check == Check::AnyName;
+        let refusal = match self.verifier.verify_server_cert(end_entity, intermediates, name, &[], now) {
+            // The name is checked last.
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if any_name => return Ok(ServerCertVerified::assertion()),
+            Err(refusal) if check != Check::Strict => refusal,
+            verdict => return verdict,
+        };
+        let Some(certificate) = Certificate::parse(end_entity) else { return Err(refusal) };
+        // Version 1 has no purposes, so a client with a host's name as its user name could pose as that host.
+        if !self.contain(&certificate) {
+            if !(any_name && certificate.is_version_1) {
+                return Err(refusal);
+            }
+            match self.issuer_of(&certificate, algorithms) {
+                None => return Err(CertificateError::UnknownIssuer.into()),
+                Some(issuer) if issuer.has_name_constraints() => return Err(refusal),
+                Some(_) => {}
+            }
+        }
+        check_use(&certificate, now)?;
+        if !certificate.is_version_1 {
+            // This refuses critical extensions that are unknown.
+            ParsedCertificate::try_from(end_entity)?;
+        }
+        if !any_name {
+            check_name(&certificate, end_entity, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    /// Warns if the entries that the server's chain leads to have all expired. Other entries of a bundle do not matter.
+    fn warn_if_expired(&self, server: Presented<'_>) {
+        let chain: Vec<_> =
+            server.intermediates.iter().chain([server.end_entity]).filter_map(|der| Certificate::parse(der)).collect();
+        let used = self.certificates.iter().filter(|known| chain.iter().any(|link| link.issuer == known.subject));
+        if let Some(newest) = used.max_by_key(|known| known.validity.1)
+            && check_use(newest, server.now) == Err(CertificateError::Expired)
+        {
+            let name = newest.common_name().unwrap_or_default();
+            self.expiry_warning.call_once(|| {
+                tracing::warn!(target: "kvdb::notice", "the certificate {name:?} in `ca_file` has expired, but is still trusted: renew it");
+            });
+        }
     }
 
     fn contain(&self, certificate: &Certificate) -> bool {
@@ -75,7 +199,7 @@ impl Authorities {
 #[derive(Debug)]
 pub(crate) struct Verifier {
     /// `None` accepts every certificate.
-    trusted: Option<(Renewed<Authorities>, Check)>,
+    trusted: Option<(Renewed<TrustFile>, Check)>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -88,7 +212,7 @@ impl Verifier {
     /// Trusts the certificates in the file that `option` names.
     pub(crate) fn of(option: &'static str, path: &Path, check: Check, provider: &Arc<CryptoProvider>) -> Result<Self> {
         let (file, shared) = (path.to_owned(), Arc::clone(provider));
-        let authorities = Renewed::new(&[path], move || Authorities::read(option, &file, &shared).map(Arc::new))?;
+        let authorities = Renewed::new(&[path], move || TrustFile::read(option, &file, check, &shared).map(Arc::new))?;
         Ok(Self { trusted: Some((authorities, check)), ..Self::any(provider) })
     }
 }
@@ -99,39 +223,19 @@ impl ServerCertVerifier for Verifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some((authorities, check)) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
-        let (authorities, any_name) = (authorities.current(), *check == Check::AnyName);
-        let refusal = match authorities.verifier.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
-        {
-            // The name is checked last.
+        let server = Presented { end_entity, intermediates, name, now };
+        match authorities.current().verify(server, *check, &self.algorithms) {
+            Ok(vouching) => vouching.warn_if_expired(server),
+            // A CA that was generated again has its old name, but another key.
             Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if any_name => return Ok(ServerCertVerified::assertion()),
-            Err(refusal) if *check != Check::Strict => refusal,
-            verdict => return verdict,
-        };
-        let Some(certificate) = Certificate::parse(end_entity) else { return Err(refusal) };
-        // Version 1 has no purposes, so a client with a host's name as its user name could pose as that host.
-        if !authorities.contain(&certificate) {
-            if !(any_name && certificate.is_version_1) {
-                return Err(refusal);
-            }
-            match authorities.issuer_of(&certificate, &self.algorithms) {
-                None => return Err(CertificateError::UnknownIssuer.into()),
-                Some(issuer) if issuer.has_name_constraints() => return Err(refusal),
-                Some(_) => {}
-            }
-        }
-        check_use(&certificate, now)?;
-        if !certificate.is_version_1 {
-            // This refuses critical extensions that are unknown.
-            ParsedCertificate::try_from(end_entity)?;
-        }
-        if !any_name {
-            check_name(&certificate, end_entity, name)?;
+                CertificateError::BadSignature
+                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+            )) => return Err(CertificateError::UnknownIssuer.into()),
+            Err(refusal) => return Err(refusal),
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -10,6 +10,8 @@ use yasna::{ASN1Result, BERReader, Tag};
 const COMMON_NAME: &[u8] = &[6, 3, 85, 4, 3];
 /// 2.5.29.17
 const ALTERNATIVE_NAMES: &[u8] = &[6, 3, 85, 29, 17];
+/// 2.5.29.19
+const BASIC_CONSTRAINTS: &[u8] = &[6, 3, 85, 29, 19];
 /// 2.5.29.30
 const NAME_CONSTRAINTS: &[u8] = &[6, 3, 85, 29, 30];
 /// 2.5.29.37
@@ -74,6 +76,18 @@ impl Certificate {
 
     pub(crate) fn has_name_constraints(&self) -> bool {
         self.extension(NAME_CONSTRAINTS).is_some()
+    }
+
+    /// Returns whether it states that it is not a CA (`CA:FALSE`).
+    pub(crate) fn is_end_entity(&self) -> bool {
+        let is_ca = |reader: BERReader<'_, '_>| {
+            reader.read_sequence(|fields| {
+                let is_ca = fields.read_optional(|field| field.read_bool())?;
+                let _path_length = fields.read_optional(|field| field.read_u64())?;
+                Ok(is_ca == Some(true))
+            })
+        };
+        self.extension(BASIC_CONSTRAINTS).is_some_and(|value| yasna::parse_ber(value, is_ca) == Ok(false))
     }
 
     /// Returns whether its purposes, if it lists any, include that of a server.

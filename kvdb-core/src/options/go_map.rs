@@ -13,6 +13,9 @@ pub(super) fn field<'n>(options: &Options, name: &'n str, value: &str, fields: O
         _ if fields.contains(&name) => Some(name),
         _ if options.is_local => None,
         "trusted_ca_file" if fields.contains(&"ca_file") => {
+            if options.get("ca_file").is_some_and(|file| !file.is_empty() && file != value) {
+                super::warn_of_conflict("ca_file", "TrustedCAFile");
+            }
             options.get("ca_file").is_none_or(str::is_empty).then_some("ca_file")
         }
         "transport_scheme" if value.eq_ignore_ascii_case("http") => None,

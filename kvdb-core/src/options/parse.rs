@@ -147,10 +147,9 @@ impl<'de> Deserializer<'de> for Text<'_> {
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
-        match self.text.trim().to_ascii_lowercase().as_str() {
-            "true" | "1" | "yes" | "on" => visitor.visit_bool(true),
-            "false" | "0" | "no" | "off" => visitor.visit_bool(false),
-            _ => Err(Problem::Value(format!("`{}` is not true or false", self.shown()))),
+        match super::boolean(self.text) {
+            Some(value) => visitor.visit_bool(value),
+            None => Err(Problem::Value(format!("`{}` is not true or false", self.shown()))),
         }
     }
 

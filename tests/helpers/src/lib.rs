@@ -8,6 +8,7 @@ pub mod consistency;
 mod handles;
 pub mod silence;
 mod wait;
+pub mod warnings;
 
 pub use handles::{open_handle, with_long_etcd_timeouts, with_long_timeout};
 pub use wait::{until, until_blocking, until_some};

@@ -379,3 +379,34 @@ async fn only_prefer_goes_on_in_plain_text_after_a_failed_handshake() {
     works(&endpoint, "sslmode=prefer", "").await;
     assert_eq!(fails(&endpoint, "sslmode=require", "", "broke").await, ErrorKind::Unavailable);
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn a_stricter_option_of_another_driver_raises_sslmode_except_on_a_socket() {
+    let Strict { server, endpoint, port, sockets } = strict();
+    let ca = format!("ca_file={}", server.certs().unwrap().ca().display());
+    for stricter in ["sslaccept=strict", "ssl=verify-full", "ssl=verify-ca"] {
+        let query = format!("sslmode=require&{stricter}");
+        fails(endpoint, &query, "", "`ca_file`").await;
+        works(endpoint, &format!("{query}&{ca}"), "").await;
+        works(endpoint, &format!("{query}&host={sockets}&port={port}"), "").await;
+    }
+    for query in ["sslmode=verify-ca&sslaccept=strict", "sslmode=verify-full&ssl=verify-ca"] {
+        fails(endpoint, &format!("{query}&{ca}&server_name=elsewhere"), "", "other names").await;
+    }
+    kvdb_test_helpers::warnings::collect();
+    works(endpoint, "sslmode=require&transport_scheme=https", "").await;
+    assert_eq!(kvdb_test_helpers::warnings::take(&["`sslmode`", "`transport_scheme`"]), 1);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn plain_text_after_a_failed_handshake_gets_a_warning() {
+    kvdb_test_helpers::warnings::collect();
+    let Strict { server, endpoint, .. } = strict();
+    let certs = server.certs().unwrap();
+    for (ca, count) in [(certs.ca(), 0), (certs.foreign_ca(), 1)] {
+        works(endpoint, &format!("sslmode=prefer&ca_file={}", ca.display()), "").await;
+        assert_eq!(kvdb_test_helpers::warnings::take(&["plain text"]), count);
+    }
+}

@@ -121,7 +121,16 @@ async fn tls_checks_both_certificates() {
 
     assert_says(&refused(&secure, &options.clone().set("ca_file", certs.foreign_ca().display())).await, "certificate");
     assert_says(&refused(&secure, &options.set("server_name", "other.example")).await, "certificate");
-    refused(&secure, &anonymous).await;
+    let stranger = certs.foreign_client();
+    let rejected =
+        anonymous.clone().set("cert_file", stranger.cert.display()).set("cert_key_file", stranger.key.display());
+    for options in [anonymous, rejected] {
+        let error = connect(&secure, &options).await.put("a", "2").await.unwrap_err();
+        assert!(error == ErrorKind::Unauthenticated && error.to_string().contains("`cert_file`"), "{error}");
+    }
+    // The system does not trust the server's CA, which only a connection with TLS can find.
+    let both = connect(&bare, &plain().set("tls", false).set("ssl", "True")).await;
+    assert_says(&both.get("a").await.unwrap_err(), "certificate");
     refused(&bare, &plain()).await;
 }
 
@@ -155,4 +164,25 @@ async fn a_lease_whose_end_was_refused_half_way_ends_later() {
     server.run("ACL SETUSER app -hdel");
     store.revoke(&empty).await.unwrap_err();
     assert_eq!(*store.keep_alive(&empty).await.unwrap_err().kind(), ErrorKind::LeaseNotFound);
+}
+
+#[cfg(any(feature = "tls", feature = "tls-ring"))]
+#[tokio::test]
+async fn two_names_of_an_option_get_a_warning_if_they_disagree() {
+    use kvdb_test_helpers::warnings;
+    warnings::collect();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoints = vec![listener.local_addr().unwrap().to_string()];
+    for (pairs, count) in [
+        ([("db", "1"), ("virtual_host", "2")], 1),
+        ([("db", "1"), ("virtual_host", "1")], 0),
+        ([("insecure_skip_verify", "true"), ("skip_verify", "1")], 0),
+        ([("skip_verify", "true"), ("ssl_cert_reqs", "required")], 1),
+        ([("insecure_skip_verify", "false"), ("ssl_cert_reqs", "none")], 1),
+        ([("insecure_skip_verify", "false"), ("InsecureSkipVerify", "true")], 1),
+    ] {
+        let store = (kvdb_redis::FACTORY.connect)(endpoints.clone(), pairs.into_iter().collect()).await.unwrap();
+        assert_eq!(warnings::take(&pairs.map(|(name, _)| name)), count, "{pairs:?}");
+        assert!(!store.details().contains(&("db", "2".to_owned())));
+    }
 }

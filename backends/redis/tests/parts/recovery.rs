@@ -1,8 +1,6 @@
 //! When the recovery delay starts, what works during it, and how a store is created.
 
-use std::sync::Mutex;
-
-use tracing::span;
+use kvdb_test_helpers::warnings;
 
 use super::*;
 
@@ -131,55 +129,22 @@ async fn former_clients_that_return_one_by_one_start_one_delay() {
     }
 }
 
-static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
-
-/// Keeps the warnings of the whole process in [`WARNINGS`].
-struct Warnings;
-
-impl tracing::Subscriber for Warnings {
-    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-        metadata.is_event() && *metadata.level() == tracing::Level::WARN
-    }
-
-    fn event(&self, event: &tracing::Event<'_>) {
-        let mut text = String::new();
-        event.record(&mut |field: &tracing::field::Field, value: &dyn std::fmt::Debug| {
-            text += &format!("{field}={value:?} ");
-        });
-        WARNINGS.lock().unwrap().push(text);
-    }
-
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-    fn enter(&self, _: &span::Id) {}
-    fn exit(&self, _: &span::Id) {}
-}
-
-fn keep_warnings() {
-    static INSTALL: std::sync::Once = std::sync::Once::new();
-    INSTALL.call_once(|| tracing::subscriber::set_global_default(Warnings).unwrap());
-}
-
 #[test]
 fn ignored_tls_options_of_go_get_a_warning() {
-    keep_warnings();
+    warnings::collect();
     let options = kvdb_core::Options::new().set("CAAuthAddress", "redis.example").set("ClientCertAuth", true);
     options.backend_config::<kvdb_redis::RedisConfig>().unwrap();
     for name in ["ca_auth_address", "client_cert_auth"] {
-        assert!(WARNINGS.lock().unwrap().iter().any(|text| text.contains(name)), "{name}");
+        assert!(warnings::all().iter().any(|text| text.contains(name)), "{name}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Redis: ./test redis"]
 async fn a_handle_with_another_delay_warns_and_keeps_the_longer_one() {
-    keep_warnings();
+    warnings::collect();
     let warnings = || {
-        let all = WARNINGS.lock().unwrap();
+        let all = warnings::all();
         all.iter().filter(|text| text.contains("recovery_delay") && text.contains("777")).count()
     };
     let server = Server::start(&[]);

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use kvdb_core::Result;
 use kvdb_net::{TlsOptions, provider, tls_problem};
+use kvdb_test_helpers::warnings;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, HandshakeKind, ServerConfig};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 fn file(name: &str) -> PathBuf {
@@ -137,7 +139,7 @@ async fn what_cannot_be_verified_is_refused_with_its_cause() {
         ("self-v1", AnyName("ca"), "no trusted CA"),
         ("self-v1", Strict("self-v1"), "openssl x509 -x509toreq"),
         ("v3-unnamed", Name("ca"), "no subjectAltName"),
-        ("cured", AnyName("namesake"), "not accepted"),
+        ("cured", AnyName("namesake"), "no trusted CA"),
         ("self", AnyName("ca"), "CA:TRUE"),
         ("self-unnamed", Name("self-client"), "CA:TRUE"),
         ("self", Strict("self"), "basicConstraints=CA:FALSE"),
@@ -196,4 +198,96 @@ async fn pem_files_from_windows_are_read_also_when_they_are_joined() {
 fn an_endless_pem_file_is_refused() {
     let error = TlsOptions { ca_file: Some(Path::new("/dev/zero")), ..Default::default() }.client_config().unwrap_err();
     assert!(error.to_string().contains("64 MiB"), "{error}");
+}
+
+#[tokio::test]
+async fn a_pinned_certificate_vouches_only_for_its_own_key_and_names() {
+    let other_key = Handshake { key: "other.key", ..USUAL };
+    other_key.is_refused("by-self-cured", Name("self-cured"), "no trusted CA").await;
+    for trust in [Name("pin"), AnyName("pin")] {
+        other_key.is_refused("by-pin", trust, "no trusted CA").await;
+        for certificate in ["pin", "pin-renewed"] {
+            assert_eq!(USUAL.refusal(certificate, trust.config()).await, None, "{certificate} by {trust:?}");
+        }
+    }
+    let other_name = Handshake { host: "db", ..USUAL };
+    other_name.is_refused("pin-renewed", Name("pin"), "other names").await;
+    assert_eq!(other_name.refusal("pin-renewed", AnyName("pin").config()).await, None);
+
+    assert_eq!(other_key.refusal("by-v1", Name("self-v1").config()).await, None);
+    assert_eq!(other_key.refusal("by-pin", Strict("pin").config()).await, None);
+}
+
+#[tokio::test]
+async fn a_ca_beside_a_pinned_certificate_vouches_for_any_name() {
+    let both = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&both, ["pin", "brief"].map(|name| fs::read(crt(name)).unwrap()).concat()).unwrap();
+    let config = TlsOptions { ca_file: Some(both.path()), ..TlsOptions::default() }.client_config().unwrap();
+    assert_eq!(Handshake { host: "db", ..USUAL }.refusal("by-brief", config.clone()).await, None);
+    assert!(Handshake { key: "other.key", ..USUAL }.refusal("by-pin", config).await.is_some());
+}
+
+#[tokio::test]
+async fn an_expired_ca_is_accepted_with_one_warning() {
+    warnings::collect();
+    for (certificate, authority, count) in [("cured", "ca", 0), ("by-brief", "brief", 1)] {
+        assert_eq!(USUAL.refusal(certificate, Name(authority).config()).await, None);
+        assert_eq!(warnings::take(&["expired", authority]), count);
+    }
+}
+
+/// Connects, and reads a byte so that the session tickets arrive. Returns `None` if the handshake fails.
+async fn handshake_kind(client: &TlsConnector, server: &TlsAcceptor) -> Option<HandshakeKind> {
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (near, far) = tokio::join!(client.connect("localhost".try_into().unwrap(), near), server.accept(far));
+    let mut near = near.ok()?;
+    far.unwrap().write_u8(1).await.unwrap();
+    near.read_u8().await.unwrap();
+    near.get_ref().1.handshake_kind()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_is_resumed_until_a_file_changes() {
+    for version in [&TLS12, &TLS13] {
+        let directory = tempfile::tempdir().unwrap();
+        // Some tools give every file the same time.
+        let install = |name: &str, certificate: &str| {
+            let new = tempfile::NamedTempFile::new_in(&directory).unwrap();
+            fs::copy(crt(certificate), &new).unwrap();
+            new.as_file().set_modified(std::time::UNIX_EPOCH).unwrap();
+            new.persist(directory.path().join(name)).unwrap();
+            directory.path().join(name)
+        };
+        let options = TlsOptions {
+            ca_file: Some(&install("ca", "ca")),
+            cert_file: Some(&install("cert", "v1")),
+            cert_key_file: Some(&file("leaf.key")),
+            ..TlsOptions::default()
+        };
+        let mut client = options.client_config().unwrap();
+        client.time_provider = Arc::new(Year(USUAL.year));
+        let client = TlsConnector::from(Arc::new(client));
+        let chain = vec![CertificateDer::from_pem_file(crt("cured")).unwrap()];
+        let server = ServerConfig::builder_with_provider(provider().unwrap())
+            .with_protocol_versions(&[version])
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(chain, PrivateKeyDer::from_pem_file(file("leaf.key")).unwrap());
+        let server = TlsAcceptor::from(Arc::new(server.unwrap()));
+        let full_handshakes = async |connections| {
+            let mut full = 0;
+            for _ in 0..connections {
+                full += u32::from(handshake_kind(&client, &server).await.unwrap() != HandshakeKind::Resumed);
+            }
+            full
+        };
+
+        assert_eq!(full_handshakes(100).await, 1);
+        install("cert", "cured");
+        assert_eq!(full_handshakes(2).await, 2);
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(full_handshakes(100).await, 1);
+        install("ca", "self");
+        assert_eq!(handshake_kind(&client, &server).await, None);
+    }
 }

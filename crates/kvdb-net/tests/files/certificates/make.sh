@@ -34,3 +34,16 @@ openssl req -new -key leaf.key -subj /CN=localhost | openssl x509 -req -days 365
 openssl x509 -x509toreq -in v1.crt -signkey leaf.key |
     openssl x509 -req -CA ca.crt -CAkey "$keys/ca" -days 36500 -extfile <(echo subjectAltName=DNS:localhost) -out cured.crt
 self_signed self-cured leaf.key localhost -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost
+
+# What the owners of pinned certificates and of an expired CA can sign.
+issue() {
+    openssl req -new -key "$2" -subj /CN=issued |
+        openssl x509 -req -days 36500 -out "$1.crt" -CA "$3.crt" -CAkey "$4" -extfile <(echo subjectAltName=DNS:localhost,DNS:db)
+}
+self_signed pin leaf.key pin -config /dev/null -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost
+self_signed pin-renewed leaf.key pin -config /dev/null -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost,DNS:db
+issue by-pin other.key pin leaf.key
+issue by-self-cured other.key self-cured leaf.key
+issue by-v1 other.key self-v1 leaf.key
+self_signed brief other.key brief -days 3650
+issue by-brief leaf.key brief other.key
