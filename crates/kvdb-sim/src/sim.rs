@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use kvdb_core::options::duration;
@@ -47,10 +47,46 @@ pub struct Sim {
 
 #[derive(Debug, Default)]
 struct Clients {
-    /// The link of each name, and its number. A client that starts again after a crash gets a new link.
-    links: BTreeMap<String, (usize, Arc<SharedLink>)>,
+    by_name: BTreeMap<String, Client>,
     handles: usize,
     is_down: bool,
+}
+
+impl Clients {
+    #[track_caller]
+    #[allow(clippy::panic, reason = "a test with a misspelled name must not pass without its fault")]
+    fn named(&mut self, name: &str) -> &mut Client {
+        let opened = Vec::from_iter(self.by_name.keys().cloned());
+        let Some(client) = self.by_name.get_mut(name) else {
+            panic!("no client is called {name:?}; `Sim::client` has opened {opened:?}");
+        };
+        client
+    }
+}
+
+/// A named client. Each start after a crash gives it a new link.
+#[derive(Debug)]
+struct Client {
+    link: Arc<SharedLink>,
+    /// The number of that link.
+    number: usize,
+    /// The links of its earlier processes, whose writes can still be on their way.
+    earlier: Vec<Weak<SharedLink>>,
+    /// The faults that were caused since its crash. The next link starts with them.
+    since_crash: Link,
+}
+
+impl Client {
+    fn all_links(&self) -> impl Iterator<Item = Arc<SharedLink>> {
+        self.earlier.iter().filter_map(Weak::upgrade).chain([Arc::clone(&self.link)])
+    }
+
+    fn restart(&mut self, link: Arc<SharedLink>, number: usize) {
+        link.change(|link| *link = Link { has_crashed: false, ..std::mem::take(&mut self.since_crash) });
+        self.earlier.push(Arc::downgrade(&self.link));
+        self.link = link;
+        self.number = number;
+    }
 }
 
 impl Default for Sim {
@@ -94,7 +130,7 @@ impl Sim {
     }
 
     /// Opens a handle of the client `name`, without a domain. Handles of one name share their faults, as the handles of one
-    /// process do. After a crash, this starts the client again.
+    /// process do. After a crash, this starts the client again, with only the faults that were caused since the crash.
     ///
     /// # Errors
     /// `InvalidConfig` outside of a tokio runtime.
@@ -103,11 +139,13 @@ impl Sim {
     }
 
     /// As [`Sim::client`], with a domain and the options that all stores have, such as `timeout` and `lock_ttl`.
-    /// [`Profile::Redis`] also takes `recovery_delay`.
+    /// [`Profile::Redis`] also takes `recovery_delay`. Any other option, including `domain`, is ignored with a warning in the
+    /// log and in the timeline.
     ///
     /// # Errors
     /// The errors of [`Handle::open`].
     pub fn client_with(&self, name: &str, domain: &str, options: &Options) -> Result<Handle> {
+        self.warn_of_ignored(name, domain, options)?;
         let backend = self.backend_with(name, options)?;
         let kv = self.store.random.enter(|| Handle::open(self.profile.name(), backend, domain, options))?;
         let timeline = Arc::clone(&self.store.timeline);
@@ -123,11 +161,27 @@ impl Sim {
         Ok(kv)
     }
 
+    fn warn_of_ignored(&self, client: &str, domain: &str, options: &Options) -> Result<()> {
+        for (option, value) in options.backend_config::<BTreeMap<String, String>>()? {
+            let advice = match option.as_str() {
+                "batch" => continue,
+                "recovery_delay" if self.profile.recovery_delay().is_some() => continue,
+                "domain" if value == domain => continue,
+                "domain" => "pass the domain as the second argument of `client_with`",
+                _ => "it is not one of the options that all stores have",
+            };
+            let warning = format!("{client}: the simulator ignores the option `{option}`; {advice}");
+            tracing::warn!(target: "kvdb::notice", "{warning}");
+            self.store.timeline.effect(format_args!("{warning}"));
+        }
+        Ok(())
+    }
+
     /// Spares a client from random faults and from outages, so that a test can observe the store through it at any time.
     /// Faults that name the client still hit it, and lost writes are lost for all.
     #[track_caller]
     pub fn spare(&self, client: &str) {
-        self.link(client).1.change(|link| {
+        self.clients().named(client).link.change(|link| {
             link.is_spared = true;
             link.is_refused = false;
         });
@@ -155,12 +209,19 @@ impl Sim {
         if let Some(delay) = recovery_delay {
             self.store.record_delay(delay);
         }
-        let Clients { links, handles, is_down } = &mut *self.clients();
+        let Clients { by_name, handles, is_down } = &mut *self.clients();
         *handles += 1;
-        links.retain(|other, (_, link)| other != name || !link.now().has_crashed);
-        let (number, link) = links
-            .entry(name.to_owned())
-            .or_insert_with(|| (*handles, Arc::new(SharedLink::new(name, self.profile, &self.store))));
+        let new_link = || Arc::new(SharedLink::new(name, self.profile, &self.store));
+        let client = by_name.entry(name.to_owned()).or_insert_with(|| Client {
+            link: new_link(),
+            number: *handles,
+            earlier: Vec::new(),
+            since_crash: Link::default(),
+        });
+        if client.link.now().has_crashed {
+            client.restart(new_link(), *handles);
+        }
+        let Client { link, number, .. } = client;
         link.change(|link| link.is_refused = *is_down && !link.is_spared);
         let (profile, owner) = (self.profile, Owner { name: name.into(), link: *number, handle: *handles });
         let connection = Connection {
@@ -186,12 +247,15 @@ impl Sim {
         });
     }
 
-    /// Ends a client's cut, its delay and the hold of its writes. Its watches continue.
+    /// Ends a client's cut, its delay and the hold of its writes. Its watches continue. Writes that were held before a crash
+    /// arrive, too, even if the client has restarted.
     #[track_caller]
     pub fn heal(&self, client: &str) {
-        self.change_link(client, format_args!("heal({client:?})"), |link| {
+        let heal = |link: &mut Link| {
             *link = Link { is_cut: false, delay: Duration::ZERO, lost_replies: 0, holds_writes: false, ..*link };
-        });
+        };
+        self.change_link(client, format_args!("heal({client:?})"), heal);
+        self.clients().named(client).all_links().for_each(|link| link.change(heal));
     }
 
     /// Holds a client's writes back on their way until [`Sim::heal`], and leaves its keep-alives without a reply. So its locks pass
@@ -261,7 +325,7 @@ impl Sim {
     /// Returns how many writes were lost: writes before a compaction or an earlier loss stay.
     pub fn lose_writes(&self, count: u64) -> u64 {
         self.note(format_args!("lose_writes({count})"));
-        self.clients().links.values().for_each(|(_, link)| link.change(|link| link.connection += 1));
+        self.clients().by_name.values().for_each(|client| client.link.change(|link| link.connection += 1));
         self.store.lose_writes(count)
     }
 
@@ -295,13 +359,18 @@ impl Sim {
     /// Returns the names of the clients that random faults can hit.
     pub(crate) fn exposed(&self) -> Vec<String> {
         let clients = self.clients();
-        clients.links.iter().filter(|(_, (_, link))| !link.now().is_spared).map(|(name, _)| name.clone()).collect()
+        clients
+            .by_name
+            .iter()
+            .filter(|(_, client)| !client.link.now().is_spared)
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     fn set_down(&self, is_down: bool) {
         let mut clients = self.clients();
         clients.is_down = is_down;
-        for (_, link) in clients.links.values().filter(|(_, link)| !link.now().is_spared) {
+        for link in clients.by_name.values().flat_map(Client::all_links).filter(|link| !link.now().is_spared) {
             link.change(|link| (link.is_refused, link.connection) = (is_down, link.connection + u64::from(is_down)));
         }
         self.store.set_down(is_down);
@@ -309,25 +378,15 @@ impl Sim {
 
     /// Returns the number of the link.
     #[track_caller]
-    fn change_link(&self, client: &str, fault: fmt::Arguments<'_>, change: impl FnOnce(&mut Link)) -> usize {
-        let (number, link) = self.link(client);
+    fn change_link(&self, client: &str, fault: fmt::Arguments<'_>, change: impl Fn(&mut Link)) -> usize {
+        let mut clients = self.clients();
+        let client = clients.named(client);
         self.note(fault);
-        link.change(change);
-        number
-    }
-
-    /// Returns the number of a client's link, and the link.
-    #[track_caller]
-    #[allow(clippy::panic, reason = "a test with a misspelled name must not pass without its fault")]
-    fn link(&self, client: &str) -> (usize, Arc<SharedLink>) {
-        let clients = self.clients();
-        let Some(link) = clients.links.get(client) else {
-            panic!(
-                "no client is called {client:?}; `Sim::client` has opened {:?}",
-                Vec::from_iter(clients.links.keys())
-            );
-        };
-        link.clone()
+        if client.link.now().has_crashed {
+            change(&mut client.since_crash);
+        }
+        client.link.change(change);
+        client.number
     }
 
     fn note(&self, fault: fmt::Arguments<'_>) {

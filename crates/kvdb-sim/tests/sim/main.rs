@@ -26,6 +26,7 @@ mod queues;
 mod reach;
 mod recovery;
 mod refusals;
+mod restarts;
 mod run;
 mod seeds;
 mod services;
