@@ -171,6 +171,11 @@ impl Outages {
         }
     }
 
+    /// Returns whether an outage was reported and has not ended.
+    pub(crate) fn is_ongoing(&self) -> bool {
+        self.state.lock().reported
+    }
+
     fn replied(&self) {
         let over = {
             let mut state = self.state.lock();

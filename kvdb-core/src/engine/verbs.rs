@@ -118,7 +118,10 @@ impl Kvdb for Engine {
         let ((operation, key), timeout) = (request.subject(), options.timeout);
         let reply = async {
             match &request {
-                AdminRequest::ListLocks { name } => self.locks.states(name.as_deref()).await.map(AdminReply::Locks),
+                AdminRequest::ListLocks { name: Some(name), is_set: true } => {
+                    self.locks_below(name).await.map(|found| AdminReply::Locks(found.locks))
+                }
+                AdminRequest::ListLocks { name, .. } => self.locks.states(name.as_deref()).await.map(AdminReply::Locks),
                 AdminRequest::ListLockDomains => self.locks.other_domains().await.map(AdminReply::LockDomains),
                 AdminRequest::BreakLock { name, token } => {
                     Ok(AdminReply::Locks(Vec::from_iter(self.locks.remove_holder(name, *token).await?)))

@@ -21,6 +21,7 @@ pub struct Value(Result<Bytes>);
 
 impl Value {
     /// Makes a JSON value of anything. If that is not possible, the call that gets the value fails with `Serialization`.
+    /// Unlike in Go, a NaN or an infinite number is not an error: it is stored as `null`.
     ///
     /// This applies to text and bytes, too: `Value::json("a")` is stored with quotes, `Value::from("a")` without.
     #[must_use]

@@ -34,6 +34,10 @@ use crate::{Error, ErrorKind, Event, KvPair, Operation, Result, Watch};
 ///
 /// The callback may block: only this watch waits for it, as for any slow reader.
 ///
+/// The callback can miss deletions if the watch starts `after` a revision whose history is gone, and resyncs. That is the
+/// default on Consul and ZooKeeper. The callback then gets every existing key, kvdb logs a warning, and the watch continues.
+/// To get `Compacted` instead, start the watch with `on_gap(OnGap::Fail)`.
+///
 /// # Errors
 /// `InvalidArgument` outside of a tokio runtime.
 pub fn call_back(
@@ -146,6 +150,14 @@ where
         tokio::task::coop::consume_budget().await;
         let pair = match watch.next().await {
             Some(Ok(Event::Put(pair) | Event::Delete(pair) | Event::Expire(pair))) => pair,
+            Some(Ok(Event::Resynced { revision, complete: true })) => {
+                tracing::warn!(
+                    %revision,
+                    "the store lacks the history that a watch needs, so its callback got the existing keys but no deletions; \
+                     list the keys to find those that are gone"
+                );
+                continue;
+            }
             Some(Ok(Event::Progress(_) | Event::Synced(_) | Event::Resynced { .. })) => continue,
             Some(Err(error)) => break error,
             None => break stopped("the watch ended without an error"),

@@ -3,11 +3,14 @@
 use std::fmt;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use tokio::runtime;
 
 use crate::engine::for_recipes::directory;
 use crate::types::{AbortOnDrop, Mutex, Slashes};
-use crate::{Error, ErrorKind, Event, KvPair, Kvdb, Result, Revision, Target, Watch, WatchOptions, WatchStart};
+use crate::{
+    Capabilities, Error, ErrorKind, Event, KvPair, Kvdb, Result, Revision, Target, Watch, WatchOptions, WatchStart,
+};
 
 /// The most updates, and the most bytes of keys and values, that a collector keeps.
 const MOST_UPDATES: usize = 100_000;
@@ -25,7 +28,10 @@ const MOST_BYTES: usize = 64 << 20;
 ///
 /// let collector = UpdatesCollector::new(&kv, "config", None).await?;
 /// let done = kv.put("config/a", "1").await?.modified_index;
-/// # let mut watch = kv.watch_key("config/a").after(done.get() - 1).await?; watch.next().await;
+/// // Updates arrive in the background, and `stop` does not wait for them.
+/// while collector.replay(&mut [])? < done {
+///     tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+/// }
 /// collector.stop();
 /// let print = |pair: &KvPair| { println!("{}", pair.key); Ok(()) };
 /// let replay = Replay { prefix: "config".into(), after: Revision::ZERO, callback: Box::new(print) };
@@ -43,8 +49,19 @@ struct State {
     /// The revision up to which all updates were collected.
     reached: Revision,
     updates: Vec<KvPair>,
+    /// How many of the updates belong to transactions that have arrived completely. Only these are replayed.
+    complete: usize,
     bytes: usize,
     error: Option<Error>,
+}
+
+impl State {
+    /// Releases all collected updates for replays.
+    fn complete(&mut self) {
+        let revisions = self.updates.iter().skip(self.complete).map(|pair| pair.modified_index);
+        self.reached = revisions.fold(self.reached, Revision::max);
+        self.complete = self.updates.len();
+    }
 }
 
 /// A callback for each update of a replay.
@@ -99,18 +116,20 @@ impl UpdatesCollector {
         let runtime = runtime.map_err(|_| Error::invalid("a collector needs a tokio runtime: create it in one"))?;
         let watch = watch.await?;
         let reached = after.unwrap_or_else(|| watch.revision());
-        let state = Arc::new(Mutex::new(State { reached, updates: Vec::new(), bytes: 0, error: None }));
-        let task = runtime.spawn(collect(watch, Arc::clone(&state))).abort_handle();
+        let state = Arc::new(Mutex::new(State { reached, updates: Vec::new(), complete: 0, bytes: 0, error: None }));
+        let is_ordered = kv.capabilities().contains(Capabilities::ORDERED_UPDATES);
+        let task = runtime.spawn(collect(watch, is_ordered, Arc::clone(&state))).abort_handle();
         Ok(Self { state, task: AbortOnDrop(task), slashes: kv.info().slashes })
     }
 
-    /// Stops collecting. The collected updates can still be replayed.
+    /// Stops collecting, without waiting for updates that are on their way. The collected updates can still be replayed.
     pub fn stop(&self) {
         self.task.0.abort();
     }
 
     /// Calls every callback with the collected updates of its prefix, in order. Returns the revision of the last collected
-    /// update, or that of the start. It may be called again, also while updates are collected.
+    /// update, or that of the start. A replay has only whole transactions, so you can call it again while updates are being
+    /// collected, and continue after the returned revision.
     ///
     /// # Errors
     /// The error of a callback. If updates are missing, no callback is called: the error that ended the watch, or
@@ -121,7 +140,7 @@ impl UpdatesCollector {
             if let Some(error) = &state.error {
                 return Err(error.duplicate());
             }
-            (state.updates.clone(), state.reached)
+            (Vec::from_iter(state.updates.iter().take(state.complete).cloned()), state.reached)
         };
         for pair in &updates {
             for replay in replays.iter_mut() {
@@ -135,8 +154,19 @@ impl UpdatesCollector {
     }
 }
 
-async fn collect(mut watch: Watch, state: Arc<Mutex<State>>) {
-    while let Some(event) = watch.next().await {
+async fn collect(mut watch: Watch, is_ordered: bool, state: Arc<Mutex<State>>) {
+    loop {
+        // With ORDERED_UPDATES, the events of a transaction arrive without a wait between them. On other stores, `Progress`
+        // ends each group of events (contract 7.6).
+        let ready = watch.next().now_or_never();
+        if is_ordered && !matches!(ready, Some(Some(_))) {
+            state.lock().complete();
+        }
+        let event = match ready {
+            Some(event) => event,
+            None => watch.next().await,
+        };
+        let Some(event) = event else { return };
         let mut state = state.lock();
         match event {
             Ok(Event::Put(pair) | Event::Delete(pair) | Event::Expire(pair)) => {
@@ -148,7 +178,9 @@ async fn collect(mut watch: Watch, state: Arc<Mutex<State>>) {
                     state.updates = Vec::new();
                     return;
                 }
-                state.reached = state.reached.max(pair.modified_index);
+                if is_ordered && state.updates.last().is_some_and(|last| last.modified_index != pair.modified_index) {
+                    state.complete();
+                }
                 state.updates.push(pair);
             }
             // The current state instead of its history. Deletions are missing.
@@ -159,6 +191,7 @@ async fn collect(mut watch: Watch, state: Arc<Mutex<State>>) {
                 return;
             }
             Ok(Event::Progress(revision) | Event::Synced(revision) | Event::Resynced { revision, .. }) => {
+                state.complete();
                 state.reached = state.reached.max(revision);
             }
             Err(error) => {

@@ -339,7 +339,7 @@ impl Election {
     /// # Errors
     /// Fails if listing the candidates fails.
     pub async fn candidates(&self) -> Result<Vec<Leader>> {
-        let locks = locks(&self.kv, AdminRequest::ListLocks { name: Some(self.name.clone()) }).await?;
+        let locks = locks(&self.kv, AdminRequest::ListLocks { name: Some(self.name.clone()), is_set: false }).await?;
         Ok(locks.into_iter().flat_map(|lock| [lock.holders, lock.waiters]).flatten().map(Leader::from).collect())
     }
 

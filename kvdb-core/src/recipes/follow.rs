@@ -1,9 +1,16 @@
 //! A watch that survives temporary failures. It delivers the current state first, and again after each interruption.
 
-use crate::backend::Backoff;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tokio::sync::oneshot;
+
+use crate::backend::{Backoff, Gate};
+use crate::types::AbortOnDrop;
 use crate::{Error, ErrorKind, Event, Handle, Kvdb, OnGap, Result, Target, Watch, WatchOptions, WatchStart};
 
 /// The watched keys.
+#[derive(Clone)]
 pub(super) enum Keys {
     /// One key.
     Key(String),
@@ -28,10 +35,18 @@ pub(super) struct Follow {
     kv: Handle,
     keys: Keys,
     watch: Option<Watch>,
+    opening: Option<Opening>,
     /// The backoff between attempts.
     backoff: Backoff,
-    /// The watch has ended, and the pause before the next one is not over.
+    /// A watch has ended, so the next one starts after a pause.
     is_broken: bool,
+}
+
+/// A watch that is being opened. That happens in a task, so that it survives a dropped `next`. A stored future would block
+/// other watches of the same keys while nobody polls it.
+struct Opening {
+    result: oneshot::Receiver<Result<Watch>>,
+    _task: AbortOnDrop,
 }
 
 /// One item of [`Follow::next`].
@@ -44,21 +59,17 @@ pub(super) enum Step {
 
 impl Follow {
     pub(super) fn new(kv: &Handle, keys: Keys) -> Self {
-        Self { kv: kv.clone(), keys, watch: None, backoff: Backoff::new(), is_broken: false }
+        Self { kv: kv.clone(), keys, watch: None, opening: None, backoff: Backoff::new(), is_broken: false }
     }
 
     /// Returns the next item. Only errors that waiting does not solve are returned. After one, the next call starts a new
     /// watch.
     ///
-    /// Cancel safe: if the future is dropped, no item is lost.
+    /// Cancel safe: if the future is dropped, neither an item nor progress is lost.
     pub(super) async fn next(&mut self) -> Result<Step> {
         loop {
             let Some(watch) = &mut self.watch else {
-                if self.is_broken {
-                    self.backoff.pause().await;
-                    self.is_broken = false;
-                }
-                match open(&self.kv, &self.keys).await {
+                match self.open().await {
                     Ok(watch) => {
                         self.watch = Some(watch);
                         return Ok(Step::Begin);
@@ -78,6 +89,27 @@ impl Follow {
         }
     }
 
+    async fn open(&mut self) -> Result<Watch> {
+        let engine = self.kv.engine();
+        let opening = match &mut self.opening {
+            Some(opening) => opening,
+            None => {
+                let pause = self.is_broken.then(|| self.backoff.next());
+                let mut open = Box::pin(open(self.kv.clone(), self.keys.clone(), pause));
+                // A store in this process replies even if its runtime is idle.
+                if let Some(opened) = open.as_mut().now_or_never() {
+                    return opened;
+                }
+                let (sender, result) = oneshot::channel();
+                let task = engine.runtime().spawn(open.map(|opened| drop(sender.send(opened))));
+                self.opening.insert(Opening { result, _task: AbortOnDrop(task.abort_handle()) })
+            }
+        };
+        let opened = (&mut opening.result).await;
+        self.opening = None;
+        opened.unwrap_or_else(|_| Err(Gate::closed_error()))
+    }
+
     /// Schedules a restart of the watch after a pause. Returns the error if waiting does not solve it.
     fn breaks(&mut self, error: Error) -> Result<()> {
         self.watch = None;
@@ -86,7 +118,10 @@ impl Follow {
     }
 }
 
-async fn open(kv: &Handle, keys: &Keys) -> Result<Watch> {
+async fn open(kv: Handle, keys: Keys, pause: Option<Duration>) -> Result<Watch> {
+    if let Some(pause) = pause {
+        kv.engine().within(async { tokio::time::sleep(pause).map(Ok).await }).await?;
+    }
     // After a gap the watch restarts, too: the current state replaces the missing changes.
     let options = WatchOptions { start: WatchStart::Current, on_gap: Some(OnGap::Fail), ..WatchOptions::default() };
     kv.watch_opts(keys.target(), options).await

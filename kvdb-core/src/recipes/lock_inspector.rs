@@ -39,7 +39,7 @@ impl LockInspector {
     /// # Errors
     /// The errors of a list.
     pub async fn list(&self) -> Result<Vec<LockState>> {
-        locks(&self.kv, AdminRequest::ListLocks { name: None }).await
+        locks(&self.kv, AdminRequest::ListLocks { name: None, is_set: false }).await
     }
 
     /// Returns the full names of the domains inside of this one that have locks, sorted. A list of keys shows the keys of

@@ -196,7 +196,7 @@ impl Member {
     /// already.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is lost.
+    /// A loss that is repaired between two calls is not reported. In a `select!` loop, pin the future outside the loop.
     pub async fn lost(&self) -> PersistentState {
         self.lease.changed(PersistentState::Present).await
     }

@@ -221,14 +221,20 @@ impl PersistentLease {
         if !state.is_final() && self.common.kv.engine().is_closed() { PersistentState::Closed } else { state }
     }
 
-    /// Waits until the state differs from `seen`, and returns it.
+    /// Waits until the state differs from `seen`, and returns it. If the key is lost during the wait, this returns `Lost` even
+    /// if the key has been restored since.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is lost.
+    /// A state that begins and ends between two calls is not reported.
     pub async fn changed(&self, seen: PersistentState) -> PersistentState {
         let mut status = self.common.status.subscribe();
-        let changed = status.wait_for(|status| status.state != seen).await;
-        changed.map_or(PersistentState::Closed, |status| status.state)
+        let losses = status.borrow().losses;
+        let was_lost = |status: &Status| seen == PersistentState::Present && status.losses != losses;
+        match status.wait_for(|status| status.state != seen || was_lost(status)).await {
+            Ok(status) if status.state == seen => PersistentState::Lost,
+            Ok(status) => status.state,
+            Err(_) => PersistentState::Closed,
+        }
     }
 
     /// Returns its states over time, starting with the current one.

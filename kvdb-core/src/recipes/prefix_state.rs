@@ -86,6 +86,8 @@ struct Stage<K, V> {
 /// The watch ends with an error that waiting does not solve (`PermissionDenied`, `Closed`, ..), with
 /// [`PrefixWatch::close`], or when it is dropped.
 ///
+/// `decode` runs in the handle's runtime, so it must not block. If it panics, the watch ends with `Internal`.
+///
 /// # Errors
 /// `InvalidArgument` or `TooLarge` for a prefix that no key can have; `Closed`.
 pub fn watch_prefix<K, V, E, F>(kv: &Handle, prefix: &str, decode: F) -> Result<PrefixWatch<K, V>>
@@ -125,7 +127,7 @@ where
         updates: watch::Sender::new(0),
     });
     let updates = common.updates.subscribe();
-    let follow = task::run(kv.clone(), keys, decode, Arc::clone(&common));
+    let follow = task::run(kv.clone(), keys, decode, task::Publisher { common: Arc::clone(&common), error: None });
     let task = kv.engine().runtime().spawn(follow).abort_handle();
     Ok(PrefixWatch { states: states(common, updates).fuse().boxed(), task: AbortOnDrop(task) })
 }

@@ -61,19 +61,26 @@ impl Condition {
 /// # Cancel safety
 /// If the future is dropped, its watch ends and nothing is left.
 pub async fn wait_for(kv: &Handle, key: &str, condition: Condition) -> Result<Option<KvPair>> {
+    wait(kv, key, condition, &mut false).await
+}
+
+/// `is_synced` tracks whether the watch has delivered the whole current state.
+async fn wait(kv: &Handle, key: &str, condition: Condition, is_synced: &mut bool) -> Result<Option<KvPair>> {
     let mut follow = Follow::new(kv, Keys::Key(key.to_owned()));
-    // Whether the key exists, and whether the whole current state was delivered.
-    let (mut exists, mut complete) = (false, false);
+    let mut exists = false;
     loop {
         match follow.next().await? {
-            Step::Begin => (exists, complete) = (false, false),
+            Step::Begin => {
+                exists = false;
+                *is_synced = false;
+            }
             Step::Event(Event::Put(pair)) if condition.is_met_by(&pair) => return Ok(Some(pair)),
             Step::Event(Event::Put(_)) => exists = true,
             Step::Event(Event::Delete(_) | Event::Expire(_)) => exists = false,
-            Step::Event(Event::Synced(_)) => complete = true,
+            Step::Event(Event::Synced(_)) => *is_synced = true,
             Step::Event(_) => {}
         }
-        if complete && !exists && condition == Condition::Absent {
+        if *is_synced && !exists && condition == Condition::Absent {
             return Ok(None);
         }
     }
@@ -103,8 +110,16 @@ pub async fn wait_for_within(kv: &Handle, key: &str, condition: Condition, time:
         Condition::Value(_) => "the key still does not have the value",
         Condition::Above(_) => "the key was not written again",
     };
-    let waiting = async { Ok(tokio::time::timeout(time, wait_for(kv, key, condition)).await) };
+    let mut is_synced = false;
+    let waiting = async { Ok(tokio::time::timeout(time, wait(kv, key, condition, &mut is_synced)).await) };
     kv.engine().within(waiting).await?.unwrap_or_else(|_| {
+        let state = if kv.is_in_outage() {
+            "the store is unreachable, so the state of the key is unknown"
+        } else if is_synced {
+            state
+        } else {
+            "the store has not replied, so the state of the key is unknown"
+        };
         let over = Error::new(ErrorKind::Timeout, format!("after {time:?}, {state}"));
         Err(over.with_operation(Operation::Watch).with_key(key).with_backend(kv.info().backend))
     })

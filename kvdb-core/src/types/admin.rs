@@ -202,6 +202,9 @@ pub enum AdminRequest {
     ListLocks {
         /// The lock, or `None` for all of the domain.
         name: Option<String>,
+        /// Whether `name` is a set of shards, whose locks are listed.
+        #[doc(hidden)]
+        is_set: bool,
     },
     /// Removes the holder of a lock, on every store. [`LockInspector`](crate::recipes::LockInspector) sends it; no backend
     /// gets it.
@@ -242,7 +245,7 @@ impl AdminRequest {
     /// Returns the operation and the key that logs and errors name.
     pub(crate) fn subject(&self) -> (Operation, &str) {
         match self {
-            Self::ListLocks { name } => (Operation::ListLocks, name.as_deref().unwrap_or_default()),
+            Self::ListLocks { name, .. } => (Operation::ListLocks, name.as_deref().unwrap_or_default()),
             Self::ListLockDomains => (Operation::ListLocks, ""),
             Self::BreakLock { name, .. } => (Operation::BreakLock, name),
             _ => (Operation::Admin, ""),

@@ -35,6 +35,7 @@ pub struct Handle {
 }
 
 struct Inner {
+    outages: Arc<Outages>,
     base: Arc<Engine>,
     /// The store with all wrappers. Read without a lock, changed under `changing`.
     stack: ArcSwap<Stack>,
@@ -145,7 +146,11 @@ impl Handle {
         let runtime = present_runtime()?;
         outages.set_probe(move || drop(runtime.spawn(until_reachable(Weak::clone(&store)))));
         let stack = ArcSwap::from_pointee(Stack::fold(&base, Vec::new()));
-        Ok(Self { inner: Arc::new(Inner { base, stack, changing: Mutex::new(()) }) })
+        Ok(Self { inner: Arc::new(Inner { outages, base, stack, changing: Mutex::new(()) }) })
+    }
+
+    pub(crate) fn is_in_outage(&self) -> bool {
+        self.inner.outages.is_ongoing()
     }
 
     /// Returns the handle that is behind a `dyn Kvdb`, for the recipes. `None` for anything else, such as a snapshot.
@@ -308,7 +313,8 @@ impl Handle {
         wrappers.pop()?;
         let base = Arc::clone(&self.inner.base);
         let stack = ArcSwap::from_pointee(Stack::fold(&base, wrappers));
-        Some(Self { inner: Arc::new(Inner { base, stack, changing: Mutex::new(()) }) })
+        let outages = Arc::clone(&self.inner.outages);
+        Some(Self { inner: Arc::new(Inner { outages, base, stack, changing: Mutex::new(()) }) })
     }
 
     /// Returns the engine if there are no wrappers.

@@ -3,4 +3,5 @@ mod mirror;
 mod mirror_names;
 mod persistent_lease;
 mod prefix_state;
+mod readers;
 mod wait_for;

@@ -48,6 +48,8 @@ impl Pages {
 
     /// Returns the next page.
     ///
+    /// An error ends the list: later calls return `None`, although keys may remain.
+    ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<Result<ListPage>> {

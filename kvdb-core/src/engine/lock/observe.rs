@@ -45,7 +45,7 @@ impl Locks {
                 Err(error) => Some((Err(explain(&holders.locks, &holders.name, error)), None)),
             }
         });
-        Ok(stream.boxed())
+        Ok(stream.fuse().boxed())
     }
 }
 

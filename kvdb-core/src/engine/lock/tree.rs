@@ -35,7 +35,7 @@ impl Engine {
             let mut tree = Tree { locks: Arc::clone(&self.locks), entries: BTreeMap::new() };
             Ok(tree.apply(Step { from: Revision::ZERO, changes: Changes::Resync { revision, present } }))
         };
-        self.core.within(read).await.map_err(|error| self.core.explain(Operation::LockHolder, name, error))
+        self.core.within(read).await.map_err(|error| self.core.explain(Operation::ListLocks, name, error))
     }
 
     /// Returns the same locks, and then their changes. It continues through outages, and ends after any other error.

@@ -58,6 +58,8 @@ pub(super) struct Status {
     pub(super) state: PersistentState,
     /// Rises with every state and every put.
     pub(super) transitions: u64,
+    /// How many times the key was lost. It can be restored before a reader sees that state.
+    pub(super) losses: u64,
     /// The pair of the last put.
     pub(super) pair: Option<KvPair>,
     /// The number of the value that it has.
@@ -70,13 +72,22 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) const fn new() -> Self {
-        Self { state: PersistentState::Pending, transitions: 0, pair: None, number: 0, refused: None, left: None }
+        Self {
+            state: PersistentState::Pending,
+            transitions: 0,
+            losses: 0,
+            pair: None,
+            number: 0,
+            refused: None,
+            left: None,
+        }
     }
 
     /// Changes the state. A final state stays.
     pub(super) fn enter(&mut self, state: PersistentState) -> bool {
         let moved = !self.state.is_final() && self.state != state;
         if moved {
+            self.losses += u64::from(state == PersistentState::Lost);
             (self.state, self.transitions) = (state, self.transitions + 1);
         }
         moved

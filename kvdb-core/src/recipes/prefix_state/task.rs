@@ -1,14 +1,16 @@
 //! The task behind a watch of a directory. It decodes the changes and applies whole transactions.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 
 use super::Common;
 use super::records::{Change, Records};
+use crate::backend::Gate;
 use crate::recipes::follow::{Follow, Keys, Step};
-use crate::{Capabilities, Event, Handle, KvPair, Kvdb, Result, Revision};
+use crate::{Capabilities, Error, ErrorKind, Event, Handle, KvPair, Kvdb, Result, Revision};
 
 /// The number of changes after which they are applied although more are ready. All changes of one transaction are ready at
 /// the same time and are always applied together.
@@ -22,13 +24,27 @@ struct Pending<K, V> {
     reached: Revision,
 }
 
-pub(super) async fn run<K, V, E, F>(kv: Handle, keys: Keys, decode: F, common: Arc<Common<K, V>>)
+/// The task's share of the state. Dropping it ends the reader's stream, even if the task is dropped with its runtime.
+pub(super) struct Publisher<K, V> {
+    pub(super) common: Arc<Common<K, V>>,
+    pub(super) error: Option<Error>,
+}
+
+impl<K, V> Drop for Publisher<K, V> {
+    fn drop(&mut self) {
+        self.common.stage.lock().ended = Some(self.error.take().unwrap_or_else(Gate::closed_error));
+        self.common.updates.send_modify(|count| *count += 1);
+    }
+}
+
+pub(super) async fn run<K, V, E, F>(kv: Handle, keys: Keys, decode: F, mut publisher: Publisher<K, V>)
 where
     K: Ord + Clone + Send + Sync + 'static,
     V: Clone + Send + Sync + 'static,
     E: fmt::Display + 'static,
     F: Fn(&KvPair) -> Result<(K, V), E> + Send + 'static,
 {
+    let common = Arc::clone(&publisher.common);
     let grouped = !kv.capabilities().contains(Capabilities::ORDERED_UPDATES);
     let mut follow = Follow::new(&kv, keys);
     let mut pending = Pending { fresh: Some(Records::default()), changes: Vec::new(), reached: Revision::ZERO };
@@ -42,13 +58,16 @@ where
             }
             Some(step) => step,
         };
-        match step {
-            Ok(step) => pending.take(step, &decode, grouped, &common),
+        let step = match step {
+            Ok(step) => step,
             Err(error) => break error,
+        };
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| pending.take(step, &decode, grouped, &common))) {
+            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+            break Error::new(ErrorKind::Internal, format!("`decode` panicked: {}", text.unwrap_or("no message")));
         }
     };
-    common.stage.lock().ended = Some(error);
-    common.updates.send_modify(|count| *count += 1);
+    publisher.error = Some(error);
 }
 
 impl<K: Ord + Clone, V: Clone> Pending<K, V> {

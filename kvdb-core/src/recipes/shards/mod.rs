@@ -26,7 +26,7 @@ use super::supervisor::{DEFAULT_DRAIN, Failure, OnFailure, Supervisor};
 use crate::engine::for_recipes::ChangedLocks;
 use crate::monitor::Report;
 use crate::types::Mutex;
-use crate::{Error, Handle, Kvdb as _, LockLayout, LockOptions, Result, Revision};
+use crate::{AdminRequest, Error, Handle, Kvdb as _, LockLayout, LockOptions, Result, Revision};
 use roster::Roster;
 pub use work::Shard;
 
@@ -197,7 +197,9 @@ impl Shards {
     pub async fn owners(&self) -> Result<Vec<Option<ShardOwner>>> {
         self.check()?;
         let mut roster = Roster::new(self);
-        roster.apply(self.kv.engine().locks_below(&self.name).await?);
+        let request = AdminRequest::ListLocks { name: Some(self.name.clone()), is_set: true };
+        let locks = super::lock_inspector::locks(&self.kv, request).await?;
+        roster.apply(ChangedLocks { revision: Revision::ZERO, locks });
         roster.owners()
     }
 
