@@ -35,6 +35,7 @@
 //!   error.
 //! - [`wait_for`] continues after a lost connection, and never returns before the condition is met.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
 
@@ -86,7 +87,7 @@ where
     V: Clone + Send + Sync + 'static,
     E: fmt::Display + 'static,
 {
-    recipes::watch_prefix(client, prefix, move |pair: &KvPair| transform(pair.key.as_bytes(), &pair.value))
+    recipes::watch_prefix(client, prefix, move |pair: &KvPair| transform(&stored_key(pair), &pair.value))
 }
 
 /// Watches the records whose keys begin with the text `prefix`, as Go's `WatchPrefix` does. The first snapshot always comes.
@@ -103,7 +104,12 @@ where
     V: Clone + Send + Sync + 'static,
     E: fmt::Display + 'static,
 {
-    recipes::watch_text_prefix(client, prefix, move |pair: &KvPair| transform(pair.key.as_bytes(), &pair.value))
+    recipes::watch_text_prefix(client, prefix, move |pair: &KvPair| transform(&stored_key(pair), &pair.value))
+}
+
+/// Returns the bytes of a key as the store has them. The conversion cannot fail for a key that a store has returned.
+fn stored_key(pair: &KvPair) -> Cow<'_, [u8]> {
+    kvdb::key_text::to_bytes(&pair.key).unwrap_or(pair.key.as_bytes().into())
 }
 
 /// Waits until `key` exists, or until it does not exist if `exists` is false.

@@ -16,6 +16,7 @@ pub(super) async fn goes_on(on: On) -> Proof {
         store.put("dir/a", b"2").await?;
         store.delete("dir/b", false).await?;
     }
+    let has_past = on.has(Capabilities::REVISION_READS);
     let mut tree = store.watch_tree("dir", since).await?;
     let mut below = store.watch("dir", true, since).await?;
     let mut one = store.watch("dir/a", false, since).await?;
@@ -28,16 +29,18 @@ pub(super) async fn goes_on(on: On) -> Proof {
         store.delete("dir/b", false).await?;
     } else {
         // The tree shows the state at the change if the store can read it, although the store has newer changes.
-        let mut state = vec![("dir/a", "2")];
-        state.extend(on.has(Capabilities::REVISION_READS).then_some(("dir/b", "1")));
+        let expected =
+            if has_past { (UPDATE, vec![("dir/a", "2"), ("dir/b", "1")]) } else { (INIT, vec![("dir/a", "2")]) };
         let event = next(&mut tree).await?;
-        ensure_eq!((event.action, data(&event)), (UPDATE, state));
+        ensure_eq!((event.action, data(&event)), expected);
         let event = next(&mut below).await?;
         ensure_eq!((event.action, data(&event)), (UPDATE, vec![("dir/a", "2")]));
         ensure_eq!(data(&next(&mut one).await?), [("dir/a", "2")]);
     }
-    let event = next(&mut tree).await?;
-    ensure_eq!((event.action, event.key.as_str(), data(&event)), (DELETE, "dir/b", vec![("dir/a", "2")]));
+    if has_past || !on.has(Capabilities::WATCH_RESUME) {
+        let event = next(&mut tree).await?;
+        ensure_eq!((event.action, event.key.as_str(), data(&event)), (DELETE, "dir/b", vec![("dir/a", "2")]));
+    }
     ensure_eq!(next(&mut below).await?.key, "dir/b");
     store.put("dir/a", b"3").await?;
     ensure_eq!(data(&next(&mut one).await?), [("dir/a", "3")]);

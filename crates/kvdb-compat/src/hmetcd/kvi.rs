@@ -33,6 +33,9 @@ pub(super) struct Inner {
 impl Kvi {
     /// Makes a `Kvi` of an open handle, such as one with wrappers. [`Kvi::close`] closes the handle.
     ///
+    /// On etcd, [`Kvi::dist_lock`] takes the lock of the Go package. If the handle has another `lock_layout`, it takes the lock
+    /// in that layout, too, so that it excludes programs that use [`open`](super::open).
+    ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// let kv = kvdb_compat::hmetcd::Kvi::over(kvdb::connect("mem:").await?);
@@ -45,6 +48,8 @@ impl Kvi {
     }
 
     /// Returns a new `Kvi` with the same handle, for which [`Kvi::dist_lock`] takes the lock with this name.
+    ///
+    /// Call it before you use the `Kvi`: unless a clone remains, the old one releases its lock and its temporary keys.
     #[must_use]
     pub fn with_lock_name(self, name: &str) -> Self {
         let settings = Settings { lock_name: name.to_owned(), ..self.inner.settings.clone() };
@@ -52,6 +57,8 @@ impl Kvi {
     }
 
     /// Returns a new `Kvi` with the same handle. `end` decides whether [`Kvi::watch_with_cb`] ends when its key is deleted.
+    ///
+    /// Call it before you use the `Kvi`: unless a clone remains, the old one releases its lock and its temporary keys.
     #[must_use]
     pub fn with_end_on_delete(self, end: bool) -> Self {
         let settings = Settings { end_on_delete: end, ..self.inner.settings.clone() };
@@ -197,6 +204,8 @@ impl Kvi {
     /// assert!(!kv.tas("state", "idle", "busy").await?);
     /// # Ok(()) }
     /// ```
+    ///
+    /// If the key is one of this handle's [temporary keys](Kvi::temp_key), the handle restores it, which undoes the write.
     ///
     /// # Errors
     /// The errors of [`Kvi::store`].

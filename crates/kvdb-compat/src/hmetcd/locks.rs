@@ -1,8 +1,10 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use kvdb::prelude::*;
 use kvdb::{ErrorKind, LockLayout, Operation};
+use tokio::time::Instant;
 
 use super::Kvi;
 use super::kvi::Inner;
@@ -14,7 +16,8 @@ pub(super) enum DistLock {
     Free,
     /// A call of this handle waits for it.
     Waiting,
-    Held(LockGuard),
+    /// The lock in each of its layouts.
+    Held(Vec<LockGuard>),
 }
 
 impl Kvi {
@@ -59,7 +62,7 @@ impl Kvi {
     pub async fn dist_unlock(&self) -> Result<()> {
         let held = self.inner.exchange(|state| matches!(state, DistLock::Held(_)), DistLock::Free);
         match held {
-            Some(DistLock::Held(guard)) => guard.release().await,
+            Some(DistLock::Held(guards)) => try_join_all(guards.iter().map(LockGuard::release)).await.map(drop),
             _ => Ok(()),
         }
     }
@@ -70,20 +73,35 @@ impl Kvi {
         let free = |state: &DistLock| match state {
             DistLock::Free => true,
             DistLock::Waiting => false,
-            DistLock::Held(guard) => !guard.is_held(),
+            DistLock::Held(guards) => !guards.iter().all(LockGuard::is_held),
         };
         if self.inner.exchange(free, DistLock::Waiting).is_none() {
             let message = "this handle holds the lock or waits for it already; unlock it first";
             return Err(Error::new(ErrorKind::LockHeld, message).with_operation(Operation::Lock).with_key(name));
         }
         let waiting = Waiting(&self.inner);
-        let mut lock = self.inner.kv.lock(name).wait(wait);
-        // The Go package uses a lock of etcd's `concurrency` package.
-        if !self.inner.settings.has_lock_layout && self.inner.kv.capabilities().contains(Capabilities::ETCD_LOCKS) {
-            lock = lock.layout(LockLayout::Etcd);
+        let kv = &self.inner.kv;
+        // The Go package uses a lock of etcd's `concurrency` package. Released versions of `Kvi::over` take that lock whatever
+        // the handle's layout is, and `open` takes the chosen one. Excluding both needs both locks.
+        let needs_etcd = !self.inner.settings.has_lock_layout && kv.capabilities().contains(Capabilities::ETCD_LOCKS);
+        let needs_own =
+            !needs_etcd || kv.engine().chosen_lock_layout().is_some_and(|layout| layout != LockLayout::Etcd);
+        let began = Instant::now();
+        let mut guards = Vec::new();
+        let mut left = wait;
+        if needs_etcd {
+            guards.push(kv.lock(name).wait(wait).layout(LockLayout::Etcd).await?);
+            left = wait.saturating_sub(began.elapsed());
         }
-        let guard = lock.await?;
-        waiting.0.exchange(|_| true, DistLock::Held(guard));
+        if needs_own {
+            let own = kv.lock(name).wait(left).await?;
+            if !guards.iter().all(LockGuard::is_held) {
+                let message = "the lock was lost in one layout during the wait for the other; try again";
+                return Err(Error::new(ErrorKind::LockLost, message).with_operation(Operation::Lock).with_key(name));
+            }
+            guards.push(own);
+        }
+        waiting.0.exchange(|_| true, DistLock::Held(guards));
         Ok(())
     }
 }

@@ -21,7 +21,7 @@
 //! - Locks exclude others in memory, too. They are not re-entrant: a second one on the same handle is `LockHeld`. The number
 //!   of seconds limits the wait, not how long the lock is held. A lock outlives a crash of its holder by the option
 //!   `lock_ttl` (16 s). On etcd, locks exclude programs that use the Go package, whose lock consists of the keys below
-//!   `hbtd_dist_lock/`. The option `lock_layout=kvdb` turns that off.
+//!   `hbtd_dist_lock/`. The option `lock_layout=kvdb` turns that off for [`open`]. [`Kvi::over`] then takes both locks.
 //! - [`Kvi::temp_key`] restores its key and ends with the handle, in memory, too.
 //! - Watches deliver every change if the store has ORDERED_UPDATES, also writes of an equal value. No callback is called
 //!   after [`Kvi::watch_cb_cancel`] has returned. Nothing continues after the handle was closed or dropped.

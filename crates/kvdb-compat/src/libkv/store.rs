@@ -65,7 +65,7 @@ pub trait Store: std::fmt::Debug + Send + Sync + 'static {
     async fn watch(&self, key: &str, recursive: bool, index: u64) -> Result<Events>;
 
     /// Watches all keys below a directory, like [`Store::watch`] with `recursive`. The data of each event is the whole tree
-    /// after the change.
+    /// after the change. Redis cannot read a past tree, so if it was written after the index, the watch starts with `INIT`.
     ///
     /// # Errors
     /// `FutureRevision` if the store has not reached the index, because an event needs the whole tree; errors of the store.

@@ -75,11 +75,18 @@ impl Watched {
     }
 
     /// Returns the keys below the watched directory: at a revision if the store can read a past one, otherwise now.
+    /// Returns `Compacted` if a watch from that revision would replay changes that these keys already contain.
     pub(super) async fn tree(&self, kv: &Handle, at: Revision) -> Result<Vec<KVPair>> {
         let past = kv.capabilities().contains(Capabilities::REVISION_READS);
         let list = kv.list(&self.key);
-        let pairs = if past { list.at(at).await? } else { list.await? };
-        Ok(pairs.into_iter().map(KVPair::from).collect())
+        let listing = if past { list.at(at) } else { list }.pages().await?.collect().await?;
+        if !past && kv.capabilities().contains(Capabilities::WATCH_RESUME) && listing.revision > at {
+            return Err(Error::new(
+                ErrorKind::Compacted { oldest: listing.revision },
+                "the store cannot read a past tree",
+            ));
+        }
+        Ok(listing.pairs.into_iter().map(KVPair::from).collect())
     }
 }
 
