@@ -94,13 +94,10 @@ impl Threads {
     fn start() -> Result<Self> {
         let runtime =
             Builder::new_multi_thread().worker_threads(WORKERS).thread_name("kvdb-blocking").enable_all().build();
-        runtime.map(|runtime| Self(Some(runtime))).map_err(|source| {
-            Error::new(ErrorKind::Unavailable, "cannot start threads for the store").with_source(source)
-        })
+        runtime.map(|runtime| Self(Some(runtime))).map_err(no_threads)
     }
 
     fn wait<T: Send + 'static>(&self, future: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
-        let gone = || Error::new(ErrorKind::Internal, "the call ended without a result; please report this");
         let (result, waiting) = mpsc::sync_channel(1);
         let runtime = self.0.as_ref().ok_or_else(gone)?;
         runtime.spawn(async move {
@@ -109,6 +106,30 @@ impl Threads {
         });
         waiting.recv().map_err(|_| gone())?
     }
+
+    /// Runs a future that may block. It gets a new thread, because the workers renew leases, and because `block_on` panics
+    /// if the caller's thread is in a runtime.
+    fn wait_on_new_thread<T: Send + 'static>(
+        &self,
+        future: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let runtime = self.0.as_ref().ok_or_else(gone)?.handle().clone();
+        let future = Box::pin(future);
+        let thread = std::thread::Builder::new().name("kvdb-wait".to_owned()).spawn(move || runtime.block_on(future));
+        thread.map_err(no_threads)?.join().unwrap_or_else(|panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+            let message = format!("the future passed to `wait` panicked: {}", text.unwrap_or("no message"));
+            Err(Error::new(ErrorKind::Internal, message))
+        })
+    }
+}
+
+fn gone() -> Error {
+    Error::new(ErrorKind::Internal, "the call ended without a result; please report this")
+}
+
+fn no_threads(source: std::io::Error) -> Error {
+    Error::new(ErrorKind::Unavailable, "cannot start threads for the store").with_source(source)
 }
 
 /// Opens a store by name. See [`crate::new`] for the arguments.
@@ -158,6 +179,10 @@ fn start(opening: impl Future<Output = Result<Handle>> + Send + 'static) -> Resu
 impl Store {
     /// Runs any call of the async API and waits for its result.
     ///
+    /// The future runs on its own thread, so it can block or call this `Store` without delaying the renewal of leases. kvdb
+    /// cannot cancel work while it blocks, even if its lock has been lost, so fence its writes. Tasks that it spawns and the
+    /// `decode` function of a watch run on the store's two threads, and must not block.
+    ///
     /// ```
     /// # let kv = kvdb::blocking::connect("mem:")?;
     /// let number = kv.wait(|kv| async move { use kvdb::prelude::*; kv.count("config").await })?;
@@ -166,11 +191,20 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// The errors of the call.
+    /// Returns the future's error. If the future panics, returns `Internal` with the panic's message.
     pub fn wait<T, F, R>(&self, call: F) -> Result<T>
     where
         T: Send + 'static,
         F: FnOnce(Handle) -> R,
+        R: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.runtime.threads.wait_on_new_thread(call(self.handle.clone()))
+    }
+
+    /// Runs a built-in call. It does not block, so it needs no thread.
+    fn call<T, R>(&self, call: impl FnOnce(Handle) -> R) -> Result<T>
+    where
+        T: Send + 'static,
         R: Future<Output = Result<T>> + Send + 'static,
     {
         self.runtime.threads.wait(call(self.handle.clone()))
@@ -195,7 +229,7 @@ impl Store {
     /// The errors of a read.
     pub fn get(&self, key: &str) -> Result<Option<KvPair>> {
         let key = key.to_owned();
-        self.wait(|kv| async move { kv.get(&key).await })
+        self.call(|kv| async move { kv.get(&key).await })
     }
 
     /// Writes a key.
@@ -204,7 +238,7 @@ impl Store {
     /// The errors of a write.
     pub fn put(&self, key: &str, value: impl IntoValue) -> Result<KvPair> {
         let (key, value) = (key.to_owned(), value.into_value());
-        self.wait(|kv| async move { kv.put(&key, value).await })
+        self.call(|kv| async move { kv.put(&key, value).await })
     }
 
     /// Deletes a key and returns the deleted pair.
@@ -213,7 +247,7 @@ impl Store {
     /// `NotFound` if the key does not exist; those of a write.
     pub fn delete(&self, key: &str) -> Result<KvPair> {
         let key = key.to_owned();
-        self.wait(|kv| async move { kv.delete(&key).await })
+        self.call(|kv| async move { kv.delete(&key).await })
     }
 
     /// Deletes all keys below a prefix and returns their number.
@@ -222,7 +256,7 @@ impl Store {
     /// The errors of a write.
     pub fn delete_tree(&self, prefix: &str) -> Result<u64> {
         let prefix = prefix.to_owned();
-        self.wait(|kv| async move { kv.delete_tree(&prefix).await })
+        self.call(|kv| async move { kv.delete_tree(&prefix).await })
     }
 
     /// Lists all pairs below a prefix, sorted by key.
@@ -239,7 +273,7 @@ impl Store {
     /// The errors of a list.
     pub fn list(&self, prefix: &str) -> Result<Vec<KvPair>> {
         let prefix = prefix.to_owned();
-        self.wait(|kv| async move { kv.list(&prefix).await })
+        self.call(|kv| async move { kv.list(&prefix).await })
     }
 
     /// Lists the names of the first level below a prefix, sorted.
@@ -248,7 +282,7 @@ impl Store {
     /// The errors of a list.
     pub fn keys(&self, prefix: &str) -> Result<Vec<String>> {
         let prefix = prefix.to_owned();
-        self.wait(|kv| async move { kv.keys(&prefix).await })
+        self.call(|kv| async move { kv.keys(&prefix).await })
     }
 
     /// Takes a snapshot of these directories. Read it with [`Store::wait`].
@@ -265,7 +299,7 @@ impl Store {
     /// The errors of a list.
     pub fn snapshot(&self, prefixes: &[&str]) -> Result<Snapshot> {
         let prefixes: Vec<String> = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
-        self.wait(|kv| async move {
+        self.call(|kv| async move {
             let prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
             kv.snapshot(&prefixes).await
         })
@@ -285,7 +319,7 @@ impl Store {
     /// `LockTimeout` with the id of the holder; those of a write.
     pub fn lock(&self, name: &str, wait: Duration) -> Result<Lock> {
         let name = name.to_owned();
-        let guard = self.wait(|kv| async move { kv.lock(&name).wait(wait).await })?;
+        let guard = self.call(|kv| async move { kv.lock(&name).wait(wait).await })?;
         Ok(Lock { guard: Arc::new(guard), store: self.clone() })
     }
 
@@ -304,7 +338,7 @@ impl Store {
     pub fn watch_tree(&self, prefix: &str) -> Result<Watch> {
         let prefix = prefix.to_owned();
         let watch =
-            self.wait(|kv| async move { kv.watch_opts(Target::Tree(&prefix), WatchOptions::default()).await })?;
+            self.call(|kv| async move { kv.watch_opts(Target::Tree(&prefix), WatchOptions::default()).await })?;
         Ok(Watch { watch: Arc::new(tokio::sync::Mutex::new(watch)), store: self.clone() })
     }
 
@@ -313,7 +347,7 @@ impl Store {
     /// # Errors
     /// The errors of ending the leases.
     pub fn close(&self) -> Result<()> {
-        self.wait(|kv| async move { kv.close().await })
+        self.call(|kv| async move { kv.close().await })
     }
 }
 
@@ -354,7 +388,7 @@ impl Lock {
     #[doc(alias = "unlock")]
     pub fn release(&self) -> Result<()> {
         let guard = Arc::clone(&self.guard);
-        self.store.wait(|_| async move { guard.release().await })
+        self.store.call(|_| async move { guard.release().await })
     }
 }
 
@@ -370,7 +404,7 @@ impl Iterator for Watch {
 
     fn next(&mut self) -> Option<Self::Item> {
         let watch = Arc::clone(&self.watch);
-        self.store.wait(|_| async move { watch.lock().await.next().await.transpose() }).transpose()
+        self.store.call(|_| async move { watch.lock().await.next().await.transpose() }).transpose()
     }
 }
 

@@ -57,7 +57,8 @@ impl StoreConfig {
     /// Opens the store.
     ///
     /// # Errors
-    /// As [`connect`](crate::connect). `InvalidConfig` without `uri` and `name`, with both, or with two different domains.
+    /// As [`connect`](crate::connect). `InvalidConfig` without `uri` and `name`, with both, or if `uri` and `domain` name
+    /// different domains. A `domain` among the `options` is not compared: the one of `uri` or `domain` wins.
     ///
     /// # Cancel safety
     /// As [`new`](crate::new).

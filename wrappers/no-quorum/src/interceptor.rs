@@ -1,9 +1,10 @@
 use crate::NoQuorumConfig;
 use kvdb_core::AdminRequest::{Defragment, Endpoints, HandOver, ListMembers, SetEndpoints, UpdateMember};
 use kvdb_core::Operation::{self, Close, LeaseKeepAlive, LeaseRevoke, Snapshot, Unlock, Watch};
+use kvdb_core::recipes::Engine;
 use kvdb_core::wrapper::{Before, Call, End, Interceptor, Placement, WrapperFactory};
 use kvdb_core::{Error, ErrorKind, Kvdb, KvdbExt, Result};
-use std::{sync::Arc, sync::Weak, time::Duration};
+use std::{any::Any, sync::Arc, sync::Weak, time::Duration};
 use tokio::{runtime::Handle, sync::watch, task::AbortHandle, time::Instant};
 
 /// Registers this wrapper.
@@ -44,9 +45,13 @@ impl NoQuorum {
     /// of `auto`.
     ///
     /// # Errors
-    /// `InvalidConfig` for `auto` outside of a tokio runtime.
+    /// The probes run in the handle's runtime. If `base` is your own implementation of `Kvdb`, they need the caller's runtime,
+    /// and `auto` is `InvalidConfig` outside one.
     pub fn new(config: &NoQuorumConfig, base: &Arc<dyn Kvdb>) -> Result<Self> {
-        let auto = config.auto.then(Handle::try_current).transpose().map_err(|source| {
+        let engine = kvdb_core::Handle::of(&**base).map(kvdb_core::Handle::engine);
+        let engine = engine.or_else(|| (&**base as &dyn Any).downcast_ref::<Engine>());
+        let runtime = || engine.map_or_else(Handle::try_current, |engine| Ok(engine.runtime().clone()));
+        let auto = config.auto.then(runtime).transpose().map_err(|source| {
             Error::new(ErrorKind::InvalidConfig, "`auto` needs a tokio runtime for its probes").with_source(source)
         })?;
         let state = watch::Sender::new(if config.auto { State::Passing(None) } else { State::Refusing });
@@ -141,6 +146,12 @@ async fn supervise(base: Weak<dyn Kvdb>, config: NoQuorumConfig, state: watch::S
         let reply = base.upgrade()?.get("no-quorum-probe").timeout(timeout.max(SHORTEST)).await;
         Some(reached(Operation::Get, reply.as_ref().err()) != Some(false))
     };
+    let until_reply = async |timeout: Duration| loop {
+        tokio::time::sleep(config.probe).await;
+        if replies(timeout).await? {
+            return Some(());
+        }
+    };
     let mut states = state.subscribe();
     loop {
         let seen = *states.borrow_and_update();
@@ -166,14 +177,13 @@ async fn supervise(base: Weak<dyn Kvdb>, config: NoQuorumConfig, state: watch::S
             }
             State::Refusing => {
                 tracing::warn!(target: "kvdb::no_quorum", "the store is unreachable: calls are refused until it is back");
-                loop {
-                    tokio::time::sleep(config.probe).await;
-                    if *state.borrow() == State::Removed {
-                        return None;
-                    }
-                    if replies(config.probe).await? {
-                        break;
-                    }
+                // The patient probe accepts any store that would not start the refusals. The quick one finds a store that
+                // has come back while the patient one hangs.
+                tokio::select! {
+                    biased;
+                    () = async { drop(states.wait_for(|state| *state == State::Removed).await) } => return None,
+                    quick = until_reply(config.probe) => quick?,
+                    patient = until_reply(config.unreachable.saturating_add(SHORTEST)) => patient?,
                 }
                 change(&state, seen, State::Passing(None));
                 tracing::info!(target: "kvdb::no_quorum", "the store is back");

@@ -3,9 +3,13 @@
 #![cfg(feature = "memory")]
 
 mod as_typed;
+#[cfg(all(test, feature = "blocking"))]
+mod blocking;
 mod busy_shards;
 mod damaged_uris;
 mod first_steps;
+#[cfg(all(test, feature = "sim", feature = "no-quorum", feature = "blocking"))]
+mod no_quorum;
 #[cfg(feature = "sim")]
 mod profiles;
 mod uris;
