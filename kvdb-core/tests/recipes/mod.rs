@@ -4,4 +4,5 @@ mod mirror_names;
 mod persistent_lease;
 mod prefix_state;
 mod readers;
+mod schedules;
 mod wait_for;

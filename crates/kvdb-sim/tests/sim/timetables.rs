@@ -248,3 +248,52 @@ fn a_schedule_that_returns_its_argument_at_a_tick_loses_no_tick() {
         Ok(())
     });
 }
+
+#[test]
+fn a_more_frequent_schedule_runs_although_no_replica_is_up_at_its_ticks() {
+    const DAY: u64 = 600;
+    let nightly = |after: SystemTime| {
+        let second = after.duration_since(UNIX_EPOCH).ok()?.as_secs();
+        Some(UNIX_EPOCH + Duration::from_secs(second - second % DAY + DAY))
+    };
+    on_every_profile(async |_, clients| {
+        assert_eq!(runs(&replicas(&clients, &[10.0, 18_000.0]), 12 * MINUTE).await?, [10]);
+        let jobs = clients.each_ref().map(|kv| Once::new(kv, "report").schedule(nightly));
+        let mut numbers = Vec::new();
+        for _ in 0..14 {
+            numbers.extend(runs(&jobs, 5 * MINUTE).await?);
+            sleep(5 * MINUTE).await;
+        }
+        assert_eq!(numbers, Vec::from_iter((2..=14).map(|day| day * DAY)));
+        Ok(())
+    });
+}
+
+#[test]
+fn lowering_the_next_tick_changes_nothing_else_and_lets_a_running_job_finish() {
+    on_every_profile(async |_, clients| {
+        let record = async || clients[0].get("once/report").await.unwrap().unwrap().text().unwrap().to_owned();
+        assert_eq!(runs(&replicas(&clients, &[10.0, 7200.0]), MINUTE).await?, [10]);
+        let before = record().await;
+        let deploy = async |turn: OnceTurn| {
+            assert_eq!(runs(&replicas(&clients, &[3600.0]), 2 * MINUTE).await?, [0_u64; 0]);
+            assert_eq!(record().await, before.replace("T02:00", "T01:00"));
+            turn.finish_with([txn::put("sent", "")]).await
+        };
+        Once::new(&clients[0], "report").run(START + 60, deploy).await?;
+        assert!(clients[0].get("sent").await?.is_some());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_reset_forgets_when_a_schedule_was_first_seen() {
+    on_every_profile(async |_, clients| {
+        let jobs = replicas(&clients, &[100.0, 900.0]);
+        runs(&jobs, MINUTE).await?;
+        jobs[0].reset(None).await?;
+        sleep(5 * MINUTE).await;
+        assert_eq!(runs(&jobs, 10 * MINUTE).await?, [900]);
+        Ok(())
+    });
+}

@@ -40,12 +40,14 @@ pub(super) struct Period {
 }
 
 impl<'a> Calendar<'a> {
+    pub(super) const fn ticks(schedule: &'a Schedule, job: &'a str) -> Self {
+        Self::Ticks(Ticks { schedule, job, has_warned: AtomicBool::new(false) })
+    }
+
     pub(super) fn of(job: &'a Once) -> Result<Self> {
         let offset = job.offset;
         match (job.period, &job.schedule) {
-            (None, Some(schedule)) if offset.is_zero() => {
-                Ok(Self::Ticks(Ticks { schedule, job: &job.name, has_warned: AtomicBool::new(false) }))
-            }
+            (None, Some(schedule)) if offset.is_zero() => Ok(Self::ticks(schedule, &job.name)),
             (_, Some(_)) => {
                 Err(Error::invalid("`schedule` replaces `every` and `offset`; remove these, or the schedule"))
             }

@@ -73,7 +73,7 @@ async fn save(job: &Once, timetable: &mut Timetable<'_>) -> Result<()> {
     job.kv.txn_opts(unless_recorded, CallOptions::default()).await.map(drop)
 }
 
-async fn delete(job: &Once) -> Result<()> {
+pub(super) async fn delete(job: &Once) -> Result<()> {
     let key = key(job)?;
     if job.kv.engine().peek(&key).await?.is_some() {
         job.kv.engine().delete_note(key).await?;

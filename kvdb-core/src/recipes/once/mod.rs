@@ -12,6 +12,7 @@
 
 mod calendar;
 mod first_seen;
+mod next_tick;
 mod periodic;
 mod timetable;
 
@@ -242,7 +243,8 @@ impl Once {
 
     /// Overwrites the last completed number so that higher numbers run again.
     ///
-    /// Pass `None` to clear the record. Any work that is currently running will still record its own number.
+    /// Pass `None` to clear the record, and to forget when a schedule was first seen. If your user may not delete the hidden
+    /// key with that time, kvdb only logs a warning. Any work that is currently running will still record its own number.
     ///
     /// If you reset to a number, replicas in [`run_until`](Self::run_until) pick up the change within about a minute.
     /// Resetting to `None` affects only replicas that start later, because a running replica cannot tell whether the
@@ -252,7 +254,20 @@ impl Once {
     /// Fails if the write fails.
     pub async fn reset(&self, number: Option<u64>) -> Result<()> {
         let write = number.map_or_else(|| Ok(txn::delete(&self.key)), |number| self.record(number, 0, None))?;
-        self.kv.txn().then(write).await.map(drop)
+        self.kv.txn().then(write).await?.or_err()?;
+        if number.is_none() {
+            match first_seen::delete(self).await {
+                Ok(()) => {}
+                Err(error) if is_temporary(&error) => return Err(error),
+                Err(error) => tracing::warn!(
+                    event = "schedule_not_reset",
+                    job = self.name,
+                    %error,
+                    "the start of this job's schedule may remain, so its next deploy can run a missed tick"
+                ),
+            }
+        }
+        Ok(())
     }
 
     /// Runs `work` on one replica, unless `number` or a higher number is already done.

@@ -6,8 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::calendar::{Calendar, Period, Schedule};
+use super::calendar::{Calendar, Period, Schedule, format_time};
 use super::first_seen::FirstSeen;
+use super::next_tick::NextTick;
 use super::timetable::{Done, Timetable};
 use super::{Once, OnceTurn, Waited};
 use crate::monitor::Report;
@@ -125,6 +126,11 @@ impl Once {
             timetable.done = supervisor.start(|| self.last()).await?.flatten().as_ref().map(Done::from);
             let mut first_seen = FirstSeen::Nothing;
             supervisor.unless_stopped(Box::pin(first_seen.update(self, &mut timetable))).await;
+            let mut next_tick = NextTick::default();
+            supervisor.unless_stopped(Box::pin(next_tick.update(self, &timetable))).await;
+            if let Some(number) = timetable.skipped()? {
+                self.warn_of_skipped_tick(number);
+            }
             if timetable.due()?.is_none_or(|due| due > self.unix_time()) {
                 Box::pin(supervisor.check_writes(&self.name, self.lock_options(Instant::now()))).await?;
             }
@@ -152,10 +158,23 @@ impl Once {
                     self.idle(&supervisor, &mut timetable, due).await?;
                 }
                 supervisor.unless_stopped(Box::pin(first_seen.update(self, &mut timetable))).await;
+                supervisor.unless_stopped(Box::pin(next_tick.update(self, &timetable))).await;
             }
             Ok(())
         };
         supervisor.run(stop, periods).await
+    }
+
+    fn warn_of_skipped_tick(&self, number: u64) {
+        tracing::warn!(
+            event = "tick_skipped",
+            job = self.name,
+            number,
+            "the tick at {} is skipped, because the schedule was changed after it; to run it, write {} into the key `{}`",
+            format_time(Duration::from_secs(number)).unwrap_or_default(),
+            number.saturating_sub(1),
+            self.key
+        );
     }
 
     /// Waits until the job is due, or else for a minute, and then reads the record.

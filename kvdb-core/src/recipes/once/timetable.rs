@@ -51,11 +51,34 @@ impl Timetable<'_> {
 
     /// Returns when the oldest period that has yet to run begins. `None` if the schedule has ended.
     pub(super) fn due(&self) -> Result<Option<Duration>> {
-        match (self.done, self.sighting) {
-            (Some(done), _) => self.without_moved_ticks(self.calendar.after(done.number)?, done.next),
-            (None, Some(seen)) => {
-                self.without_moved_ticks(self.calendar.first(seen.at.min(self.started))?, Some(seen.next))
+        let expected = self.done.map_or(self.sighting.map(|seen| seen.next), |done| done.next);
+        self.without_moved_ticks(self.first_open_tick()?, expected)
+    }
+
+    /// Returns this replica's next tick if the record expects a later one. Unless the record is corrected, a replica that starts
+    /// after that tick would skip it.
+    pub(super) fn earlier_tick(&self) -> Result<Option<Duration>> {
+        let (Calendar::Ticks(_), Some(Done { next: Some(expected), .. })) = (&self.calendar, self.done) else {
+            return Ok(None);
+        };
+        Ok(self.due()?.filter(|due| due.as_secs() < expected.as_secs()))
+    }
+
+    /// Returns the number of the period in which this replica started, if it is skipped because the schedule has changed.
+    pub(super) fn skipped(&self) -> Result<Option<u64>> {
+        match self.first_open_tick()? {
+            Some(tick) if tick <= self.started && self.due()?.is_none_or(|due| due > self.started) => {
+                Ok(Some(self.calendar.current(tick, self.started)?.number))
             }
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the first tick after the last run, or after the schedule was first seen.
+    fn first_open_tick(&self) -> Result<Option<Duration>> {
+        match (self.done, self.sighting) {
+            (Some(done), _) => self.calendar.after(done.number),
+            (None, Some(seen)) => self.calendar.first(seen.at.min(self.started)),
             (None, None) => self.calendar.first(self.started),
         }
     }
@@ -69,5 +92,46 @@ impl Timetable<'_> {
             return Ok(due);
         }
         self.calendar.first(earliest.saturating_sub(Duration::from_nanos(1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, LazyLock};
+    use std::time::UNIX_EPOCH;
+
+    use super::super::calendar::Schedule;
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// Returns the timetable of a job that ticks daily at 02:00, and last ran at 18:00. All times are hours.
+    fn nightly(expected: u32, started: u32) -> Timetable<'static> {
+        static NIGHTLY: LazyLock<Schedule> = LazyLock::new(|| {
+            Schedule(Arc::new(|after| (0..9).map(|day| UNIX_EPOCH + (24 * day + 2) * HOUR).find(|tick| *tick > after)))
+        });
+        let done = Done { number: 18 * 3600, next: Some(expected * HOUR), revision: Revision::new(1) };
+        Timetable {
+            calendar: Calendar::ticks(&NIGHTLY, "report"),
+            started: started * HOUR,
+            done: Some(done),
+            sighting: None,
+        }
+    }
+
+    #[test]
+    fn a_tick_that_has_moved_into_the_past_is_skipped() {
+        let timetable = nightly(42, 30);
+        assert_eq!(timetable.skipped().unwrap(), Some(26 * 3600));
+        assert_eq!(timetable.due().unwrap(), Some(50 * HOUR));
+        assert_eq!(timetable.earlier_tick().unwrap(), None);
+    }
+
+    #[test]
+    fn a_lowered_tick_survives_a_restart() {
+        assert_eq!(nightly(720, 30).earlier_tick().unwrap(), Some(50 * HOUR));
+        let restarted = nightly(50, 54);
+        assert_eq!(restarted.due().unwrap(), Some(50 * HOUR));
+        assert_eq!(restarted.skipped().unwrap(), None);
     }
 }
