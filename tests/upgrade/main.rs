@@ -60,6 +60,8 @@ const SINCE_0_1_4: &[(&str, Scenario)] = &[
 
 const SINCE_0_1_5: &[(&str, Scenario)] = &[
     ("the reason of a retry is read by the other, who hurries the job", scenarios::hurried_retry),
+    ("a hurried job that is given back or fails is run by the other", scenarios::hurried_job),
+    ("a run is recorded although the other has started with an earlier tick", scenarios::earlier_tick),
     ("a first tick that passes during a deploy is run by the other", scenarios::first_tick),
     ("the other skips a missed tick that precedes the recorded next one", scenarios::next_tick),
 ];

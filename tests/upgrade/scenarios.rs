@@ -505,3 +505,35 @@ pub(crate) fn next_tick(a: Client, b: Client) {
     a.eventually_says(&format!("count runs/{soon}"), "1");
     a.says("count runs/2000", "0");
 }
+
+/// The present code parks such a job again, where 0.1.5 leaves it in `jobs/`.
+pub(crate) fn hurried_job(a: Client, b: Client) {
+    let id = b.ask("add-job-in 3600 one");
+    b.says(&format!("make-due {id}"), "true");
+    a.says("claim", "one, try 1");
+    a.does("give-back");
+    a.says("fail first", "true");
+    a.does("revive");
+    a.says("claim", "one, try 1");
+    a.does("give-back");
+    b.says("claim", "one, try 1");
+    b.says("fail-attempt", "false");
+    finish_only_job(&a, "one, try 2", Instant::now());
+}
+
+/// The present code lowers the field `next` while the release is running the job.
+pub(crate) fn earlier_tick(a: Client, b: Client) {
+    let (old, new) = if matches!(a.version, Version::Released) { (a, b) } else { (b, a) };
+    old.does("put once/report 1");
+    old.does(&format!("start-schedule 1000 {}", unix_seconds() + 7200));
+    new.eventually_says("count runs", "1");
+    new.eventually_says("queued report", "0");
+    let recorded = new.number("modified once/report");
+    old.send("once 2000");
+    new.sees_waiting(&old, "report", 1);
+    new.does(&format!("start-schedule 1000 {}", unix_seconds() + 3600));
+    kvdb_test_helpers::until_blocking("the tick is lowered", || new.number("modified once/report") > recorded);
+    new.does("put go 1");
+    assert_eq!(old.answer(), "ran after Some(1000)");
+    old.says("count runs", "1");
+}

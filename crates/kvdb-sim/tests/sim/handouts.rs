@@ -1,6 +1,6 @@
 //! Which job a queue hands out, and when (contract 13.16). Each round has a queue of its own.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl<'a> Round<'a> {
     /// Returns whether another job than `held` was claimed. A claim whose reply was lost counts as that of another worker.
     async fn has_other_claims(&self, held: &str) -> Result<bool> {
         let tries = self.client.ledger.witness.list(&format!("{}/tries", self.name)).await?;
-        Ok(tries.iter().any(|tries| !tries.key.ends_with(held) && tries.text() != Some("0")))
+        Ok(tries.iter().any(|tries| !tries.key.ends_with(held) && !tries.value.starts_with(b"0")))
     }
 
     fn check_time(&self, what: &str, since: Instant, limit: Duration) {
@@ -85,17 +85,23 @@ async fn handouts(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// A single worker gets the lowest id, also if that job was given back or added later.
+/// A single worker gets the job that was due first, even if that job was given back, hurried or added later.
 async fn in_order(round: &Round<'_>) -> Result<()> {
     let client = round.client;
     let began = Instant::now();
-    let mut left = BTreeSet::new();
+    let mut left = VecDeque::new();
     for _ in 0..within(3..7) {
-        left.insert(round.witness.put("job").await?);
+        let is_hurried = one_in(3);
+        let delay = if is_hurried { Duration::from_secs(86_400) } else { Duration::ZERO };
+        let id = round.witness.after(delay).put("job").await?;
+        if is_hurried {
+            round.witness.make_due(&id).await?;
+        }
+        left.push_back(id);
     }
     let mut may_pass = usize::from(!client.kv.capabilities().contains(Capabilities::NATIVE_TXN));
     let mut will_import = one_in(2);
-    while let Some(first) = left.first() {
+    while let Some(first) = left.front() {
         sleep(up_to(4)).await;
         let job = round.worker.next().await?;
         if job.attempt > 1 || round.has_other_claims(&job.id).await? || client.ledger.damage.losses_since(began) > 0 {
@@ -103,7 +109,7 @@ async fn in_order(round: &Round<'_>) -> Result<()> {
         }
         if first == EARLY && job.id != EARLY && may_pass > 0 {
             may_pass -= 1;
-            assert_eq!(left.iter().nth(1), Some(&job.id), "a job of {} is out of order", round.name);
+            assert_eq!(left.get(1), Some(&job.id), "a job of {} is out of order", round.name);
         } else {
             assert_eq!(*first, job.id, "a job of {} is out of order", round.name);
         }
@@ -111,11 +117,11 @@ async fn in_order(round: &Round<'_>) -> Result<()> {
             job.give_back().await?;
             continue;
         }
-        left.remove(&job.id);
+        left.retain(|id| *id != job.id);
         job.finish().await?;
         if std::mem::take(&mut will_import) {
             round.import(false).await?;
-            left.insert(EARLY.to_owned());
+            left.push_front(EARLY.to_owned());
         }
     }
     Ok(())

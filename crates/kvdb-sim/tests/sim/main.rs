@@ -12,6 +12,7 @@ mod fleet;
 mod found;
 mod handouts;
 mod holders;
+mod hurried_jobs;
 mod leases;
 mod ledger;
 mod locks;

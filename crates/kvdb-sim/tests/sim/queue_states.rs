@@ -171,6 +171,12 @@ fn a_full_store_accepts_every_transition() {
         let producer = Queue::new(&kv, "mail");
         let meter = Arc::new(Meter::default());
         let queue = Queue::new(&meter.open(sim, "worker"), "mail").concurrency(8).tries(3);
+        let hurried = producer.after(MINUTE).put(large.clone()).await?;
+        queue.make_due(&hurried).await?;
+        queue.next().await?.give_back().await?;
+        queue.clone().tries(1).next().await?.fail_with("dead").await?;
+        queue.revive(&hurried).await?;
+        queue.next().await?.fail_with("parked").await?;
         for _ in 0..6 {
             producer.put(large.clone()).await?;
         }
@@ -263,6 +269,35 @@ fn a_reason_belongs_to_the_last_attempt() {
             (dead.state, dead.attempts, dead.reason.as_deref()),
             (JobState::Dead, Some(3), Some("mailbox full"))
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn the_list_of_dead_jobs_does_not_read_the_reason_of_every_retry() {
+    for dead in [1, 200] {
+        on_profiles(&[Profile::Etcd], async |sim, [kv, _]| {
+            let key = |directory: &str, number: usize| format!("mail/{directory}/{number:016x}-00000000");
+            kv.put_many((0..2000).map(|number| (key("why", number), format!(r#"{{"reason":"{number}"}}"#)))).await?;
+            kv.put_many((0..dead).map(|number| (key("dead", 10 * number), (10 * number).to_string()))).await?;
+            let meter = Arc::new(Meter::default());
+            let jobs = Queue::new(&meter.open(sim, "operator"), "mail").dead_jobs().await?;
+            assert!(jobs.len() == dead && jobs.iter().all(|job| job.value == job.reason.as_deref().unwrap()));
+            assert!(meter.read().keys <= 3 * dead);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_long_reason_keeps_both_ends() {
+    on_profiles(&[Profile::Memory], async |_, [kv, _]| {
+        let queue = Queue::new(&kv, "mail");
+        let id = queue.put("job").await?;
+        queue.next().await?.fail_with(&format!("cannot send: {}: refused", "ü".repeat(300))).await?;
+        let reason = queue.job(&id).await?.unwrap().reason.unwrap();
+        assert!(reason.starts_with("cannot send") && reason.contains("ü…ü") && reason.ends_with("refused"), "{reason}");
+        assert_eq!(reason.chars().count(), 200);
         Ok(())
     });
 }

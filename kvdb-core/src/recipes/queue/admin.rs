@@ -10,6 +10,9 @@ use crate::{
     Bytes, CallOptions, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target, Txn,
 };
 
+/// With more dead jobs than this, listing their reasons is faster than reading each one.
+const MOST_SINGLE_READS: usize = 64;
+
 /// The number of jobs in each state of a queue.
 ///
 /// The states are counted one after another, so a job that changes state in the meantime may be counted under the wrong
@@ -47,7 +50,7 @@ pub struct DeadJob {
     ///
     /// Workers running version 0.1.4 or earlier do not always record this time or the reason.
     pub failed_at: Option<SystemTime>,
-    /// The first 200 characters of the reason that the worker gave.
+    /// The reason that the worker gave. If it had over 200 characters, `…` replaces its middle.
     pub reason: Option<String>,
 }
 
@@ -141,6 +144,9 @@ impl Queue {
     ///
     /// The job keeps its attempt count, and queues behind the jobs that are already due.
     ///
+    /// A delayed job also keeps its id, which contains its original time. If its worker then dies, drops it or calls
+    /// [`Job::fail`](super::Job::fail), the job waits behind all jobs that are due before that time.
+    ///
     /// If the job is in another state or does not exist, this method changes nothing and returns `false`. To retry a
     /// dead job, use [`revive`](Self::revive).
     ///
@@ -225,15 +231,17 @@ impl Queue {
     pub async fn dead_jobs(&self) -> Result<Vec<DeadJob>> {
         let layout = self.layout();
         let dead = self.dead().await?;
-        // Retrying jobs have reasons too, and there can be many.
-        if dead.is_empty() {
-            return Ok(Vec::new());
+        let key = |job: &KvPair| layout.key(Directory::Reasons, &job.key);
+        let mut reasons = BTreeMap::new();
+        if dead.len() > MOST_SINGLE_READS {
+            // Retrying jobs have reasons too, and there can be many.
+            let listed = self.kv.list(&layout.prefix(Directory::Reasons)).limit(2 * dead.len()).await?;
+            reasons.extend(listed.into_iter().map(|why| (why.key.clone(), why)));
         }
-        let reasons = self.kv.list(&layout.prefix(Directory::Reasons)).await?;
-        let reasons: BTreeMap<&str, &KvPair> =
-            reasons.iter().filter_map(|pair| Some((layout.name_in(Directory::Reasons, &pair.key)?, pair))).collect();
+        let missing: Vec<_> = dead.iter().map(key).filter(|key| !reasons.contains_key(key)).collect();
+        reasons.extend(self.kv.get_many(missing).await?.into_iter().flatten().map(|why| (why.key.clone(), why)));
         let job = |pair: KvPair| {
-            let failure = reasons.get(pair.key.as_str()).map(|why| LastFailure::read(why)).unwrap_or_default();
+            let failure = reasons.get(&key(&pair)).map(LastFailure::read).unwrap_or_default();
             DeadJob { id: pair.key, value: pair.value, failed_at: failure.at, reason: failure.reason }
         };
         Ok(dead.into_iter().map(job).collect())
@@ -260,7 +268,7 @@ impl Queue {
             let (Some(dead), Some(state)) = (&job.dead, job.state(layout, self.now())) else {
                 return Err(self.not_dead(id));
             };
-            if self.commit(layout.revive(&job, state, dead.value.clone())).await? {
+            if self.commit(layout.revive(&job, state, dead.value.clone(), self.now())).await? {
                 return Ok(());
             }
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_core::future::BoxFuture;
 
 use super::Queue;
-use super::layout::{Candidate, Directory, FailedAttempt, FinishReply, Parking, Pause};
+use super::layout::{Candidate, Directory, FailedAttempt, FinishReply, HurriedJob, Parking, Pause};
 use super::leases::{self, ClaimLease};
 use super::outcome::{DROPPED, Outcome, OutcomeReporter, log_if_failed, report_buried};
 use crate::engine::for_recipes::HeldKey;
@@ -64,6 +64,7 @@ pub struct Job {
     fence: Fence,
     claim: HeldKey,
     last_try: LastTry,
+    hurried: Option<Box<HurriedJob>>,
     outcome: OutcomeReporter,
     /// The claim is no longer on the lease.
     has_ended: AtomicBool,
@@ -97,6 +98,7 @@ impl Job {
             fence,
             claim,
             last_try,
+            hurried: candidate.hurried(queue.layout()).map(Box::new),
             has_ended: AtomicBool::new(false),
             is_in_doubt: AtomicBool::new(false),
         }
@@ -133,7 +135,7 @@ impl Job {
         self.outcome.report(outcome);
         *self.last_try.0.lock() = None;
         self.has_ended.store(true, Ordering::Release);
-        if !matches!(outcome, Outcome::GivenBack) {
+        if !matches!(outcome, Outcome::GivenBack) || self.hurried.is_some() {
             self.queue.shared.finder.forget(self.queue.layout().key(Directory::Jobs, &self.id));
         }
     }
@@ -205,7 +207,8 @@ impl Job {
 
     pub(super) async fn unclaim(&self) -> Result<()> {
         *self.last_try.0.lock() = None;
-        self.end(self.queue.layout().give_back(&self.id, self.attempt - 1), Outcome::GivenBack).await
+        let writes = self.queue.layout().give_back(&self.id, self.attempt - 1, self.hurried.as_deref());
+        self.end(writes, Outcome::GivenBack).await
     }
 
     pub(super) async fn snooze(&self, pause: Duration) -> Result<()> {
@@ -222,7 +225,7 @@ impl Job {
     }
 
     /// Ends a failed attempt. Returns whether the job is dead. Otherwise it is retried: under `run_until` after its backoff, and
-    /// else when its claim has expired, as it also does if this write fails.
+    /// else after one TTL. If this write fails, it is retried when its claim has expired.
     pub(super) async fn fail_attempt(&self, reason: &str) -> Result<bool> {
         let failed = Outcome::Failed(reason);
         if self.last_try.0.lock().is_some() {
@@ -230,8 +233,12 @@ impl Job {
         }
         self.outcome.report(failed);
         let Self { queue, id, attempt, .. } = self;
-        if queue.is_supervised {
-            let length = queue.retry_policy().pause_after(*attempt, queue.kv.engine().random());
+        if queue.is_supervised || self.hurried.is_some() {
+            let length = if queue.is_supervised {
+                queue.retry_policy().pause_after(*attempt, queue.kv.engine().random())
+            } else {
+                self.lease.kept.ttl
+            };
             let parked = self.end(self.parking(*attempt, Pause::Backoff { length, reason }), failed).await;
             log_if_failed(&parked, "park", queue, id);
         } else {

@@ -31,7 +31,7 @@ pub struct JobInfo {
     ///
     /// This time is kept until the next attempt starts.
     pub failed_at: Option<SystemTime>,
-    /// The first 200 characters of the reason for that failure.
+    /// The reason for that failure. If it had over 200 characters, `…` replaces its middle.
     pub reason: Option<String>,
     /// The job's value.
     pub value: Bytes,

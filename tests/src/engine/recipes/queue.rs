@@ -330,7 +330,10 @@ pub(super) async fn last_failure(ctx: Ctx) -> Proof {
         (&dead[0].id, &*dead[0].value, dead[0].reason.as_deref()),
         (&ids[0], &b"one"[..], Some("exit status: 3"))
     );
-    ensure!(dead[0].failed_at >= Some(began) && dead[1].reason.as_ref().map(String::len) == Some(200), "{dead:?}");
+    ensure!(
+        dead[0].failed_at >= Some(began) && dead[1].reason.as_ref().map(|reason| reason.chars().count()) == Some(200),
+        "{dead:?}"
+    );
     queue.discard(&ids[0]).await?;
     expect_kind(queue.discard(&ids[0]).await, &ErrorKind::NotFound)?;
     queue.revive(&ids[1]).await?;

@@ -3,7 +3,7 @@
 //! Running jobs stay among the waiting ones, so a search has to get past them. It sets a *mark* at an id up to which every job
 //! was claimed. Later searches only count the jobs and the claims up to the last mark, and read the names after it.
 //!
-//! Invariants: marks rise. Every claim has a job, so equal counts prove that no job up to a mark is waiting. If the counts
+//! Invariants: marks rise, and none lies in the future. Every claim has a job, so equal counts prove that no job up to a mark is waiting. If the counts
 //! differ, a bisection finds the last mark that is still good. A page proves nothing about the names after its end, so a search
 //! reports that no job is waiting only after it has reached the end of the directory.
 //!
@@ -12,7 +12,7 @@
 //!
 //! If an operator deletes a running job, its claim has no job, and can hide one waiting job before the last mark until it ends.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::parked::ParkedJobs;
 use super::{Amount, FoundJobs, Search, WaitHints};
@@ -116,8 +116,8 @@ impl CountingSearch {
                     waiting.extend(search.may_pick(id).then(|| Candidate::new(id)));
                 } else if let Some(count) = &mut claimed_in_a_row {
                     *count += 1;
-                    if *count % JOBS_PER_MARK == 0 && self.marks.last().is_none_or(|last| last < id) {
-                        self.marks.push(id.clone());
+                    if *count % JOBS_PER_MARK == 0 {
+                        self.mark(id, queue.now());
                     }
                 }
             }
@@ -129,6 +129,13 @@ impl CountingSearch {
                 return Ok(FoundJobs { candidates, hints: WaitHints { has_claims, has_other_waiters, next_due } });
             }
             page = self.read(queue, end.map(String::as_str), limit, &[]).await?;
+        }
+    }
+
+    /// Sets a mark. One at the id of a hurried job would have every new job before it, and each search would need a bisection.
+    fn mark(&mut self, id: &str, now: SystemTime) {
+        if *id < *name_after(now, Duration::ZERO) && self.marks.last().is_none_or(|last| **last < *id) {
+            self.marks.push(id.to_owned());
         }
     }
 
@@ -186,5 +193,20 @@ impl CountingSearch {
             }
         }
         Ok(low)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_rise_up_to_the_present() {
+        let id = |microseconds: u64| format!("{microseconds:016x}-ffffffff");
+        let mut search = CountingSearch::default();
+        for time in [20, 10, 9000, 100, 101] {
+            search.mark(&id(time), SystemTime::UNIX_EPOCH + Duration::from_micros(100));
+        }
+        assert_eq!(search.marks, [id(20), id(100)]);
     }
 }

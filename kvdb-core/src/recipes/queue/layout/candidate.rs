@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::values::LastStep;
-use super::{Directory, Layout, Tries};
+use super::{Directory, JobName, Layout, Tries};
 use crate::Bytes;
 
 /// A job that was waiting when the worker searched. It may have moved since, so each transition checks it again.
@@ -23,6 +23,14 @@ struct ParkedJob {
     position: String,
     /// `None` until a request has read it.
     value: Option<Bytes>,
+}
+
+/// The parked key of a hurried job, with its value. The job returns there if it is given back.
+#[derive(Debug)]
+pub(in crate::recipes::queue) struct HurriedJob {
+    pub(super) directory: Directory,
+    pub(super) name: String,
+    pub(super) value: Bytes,
 }
 
 impl Candidate {
@@ -53,6 +61,18 @@ impl Candidate {
         let found = self.parked.as_ref().map(|parked| parked.key.as_str());
         let named = self.tries.as_ref().and_then(Tries::parked_key).filter(|named| Some(*named) != found);
         found.into_iter().chain(named)
+    }
+
+    /// Returns the place of a job whose parked name precedes its id. In `jobs/` it would sort behind newer jobs.
+    pub(in crate::recipes::queue) fn hurried(&self, layout: Layout<'_>) -> Option<HurriedJob> {
+        let ParkedJob { key, value, .. } = self.parked.as_deref()?;
+        let name = layout.parked_name(key)?;
+        if JobName::parse(name)?.due >= JobName::parse(&self.id)?.due {
+            return None;
+        }
+        let directory =
+            if layout.name_in(Directory::Failed, key).is_some() { Directory::Failed } else { Directory::Scheduled };
+        Some(HurriedJob { directory, name: name.to_owned(), value: value.clone()? })
     }
 
     pub(super) fn parked_value(&self) -> Option<&Bytes> {

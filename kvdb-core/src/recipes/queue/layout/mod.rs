@@ -25,6 +25,9 @@
 //! A job that is not due is *parked* outside of `jobs/`, because workers of 0.1.3 and earlier would take it too early, and every
 //! search would have to pass it. The directories sort as `jobs-failed`, `jobs` and `jobs_scheduled`, so one list has all
 //! unfinished jobs at one revision, or all but those that are scheduled for later.
+//!
+//! A delayed job that `make_due` has moved is *hurried*: its id lies in the future, so it must not wait in `jobs/`. `give_back` and
+//! `revive` park it instead, and a failure uses `park` in place of `mark_failed`.
 
 mod candidate;
 mod state;
@@ -34,7 +37,7 @@ mod values;
 use std::ops::Bound;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-pub(super) use self::candidate::Candidate;
+pub(super) use self::candidate::{Candidate, HurriedJob};
 pub use self::state::JobState;
 pub(super) use self::state::{Claim, JobKeys};
 pub(super) use self::transitions::{ClaimReply, FinishReply, ParkedReply, Parking, Pause, is_worker_step};

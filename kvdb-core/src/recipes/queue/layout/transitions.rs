@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
 use super::{
-    Candidate, Claim, Directory, FailedAttempt, JobKey, JobKeys, JobName, JobState, Layout, Tries, WATCH_LOCK,
-    claimed_id,
+    Candidate, Claim, Directory, FailedAttempt, HurriedJob, JobKey, JobKeys, JobName, JobState, Layout, Tries,
+    WATCH_LOCK, claimed_id,
 };
 use crate::{
     Bytes, Compare, Fence, KvPair, Lease, LeaseId, NativeOp, NativeTxn, Op, Txn, TxnOp, TxnReply, TxnResult, txn,
@@ -104,7 +104,15 @@ impl Layout<'_> {
     }
 
     /// Running → waiting. The job keeps its position, and only its earlier `attempts` count.
-    pub(in crate::recipes::queue) fn give_back(self, id: &str, attempts: u32) -> Vec<TxnOp> {
+    pub(in crate::recipes::queue) fn give_back(
+        self,
+        id: &str,
+        attempts: u32,
+        hurried: Option<&HurriedJob>,
+    ) -> Vec<TxnOp> {
+        if let Some(HurriedJob { directory, name, value }) = hurried {
+            return self.parked_in(*directory, id, name, value.clone(), attempts);
+        }
         let tries = txn::put(self.key(Directory::Tries, id), Tries::of_given_back_job(attempts));
         vec![tries, txn::delete(self.key(Directory::Claims, id))]
     }
@@ -112,7 +120,7 @@ impl Layout<'_> {
     /// [`Layout::give_back`] for a claim whose reply has not arrived, so that it has no fence.
     pub(in crate::recipes::queue) fn give_back_unconfirmed(self, job: &Candidate, lease: &LeaseId) -> Txn {
         let when = vec![txn::attached(self.key(Directory::Claims, &job.id), lease)];
-        Txn { when, then: self.give_back(&job.id, job.attempts()), ..Txn::default() }
+        Txn { when, then: self.give_back(&job.id, job.attempts(), job.hurried(self).as_ref()), ..Txn::default() }
     }
 
     /// Running → retrying or scheduled.
@@ -192,9 +200,21 @@ impl Layout<'_> {
     }
 
     /// Dead → waiting, without attempts. If the job is in another `state` too, only its dead copy is removed.
-    pub(in crate::recipes::queue) fn revive(self, job: &JobKeys, state: JobState, value: Bytes) -> Txn {
+    pub(in crate::recipes::queue) fn revive(
+        self,
+        job: &JobKeys,
+        state: JobState,
+        value: Bytes,
+        now: SystemTime,
+    ) -> Txn {
         let key = |directory| self.key(directory, &job.id);
         let mut then = vec![txn::delete(key(Directory::Dead))];
+        if state == JobState::Dead && JobName::parse(&job.id).is_some_and(|id| id.due > now) {
+            let name = JobName::format(&job.id, now, Duration::ZERO);
+            then.push(txn::delete(key(Directory::Reasons)));
+            then.extend(self.parked_in(Directory::Scheduled, &job.id, &name, value, 0));
+            return Txn { when: job.unchanged(self), then, ..Txn::default() };
+        }
         if state == JobState::Dead {
             then.extend([Directory::Reasons, Directory::Tries, Directory::Claims].map(key).map(txn::delete));
         }
@@ -328,4 +348,33 @@ pub(in crate::recipes::queue) fn is_worker_step(txn: &NativeTxn) -> bool {
     // The job itself only moves.
     let added = writes.iter().filter(|write| id.is_none() || job_id(&write.key) != id);
     added.filter_map(|write| Some(write.key.len() + write.value?.len())).sum::<usize>() <= MOST_NEW_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: &str = "0000000000000005-00000000";
+
+    /// Returns the writes that give a job back, which was claimed from this parked key.
+    fn given_back_from(key: &str) -> Vec<TxnOp> {
+        let layout = Layout { queue: "mail" };
+        let mut job = Candidate::parked(ID, key, "");
+        job.set_parked_value("hello".into());
+        layout.give_back(ID, 0, job.hurried(layout).as_ref())
+    }
+
+    #[test]
+    fn a_job_that_was_due_before_its_id_returns_to_its_parked_key() {
+        let key = format!("mail/jobs_scheduled/0000000000000003.0.{ID}");
+        let writes = given_back_from(&key);
+        assert!(writes.contains(&txn::put(key, "hello")) && writes.contains(&txn::delete(format!("mail/jobs/{ID}"))));
+    }
+
+    #[test]
+    fn any_other_job_stays_under_its_id() {
+        let expected = [txn::put(format!("mail/tries/{ID}"), "0"), txn::delete(format!("mail/claims/{ID}"))];
+        assert_eq!(given_back_from(&format!("mail/jobs_scheduled/{ID}")), expected);
+        assert_eq!(given_back_from(&format!("mail/jobs-failed/0000000000000009.4.{ID}")), expected);
+    }
 }

@@ -111,11 +111,21 @@ impl FailedAttempt<'_> {
     pub(super) fn value(self, retry_at: Option<SystemTime>) -> String {
         let milliseconds =
             |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs().saturating_mul(1000));
-        let reason: String = self.reason.chars().take(REASON_CHARS).collect();
+        let reason = shortened(self.reason);
         let mut fields = json!({ "at": milliseconds(self.at), "attempt": self.attempt, "reason": reason });
         if let (Value::Object(fields), Some(retry_at)) = (&mut fields, retry_at) {
             fields.insert("retry_at".to_owned(), milliseconds(retry_at).into());
         }
         fields.to_string()
     }
+}
+
+/// Cuts the middle out of a long reason, because a chain of errors has its cause last.
+fn shortened(reason: &str) -> String {
+    let length = reason.chars().count();
+    if length <= REASON_CHARS {
+        return reason.to_owned();
+    }
+    let start = reason.chars().take(REASON_CHARS / 2 - 1);
+    start.chain(['…']).chain(reason.chars().skip(length - REASON_CHARS / 2)).collect()
 }
