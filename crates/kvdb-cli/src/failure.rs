@@ -93,7 +93,7 @@ impl Failure {
     pub(crate) fn message(&self) -> Option<String> {
         match self {
             Self::Store(error) => {
-                let mut text = error.to_string();
+                let mut text = headline(error);
                 let mut cause = error.source();
                 while let Some(error) = cause {
                     let shown = error.to_string();
@@ -134,6 +134,19 @@ impl Failure {
             Self::Usage(_) => error_json("Usage", &message, None, Retry::Never),
             Self::Exit(_) => error_json("Exit", &message, None, Retry::Never),
         }
+    }
+}
+
+/// Returns the text of an error without its causes. If no call on a key has failed, these kinds only select the exit code: their
+/// words, such as "key not found", would contradict a message about a job or a lock.
+pub(crate) fn headline(error: &Error) -> String {
+    let is_about_state =
+        matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Modified) && error.operation().is_none();
+    match error.key() {
+        Some(key) if is_about_state && !error.message().is_empty() => {
+            format!("{}: {}", key::short(key), error.message())
+        }
+        _ => error.to_string(),
     }
 }
 

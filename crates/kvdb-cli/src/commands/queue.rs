@@ -1,3 +1,4 @@
+mod job_table;
 mod jobs;
 
 use std::ffi::OsString;
@@ -37,6 +38,7 @@ Examples:
   kvdb queue work mail --until-empty --timeout 30s -- ./send.sh    for cron
   kvdb queue stats
   kvdb queue ls mail --state retrying    why they fail, and when they are tried again
+  kvdb queue ls mail ID    one job, with its whole reason and value
   kvdb queue retry mail ID
   kvdb queue cancel mail ID
   kvdb queue dead mail
@@ -202,19 +204,11 @@ impl Run for Queue {
                         let question = format!("delete all dead jobs of `{}` ({})", key::shown(&name), ids.len());
                         confirm(&question, "add --yes to do it")?;
                     }
-                    for id in ids {
-                        queue.discard(&id).await?;
-                        out.print(|| json!({ "id": id }), || format!("{} is deleted", key::shown(&id)))?;
-                    }
-                    Ok(())
+                    jobs::change_each(kv, &name, &ids, jobs::discard, out).await
                 }
                 Action::Retry(Chosen { name, all: true, .. }) => {
-                    let queue = recipes::Queue::new(kv, &name);
-                    for id in dead_ids(&queue).await? {
-                        queue.revive(&id).await?;
-                        out.print(|| json!({ "id": id }), || format!("{} is in the queue again", key::shown(&id)))?;
-                    }
-                    Ok(())
+                    let ids = dead_ids(&recipes::Queue::new(kv, &name)).await?;
+                    jobs::change_each(kv, &name, &ids, jobs::revive, out).await
                 }
                 Action::Retry(Chosen { name, ids, .. }) => jobs::change_each(kv, &name, &ids, jobs::retry, out).await,
                 Action::Cancel { name, ids } => jobs::change_each(kv, &name, &ids, jobs::cancel, out).await,

@@ -34,6 +34,7 @@ mod mirror;
 mod notes;
 mod operating;
 mod processes;
+mod queue_jobs;
 mod redis;
 mod released;
 mod restores;

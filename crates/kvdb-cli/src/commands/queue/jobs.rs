@@ -1,4 +1,4 @@
-//! `kvdb queue ls`, `retry` and `cancel`.
+//! `kvdb queue ls`, `retry`, `cancel` and `drop`.
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,8 +9,8 @@ use kvdb::prelude::*;
 use kvdb::recipes::{JobInfo, JobState, Queue};
 use serde_json::json;
 
-use crate::commands::cluster::table;
-use crate::failure::Failure;
+use super::job_table;
+use crate::failure::{Failure, headline};
 use crate::key;
 use crate::output::{self, Output, note};
 
@@ -25,6 +25,9 @@ const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 pub(super) struct List {
     #[arg(value_parser = key::parse)]
     pub(super) name: String,
+    /// Show only these jobs, with their whole reason and value; exits with 3 if one does not exist
+    #[arg(value_name = "ID", conflicts_with_all = ["state", "limit"])]
+    ids: Vec<String>,
     /// Only the jobs in this state; can be repeated
     #[arg(long, value_parser = PossibleValuesParser::new(["waiting", "running", "retrying", "scheduled", "dead"]).try_map(state))]
     state: Vec<JobState>,
@@ -40,6 +43,16 @@ fn state(name: String) -> Result<JobState, String> {
 impl List {
     pub(super) async fn run(self, kv: &Handle, out: Output) -> Result<(), Failure> {
         let queue = Queue::new(kv, &self.name);
+        if !self.ids.is_empty() {
+            let show = async |id: &str| {
+                let job = queue.job(id).await?.ok_or_else(|| no_job(id))?;
+                out.print(
+                    || as_json(&job),
+                    || job_table::details(as_row(&job, output::inline(&job.value).into_owned())),
+                )
+            };
+            return for_each_job(&self.ids, show).await;
+        }
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
         let mut jobs = Vec::new();
         for state in STATES.into_iter().filter(|state| self.state.is_empty() || self.state.contains(state)) {
@@ -54,7 +67,7 @@ impl List {
         if out.is_json() {
             jobs.iter().try_for_each(|job| out.line(&as_json(job).to_string()))?;
         } else {
-            out.line(&table(["ID", "STATE", "DUE", "ATTEMPTS", "REASON", "VALUE"], jobs.iter().map(as_row)))?;
+            out.line(&job_table::fitted(jobs.iter().map(|job| as_row(job, output::brief(&job.value)))))?;
         }
         if has_more {
             note(&format!("there are more jobs than these {limit}; raise --limit, or choose a --state"));
@@ -75,7 +88,7 @@ fn as_json(job: &JobInfo) -> serde_json::Value {
     })
 }
 
-fn as_row(job: &JobInfo) -> [String; 6] {
+fn as_row(job: &JobInfo, value: String) -> job_table::Row {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let due = job.due.map(|due| match due.elapsed() {
         Ok(age) => format!("{} ago", rounded(age)),
@@ -87,7 +100,7 @@ fn as_row(job: &JobInfo) -> [String; 6] {
         or_dash(due),
         or_dash(job.attempts.map(|attempts| attempts.to_string())),
         or_dash(job.reason.as_ref().map(|reason| output::inline(reason.as_bytes()).into_owned())),
-        output::brief(&job.value),
+        value,
     ]
 }
 
@@ -101,8 +114,7 @@ pub(super) fn rounded(time: Duration) -> String {
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
-/// Applies `change` to each job, and prints what it has done. A job in the wrong state does not keep the others from changing,
-/// but fails the command.
+/// Applies `change` to each job, and prints what it has done.
 pub(super) async fn change_each(
     kv: &Handle,
     name: &str,
@@ -111,18 +123,25 @@ pub(super) async fn change_each(
     out: Output,
 ) -> Result<(), Failure> {
     let queue = Queue::new(kv, name);
+    let change = async |id: &str| {
+        let done = change(&queue, id).await?;
+        out.print(|| json!({ "id": id }), || format!("{} {done}", key::shown(id)))
+    };
+    for_each_job(ids, change).await
+}
+
+/// A job that is gone or in the wrong state does not hold up the others, but fails the command.
+async fn for_each_job(ids: &[String], act: impl AsyncFn(&str) -> Result<(), Failure>) -> Result<(), Failure> {
     let mut refusal: Option<Error> = None;
     for id in ids {
-        let error = match change(&queue, id).await {
-            Ok(done) => {
-                out.print(|| json!({ "id": id }), || format!("{} {done}", key::shown(id)))?;
-                continue;
-            }
-            Err(error) => error,
+        let error = match act(id).await {
+            Ok(()) => continue,
+            Err(Failure::Store(error)) => error,
+            Err(failure) => return Err(failure),
         };
         let is_about_this_job = error == ErrorKind::NotFound || error == ErrorKind::Modified;
         if let Some(earlier) = refusal.replace(error) {
-            note(&earlier.to_string());
+            note(&headline(&earlier));
         }
         if !is_about_this_job {
             break;
@@ -131,11 +150,19 @@ pub(super) async fn change_each(
     refusal.map_or(Ok(()), |error| Err(error.into()))
 }
 
+pub(super) async fn revive(queue: &Queue, id: &str) -> Result<&'static str> {
+    queue.revive(id).await.map(|()| "is in the queue again")
+}
+
+pub(super) async fn discard(queue: &Queue, id: &str) -> Result<&'static str> {
+    queue.discard(id).await.map(|()| "is deleted")
+}
+
 pub(super) async fn retry(queue: &Queue, id: &str) -> Result<&'static str> {
     loop {
-        match queue.revive(id).await {
+        match revive(queue, id).await {
             Err(error) if error == ErrorKind::NotFound => {}
-            revived => return revived.map(|()| "is in the queue again"),
+            revived => return revived,
         }
         if queue.make_due(id).await? {
             return Ok("is due now");

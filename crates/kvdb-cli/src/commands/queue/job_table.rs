@@ -1,0 +1,73 @@
+//! Lays out the jobs of `kvdb queue ls`.
+
+use comfy_table::{Table, presets};
+use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
+
+use crate::commands::cluster::table;
+use crate::output::for_stdout;
+
+const HEAD: [&str; 6] = ["ID", "STATE", "DUE", "ATTEMPTS", "REASON", "VALUE"];
+
+pub(super) type Row = [String; HEAD.len()];
+
+/// The columns that the borders and the padding of the usual table take.
+const BORDERS: usize = 3 * HEAD.len() + 1;
+
+/// If borders would leave fewer columns for the reason and the value, the table has none.
+const LEAST_ROOM: usize = 40;
+
+/// Returns one job with a line for each field, and an empty line after them.
+pub(super) fn details(row: Row) -> String {
+    HEAD.iter().zip(row).map(|(title, text)| format!("{title:<9} {text}\n")).collect()
+}
+
+/// Returns a table of jobs. On a terminal, their reasons and values are shortened to its width.
+pub(super) fn fitted(rows: impl Iterator<Item = Row>) -> String {
+    let terminal = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(0, |size| usize::from(size.ws_col));
+    if terminal == 0 {
+        return table(HEAD, rows);
+    }
+    let mut rows: Vec<Row> = rows.map(|row| row.map(|cell| for_stdout(&cell).into_owned())).collect();
+    let mut widths = HEAD.map(str::len);
+    for row in &rows {
+        widths.iter_mut().zip(row).for_each(|(width, cell)| *width = cell.width().max(*width));
+    }
+    let [fixed @ .., reasons, values] = widths;
+    let free = terminal.saturating_sub(fixed.iter().sum());
+    let has_borders = free >= BORDERS + LEAST_ROOM.min(reasons + values);
+    let room = free.saturating_sub(if has_borders { BORDERS } else { HEAD.len() - 1 });
+    let values = values.min(room.saturating_sub(reasons).max(room / 3)).max("VALUE".len());
+    let reasons = room.saturating_sub(values).max("REASON".len());
+    for [.., reason, value] in &mut rows {
+        // The cause of a failure comes last.
+        shorten(reason, reasons, reasons / 2);
+        shorten(value, values, 0);
+    }
+    if has_borders {
+        return table(HEAD, rows.into_iter());
+    }
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(HEAD).add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 1));
+    }
+    table.trim_fmt()
+}
+
+/// Shortens a text to `width` columns, of which `tail` come from its end.
+fn shorten(text: &mut String, width: usize, tail: usize) {
+    if text.width() > width {
+        let start = fitting(text.chars(), width - tail - 1);
+        let end = fitting(text.chars().rev(), tail);
+        *text = start.into_iter().chain(['…']).chain(end.into_iter().rev()).collect();
+    }
+}
+
+/// Returns the first characters that fit. Each counts at least one column, because a selector can widen an emoji.
+fn fitting(characters: impl Iterator<Item = char>, width: usize) -> Vec<char> {
+    let fits = |used: &mut usize, character: char| {
+        *used += character.width().unwrap_or(1).max(1);
+        (*used <= width).then_some(character)
+    };
+    characters.scan(0, fits).collect()
+}

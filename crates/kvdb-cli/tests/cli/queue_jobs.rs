@@ -1,0 +1,100 @@
+//! Finding, retrying and dropping the jobs of a queue in an incident.
+
+use std::fs::File;
+use std::io::Read as _;
+
+use rustix::termios::{Winsize, tcsetwinsize};
+use serde_json::{Value, json};
+use unicode_width::UnicodeWidthStr as _;
+
+use crate::command::{Kvdb, open_terminal};
+
+/// Writes dead jobs, and returns their ids.
+fn dead_jobs(kvdb: &Kvdb, count: u32, reason: &str, value: &str) -> Vec<String> {
+    let ids: Vec<_> = (1..=count).map(|number| format!("{number:016x}-00000000")).collect();
+    let why = json!({ "reason": reason });
+    let puts: Vec<_> =
+        ids.iter().map(|id| format!("\nput mail/dead/{id} '{value}'\nput mail/why/{id} '{why}'")).collect();
+    assert_eq!(kvdb.run_with(&["txn"], puts.concat().as_bytes()).code, 0);
+    ids
+}
+
+#[test]
+fn drop_continues_after_a_job_that_is_gone() {
+    let kvdb = Kvdb::new();
+    let ids = dead_jobs(&kvdb, 2, "", "job");
+    kvdb.fails(3, &["queue", "drop", "mail", &ids[0], "gone", &ids[1]]);
+    assert_eq!(kvdb.ok(&["ls"]), "");
+}
+
+#[test]
+fn retry_all_continues_after_a_job_that_another_operator_has_dropped() {
+    let kvdb = Kvdb::new();
+    // A second process owns the file, so that it stays usable while the first operator is blocked.
+    let mut owner = kvdb.start(&["lock", "owner", "--", "sh", "-c", "echo held; exec sleep 600"]);
+    assert_eq!(owner.line(), "held");
+    // These ids fill a pipe, so the command cannot reach the last jobs until its output is read.
+    let ids: Vec<_> = (100..400).map(|number| format!("{number}{}", "x".repeat(900))).collect();
+    let puts: Vec<_> = ids.iter().map(|id| format!("\nput mail/dead/{id} job")).collect();
+    assert_eq!(kvdb.run_with(&["txn"], puts.concat().as_bytes()).code, 0);
+    let mut retry = kvdb.start(&["queue", "retry", "mail", "--all"]);
+    retry.line();
+    kvdb.ok(&["queue", "drop", "mail", &ids[298]]);
+    while !retry.line().is_empty() {}
+    assert_eq!(retry.end().code, 3);
+    assert_eq!(kvdb.ok(&["ls", "mail/dead"]), "");
+}
+
+#[test]
+fn ls_shows_jobs_by_id_in_full() {
+    let kvdb = Kvdb::new();
+    let reason = "r".repeat(200);
+    let value = "v".repeat(300);
+    let ids = dead_jobs(&kvdb, 3, &reason, &value);
+    let ran = kvdb.run(&["queue", "ls", "mail", "gone", &ids[2]]);
+    assert!(ran.code == 3 && ran.err.contains("gone: no job has this id"), "{ran:?}");
+    assert!(ran.out.contains(&reason) && ran.out.contains(&value) && !ran.out.contains(&ids[0]), "{ran:?}");
+    let listed = kvdb.ok(&["queue", "ls", "mail", &ids[1], &ids[0], "--json"]);
+    let listed = listed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["id"].clone());
+    assert_eq!(Vec::from_iter(listed), [&*ids[1], &*ids[0]]);
+    kvdb.fails(2, &["queue", "ls", "mail", &ids[0], "--state", "waiting"]);
+    kvdb.fails(2, &["queue", "ls", "mail", &ids[0], "--limit", "1"]);
+}
+
+#[test]
+fn ls_fits_a_terminal() {
+    let kvdb = Kvdb::new();
+    let reason = format!("send{}down", "-".repeat(190));
+    let ids = dead_jobs(&kvdb, 1, &reason, &"郵".repeat(100));
+    kvdb.ok(&["queue", "put", "mail", "later", "--delay", "72h"]);
+    for columns in [80, 100, 132, 200] {
+        let (mut terminal, name) = open_terminal();
+        let screen = File::options().read(true).write(true).open(name).unwrap();
+        tcsetwinsize(&screen, Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
+        let mut child = kvdb.command(&["queue", "ls", "mail"]).stdout(screen).spawn().unwrap();
+        let mut shown = Vec::new();
+        // On Linux, the output of a terminal ends with an error.
+        let _ = terminal.read_to_end(&mut shown);
+        assert!(child.wait().unwrap().success());
+        let shown = String::from_utf8(shown).unwrap();
+        assert!(shown.lines().all(|line| line.width() <= columns.into()), "{columns} columns:\n{shown}");
+        assert!([&*ids[0], "send", "down", "郵", "later"].iter().all(|text| shown.contains(text)), "{shown}");
+    }
+    assert!(kvdb.ok(&["queue", "ls", "mail"]).contains(&reason));
+}
+
+#[test]
+fn an_error_about_a_job_makes_no_claim_about_a_key() {
+    let kvdb = Kvdb::new();
+    let dead = dead_jobs(&kvdb, 1, "", "job").remove(0);
+    let waiting = kvdb.ok(&["queue", "put", "mail", "job"]);
+    for (verb, id, code, kind) in [
+        ("retry", waiting.trim(), 3, "NotFound"),
+        ("drop", waiting.trim(), 3, "NotFound"),
+        ("cancel", &dead, 4, "Modified"),
+    ] {
+        let text = kvdb.fails(code, &["queue", verb, "mail", id, id]);
+        assert!(text.matches(id).count() == 2 && !text.contains("key"), "{text}");
+        assert_eq!(kvdb.run(&["queue", verb, "mail", id, "--json"]).error()["kind"], kind);
+    }
+}
