@@ -456,3 +456,24 @@ withStore("a lock delay is shown until it ends, which no watch reports", async (
   await page.unrouteAll();
   await sees(page, "No lock found");
 });
+
+withStore("a selection and a slow click survive the changes of a busy queue", async (store) => {
+  const put = (...rest) => store.run(["queue", "put", "mail", ...rest]).trim();
+  const first = put("first");
+  const chosen = put("chosen");
+  const page = await store.open(browser, `${await store.serve("--write")}#queues`);
+  const queues = page.locator("#queues");
+  await page.locator('[id="waiting:mail"]').click();
+  await queues.getByText(chosen).selectText();
+  store.run(["queue", "cancel", "mail", first]);
+  await sees(page, put("newer"));
+  await queues.getByText(first).waitFor({ state: "detached" });
+  assert.equal(await page.evaluate("getSelection().toString()"), chosen);
+
+  await page.locator(`[id="cancel:${chosen}"]`).hover();
+  await page.mouse.down();
+  await sees(page, put("last"));
+  assert.ok((await answer(page, { click: () => page.mouse.up() }, true)).includes(chosen));
+  await queues.getByText(chosen).waitFor({ state: "detached" });
+  assert.deepEqual(page.errors, []);
+});

@@ -55,6 +55,52 @@ export function show(parent, ...children) {
   if (focused) byId(focused)?.focus({ preventScroll: true });
 }
 
+/** The properties of elements that are not attributes. */
+const PROPERTIES = ["onclick", "since", "at"];
+
+/** @param {Node} node */
+const identity = (node) => `${node.nodeName} ${node.id || node.key || ""}`;
+
+/**
+ * Like `show`, but keeps the nodes that remain, so that a selection or a click survives. Nodes match by their tag and
+ * their `id` or `key`, and then by their order.
+ * @param {Element} parent
+ * @param {...Node} children
+ */
+export function patch(parent, ...children) {
+  const unused = [...parent.childNodes];
+  const kept = children.map((child) => {
+    const at = unused.findIndex((old) => identity(old) === identity(child));
+    return at < 0 ? child : adopt(unused.splice(at, 1)[0], child);
+  });
+  // Moving a node ends its selection. Once the others are removed, it moves only if the order has changed.
+  unused.forEach((old) => old.remove());
+  kept.forEach((node, at) => {
+    if (parent.childNodes[at] !== node) parent.insertBefore(node, parent.childNodes[at] ?? null);
+  });
+}
+
+/**
+ * Makes a node equal to another one, and returns it.
+ * @param {Node} old
+ * @param {Node} wanted
+ */
+function adopt(old, wanted) {
+  if (old.nodeType === old.TEXT_NODE) {
+    if (old.data !== wanted.data) old.data = wanted.data;
+    return old;
+  }
+  for (const attribute of old.getAttributeNames()) {
+    if (!wanted.hasAttribute(attribute)) old.removeAttribute(attribute);
+  }
+  for (const { name: attribute, value } of wanted.attributes) {
+    if (old.getAttribute(attribute) !== value) old.setAttribute(attribute, value);
+  }
+  for (const property of PROPERTIES) old[property] = wanted[property];
+  patch(old, ...wanted.childNodes);
+  return old;
+}
+
 /**
  * Calls the server. An error has the `status` of the response, if there was one.
  * @param {string} path

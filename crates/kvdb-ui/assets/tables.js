@@ -1,9 +1,12 @@
 // The views of locks, queues and members.
 
-import { button, byId, call, dim, element, name, oneAtATime, problem, show, visible } from "./common.js";
+import { button, byId, call, dim, element, name, oneAtATime, patch, problem, show, sleep, visible } from "./common.js";
 
 /** The locks of a page. */
 const PAGE = 50;
+
+/** How long a slow click takes. */
+const CLICK_MS = 700;
 
 let isWritable = false;
 
@@ -23,7 +26,7 @@ function table(head, rows) {
     cell.dataset.title = title;
     return cell;
   };
-  const row = (cells) => element("tr", {}, ...cells.map((cell, at) => titled(head[at], cell)));
+  const row = (cells) => element("tr", { key: cells[0].textContent }, ...cells.map((cell, at) => titled(head[at], cell)));
   const titles = element("tr", {}, ...head.map((title) => element("th", {}, title)));
   return element("table", {}, element("thead", {}, titles), element("tbody", {}, ...rows.map(row)));
 }
@@ -58,7 +61,9 @@ const relative = (time) => (time > Date.now() ? `in ${age(2 * Date.now() - time)
 const moment = (at) => (at === null ? "–" : element("time", { at, title: new Date(at).toJSON() }, relative(at)));
 
 setInterval(() => {
-  document.querySelectorAll("time").forEach((time) => (time.textContent = time.at === undefined ? age(time.since) : relative(time.at)));
+  for (const time of document.querySelectorAll("time")) {
+    patch(time, document.createTextNode(time.at === undefined ? age(time.since) : relative(time.at)));
+  }
 }, 1000);
 
 /**
@@ -70,7 +75,10 @@ const view = (id, content) =>
   oneAtATime(async () => {
     if (byId(`view-${id}`).hidden) return;
     if (!byId(id).firstChild) show(byId(id), dim("Loading…"));
-    show(byId(id), await content().catch((error) => problem(error.message)));
+    const fresh = await content().catch((error) => problem(error.message));
+    // An update can move a button away from the pointer, so it waits a moment for a click to end.
+    if (byId(id).querySelector("button:active")) await sleep(CLICK_MS);
+    patch(byId(id), fresh);
   }, 500);
 
 /**

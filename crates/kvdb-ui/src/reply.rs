@@ -26,7 +26,10 @@ impl IntoResponse for Failure {
             error if error.is_transient() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };
-        (status, self.0.to_string()).into_response()
+        // A conflict without an operation is about a job or a lock, where "key was modified" would mislead.
+        let is_about_state = status == StatusCode::CONFLICT && self.0.operation().is_none();
+        let text = if is_about_state { self.0.message().to_owned() } else { self.0.to_string() };
+        (status, text).into_response()
     }
 }
 
