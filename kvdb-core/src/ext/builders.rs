@@ -1,7 +1,7 @@
-//! The builders that the methods of [`crate::KvdbExt`] return. Await a builder to send the call.
+//! Builders returned by the methods of [`crate::KvdbExt`]. A builder does nothing until you await it.
 //!
-//! Conditions and fences add up, and a call succeeds only if all of them hold. Any other setting, such as a timeout or the
-//! start of a watch, replaces its earlier value.
+//! You can combine conditions and fences, and the call succeeds only if all of them hold. For any other setting, such
+//! as a timeout or a watch's starting point, the last value you set is used.
 
 use std::fmt;
 use std::future::Future;
@@ -53,7 +53,7 @@ macro_rules! awaited {
 macro_rules! timeout {
     () => {
         timeout! {
-            /// Sets how long this call may take.
+            /// Sets the timeout for this call.
             ///
             /// ```
             /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -75,7 +75,7 @@ macro_rules! timeout {
 
 macro_rules! freshness {
     () => {
-        /// Allows a stale result. The cheapest read.
+        /// Allows the read to return stale data. This is the cheapest kind of read.
         ///
         /// ```
         /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -89,13 +89,14 @@ macro_rules! freshness {
             self
         }
 
-        /// Returns the newest state, also on a store without LINEARIZABLE_READS. The stores of this project do not need it.
+        /// Reads the latest state, even if the store lacks the `LINEARIZABLE_READS` capability. You don't need this
+        /// with kvdb's built-in stores.
         pub fn strict(mut self) -> Self {
             self.options.consistency = Consistency::Strict;
             self
         }
 
-        /// Reads at a past revision (REVISION_READS).
+        /// Reads the data as of a past revision. This requires the `REVISION_READS` capability.
         pub fn at(mut self, revision: impl Into<Revision>) -> Self {
             self.options.at = Some(revision.into());
             self
@@ -105,9 +106,12 @@ macro_rules! freshness {
 
 macro_rules! conditions {
     () => {
-        /// Fails with `Modified` if the key was written after `pair` was read, and with `NotFound` if it was deleted.
+        /// Requires that the key has not changed since you read `pair`.
         ///
-        /// Conditions can be combined. Two that contradict each other, such as two different values, are `InvalidArgument`.
+        /// The call fails with `Modified` if the key has been written since, or with `NotFound` if it has been deleted.
+        ///
+        /// You can combine conditions. If they contradict each other, for example by requiring two different values,
+        /// the call fails with `InvalidArgument`.
         ///
         /// ```
         /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -124,19 +128,21 @@ macro_rules! conditions {
             self.if_revision(pair.modified_index)
         }
 
-        /// Fails with `Modified` if the last write to the key has another revision, and with `NotFound` if it was deleted.
+        /// Requires that the key was last written at `revision`.
+        ///
+        /// The call fails with `Modified` if the revision differs, or with `NotFound` if the key has been deleted.
         pub fn if_revision(mut self, revision: impl Into<Revision>) -> Self {
             let added = super::require(&mut self.options.when.modified, revision.into(), "modified revision");
             self.unless_refused(added)
         }
 
-        /// Fails with `Modified` if the key was deleted and created again after this revision.
+        /// Makes the call fail with `Modified` if the key has been deleted and recreated since `revision`.
         pub fn if_created(mut self, revision: impl Into<Revision>) -> Self {
             let added = super::require(&mut self.options.when.created, revision.into(), "created revision");
             self.unless_refused(added)
         }
 
-        /// Fails with `ValueMismatch` if the key has another value.
+        /// Makes the call fail with `ValueMismatch` if the key's current value differs from `value`.
         pub fn if_value(mut self, value: impl IntoValue) -> Self {
             let added = super::require(&mut self.options.when.value, value.into_value(), "value");
             self.unless_refused(added)
@@ -150,14 +156,16 @@ macro_rules! conditions {
             self
         }
 
-        /// Like [`Self::fenced_by`], but only for the guard of a lock.
+        /// Like [`Self::fenced_by`], but accepts only a lock guard.
         #[deprecated(since = "0.1.3", note = "use `fenced_by`")]
         pub fn fence(self, lock: &LockGuard) -> Self {
             self.fenced_by(lock)
         }
 
-        /// Fails with `LockLost` if the lock of this fence is no longer held: a [`Fence`], or `&lock`, `&job`, `&fence`.
-        /// If you call this several times, all of the locks must be held.
+        /// Applies the change only if a lock is still held. Otherwise, the call fails with `LockLost`.
+        ///
+        /// Pass a [`Fence`], or a reference to a lock guard, job or fence. If you add several fences, all of their
+        /// locks must be held.
         ///
         /// ```
         /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -5,7 +5,7 @@ use crate::{
     DeleteOptions, Error, Fence, IntoValue, KvFlags, KvPair, Kvdb, LockGuard, Precondition, Result, Revision, Target,
 };
 
-/// Deletes a key. Returned by [`KvdbExt::delete`](crate::KvdbExt::delete).
+/// A builder for deleting a key, returned by [`KvdbExt::delete`](crate::KvdbExt::delete).
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -53,7 +53,7 @@ awaited!(Delete, KvPair, |delete| {
     })
 });
 
-/// Deletes a directory. Returned by [`KvdbExt::delete_tree`](crate::KvdbExt::delete_tree).
+/// A builder for deleting a directory, returned by [`KvdbExt::delete_tree`](crate::KvdbExt::delete_tree).
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -81,21 +81,23 @@ impl<'a, K: Kvdb + ?Sized> DeleteTree<'a, K> {
         Self { kv, target, options: DeleteOptions::default() }
     }
 
-    /// Fails with `LockLost` if the lock of this fence is no longer held: a [`Fence`], or `&lock`, `&job`, `&fence`.
-    /// If you call this several times, all of the locks must be held.
+    /// Applies the change only if a lock is still held. Otherwise, the call fails with `LockLost`.
+    ///
+    /// Pass a [`Fence`], or a reference to a lock guard, job or fence. If you add several fences, all of their locks
+    /// must be held.
     pub fn fenced_by(mut self, fence: impl Into<Fence>) -> Self {
         fence.into().add_to(&mut self.options.fence);
         self
     }
 
-    /// Like [`Self::fenced_by`], but only for the guard of a lock.
+    /// Like [`Self::fenced_by`], but accepts only a lock guard.
     #[deprecated(since = "0.1.3", note = "use `fenced_by`")]
     pub fn fence(self, lock: &LockGuard) -> Self {
         self.fenced_by(lock)
     }
 
     timeout! {
-        /// Sets how long each step may take. A large directory is deleted in several steps.
+        /// Sets the timeout for each step of the deletion. Large directories are deleted in several steps.
     }
 }
 

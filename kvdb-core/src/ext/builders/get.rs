@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use crate::{Consistency, GetOptions, KvPair, Kvdb, Result, Revision};
 
-/// Reads a key. Returned by [`KvdbExt::get`](crate::KvdbExt::get).
+/// A builder for reading a key, returned by [`KvdbExt::get`](crate::KvdbExt::get).
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -3,7 +3,7 @@ use std::time::Duration;
 use crate::ext::KeptLease;
 use crate::{CallOptions, Handle, Kvdb, Lease, Result};
 
-/// Grants a lease. Returned by [`KvdbExt::lease`](crate::KvdbExt::lease).
+/// A builder for granting a lease, returned by [`KvdbExt::lease`](crate::KvdbExt::lease).
 #[must_use = "a builder does nothing until it is awaited"]
 pub struct Grant<'a, K: ?Sized> {
     kv: &'a K,
@@ -20,7 +20,7 @@ impl<'a, K: Kvdb + ?Sized> Grant<'a, K> {
 }
 
 impl Grant<'_, Handle> {
-    /// Grants a lease and renews it in the background, until it is closed or dropped, or the process dies.
+    /// Grants a lease and renews it in the background until you close or drop it, or the process dies.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -35,10 +35,11 @@ impl Grant<'_, Handle> {
     /// ```
     ///
     /// # Errors
-    /// `TtlNotSupported` with the bounds of the store; `Unsupported` without LEASES.
+    /// Returns `TtlNotSupported`, which reports the store's bounds, if the TTL is out of range. Returns `Unsupported`
+    /// if the store lacks the `LEASES` capability.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no lease stays alive.
+    /// Dropping the future leaves no lease alive.
     pub async fn keep_alive(self) -> Result<KeptLease> {
         KeptLease::grant(self.kv, self.ttl, self.options).await
     }

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use crate::{Consistency, KeyRange, KvPair, Kvdb, ListOptions, Listing, Pages, Result, Revision, Target, key_text};
 
-/// Lists pairs. Returned by [`KvdbExt::list`](crate::KvdbExt::list).
+/// A builder for listing key-value pairs, returned by [`KvdbExt::list`](crate::KvdbExt::list).
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -25,13 +25,13 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
         Self { kv, target, options: ListOptions::default() }
     }
 
-    /// Sets the most pairs to return.
+    /// Sets the maximum number of pairs to return.
     pub fn limit(mut self, limit: usize) -> Self {
         self.options.limit = Some(limit);
         self
     }
 
-    /// Lists from the last key to the first.
+    /// Lists the pairs in descending key order.
     pub fn reverse(mut self) -> Self {
         self.options.reverse = true;
         self
@@ -39,10 +39,10 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
 
     freshness!();
     timeout! {
-        /// Sets how long each page may take. A long list has several pages.
+        /// Sets the timeout for fetching each page. Long lists are fetched in several pages.
     }
 
-    /// Returns the pairs page by page, so that a long list does not need much memory.
+    /// Returns the pairs one page at a time, which keeps memory use low for long lists.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -55,13 +55,13 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
     /// ```
     ///
     /// # Errors
-    /// As [`Kvdb::list_opts`].
+    /// Fails if the underlying [`Kvdb::list_opts`] read fails. See [`crate::Kvdb`] for the errors common to all calls.
     #[doc(alias("paging", "paginate"))]
     pub async fn pages(self) -> Result<Pages> {
         self.kv.list_opts(self.target, self.options).await
     }
 
-    /// Returns the pairs together with the revision that they show.
+    /// Returns the pairs along with the revision at which they were read.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -72,7 +72,7 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
     /// ```
     ///
     /// # Errors
-    /// As [`Kvdb::list_opts`].
+    /// Fails if the underlying [`Kvdb::list_opts`] read fails. See [`crate::Kvdb`] for the errors common to all calls.
     pub async fn listing(self) -> Result<Listing> {
         self.pages().await?.collect().await
     }
@@ -88,13 +88,13 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
     /// ```
     ///
     /// # Errors
-    /// As [`Kvdb::list_opts`].
+    /// Fails if the underlying [`Kvdb::list_opts`] read fails. See [`crate::Kvdb`] for the errors common to all calls.
     pub async fn names(mut self) -> Result<Vec<String>> {
         self.options.keys_only = true;
         Ok(self.listing().await?.names)
     }
 
-    /// Returns the number of keys. It downloads the name of each key.
+    /// Counts the keys. Note that this downloads every key's name.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -104,7 +104,7 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
     /// ```
     ///
     /// # Errors
-    /// As [`Kvdb::list_opts`].
+    /// Fails if the underlying [`Kvdb::list_opts`] read fails. See [`crate::Kvdb`] for the errors common to all calls.
     pub async fn count(mut self) -> Result<u64> {
         self.options.count_only = true;
         Ok(self.listing().await?.count)
@@ -113,11 +113,16 @@ impl<'a, K: Kvdb + ?Sized> List<'a, K> {
 
 awaited!(List, Vec<KvPair>, |list| Box::pin(async move { Ok(list.listing().await?.pairs) }));
 
-/// Lists the names of one level. Returned by [`KvdbExt::keys`](crate::KvdbExt::keys).
+/// A builder for listing the names one level below a prefix, returned by [`KvdbExt::keys`](crate::KvdbExt::keys).
 ///
-/// A name ends before the first separator, except at its first character: the keys `/svc/web` and `svc/web` have the
-/// names `/svc` and `svc`. Append a name to the prefix (with a separator between them, if the prefix does not end with
-/// one) to list the next level. A key that ends with the separator of the prefix has no name here; [`List`] returns it.
+/// Each name ends before the next separator, but a leading separator is part of the name. For example, the keys
+/// `/svc/web` and `svc/web` yield the names `/svc` and `svc`.
+///
+/// To list the next level, append a name to the prefix, adding a separator between them unless the prefix already ends
+/// with one.
+///
+/// If a key consists only of the prefix and its trailing separator, it has no name and is omitted. Use [`List`] to see
+/// it.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -139,7 +144,7 @@ impl<'a, K: Kvdb + ?Sized> Keys<'a, K> {
         Self { kv, prefix, separator: "/", options: ListOptions { keys_only: true, ..ListOptions::default() } }
     }
 
-    /// Sets the text that separates levels. Default: `/`.
+    /// Sets the string that separates levels. The default is `/`.
     pub fn separator(mut self, separator: &'a str) -> Self {
         self.separator = if separator.is_empty() { "/" } else { separator };
         self
@@ -147,7 +152,7 @@ impl<'a, K: Kvdb + ?Sized> Keys<'a, K> {
 
     freshness!();
     timeout! {
-        /// Sets how long each page may take. A long list has several pages.
+        /// Sets the timeout for fetching each page. Long lists are fetched in several pages.
     }
 
     async fn names(self) -> Result<Vec<String>> {

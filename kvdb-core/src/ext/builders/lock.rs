@@ -5,7 +5,8 @@ use futures_util::FutureExt as _;
 
 use crate::{Error, Fence, IntoValue, Kvdb, LockGuard, LockLayout, LockMode, LockOptions, Result};
 
-/// Takes a lock. Returned by [`KvdbExt::lock`](crate::KvdbExt::lock). Awaiting it returns a [`LockGuard`].
+/// A builder for acquiring a lock, returned by [`KvdbExt::lock`](crate::KvdbExt::lock). Await it to get a
+/// [`LockGuard`].
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -33,31 +34,35 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
         Self { kv, name, options: LockOptions::default() }
     }
 
-    /// Sets the id that others see while the lock is held. Default: a random one.
+    /// Sets the ID that other clients see while you hold the lock. The default is a random ID.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.options.id = Some(id.into());
         self
     }
 
-    /// Sets how long to wait for the lock. Default: 300 s. Zero tries once. Then the error is `LockTimeout`.
+    /// Sets how long to wait for the lock before failing with `LockTimeout`.
+    ///
+    /// The default is 300 seconds. Pass zero to try only once.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
     }
 
-    /// Sets how long the lock outlives a crash of this process.
+    /// Sets how long the lock remains held if this process crashes.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
         self
     }
 
-    /// Sets how long the lock may be held before the fatal callback is called.
+    /// Sets how long you may hold the lock before kvdb calls the fatal callback.
     pub fn hold(mut self, hold: Duration) -> Self {
         self.options.hold = Some(hold);
         self
     }
 
-    /// Allows several holders. Use [`crate::recipes::RwLock`] and [`crate::recipes::Semaphore`] instead: they set it.
+    /// Sets the lock mode, which can allow several holders at once.
+    ///
+    /// Prefer [`crate::recipes::RwLock`] or [`crate::recipes::Semaphore`], which set the mode for you.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -73,26 +78,32 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
         self
     }
 
-    /// Sets which other programs the lock excludes, see [`LockLayout`].
+    /// Sets the [`LockLayout`], which determines which other programs the lock excludes.
     pub fn layout(mut self, layout: LockLayout) -> Self {
         self.options.layout = Some(layout);
         self
     }
 
-    /// Sets a value that others see beside the id, see [`crate::LockHolder`]. With [`LockLayout::Etcd`], a value replaces the id.
+    /// Sets a value that other clients see alongside the ID in [`crate::LockHolder`].
+    ///
+    /// With [`LockLayout::Etcd`], the value replaces the ID.
     pub fn value(mut self, value: impl IntoValue) -> Self {
         self.options.value = value.into_value();
         self
     }
 
     timeout! {
-        /// Sets how long each round trip to the store may take. It does not limit the wait for the lock: [`Lock::wait`] does.
+        /// Sets the timeout for each round trip to the store. To limit how long you wait for the lock, use
+        /// [`Lock::wait`] instead.
     }
 
-    /// Takes the lock, runs `work` with its fence, and releases the lock: also after an error or a panic of `work`.
+    /// Acquires the lock, runs `work` with the lock's fence, and then releases the lock, even if `work` fails or
+    /// panics.
     ///
-    /// `work` is dropped as soon as the lock is lost; tasks that it has started are not stopped. Its error can be the app's
-    /// own type. The compiler needs that type once, as in `anyhow::Ok(..)` or `Ok::<_, kvdb::Error>(..)`.
+    /// As soon as the lock is lost, `work` is dropped. Any tasks it spawned keep running.
+    ///
+    /// `work` can return your own error type. Name that type once so that the compiler can infer it, for example with
+    /// `anyhow::Ok(..)` or `Ok::<_, kvdb::Error>(..)`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -108,12 +119,14 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
     /// ```
     ///
     /// # Errors
-    /// Those of taking the lock, those of `work`, and `LockLost`: also if `work` succeeded after its TTL was over, because
-    /// it had blocked the runtime. A release that fails does not replace the result: it is logged, and repeated in the
-    /// background.
+    /// Returns an error if the lock cannot be acquired or `work` fails. Returns `LockLost` if the lock is lost,
+    /// including when `work` blocks the runtime past the lock's TTL and then succeeds.
+    ///
+    /// If releasing the lock fails, the result is unaffected: kvdb logs the failure and retries in the background.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the lock is released in the background. Call `close` if the program ends then.
+    /// If you drop the future, the lock is released in the background. If your program is about to exit, call `close`
+    /// on the handle first.
     pub async fn run<T, E, W>(self, work: impl FnOnce(Fence) -> W) -> Result<T, E>
     where
         E: From<Error>,

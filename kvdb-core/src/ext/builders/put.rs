@@ -7,7 +7,7 @@ use crate::{
     Error, Fence, IntoValue, KvFlags, KvPair, Kvdb, LeaseId, LockGuard, Precondition, PutOptions, Result, Revision,
 };
 
-/// Writes a key. Returned by [`KvdbExt::put`](crate::KvdbExt::put).
+/// A builder for writing a key, returned by [`KvdbExt::put`](crate::KvdbExt::put).
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -18,7 +18,7 @@ use crate::{
 /// # Ok(()) }
 /// ```
 ///
-/// Keys that are deleted without a call:
+/// To have a key deleted automatically, give it a TTL or a lease:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -55,25 +55,25 @@ impl<'a, K: Kvdb + ?Sized> Put<'a, K> {
         Self { kv, key: &pair.key, value, options, refusal: None }
     }
 
-    /// Deletes the key after this time, unless it is written again.
+    /// Makes the key expire after `ttl`, unless it is written again.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
         self
     }
 
-    /// Attaches the key to a lease: it is deleted when the lease ends.
+    /// Attaches the key to a lease, so that the key is deleted when the lease ends.
     pub fn lease(mut self, lease: &LeaseId) -> Self {
         self.options.lease = Some(lease.clone());
         self
     }
 
-    /// Fails with `AlreadyExists` if the key exists. Replaces [`Put::if_present`].
+    /// Makes the write fail with `AlreadyExists` if the key exists. This overrides an earlier [`Put::if_present`].
     pub fn if_absent(mut self) -> Self {
         self.options.when.exists = Some(false);
         self
     }
 
-    /// Fails with `NotFound` if the key does not exist. Replaces [`Put::if_absent`].
+    /// Makes the write fail with `NotFound` if the key does not exist. This overrides an earlier [`Put::if_absent`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -86,7 +86,7 @@ impl<'a, K: Kvdb + ?Sized> Put<'a, K> {
         self
     }
 
-    /// Returns the pair before the write, too, in [`KvPair::previous`].
+    /// Includes the overwritten pair in the result, as [`KvPair::previous`].
     pub fn previous(mut self) -> Self {
         self.options.previous = true;
         self

@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::ext::transact::transact;
 use crate::{Error, Fence, Kvdb, LockGuard, Result, Tx};
 
-/// Runs a closure in a transaction. Returned by [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction).
+/// A builder for running a closure in a transaction, returned by
+/// [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction).
 #[must_use = "a builder does nothing until it is awaited"]
 pub struct Transact<'a, K: ?Sized, F> {
     kv: &'a K,
@@ -20,14 +21,15 @@ impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
         Self { kv, closure, fence: None, timeout: None }
     }
 
-    /// Like [`Self::fenced_by`], but only for the guard of a lock.
+    /// Like [`Self::fenced_by`], but accepts only a lock guard.
     #[deprecated(since = "0.1.3", note = "use `fenced_by`")]
     pub fn fence(self, lock: &LockGuard) -> Self {
         self.fenced_by(lock)
     }
 
-    /// Fails with `LockLost` if the lock of this fence is no longer held when the transaction is committed. The commit
-    /// checks every fence, including those that the closure adds with [`Tx::fenced_by`].
+    /// Commits the transaction only if the fence's lock is still held. Otherwise, the call fails with `LockLost`.
+    ///
+    /// The commit checks every fence, including any that the closure adds with [`Tx::fenced_by`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -44,8 +46,11 @@ impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
         self
     }
 
-    /// Sets how long the closure is retried after conflicts, including the wait behind other calls of this handle. The
-    /// default is 10 s after that wait, independent of the option `timeout`. The calls inside have their own time limit.
+    /// Sets how long to keep retrying the closure after conflicts, including time spent waiting behind other calls on
+    /// this handle.
+    ///
+    /// By default, the limit is 10 seconds and excludes that wait, regardless of the handle's `timeout` option. Calls
+    /// inside the closure have their own timeouts.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use crate::{CallOptions, Compare, Fence, Kvdb, LockGuard, Result, Txn, TxnOp, TxnReply};
 
-/// A transaction that is being built. Returned by [`KvdbExt::txn`](crate::KvdbExt::txn).
+/// A builder for a transaction, returned by [`KvdbExt::txn`](crate::KvdbExt::txn).
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -24,32 +24,34 @@ impl<'a, K: Kvdb + ?Sized> TxnBuilder<'a, K> {
         Self { kv, txn: Txn::default(), options: CallOptions::default() }
     }
 
-    /// Adds a condition. The operations of `then` run if all conditions hold.
+    /// Adds a condition. The operations added with `then` run if all conditions hold.
     pub fn when(mut self, compare: impl Into<Compare>) -> Self {
         self.txn.when.push(compare.into());
         self
     }
 
-    /// Adds an operation for the case that all conditions hold.
+    /// Adds an operation to run if all conditions hold.
     pub fn then(mut self, op: TxnOp) -> Self {
         self.txn.then.push(op);
         self
     }
 
-    /// Adds an operation for the case that a condition does not hold.
+    /// Adds an operation to run if any condition does not hold.
     pub fn otherwise(mut self, op: TxnOp) -> Self {
         self.txn.otherwise.push(op);
         self
     }
 
-    /// Like [`Self::fenced_by`], but only for the guard of a lock.
+    /// Like [`Self::fenced_by`], but accepts only a lock guard.
     #[deprecated(since = "0.1.3", note = "use `fenced_by`")]
     pub fn fence(self, lock: &LockGuard) -> Self {
         self.fenced_by(lock)
     }
 
-    /// Fails with `LockLost` if the lock of this fence is no longer held. Then neither branch runs. If you call this several
-    /// times, all of the locks must be held.
+    /// Runs the transaction only if the fence's lock is still held.
+    ///
+    /// Otherwise, the call fails with `LockLost` and neither branch runs. If you add several fences, all of their locks
+    /// must be held.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

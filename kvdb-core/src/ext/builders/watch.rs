@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use crate::{Kvdb, OnGap, Result, Revision, Snapshot, Target, Watch, WatchOptions, WatchStart};
 
-/// Watches keys. Returned by [`KvdbExt::watch_tree`](crate::KvdbExt::watch_tree) and similar methods.
+/// A builder for watching keys, returned by [`KvdbExt::watch_tree`](crate::KvdbExt::watch_tree) and similar methods.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -15,7 +15,7 @@ use crate::{Kvdb, OnGap, Result, Revision, Snapshot, Target, Watch, WatchOptions
 /// # Ok(()) }
 /// ```
 ///
-/// A watch that continues after a restart of the service:
+/// To resume a watch after your service restarts, save its position:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -49,13 +49,13 @@ impl<'a, K: Kvdb + ?Sized> WatchBuilder<'a, K> {
         Self { kv, target, options: WatchOptions::default() }
     }
 
-    /// Starts with the first change after this revision.
+    /// Starts the watch at the first change after `revision`.
     pub fn after(mut self, revision: impl Into<Revision>) -> Self {
         self.options.start = WatchStart::After(revision.into());
         self
     }
 
-    /// Starts with the current state, then `Synced`, then every change.
+    /// Delivers the current state first, followed by a `Synced` event and then every later change.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -75,10 +75,12 @@ impl<'a, K: Kvdb + ?Sized> WatchBuilder<'a, K> {
         self
     }
 
-    /// Starts with the first change after a snapshot of the same store and domain. No change is missed or repeated.
+    /// Starts the watch at the first change after `snapshot`, without missing or repeating any change.
     ///
-    /// On Consul and ZooKeeper, watch only keys that the snapshot covers. Other existing keys are delivered as created, and
-    /// their earlier deletions are missed.
+    /// The snapshot must come from the same store and domain.
+    ///
+    /// On Consul and ZooKeeper, watch only keys that the snapshot covers. Outside the snapshot, the watch reports
+    /// existing keys as newly created and misses earlier deletions.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -92,26 +94,28 @@ impl<'a, K: Kvdb + ?Sized> WatchBuilder<'a, K> {
         self
     }
 
-    /// Every event has the pair before the change, too.
+    /// Makes every event include the pair as it was before the change.
     pub fn previous(mut self) -> Self {
         self.options.previous = true;
         self
     }
 
-    /// Sets what to do if the history that the watch needs is gone.
+    /// Sets what the watch does if the history it needs is no longer available.
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
         self.options.on_gap = Some(on_gap);
         self
     }
 
-    /// Delivers `Progress` events on every store.
+    /// Enables `Progress` events, whichever store you use.
     pub fn progress(mut self) -> Self {
         self.options.progress = true;
         self
     }
 
     timeout! {
-        /// Sets how long the start of the watch may take. To limit the wait for an event, put `tokio::time::timeout` around `next`.
+        /// Sets the timeout for starting the watch.
+        ///
+        /// To limit how long you wait for an event, wrap `next` in `tokio::time::timeout`.
     }
 }
 
