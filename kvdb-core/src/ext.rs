@@ -1,4 +1,4 @@
-//! The calls that apps use: short forms of [`Kvdb`].
+//! Convenience methods for applications, built on [`Kvdb`].
 
 use std::ops::Bound;
 use std::path::Path;
@@ -27,9 +27,10 @@ pub use dump::{DumpWriter, deserialize, deserialize_from};
 pub use kept_lease::KeptLease;
 pub use tx::{Tx, TxPut};
 
-/// The calls that apps use, on every store.
+/// Convenience methods for applications, available on every store.
 ///
-/// Most of them return a builder: add conditions and options, then await it.
+/// Most methods return a builder: add conditions and options, then await it. See [`Kvdb`] for errors common to all
+/// calls.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -41,7 +42,7 @@ pub use tx::{Tx, TxPut};
 /// # Ok(()) }
 /// ```
 ///
-/// A builder is not a `Future`. Where one is needed, as in `try_join_all` or `FuturesUnordered`, add `.into_future()`:
+/// A builder is not a `Future`. If you need one, as in `try_join_all` or `FuturesUnordered`, call `.into_future()`:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -50,9 +51,9 @@ pub use tx::{Tx, TxPut};
 /// # Ok(()) }
 /// ```
 ///
-/// Import either this trait or [`Portworx`](crate::portworx::Portworx): some of their methods have the same names.
+/// Import either this trait or [`Portworx`](crate::portworx::Portworx), because some of their method names clash.
 pub trait KvdbExt: Kvdb {
-    /// Reads a key. Returns `None` if it does not exist.
+    /// Reads a key, returning `None` if it does not exist.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -62,11 +63,15 @@ pub trait KvdbExt: Kvdb {
     /// assert_eq!(value.as_deref(), Some(&b"1"[..]));
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if the key is invalid, for example if it is empty. See also the
+    /// [errors common to all calls](crate::Kvdb).
     fn get<'a>(&'a self, key: &'a str) -> Get<'a, Self> {
         Get::new(self, key)
     }
 
-    /// Reads a key and decodes its value as JSON. Returns `None` if the key does not exist.
+    /// Reads a key and deserializes its JSON value, returning `None` if the key does not exist.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -77,7 +82,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `Serialization` with the key if the value is not JSON of this type.
+    /// Returns `Serialization`, naming the key, if the value is not valid JSON for `T`.
     fn get_value<T: DeserializeOwned>(&self, key: &str) -> impl Future<Output = Result<Option<T>>> + Send {
         async move {
             let decoded = self.get_opts(key, GetOptions::default()).await?.map(|pair| pair.json()).transpose();
@@ -85,11 +90,11 @@ pub trait KvdbExt: Kvdb {
         }
     }
 
-    /// Reads many keys. The result has one item for each key, in the same order.
+    /// Reads multiple keys, returning one item per key in the order requested.
     ///
-    /// The keys are read in transactions of up to 1,000, or [`Limits::batch_ops`](crate::Limits::batch_ops) if that is less,
-    /// and of fewer if keys or values are large. Each transaction shows one revision. For one revision of any number of
-    /// keys, take a [snapshot](KvdbExt::snapshot).
+    /// Keys are read in transactions of up to 1,000 keys or [`Limits::batch_ops`](crate::Limits::batch_ops), whichever
+    /// is smaller. Large keys or values reduce that number. Each transaction sees a single revision. To read any number
+    /// of keys at the same revision, take a [snapshot](KvdbExt::snapshot).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -101,7 +106,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// The errors of a transaction.
+    /// Fails if any transaction fails.
     fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<str>>,
@@ -109,18 +114,18 @@ pub trait KvdbExt: Kvdb {
         many::get(self, keys.into_iter().map(|key| key.as_ref().to_owned()).collect())
     }
 
-    /// Writes many keys and returns their number. If a key comes twice, its last value is written.
+    /// Writes multiple keys and returns how many were written. If a key appears twice, its last value wins.
     ///
-    /// **It is not atomic as a whole.** The keys are written in sorted order, in transactions of up to 1,000, or
-    /// [`Limits::batch_ops`](crate::Limits::batch_ops) if that is less, and of up to half of
-    /// [`Limits::batch_bytes`](crate::Limits::batch_bytes). For all or nothing, use [`KvdbExt::txn`].
+    /// **This method is not atomic as a whole.** Keys are written in sorted order, in transactions of up to 1,000 keys
+    /// or [`Limits::batch_ops`](crate::Limits::batch_ops), whichever is smaller. Each transaction uses at most half of
+    /// [`Limits::batch_bytes`](crate::Limits::batch_bytes). For an all-or-nothing write, use [`KvdbExt::txn`].
     ///
     /// # Errors
-    /// `InvalidArgument` or `TooLarge` with the key, before anything is written. After an error of the store, earlier
-    /// transactions stay; it is safe to call it again.
+    /// If a pair is invalid or too large, returns `InvalidArgument` or `TooLarge`, naming the key, before writing
+    /// anything. If the store fails, earlier transactions remain committed, and it is safe to retry.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the transactions that were committed stay.
+    /// If you drop the future, transactions that have already committed remain in effect.
     fn put_many(
         &self,
         pairs: impl IntoIterator<Item = (impl AsRef<str>, impl IntoValue)>,
@@ -128,10 +133,10 @@ pub trait KvdbExt: Kvdb {
         many::put(self, pairs.into_iter().map(|(key, value)| (key.as_ref().to_owned(), value.into_value())).collect())
     }
 
-    /// Checks that the store replies within a second: for a readiness probe.
+    /// Checks that the store responds within one second. Use this for readiness probes.
     ///
-    /// It is a read, which a cluster serves only with its quorum. It needs no permission on any key, so it does not show whether
-    /// the user may use the keys of the app.
+    /// The check is a read, which a cluster serves only while it has a quorum. It requires no key permissions, so it
+    /// does not tell you whether the user may access your application's keys.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -142,14 +147,14 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// The error that every call has now, such as `Unavailable`.
+    /// Returns the error that is currently affecting all calls, such as `Unavailable`.
     #[doc(alias("health", "ping", "ready"))]
     fn check(&self) -> impl Future<Output = Result<()>> + Send {
         const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
         crate::engine::ready(self, REPLY_TIMEOUT)
     }
 
-    /// Writes a key and returns the pair as this write left it.
+    /// Writes a key and returns the resulting key-value pair.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -158,12 +163,18 @@ pub trait KvdbExt: Kvdb {
     /// kv.put("session/42", "here").ttl(Duration::from_secs(30)).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// If a condition you added does not hold, returns `Modified`, `ValueMismatch`, `NotFound` or `AlreadyExists`,
+    /// depending on the condition. A fenced write fails if the lock has been lost. Returns `TooLarge` if the key or
+    /// value exceeds the store's limit, or `TtlNotSupported` if the store cannot grant the requested TTL. See also the
+    /// [errors common to all calls](crate::Kvdb).
     #[doc(alias("set", "insert"))]
     fn put<'a>(&'a self, key: &'a str, value: impl IntoValue) -> Put<'a, Self> {
         Put::new(self, key, Ok(value.into_value()))
     }
 
-    /// Writes a value as JSON.
+    /// Writes a key, serializing its value as JSON.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -174,12 +185,12 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `Serialization` if the value cannot be written as JSON.
+    /// Returns `Serialization` if the value cannot be serialized as JSON.
     fn put_value<'a, T: Serialize + ?Sized>(&'a self, key: &'a str, value: &T) -> Put<'a, Self> {
         Put::new(self, key, to_json(value).map_err(|error| error.with_key(key)))
     }
 
-    /// Writes a key that must not exist yet. It is short for `put` with [`if_absent`](Put::if_absent).
+    /// Creates a new key. This is shorthand for `put` with [`if_absent`](Put::if_absent).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -190,12 +201,12 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `AlreadyExists` if the key exists.
+    /// Returns `AlreadyExists` if the key exists.
     fn create<'a>(&'a self, key: &'a str, value: impl IntoValue) -> Put<'a, Self> {
         self.put(key, value).if_absent()
     }
 
-    /// Writes a key that must exist already. It is short for `put` with [`if_present`](Put::if_present).
+    /// Overwrites an existing key. This is shorthand for `put` with [`if_present`](Put::if_present).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -205,7 +216,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `NotFound` if the key does not exist.
+    /// Returns `NotFound` if the key does not exist.
     fn update<'a>(&'a self, key: &'a str, value: impl IntoValue) -> Put<'a, Self> {
         self.put(key, value).if_present()
     }
@@ -221,13 +232,13 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `NotFound` if the key does not exist.
+    /// Returns `NotFound` if the key does not exist.
     #[doc(alias = "remove")]
     fn delete<'a>(&'a self, key: &'a str) -> Delete<'a, Self> {
         Delete::new(self, key)
     }
 
-    /// Deletes all keys below a prefix and returns their number. `""` means the whole domain.
+    /// Deletes all keys under a prefix and returns how many were deleted. Pass `""` to clear the whole domain.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -236,13 +247,17 @@ pub trait KvdbExt: Kvdb {
     /// assert_eq!(kv.delete_tree("config").await?, 2); // config/a and config/b
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Can fail with the [errors common to all calls](crate::Kvdb). A deletion that exceeds the store's limit proceeds
+    /// page by page, so a failure can leave it partly done.
     fn delete_tree<'a>(&'a self, prefix: &'a str) -> DeleteTree<'a, Self> {
         DeleteTree::new(self, Target::Tree(prefix))
     }
 
-    /// Lists all pairs below a prefix, sorted by key. `""` means the whole domain.
+    /// Lists all pairs under a prefix, sorted by key. Pass `""` to list the whole domain.
     ///
-    /// A prefix is a directory: `config` covers `config/a`, but neither `config` itself nor `config2`.
+    /// The prefix is treated as a directory: `config` matches `config/a`, but neither `config` itself nor `config2`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -253,17 +268,25 @@ pub trait KvdbExt: Kvdb {
     /// }
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// If you request a specific revision, returns `Compacted` if the store no longer retains it, `FutureRevision` if
+    /// the store has not reached it yet, or `Unsupported` if the store lacks the `REVISION_READS` capability. See also
+    /// the [errors common to all calls](crate::Kvdb).
     #[doc(alias = "scan")]
     fn list<'a>(&'a self, prefix: &'a str) -> List<'a, Self> {
         List::new(self, Target::Tree(prefix))
     }
 
-    /// The same as [`KvdbExt::list`]. The name is that of portworx/kvdb.
+    /// Lists all pairs under a prefix. This is portworx/kvdb's name for [`KvdbExt::list`].
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`KvdbExt::list`].
     fn enumerate<'a>(&'a self, prefix: &'a str) -> List<'a, Self> {
         self.list(prefix)
     }
 
-    /// Lists all pairs whose keys begin with a text, sorted by key.
+    /// Lists all pairs whose keys start with `text`, sorted by key.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -272,11 +295,14 @@ pub trait KvdbExt: Kvdb {
     /// assert_eq!(kv.list_text_prefix("vol-").names().await?, ["vol-1", "vol-2"]);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`KvdbExt::list`].
     fn list_text_prefix<'a>(&'a self, text: &'a str) -> List<'a, Self> {
         List::new(self, Target::TextPrefix(text))
     }
 
-    /// Lists all pairs between two keys, sorted by key.
+    /// Lists all pairs whose keys lie between `start` and `end`, sorted by key.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -287,11 +313,14 @@ pub trait KvdbExt: Kvdb {
     /// assert_eq!(kv.list_range(Included("2024"), Excluded("2025")).await?.len(), 2);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`KvdbExt::list`].
     fn list_range<'a>(&'a self, start: Bound<&'a str>, end: Bound<&'a str>) -> List<'a, Self> {
         List::new(self, Target::Range(start, end))
     }
 
-    /// Returns the number of keys below a prefix. It downloads the name of each key.
+    /// Counts the keys under a prefix. This downloads every key's name.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -300,11 +329,14 @@ pub trait KvdbExt: Kvdb {
     /// assert_eq!(kv.count("config").await?, 1);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Can fail with the [errors common to all calls](crate::Kvdb).
     fn count<'a>(&'a self, prefix: &'a str) -> impl Future<Output = Result<u64>> + Send + 'a {
         List::new(self, Target::Tree(prefix)).count()
     }
 
-    /// Lists the names of the first level below a prefix: keys and directories, sorted, each once.
+    /// Lists the names of the keys and directories directly under a prefix, sorted and without duplicates.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -313,11 +345,16 @@ pub trait KvdbExt: Kvdb {
     /// assert_eq!(kv.keys("svc").await?, ["db", "web"]); // of svc/db/port, svc/web/host, svc/web/port
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Can fail with the [errors common to all calls](crate::Kvdb).
     fn keys<'a>(&'a self, prefix: &'a str) -> Keys<'a, Self> {
         Keys::new(self, prefix)
     }
 
-    /// Writes `new` if the key has the value `old`. Returns whether it did. Prefer `put` with [`if_value`](Put::if_value).
+    /// Sets a key to `new` if its current value is `old`, and returns whether the key was written.
+    ///
+    /// Prefer `put` with [`if_value`](Put::if_value).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -327,6 +364,10 @@ pub trait KvdbExt: Kvdb {
     /// assert!(!kv.test_and_set("state", "idle", "busy").await?);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Can fail with the [errors common to all calls](crate::Kvdb). If the key is missing or has a different value, the
+    /// result is `Ok(false)` rather than an error.
     fn test_and_set(
         &self,
         key: &str,
@@ -343,8 +384,10 @@ pub trait KvdbExt: Kvdb {
         }
     }
 
-    /// Starts an if/then/else on any keys, as in etcd; [`txn`](crate::txn) makes its conditions and operations. Use
-    /// [`KvdbExt::run_transaction`] unless you know all conditions and writes without a read.
+    /// Starts an etcd-style if/then/else transaction on any keys.
+    ///
+    /// Build its conditions and operations with the [`txn`](crate::txn) module. Prefer [`KvdbExt::run_transaction`]
+    /// unless you know all conditions and writes without reading first.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -359,16 +402,29 @@ pub trait KvdbExt: Kvdb {
     /// assert!(reply.succeeded);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if a branch is invalid, for example if it writes a key twice, or `TooLarge` if the
+    /// transaction exceeds the store's limits. A fenced transaction returns `LockLost` if the lock is no longer held.
+    ///
+    /// If the store lacks the `NATIVE_TXN` capability, returns `Contention` when conflicts persist until the timeout,
+    /// or `Unsupported` when a branch lists or deletes a text prefix or range. See also the
+    /// [errors common to all calls](crate::Kvdb).
     fn txn(&self) -> TxnBuilder<'_, Self> {
         TxnBuilder::new(self)
     }
 
-    /// Starts a [`Tx`] that you commit yourself. Use [`KvdbExt::run_transaction`] unless the work must not run twice.
+    /// Starts a transaction ([`Tx`]) that you commit yourself.
+    ///
+    /// Prefer [`KvdbExt::run_transaction`] unless your code must not run twice.
     fn tx(&self) -> Tx<'_, Self> {
         Tx::new(self)
     }
 
-    /// Like [`KvdbExt::run_transaction`], but only for a closure that returns `kvdb::Result`.
+    /// Runs a transaction like [`KvdbExt::run_transaction`], but requires the closure to return `kvdb::Result`.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`KvdbExt::run_transaction`].
     #[deprecated(since = "0.1.3", note = "use `run_transaction`; its closure may need `Ok::<_, kvdb::Error>(..)`")]
     fn transact<'a, T, F, R>(&'a self, closure: F) -> Transact<'a, Self, F>
     where
@@ -379,13 +435,17 @@ pub trait KvdbExt: Kvdb {
         Transact::new(self, closure)
     }
 
-    /// Runs `closure` in a transaction and commits it. If another writer changed something that it read, everything runs
-    /// again, for up to 10 s. Calls of one handle that conflict [take turns](crate::contract#4.11).
+    /// Runs `closure` in a transaction and commits it.
     ///
-    /// An `Err` of the closure aborts: nothing is written. Every `Ok` commits, also `Ok(Err(..))`. The error can be the app's
-    /// own type. The compiler needs that type once, as in `anyhow::Ok(..)` or `Ok::<_, kvdb::Error>(..)`.
+    /// If another writer has changed anything the closure read, the whole transaction is retried, for up to 10 seconds.
+    /// Conflicting calls on the same handle [take turns](crate::contract#4.11).
     ///
-    /// Write the closure as `async |tx|`, without `move`: it may run several times, so it borrows the variables that it uses.
+    /// If the closure returns `Err`, the transaction aborts and nothing is written. Any `Ok` commits, including
+    /// `Ok(Err(..))`. You can use your own error type. Name the error type once for the compiler, as in
+    /// `anyhow::Ok(..)` or `Ok::<_, kvdb::Error>(..)`.
+    ///
+    /// Write the closure as `async |tx|`, without `move`. Because it may run several times, it borrows the variables it
+    /// uses.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -402,11 +462,12 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// The error of the closure, after a check that what it read was consistent. `Contention` if others kept writing what
-    /// it read. If the reply to the commit was lost, the error is `Ambiguous`: everything or nothing was committed.
+    /// If the closure fails, returns its error after checking that its reads were consistent. Returns `Contention` if
+    /// other writers kept changing what the closure read. Returns `Ambiguous` if the reply to the commit was lost, in
+    /// which case either everything or nothing was committed.
     ///
     /// # Cancel safety
-    /// If the future is dropped, either nothing or everything was committed.
+    /// If you drop the future, the transaction commits either completely or not at all.
     #[doc(alias("transaction", "stm"))]
     fn run_transaction<'a, T, E, F, R>(&'a self, closure: F) -> Transact<'a, Self, F>
     where
@@ -418,10 +479,9 @@ pub trait KvdbExt: Kvdb {
         Transact::new(self, closure)
     }
 
-    /// Takes a snapshot: a read-only store that shows these directories at one revision. An empty list means the whole
-    /// domain.
+    /// Takes a snapshot, a read-only view of the given directories at a single revision.
     ///
-    /// Keys outside of the directories are not in the snapshot: reading one returns `None`.
+    /// Pass an empty list to include the whole domain. Reading a key outside the included directories returns `None`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -432,12 +492,17 @@ pub trait KvdbExt: Kvdb {
     /// assert_eq!(snapshot.get("config/a").await?.unwrap().text(), Some("old"));
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Returns `Contention` if a consistent snapshot cannot be taken in time. See also the
+    /// [errors common to all calls](crate::Kvdb).
     fn snapshot<'a>(&'a self, prefixes: &'a [&'a str]) -> impl Future<Output = Result<Snapshot>> + Send + 'a {
         self.snapshot_opts(prefixes, SnapshotOptions::default())
     }
 
-    /// Returns the whole domain as JSON, with a format version and base64 values. It shows one revision if the store has
-    /// ATOMIC_LIST.
+    /// Exports the whole domain as JSON, with a format version and base64-encoded values.
+    ///
+    /// The dump reflects a single revision if the store has the `ATOMIC_LIST` capability.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -451,33 +516,33 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// The errors of a list. A failed read never returns an empty dump.
+    /// Fails if listing the keys fails. A failed read never produces an empty dump.
     fn serialize(&self) -> impl Future<Output = Result<Vec<u8>>> + Send {
         dump::serialize(self)
     }
 
-    /// Reads the output of [`KvdbExt::serialize`], or that of portworx/kvdb. Writes nothing to the store; see
-    /// [`KvdbExt::import`].
+    /// Parses a dump produced by [`KvdbExt::serialize`] or portworx/kvdb.
+    ///
+    /// This does not modify the store. To write the pairs, use [`KvdbExt::import`].
     ///
     /// # Errors
-    /// `Serialization` if the dump is corrupt, truncated or of a newer format.
+    /// Returns `Serialization` if the dump is corrupt, truncated or in a newer format.
     fn deserialize(&self, dump: &[u8]) -> Result<Vec<KvPair>> {
         deserialize(dump)
     }
 
-    /// Writes the values of these pairs and returns their number.
+    /// Imports the given pairs and returns how many were written.
     ///
-    /// It writes them by [`KvdbExt::put_many`]. Keys with a lease become
-    /// permanent. Revisions are those of this store. Other keys stay as they are. See [`KvdbExt::serialize`] for an
-    /// example.
+    /// The values are written with [`KvdbExt::put_many`], and this store assigns its own revisions. Keys that had a
+    /// lease become permanent. Keys not in `pairs` are unchanged. See [`KvdbExt::serialize`] for an example.
     ///
     /// # Errors
-    /// The errors of a transaction. Earlier transactions stay; it is safe to import again.
+    /// Fails if any transaction fails. Earlier transactions remain committed, and it is safe to import again.
     fn import<'a>(&'a self, pairs: &'a [KvPair]) -> impl Future<Output = Result<u64>> + Send + 'a {
         self.put_many(pairs.iter().map(|pair| (&pair.key, &pair.value)))
     }
 
-    /// Watches one key. It does not need to exist yet.
+    /// Watches a single key, which does not have to exist yet.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -487,11 +552,16 @@ pub trait KvdbExt: Kvdb {
     /// assert!(matches!(watch.next().await, Some(Ok(Event::Put(_)))));
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Starting the watch can fail with the [errors common to all calls](crate::Kvdb). If the history that the watch
+    /// needs is gone, the watch fails with `Compacted` (or `FutureRevision` after an etcd restore), unless it is set to
+    /// resynchronize. Resynchronizing is the default on stores without the `WATCH_RESUME` capability.
     fn watch_key<'a>(&'a self, key: &'a str) -> WatchBuilder<'a, Self> {
         WatchBuilder::new(self, Target::Key(key))
     }
 
-    /// Watches all keys below a prefix.
+    /// Watches all keys under a prefix.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -503,12 +573,15 @@ pub trait KvdbExt: Kvdb {
     /// }
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`KvdbExt::watch_key`].
     #[doc(alias = "subscribe")]
     fn watch_tree<'a>(&'a self, prefix: &'a str) -> WatchBuilder<'a, Self> {
         WatchBuilder::new(self, Target::Tree(prefix))
     }
 
-    /// Watches all keys that begin with a text.
+    /// Watches all keys that start with `text`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -516,11 +589,14 @@ pub trait KvdbExt: Kvdb {
     /// let watch = kv.watch_text_prefix("vol-").await?;
     /// # drop(watch); Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`KvdbExt::watch_key`].
     fn watch_text_prefix<'a>(&'a self, text: &'a str) -> WatchBuilder<'a, Self> {
         WatchBuilder::new(self, Target::TextPrefix(text))
     }
 
-    /// Watches all keys between two bounds.
+    /// Watches all keys between `start` and `end`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -530,15 +606,20 @@ pub trait KvdbExt: Kvdb {
     /// let watch = kv.watch_range(Included("2024"), Excluded("2025")).await?;
     /// # drop(watch); Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`KvdbExt::watch_key`].
     fn watch_range<'a>(&'a self, start: Bound<&'a str>, end: Bound<&'a str>) -> WatchBuilder<'a, Self> {
         WatchBuilder::new(self, Target::Range(start, end))
     }
 
-    /// Takes a lock. Waits up to 300 s if somebody else holds it; [`Lock::wait`] sets that time.
+    /// Acquires a lock, waiting up to 300 seconds if it is already held. Use [`Lock::wait`] to change this limit.
     ///
-    /// [`Lock::run`] holds it for one closure. Otherwise call [`LockGuard::release`](crate::LockGuard::release): a dropped
-    /// guard releases it in the background, which needs a program that keeps running. A write with
-    /// [`fenced_by`](Put::fenced_by) fails if the lock was lost meanwhile.
+    /// To hold the lock while a closure runs, use [`Lock::run`]. Otherwise, call
+    /// [`LockGuard::release`](crate::LockGuard::release) when you are done. Dropping the guard releases the lock in the
+    /// background, but only if your program keeps running.
+    ///
+    /// To make a write fail if the lock has been lost, use [`fenced_by`](Put::fenced_by).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -551,13 +632,13 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `LockTimeout` with the id of the holder if the lock did not become free in time.
+    /// Returns `LockTimeout` with the holder's ID if the lock does not become free in time.
     #[doc(alias = "mutex")]
     fn lock<'a>(&'a self, name: &'a str) -> Lock<'a, Self> {
         Lock::new(self, name)
     }
 
-    /// Takes a lock if it is free. Does not wait.
+    /// Attempts to acquire a lock without waiting.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -572,12 +653,12 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `LockTimeout` with the id of the holder if the lock is not free, see [`Error::is_lock_busy`].
+    /// Returns `LockTimeout` with the holder's ID, if known, when the lock is not free. See [`Error::is_lock_busy`].
     fn try_lock<'a>(&'a self, name: &'a str) -> Lock<'a, Self> {
         self.lock(name).wait(Duration::ZERO)
     }
 
-    /// Returns who holds a lock.
+    /// Returns a lock's current holder, if any.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -586,11 +667,14 @@ pub trait KvdbExt: Kvdb {
     /// assert_eq!(kv.lock_holder("job").await?.unwrap().id, "worker-7");
     /// # drop(lock); Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Can fail with the [errors common to all calls](crate::Kvdb).
     fn lock_holder<'a>(&'a self, name: &'a str) -> impl Future<Output = Result<Option<LockHolder>>> + Send + 'a {
         self.lock_holder_opts(name, CallOptions::default())
     }
 
-    /// Grants a lease. Keys that are attached to it are deleted when it ends.
+    /// Grants a lease. When the lease ends, all keys attached to it are deleted.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -602,20 +686,24 @@ pub trait KvdbExt: Kvdb {
     /// # Ok(()) }
     /// ```
     ///
-    /// [`Grant::keep_alive`] renews the lease in the background.
+    /// To renew the lease in the background, use [`Grant::keep_alive`].
+    ///
+    /// # Errors
+    /// Returns `TtlNotSupported` if the store cannot grant the requested TTL. See also the
+    /// [errors common to all calls](crate::Kvdb).
     fn lease(&self, ttl: Duration) -> Grant<'_, Self> {
         Grant::new(self, ttl)
     }
 
-    /// Restarts the time to live of a lease and returns it.
+    /// Renews a lease by resetting its time to live (TTL), and returns that TTL.
     ///
     /// # Errors
-    /// `LeaseNotFound` if the lease has ended.
+    /// Returns `LeaseNotFound` if the lease has already ended.
     fn keep_alive<'a>(&'a self, lease: &'a LeaseId) -> impl Future<Output = Result<Duration>> + Send + 'a {
         self.lease_keep_alive(lease, CallOptions::default())
     }
 
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes the keys attached to it.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -627,12 +715,12 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `LeaseNotFound` if the lease has ended.
+    /// Returns `LeaseNotFound` if the lease has already ended.
     fn revoke<'a>(&'a self, lease: &'a LeaseId) -> impl Future<Output = Result<()>> + Send + 'a {
         self.lease_revoke(lease, CallOptions::default())
     }
 
-    /// Deletes the history before a revision. It is Ok if that is done already.
+    /// Discards the history before a revision. Succeeds even if that history has already been discarded.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -641,11 +729,14 @@ pub trait KvdbExt: Kvdb {
     /// kv.compact(pair.modified_index).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Can fail with the [errors common to all calls](crate::Kvdb).
     fn compact<'a>(&'a self, before: impl Into<Revision>) -> impl Future<Output = Result<()>> + Send + 'a {
         self.compact_opts(before.into(), CallOptions::default())
     }
 
-    /// Returns the names of the active wrappers. The first one is the nearest to the store.
+    /// Returns the names of the active wrappers, starting with the one closest to the store.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -657,9 +748,10 @@ pub trait KvdbExt: Kvdb {
         self.info().wrappers
     }
 
-    /// Writes a copy of the whole store to a new file, including history and leases. The store can be used meanwhile.
+    /// Backs up the whole store, including history and leases, to a new file.
     ///
-    /// Only stores in a file can do this. For other stores, use [`KvdbExt::serialize`].
+    /// The store remains usable during the backup. Only file-based stores support this method. For other stores, use
+    /// [`KvdbExt::serialize`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -672,19 +764,21 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `InvalidArgument` if the file exists already; `Unsupported` without BACKUP; `StorageFull` and other errors of the
-    /// disk. After an error there is no file.
+    /// Returns `InvalidArgument` if the file already exists, or `Unsupported` if the store lacks the `BACKUP`
+    /// capability. Disk errors, such as `StorageFull`, are also returned. A failed backup leaves no new file behind.
     fn backup<'a>(&'a self, path: impl AsRef<Path>) -> impl Future<Output = Result<()>> + Send + 'a {
         let path = path.as_ref().to_owned();
         async move { self.admin_opts(AdminRequest::Backup { path }, CallOptions::default()).await.map(drop) }
     }
 
-    /// Leaves a shared file to the other processes. Call this right before the process stops, as for Ctrl-Z: an owner that is
-    /// stopped blocks all of them. On every other store it does nothing.
+    /// Hands a shared file over to the other processes using it. Does nothing on any other store.
     ///
-    /// If this handle owns the file, it finishes the calls under way and closes the file. For the next second it does not take
-    /// the file again; its calls go to a new owner, or wait. Its locks, leases and watches go on. Its snapshots work as long as
-    /// the store keeps their history. The library installs no signal handler.
+    /// Call this just before your process is suspended, for example by Ctrl-Z, because a suspended owner blocks all the
+    /// other processes. kvdb does not install a signal handler.
+    ///
+    /// If this handle owns the file, it finishes any calls in progress and closes the file. It does not reclaim the
+    /// file for one second, during which its calls either go to a new owner or wait. The handle's locks, leases and
+    /// watches remain active, and its snapshots work as long as the store retains their history.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -699,7 +793,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `Timeout` if the file is not closed in time; it is still closed afterwards.
+    /// Returns `Timeout` if the file is not closed in time. The file will still be closed later.
     fn hand_over(&self) -> impl Future<Output = Result<()>> + Send + '_ {
         async move {
             if self.capabilities().contains(AdminRequest::HandOver.needs()) {
@@ -709,7 +803,7 @@ pub trait KvdbExt: Kvdb {
         }
     }
 
-    /// Administers users and cluster members.
+    /// Manages users and cluster members.
     ///
     /// ```no_run
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -720,13 +814,19 @@ pub trait KvdbExt: Kvdb {
     /// }
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// Returns `Unsupported` if the store does not support the request, `PermissionDenied` if the user may not make it,
+    /// or `MemberNotFound` if you try to update an unknown member. See also the
+    /// [errors common to all calls](crate::Kvdb).
     fn admin<'a>(&'a self, request: AdminRequest) -> impl Future<Output = Result<AdminReply>> + Send + 'a {
         self.admin_opts(request, CallOptions::default())
     }
 
-    /// Writes `pair.value` under the conditions of `flags` and `previous`, as in portworx/kvdb.
+    /// Writes `pair.value` if the conditions given by `flags` and `previous` hold, as in portworx/kvdb.
     ///
-    /// In new code, use [`if_unchanged`](Put::if_unchanged). With `KvFlags::TTL` the key lives for `pair.ttl`, without it forever.
+    /// If `KvFlags::TTL` is set, the key expires after `pair.ttl`. Otherwise, it never expires. In new code, use
+    /// [`if_unchanged`](Put::if_unchanged).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -738,7 +838,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `Modified`, `ValueMismatch`, `NotFound` or `AlreadyExists`, depending on the condition that does not hold.
+    /// Returns `Modified`, `ValueMismatch`, `NotFound` or `AlreadyExists`, depending on which condition fails.
     fn compare_and_set<'a>(
         &'a self,
         pair: &'a KvPair,
@@ -748,8 +848,10 @@ pub trait KvdbExt: Kvdb {
         Put::compare(self, pair, flags, previous)
     }
 
-    /// Deletes a key under the conditions of `flags`, as in portworx/kvdb. Without a flag, the key must have the value
-    /// `pair.value`. In new code, use [`if_unchanged`](Delete::if_unchanged).
+    /// Deletes a key if the conditions given by `flags` hold, as in portworx/kvdb.
+    ///
+    /// If no flag is set, the key's value must equal `pair.value`. In new code, use
+    /// [`if_unchanged`](Delete::if_unchanged).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -760,7 +862,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `Modified`, `ValueMismatch` or `NotFound`, depending on the condition that does not hold.
+    /// Returns `Modified`, `ValueMismatch` or `NotFound`, depending on which condition fails.
     fn compare_and_delete<'a>(&'a self, pair: &'a KvPair, flags: crate::KvFlags) -> Delete<'a, Self> {
         Delete::compare(self, pair, flags)
     }
