@@ -15,14 +15,49 @@ use crate::{
     Target, Txn, TxnReply,
 };
 
-/// A store: every call in its full form, with all options.
+/// An asynchronous interface to a key-value store.
 ///
-/// Apps mostly use the short forms of [`KvdbExt`](crate::KvdbExt), such as `kv.get("a")`. An app holds a
-/// [`Handle`](crate::Handle), which the [recipes](crate::recipes) take. An `Arc<dyn Kvdb>` can also hold a snapshot;
-/// [`Handle::of`](crate::Handle::of) returns the handle in it.
+/// These methods accept every option. Most applications use the shorthand methods of [`KvdbExt`](crate::KvdbExt)
+/// instead, such as `kv.get("a")`.
 ///
-/// Every call ends after its timeout (10 s unless set; [contract 10.1](crate::contract#10.1)). Every call is cancel safe: if
-/// its future is dropped, either nothing was written or the whole write ([10.2](crate::contract#10.2)).
+/// Your application holds a [`Handle`](crate::Handle), which you can pass to the [recipes](crate::recipes). An
+/// `Arc<dyn Kvdb>` can also hold a snapshot; to get the handle from such an `Arc`, use
+/// [`Handle::of`](crate::Handle::of).
+///
+/// Wrappers also implement this trait. Every method is required, so a wrapper cannot forget one.
+///
+/// # Errors
+///
+/// Every call has a timeout, which defaults to 10 seconds and applies to each round trip or page
+/// ([contract 10.1](crate::contract#10.1)). Until it elapses, kvdb retries reads, as well as writes that were
+/// definitely not sent ([contract 10.3](crate::contract#10.3)).
+///
+/// In addition to the errors that each method lists, a call can fail for these reasons:
+///
+/// - [`Unavailable`]: The store cannot be reached, or the connection was lost.
+/// - [`Timeout`]: The store did not respond in time.
+/// - [`NoQuorum`]: The cluster has lost its quorum.
+/// - [`Unauthenticated`] or [`PermissionDenied`]: The store rejected your credentials or denied you access.
+/// - [`InvalidArgument`]: An argument is invalid, such as a key that is empty or contains the reserved segment `_kvdb`.
+/// - [`TooLarge`]: A key, prefix, range bound, value or batch exceeds the store's [limits](crate::Kvdb::limits).
+/// - [`Unsupported`]: The store lacks a capability that the call requires.
+/// - [`ReadOnly`]: You tried to write to a snapshot.
+/// - [`StorageFull`]: The disk is full.
+/// - [`StoreGone`]: The store's file was moved, replaced or removed while it was open.
+/// - [`Corrupt`]: The stored data is corrupt or was written by another program.
+/// - [`Closed`]: The handle has been closed, or the runtime that opened it has shut down.
+/// - [`Internal`]: There is a bug in kvdb, or a callback failed.
+///
+/// A write that returns an error may still have been applied if the store's response was lost. In that case,
+/// [`Error::retry`](crate::Error::retry) returns [`Retry::Ambiguous`](crate::Retry::Ambiguous), and you should read the
+/// key before writing it again ([contract 10.4](crate::contract#10.4)).
+///
+/// # Cancel safety
+///
+/// Every method is cancel safe. If you drop its future, the write is applied either completely or not at all
+/// ([contract 10.2](crate::contract#10.2)).
+///
+/// # Examples
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -36,10 +71,25 @@ use crate::{
 /// # Ok(()) }
 /// ```
 ///
-/// Wrappers implement this trait, too. No method has a default body, so a wrapper cannot forget one.
+/// [`Closed`]: crate::ErrorKind::Closed
+/// [`Corrupt`]: crate::ErrorKind::Corrupt
+/// [`Internal`]: crate::ErrorKind::Internal
+/// [`InvalidArgument`]: crate::ErrorKind::InvalidArgument
+/// [`NoQuorum`]: crate::ErrorKind::NoQuorum
+/// [`PermissionDenied`]: crate::ErrorKind::PermissionDenied
+/// [`ReadOnly`]: crate::ErrorKind::ReadOnly
+/// [`StorageFull`]: crate::ErrorKind::StorageFull
+/// [`StoreGone`]: crate::ErrorKind::StoreGone
+/// [`Timeout`]: crate::ErrorKind::Timeout
+/// [`TooLarge`]: crate::ErrorKind::TooLarge
+/// [`Unauthenticated`]: crate::ErrorKind::Unauthenticated
+/// [`Unavailable`]: crate::ErrorKind::Unavailable
+/// [`Unsupported`]: crate::ErrorKind::Unsupported
 #[async_trait]
 pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
-    /// Returns which store this is.
+    /// Returns information that identifies the store.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -50,7 +100,9 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// ```
     fn info(&self) -> Info;
 
-    /// Returns what the store can do.
+    /// Returns the features that the store supports.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -62,7 +114,9 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// ```
     fn capabilities(&self) -> Capabilities;
 
-    /// Returns the largest keys, values and batches that the store takes, and the TTLs that it grants.
+    /// Returns the store's limits on key size, value size, batch size and time to live (TTL).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -72,7 +126,16 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// ```
     fn limits(&self) -> Limits;
 
-    /// Reads a key. Short form: [`KvdbExt::get`](crate::KvdbExt::get).
+    /// Reads a key.
+    ///
+    /// See also [`KvdbExt::get`](crate::KvdbExt::get).
+    ///
+    /// # Errors
+    ///
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the read fails. If the key does not exist, this method
+    /// returns `Ok(None)` rather than an error.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -84,8 +147,19 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// ```
     async fn get_opts(&self, key: &str, options: GetOptions) -> Result<Option<KvPair>>;
 
-    /// Lists keys, page by page. All pages show one revision if the store has ATOMIC_LIST. Short form:
-    /// [`KvdbExt::list`](crate::KvdbExt::list).
+    /// Lists keys one page at a time.
+    ///
+    /// If the store supports [`ATOMIC_LIST`](crate::Capabilities::ATOMIC_LIST), all pages reflect the same revision.
+    ///
+    /// See also [`KvdbExt::list`](crate::KvdbExt::list).
+    ///
+    /// # Errors
+    ///
+    /// If you request a specific revision, listing fails with [`Compacted`] if that revision has been discarded,
+    /// [`FutureRevision`] if the store has not reached it yet, or [`Unsupported`] if the store cannot read past
+    /// revisions ([contract 5.6](crate::contract#5.6)).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -96,9 +170,30 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// }
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`Compacted`]: crate::ErrorKind::Compacted
+    /// [`FutureRevision`]: crate::ErrorKind::FutureRevision
+    /// [`Unsupported`]: crate::ErrorKind::Unsupported
     async fn list_opts(&self, target: Target<'_>, options: ListOptions) -> Result<Pages>;
 
-    /// Writes a key and returns the pair as this write left it. Short form: [`KvdbExt::put`](crate::KvdbExt::put).
+    /// Writes a key and returns the resulting key-value pair.
+    ///
+    /// See also [`KvdbExt::put`](crate::KvdbExt::put).
+    ///
+    /// # Errors
+    ///
+    /// Depending on the options you set, this method can return the following errors:
+    ///
+    /// - [`AlreadyExists`], [`NotFound`], [`Modified`] or [`ValueMismatch`]: A precondition does not hold
+    ///   ([contract 3.10](crate::contract#3.10)).
+    /// - [`InvalidArgument`]: The preconditions contradict each other.
+    /// - [`LockLost`]: The write is fenced by a lock that is no longer held.
+    /// - [`TtlNotSupported`]: The store cannot grant the requested TTL.
+    /// - [`LeaseNotFound`]: The lease does not exist or has expired.
+    /// - [`Recovering`]: You tried to create a key with a lease or TTL, on the condition that it is absent, during
+    ///   Redis's recovery delay. It is safe to retry ([contract 8.18](crate::contract#8.18)).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -109,10 +204,32 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// assert_eq!(pair.version, Some(1));
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`AlreadyExists`]: crate::ErrorKind::AlreadyExists
+    /// [`InvalidArgument`]: crate::ErrorKind::InvalidArgument
+    /// [`LeaseNotFound`]: crate::ErrorKind::LeaseNotFound
+    /// [`LockLost`]: crate::ErrorKind::LockLost
+    /// [`Modified`]: crate::ErrorKind::Modified
+    /// [`NotFound`]: crate::ErrorKind::NotFound
+    /// [`Recovering`]: crate::ErrorKind::Recovering
+    /// [`TtlNotSupported`]: crate::ErrorKind::TtlNotSupported
+    /// [`ValueMismatch`]: crate::ErrorKind::ValueMismatch
     async fn put_opts(&self, key: &str, value: Bytes, options: PutOptions) -> Result<KvPair>;
 
-    /// Deletes a key, a directory or a range. Short forms: [`KvdbExt::delete`](crate::KvdbExt::delete) and
-    /// [`KvdbExt::delete_tree`](crate::KvdbExt::delete_tree).
+    /// Deletes a key, a directory or a range of keys.
+    ///
+    /// See also [`KvdbExt::delete`](crate::KvdbExt::delete) and [`KvdbExt::delete_tree`](crate::KvdbExt::delete_tree).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NotFound`], [`Modified`] or [`ValueMismatch`] if a precondition on the key's existence, revision or
+    /// value does not hold ([contract 3.11](crate::contract#3.11)). Returns [`LockLost`] if the deletion is fenced by a
+    /// lock that is no longer held, even if there is nothing to delete.
+    ///
+    /// A directory that exceeds the store's limit is deleted one page at a time, so an error can leave it partially
+    /// deleted ([contract 3.9](crate::contract#3.9)).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -122,10 +239,34 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// assert_eq!(deleted.removed, 1);
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`LockLost`]: crate::ErrorKind::LockLost
+    /// [`Modified`]: crate::ErrorKind::Modified
+    /// [`NotFound`]: crate::ErrorKind::NotFound
+    /// [`ValueMismatch`]: crate::ErrorKind::ValueMismatch
     async fn delete_opts(&self, target: Target<'_>, options: DeleteOptions) -> Result<Deleted>;
 
-    /// Runs a transaction: one branch if all conditions hold, the other one if not, in one atomic step. Short form:
-    /// [`KvdbExt::txn`](crate::KvdbExt::txn).
+    /// Executes a transaction atomically.
+    ///
+    /// The `then` branch runs if all conditions hold. Otherwise, the other branch runs.
+    ///
+    /// See also [`KvdbExt::txn`](crate::KvdbExt::txn).
+    ///
+    /// # Errors
+    ///
+    /// A condition that does not hold is not an error; check the reply's `succeeded` field to see which branch ran.
+    /// This method can return the following errors:
+    ///
+    /// - [`LockLost`]: The transaction is fenced by a lock that is no longer held. Neither branch runs.
+    /// - [`InvalidArgument`]: A branch writes a key twice, writes inside a range that it deletes, or uses too many
+    ///   leases ([contract 4.4](crate::contract#4.4)).
+    /// - [`Unsupported`]: The transaction compares key versions on Consul, or it lists or deletes a prefix or range on
+    ///   a store without native transactions ([contract 4.10](crate::contract#4.10)).
+    /// - [`Contention`]: Other writers kept changing the same keys until the timeout elapsed. This happens only on
+    ///   stores without native transactions ([contract 4.3](crate::contract#4.3)).
+    /// - [`LeaseNotFound`] or [`Recovering`]: A write failed as described for [`put_opts`](crate::Kvdb::put_opts).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -136,10 +277,25 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// assert!(kv.txn_opts(transaction, CallOptions::default()).await?.succeeded);
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`Contention`]: crate::ErrorKind::Contention
+    /// [`InvalidArgument`]: crate::ErrorKind::InvalidArgument
+    /// [`LeaseNotFound`]: crate::ErrorKind::LeaseNotFound
+    /// [`LockLost`]: crate::ErrorKind::LockLost
+    /// [`Recovering`]: crate::ErrorKind::Recovering
+    /// [`Unsupported`]: crate::ErrorKind::Unsupported
     async fn txn_opts(&self, txn: Txn, options: CallOptions) -> Result<TxnReply>;
 
-    /// Takes a snapshot: a read-only store that shows some directories at one revision. Short form:
-    /// [`KvdbExt::snapshot`](crate::KvdbExt::snapshot).
+    /// Takes a snapshot, a read-only view of the given directories at a single revision.
+    ///
+    /// See also [`KvdbExt::snapshot`](crate::KvdbExt::snapshot).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Contention`] if concurrent writes prevent the snapshot from completing before the timeout
+    /// ([contract 9.4](crate::contract#9.4)).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -150,11 +306,28 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// assert_eq!(snapshot.count("config").await?, 0);
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`Contention`]: crate::ErrorKind::Contention
     async fn snapshot_opts(&self, prefixes: &[&str], options: SnapshotOptions) -> Result<Snapshot>;
 
-    /// Watches a key, a directory or a range. It covers all writes after this call has returned. Consul and ZooKeeper can
-    /// merge quick changes of a key; the other stores deliver each one, or report a gap. Short forms:
-    /// [`KvdbExt::watch_key`](crate::KvdbExt::watch_key) and [`KvdbExt::watch_tree`](crate::KvdbExt::watch_tree).
+    /// Watches a key, a directory or a range for changes.
+    ///
+    /// The watch covers all writes made after this method returns. Consul and ZooKeeper may coalesce rapid changes to a
+    /// key. The other stores either deliver every change or report a gap.
+    ///
+    /// See also [`KvdbExt::watch_key`](crate::KvdbExt::watch_key) and
+    /// [`KvdbExt::watch_tree`](crate::KvdbExt::watch_tree).
+    ///
+    /// # Errors
+    ///
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the watch cannot be started. The timeout applies only
+    /// to starting it.
+    ///
+    /// Unless it is set to resynchronize after a gap, the watch fails with [`Compacted`] if the history it needs is
+    /// gone, or with [`FutureRevision`] if it detects that etcd was restored from a backup
+    /// ([contract 7.8](crate::contract#7.8)).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -164,9 +337,28 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// assert!(matches!(watch.next().await, Some(Ok(Event::Put(pair))) if pair.text() == Some("1")));
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`Compacted`]: crate::ErrorKind::Compacted
+    /// [`FutureRevision`]: crate::ErrorKind::FutureRevision
     async fn watch_opts(&self, target: Target<'_>, options: WatchOptions) -> Result<Watch>;
 
-    /// Takes a lock. Short form: [`KvdbExt::lock`](crate::KvdbExt::lock).
+    /// Acquires a lock.
+    ///
+    /// See also [`KvdbExt::lock`](crate::KvdbExt::lock).
+    ///
+    /// # Errors
+    ///
+    /// This method can return the following errors:
+    ///
+    /// - [`LockTimeout`]: The lock did not become available within `wait`, which defaults to 300 seconds and replaces
+    ///   the usual timeout. If the store is down, you get [`Unavailable`] instead
+    ///   ([contract 8.3](crate::contract#8.3)).
+    /// - [`InvalidLock`]: Others are using the lock in a different mode.
+    /// - [`TtlNotSupported`]: The store cannot grant the lock's TTL.
+    /// - [`LockLost`]: The store lost your place in the lock's queue, for example in a failover
+    ///   ([contract 8.17](crate::contract#8.17)).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -177,13 +369,35 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// kv.unlock_opts(&lock, CallOptions::default()).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`InvalidLock`]: crate::ErrorKind::InvalidLock
+    /// [`LockLost`]: crate::ErrorKind::LockLost
+    /// [`LockTimeout`]: crate::ErrorKind::LockTimeout
+    /// [`TtlNotSupported`]: crate::ErrorKind::TtlNotSupported
+    /// [`Unavailable`]: crate::ErrorKind::Unavailable
     async fn lock_opts(&self, name: &str, options: LockOptions) -> Result<LockGuard>;
 
-    /// Releases a lock, as [`LockGuard::release`] does. It is Ok to release a lock twice, or one that was lost: the next
-    /// holder keeps it.
+    /// Releases a lock, like [`LockGuard::release`].
+    ///
+    /// If you have already released or lost the lock, this method succeeds without affecting the next holder.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`InvalidLock`] if `guard` belongs to another store or handle.
+    ///
+    /// [`InvalidLock`]: crate::ErrorKind::InvalidLock
     async fn unlock_opts(&self, guard: &LockGuard, options: CallOptions) -> Result<()>;
 
-    /// Returns who holds a lock. Short form: [`KvdbExt::lock_holder`](crate::KvdbExt::lock_holder).
+    /// Returns a lock's current holder, if any.
+    ///
+    /// See also [`KvdbExt::lock_holder`](crate::KvdbExt::lock_holder).
+    ///
+    /// # Errors
+    ///
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the read fails. If the lock has no holder, this method
+    /// returns `Ok(None)` rather than an error.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -195,8 +409,16 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// ```
     async fn lock_holder_opts(&self, name: &str, options: CallOptions) -> Result<Option<LockHolder>>;
 
-    /// Grants a lease. It ends after `ttl` unless [`Kvdb::lease_keep_alive`] is called. Short form:
-    /// [`KvdbExt::lease`](crate::KvdbExt::lease).
+    /// Creates a lease that expires after `ttl` unless you renew it with [`Kvdb::lease_keep_alive`].
+    ///
+    /// See also [`KvdbExt::lease`](crate::KvdbExt::lease).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`TtlNotSupported`] if `ttl` is outside the store's limits, or if the server changes it by more than
+    /// rounding it up. See [contract 6.2](crate::contract#6.2) for an exception on Consul.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -207,16 +429,39 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// kv.lease_revoke(&lease, options).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`TtlNotSupported`]: crate::ErrorKind::TtlNotSupported
     async fn lease_grant(&self, ttl: Duration, options: CallOptions) -> Result<Lease>;
 
-    /// Restarts the time to live of a lease and returns it. Short form:
-    /// [`KvdbExt::keep_alive`](crate::KvdbExt::keep_alive).
+    /// Renews a lease and returns its new time to live.
+    ///
+    /// See also [`KvdbExt::keep_alive`](crate::KvdbExt::keep_alive).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LeaseNotFound`] if the lease does not exist or has expired.
+    ///
+    /// [`LeaseNotFound`]: crate::ErrorKind::LeaseNotFound
     async fn lease_keep_alive(&self, lease: &LeaseId, options: CallOptions) -> Result<Duration>;
 
-    /// Ends a lease and deletes its keys. Short form: [`KvdbExt::revoke`](crate::KvdbExt::revoke).
+    /// Revokes a lease and deletes the keys attached to it.
+    ///
+    /// See also [`KvdbExt::revoke`](crate::KvdbExt::revoke).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the lease cannot be revoked. See the [common errors](crate::Kvdb#errors) for possible
+    /// causes.
     async fn lease_revoke(&self, lease: &LeaseId, options: CallOptions) -> Result<()>;
 
-    /// Returns the remaining time of a lease, and its keys.
+    /// Returns a lease's remaining time and the keys attached to it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LeaseNotFound`] if the lease does not exist or has expired. Returns [`Unsupported`] on Consul and
+    /// ZooKeeper ([contract 6.10](crate::contract#6.10)).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -227,10 +472,23 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// assert_eq!(info.keys, ["session/42"]);
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`LeaseNotFound`]: crate::ErrorKind::LeaseNotFound
+    /// [`Unsupported`]: crate::ErrorKind::Unsupported
     async fn lease_info(&self, lease: &LeaseId, options: CallOptions) -> Result<LeaseInfo>;
 
-    /// Deletes the history before a revision. It is Ok if that is done already. Short form:
-    /// [`KvdbExt::compact`](crate::KvdbExt::compact).
+    /// Discards the history before the given revision.
+    ///
+    /// This method succeeds even if that history has already been discarded.
+    ///
+    /// See also [`KvdbExt::compact`](crate::KvdbExt::compact).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`FutureRevision`] if the store has not reached `before` yet. Returns [`PermissionDenied`] if your user
+    /// has access only to its own prefix ([contract 11.3](crate::contract#11.3)).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -239,9 +497,22 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// kv.compact_opts(pair.modified_index, CallOptions::default()).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`FutureRevision`]: crate::ErrorKind::FutureRevision
+    /// [`PermissionDenied`]: crate::ErrorKind::PermissionDenied
     async fn compact_opts(&self, before: Revision, options: CallOptions) -> Result<()>;
 
-    /// Administers users and cluster members. Short form: [`KvdbExt::admin`](crate::KvdbExt::admin).
+    /// Manages users and cluster members.
+    ///
+    /// See also [`KvdbExt::admin`](crate::KvdbExt::admin).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Unsupported`] if the store does not support the request, [`PermissionDenied`] if your user has access
+    /// only to its own prefix, or [`MemberNotFound`] if you try to update an unknown member
+    /// ([contract 11.7](crate::contract#11.7)).
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -250,13 +521,25 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// assert_eq!(refused.unwrap_err(), ErrorKind::Unsupported(Capabilities::MEMBERS)); // a store in memory has none
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`MemberNotFound`]: crate::ErrorKind::MemberNotFound
+    /// [`PermissionDenied`]: crate::ErrorKind::PermissionDenied
+    /// [`Unsupported`]: crate::ErrorKind::Unsupported
     async fn admin_opts(&self, request: AdminRequest, options: CallOptions) -> Result<AdminReply>;
 
-    /// Closes this handle: releases its leases and locks and ends its watches, so nothing else needs to be released before.
-    /// Later calls return `Closed`, also a second `close`. Other handles of the same store stay open.
+    /// Closes this handle.
     ///
-    /// It ends within twice the option `timeout`, so 20 s unless set, also if the store does not reply. Leases and locks
-    /// that could not be released then end when their time to live is over.
+    /// Closing releases the handle's leases and locks and stops its watches, so you don't need to release anything
+    /// first. Other handles to the same store remain open.
+    ///
+    /// This method returns within twice the `timeout` option (20 seconds in total by default), even if the store does
+    /// not respond. Any leases and locks that it could not release expire when their time to live elapses.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Closed`] if the handle has already been closed. Other calls on a closed handle return the same error.
+    ///
+    /// # Examples
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -265,5 +548,7 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// assert!(kv.get("a").await.is_err_and(|error| error == ErrorKind::Closed));
     /// # Ok(()) }
     /// ```
+    ///
+    /// [`Closed`]: crate::ErrorKind::Closed
     async fn close(&self) -> Result<()>;
 }
