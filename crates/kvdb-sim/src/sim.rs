@@ -164,8 +164,8 @@ impl Sim {
     fn warn_of_ignored(&self, client: &str, domain: &str, options: &Options) -> Result<()> {
         for (option, value) in options.backend_config::<BTreeMap<String, String>>()? {
             let advice = match option.as_str() {
-                "batch" => continue,
-                "recovery_delay" if self.profile.recovery_delay().is_some() => continue,
+                // A test that runs on several profiles passes the same options to each.
+                "batch" | "recovery_delay" => continue,
                 "domain" if value == domain => continue,
                 "domain" => "pass the domain as the second argument of `client_with`",
                 _ => "it is not one of the options that all stores have",
