@@ -41,16 +41,17 @@ async fn consume(kv: &Handle, shard: Shard) -> anyhow::Result<()> {
         };
         // The result and the offset change in one step, and only while this replica owns the partition.
         let count = kv.run_transaction(async |tx| {
-            // A write whose reply was lost may have counted the record already.
-            if tx.get_value::<u64>(&offset_key).await?.unwrap_or(0) == offset {
-                let sum: u64 = tx.get_value(&sum_key).await?.unwrap_or(0);
-                tx.put_value(&sum_key, &(sum + record))?;
-                tx.put_value(&offset_key, &(offset + 1))?;
+            // The stored offset is ahead if a reply was lost, and behind if the store has lost writes. Either way, continue there.
+            let stored = tx.get_value(&offset_key).await?.unwrap_or(0);
+            if stored != offset {
+                return Ok(stored);
             }
-            anyhow::Ok(())
+            let sum: u64 = tx.get_value(&sum_key).await?.unwrap_or(0);
+            tx.put_value(&sum_key, &(sum + record))?;
+            tx.put_value(&offset_key, &(offset + 1))?;
+            anyhow::Ok(offset + 1)
         });
-        count.fenced_by(&shard).await?;
-        offset += 1;
+        offset = count.fenced_by(&shard).await?;
     }
     println!("partition {}: handed over at offset {offset}", shard.number());
     Ok(())
@@ -67,7 +68,7 @@ async fn read(offset: u64) -> u64 {
 mod tests {
     use std::future::pending;
 
-    use kvdb::sim::Sim;
+    use kvdb::sim::{Profile, Sim};
     use tokio::time::sleep;
 
     use super::*;
@@ -92,10 +93,29 @@ mod tests {
         let (stopped, survived, _) =
             tokio::join!(replica(&a, seconds(10)), replica(&b, faults), replica(&c, pending::<()>()));
         stopped.and(survived)?;
+        check_sums(&observer).await
+    }
 
+    #[tokio::test(start_paused = true)]
+    async fn counting_continues_after_the_store_has_lost_writes() -> anyhow::Result<()> {
+        for profile in [Profile::Redis, Profile::Postgres] {
+            let sim = Sim::like(profile);
+            let kv = sim.client("a")?;
+            let faults = async {
+                sleep(Duration::from_millis(40_700)).await;
+                assert_eq!(sim.lose_writes(30), 30);
+                sleep(Duration::from_secs(100)).await;
+            };
+            replica(&kv, faults).await?;
+            check_sums(&kv).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_sums(observer: &Handle) -> anyhow::Result<()> {
         for partition in 0..PARTITIONS {
             let offset: u64 = observer.get_value(&format!("offsets/{partition}")).await?.unwrap_or(0);
-            // Two minutes, less two failovers.
+            // At least two minutes, less two failovers.
             assert!(offset > 75, "partition {partition} is at {offset}");
             assert_eq!(observer.get_value(&format!("sums/{partition}")).await?, Some((0..offset).sum::<u64>()));
         }

@@ -22,7 +22,7 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// After an error, this replica resigns and campaigns again.
-async fn lead(kv: &Handle, term: Term) -> anyhow::Result<()> {
+pub(crate) async fn lead(kv: &Handle, term: Term) -> anyhow::Result<()> {
     while !term.is_leaving() {
         kv.put("plan", "ready").fenced_by(&term).await?; // refused if another replica leads
         println!("wrote the plan");

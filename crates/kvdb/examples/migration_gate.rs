@@ -24,12 +24,16 @@ async fn replica(kv: &Handle, name: &str) -> anyhow::Result<()> {
     let schema = Once::new(kv, "schema").id(name);
     let migrated = schema.run(STEPS.len().try_into()?, async |_| {
         // The database knows its version. The record of `Once` only saves work, and a store such as Redis can lose it.
-        for (done, step) in STEPS.iter().enumerate().skip(database_version()?) {
-            apply(step, done + 1)?;
+        for (version, step) in STEPS.iter().enumerate().skip(database_version()?) {
+            apply(step, version)?;
         }
         anyhow::Ok(())
     });
     migrated.await?;
+    anyhow::ensure!(
+        database_version()? >= STEPS.len(),
+        "the schema is older than its record; if the database was restored, run `kvdb del once/schema` and restart"
+    );
     println!("{name} serves");
     Ok(())
 }
@@ -38,8 +42,14 @@ fn database_version() -> anyhow::Result<usize> {
     Ok(if std::fs::exists(DATABASE)? { std::fs::read_to_string(DATABASE)?.parse()? } else { 0 })
 }
 
-/// In a real database, apply the step and store its version in one transaction.
-fn apply(step: &str, version: usize) -> anyhow::Result<()> {
-    println!("migrating: {step}");
-    Ok(std::fs::write(DATABASE, version.to_string())?)
+/// Applies a step if the database has the `expected` version. A step can finish after its replica has died, so in a real database,
+/// check the version, apply the step and store the new version in one transaction.
+fn apply(step: &str, expected: usize) -> anyhow::Result<()> {
+    if database_version()? == expected {
+        println!("migrating: {step}");
+        let draft = format!("{DATABASE}.new");
+        std::fs::write(&draft, (expected + 1).to_string())?;
+        std::fs::rename(draft, DATABASE)?;
+    }
+    Ok(())
 }

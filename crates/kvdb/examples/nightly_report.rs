@@ -25,7 +25,7 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// After an error, the replicas retry until the report is sent or the next one is due.
-async fn send_report(kv: &Handle, turn: OnceTurn) -> anyhow::Result<()> {
+pub(crate) async fn send_report(kv: &Handle, turn: OnceTurn) -> anyhow::Result<()> {
     println!("report {}: sent, with {} orders", turn.number(), kv.count("orders").await?);
     Ok(())
 }

@@ -22,7 +22,7 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// After an error, the job is retried for more than an hour.
-async fn send(job: RunningJob) -> kvdb::Result<()> {
+pub(crate) async fn send(job: RunningJob) -> kvdb::Result<()> {
     let user: String = job.json()?;
     println!("welcome, {user}");
     job.finish_with([txn::put(format!("sent/{user}"), "yes")]).await

@@ -29,13 +29,12 @@ impl Handle {
     /// Watches the value of one key, decoded from JSON: for configuration that is reloaded while the service runs.
     /// [`Handle::live_value`] does the loop for you.
     ///
-    /// ```
+    /// ```no_run
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
     /// #[derive(serde::Deserialize)]
     /// struct Config { workers: usize }
     ///
-    /// # kv.put("config/app", r#"{"workers": 4}"#).await?;
     /// let mut configs = kv.watch_value::<Config>("config/app");
     /// loop {
     ///     match configs.next().await {
@@ -44,9 +43,8 @@ impl Handle {
     ///         Err(error) if error == ErrorKind::Serialization => eprintln!("keeping the old one: {error}"),
     ///         Err(error) => return Err(error),
     ///     }
-    ///     # break;
     /// }
-    /// # Ok(()) }
+    /// # }
     /// ```
     pub fn watch_value<T: DeserializeOwned>(&self, key: &str) -> ValueWatch<T> {
         ValueWatch {

@@ -45,6 +45,18 @@ fn on_the_default_file() {
     run_all_twice(&[], &[]);
 }
 
+#[test]
+fn the_migration_gate_stays_closed_after_its_database_is_restored() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = directory.path();
+    run(at, "migration_gate", &["redb:gate.redb"]);
+    std::fs::write(at.join("schema-version.txt"), "1").unwrap();
+    let output = example("migration_gate").arg("redb:gate.redb").current_dir(at).output().unwrap();
+    assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("kvdb del once/schema"));
+    assert_eq!(run(at, "migration_gate", &["mem:"]), ["a serves", "b serves", "migrating: add an index"]);
+}
+
 #[cfg(feature = "etcd")]
 #[test]
 #[ignore = "needs etcd: ./test etcd"]

@@ -17,7 +17,7 @@ use crate::{Kvdb, OnGap, Result, Revision, Snapshot, Target, Watch, WatchOptions
 ///
 /// To resume a watch after your service restarts, save its position:
 ///
-/// ```
+/// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
 /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
 /// # let mut position = Revision::ZERO; kv.put("config/a", "1").await?;
@@ -33,7 +33,6 @@ use crate::{Kvdb, OnGap, Result, Revision, Snapshot, Target, Watch, WatchOptions
 ///         Event::Progress(revision) | Event::Resynced { revision, .. } => position = revision,
 ///         change => println!("{change:?}"),
 ///     }
-///     # break;
 /// }
 /// # Ok(()) }
 /// ```

@@ -48,11 +48,12 @@ pub enum ElectionEvent {
 /// let mut campaign = Election::new(&kv, "scheduler").campaign("10.0.0.7:80", ElectionOptions::new()).await?;
 /// while let Some(event) = campaign.next().await.transpose()? {
 ///     match event {
-///         ElectionEvent::Leader { token } => println!("leading with the token {token}"),
-///         ElectionEvent::Lost => println!("no longer leading"),
+///         ElectionEvent::Leader { token } => {
+///             println!("leading with the token {token}");
+///             break;
+///         }
 ///         _ => println!("waiting"),
 ///     }
-///     # if campaign.is_leader() { break; }
 /// }
 ///
 /// // Before a step that takes five seconds at most:

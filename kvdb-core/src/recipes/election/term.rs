@@ -70,7 +70,8 @@ impl Election {
     /// Your work should keep running until [`Term::leaving`] resolves. See [`Election`] for an example.
     ///
     /// If the work ends earlier, that counts as a failure. The leader resigns so that another host can try, and
-    /// campaigns again after a backoff of 1 to 30 seconds. If this process loses leadership, the work is cancelled.
+    /// campaigns again after a backoff of 1 to 30 seconds, which jitter shortens by up to half.
+    /// If this process loses leadership, the work is cancelled.
     ///
     /// # Errors
     /// Returns an error at startup if the configuration is invalid. Once running, it fails only on unrecoverable errors

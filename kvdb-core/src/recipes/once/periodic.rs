@@ -90,8 +90,8 @@ impl Once {
     /// [`OnceTurn::number`] returns the period's start as a Unix timestamp in seconds. See [`Once`] for an example.
     ///
     /// Returning `Ok` records the period as done, even after [`OnceTurn::leaving`] has resolved. If the work fails,
-    /// another replica attempts it, and this replica retries after a backoff of 1 to 30 seconds. Retries continue until
-    /// an attempt succeeds or the period ends.
+    /// another replica attempts it, and this replica retries after a backoff of 1 to 30 seconds, which jitter shortens by
+    /// up to half. Retries continue until an attempt succeeds or the period ends.
     ///
     /// Work that has already started may run past the end of its period, and missed periods are skipped. While a
     /// replica is idle, it reads the record once a minute so that it notices a [`reset`](Self::reset).

@@ -13,7 +13,7 @@ use crate::{Error, ErrorKind, KvPair};
 
 /// The state of a [`PersistentLease`](super::PersistentLease), as far as this process knows. The store may be ahead of it.
 ///
-/// ```
+/// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
 /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
 /// use kvdb::recipes::{PersistentLease, PersistentLeaseOptions, PersistentState};
@@ -22,7 +22,6 @@ use crate::{Error, ErrorKind, KvPair};
 /// let mut state = address.state();
 /// while !state.is_final() {
 ///     println!("the address is {state:?}");
-///     # if state == PersistentState::Present { address.close().await?; }
 ///     state = address.changed(state).await;
 /// }
 /// # Ok(()) }

@@ -30,8 +30,12 @@ reads_value!(Job, value, id);
 ///
 /// /// Sends one email. `stop` ends when the service shuts down.
 /// async fn send_next(kv: &Handle, emails: &Queue, stop: impl Future<Output = ()>) -> kvdb::Result<()> {
-///     let job = emails.next().await?;
-///     let send = async { kv.put("emails/last", &job.value).fenced_by(job.fence()).await };
+///     let mut stop = std::pin::pin!(stop);
+///     let job = tokio::select! {
+///         job = emails.next() => job?,
+///         () = &mut stop => return Ok(()),
+///     };
+///     let send = async { kv.put("last-email", &job.value).fenced_by(job.fence()).await };
 ///     tokio::select! {
 ///         sent = send => match sent {
 ///             Ok(_) => job.finish().await?,
@@ -46,6 +50,8 @@ reads_value!(Job, value, id);
 /// # emails.put("welcome user 7").await?;
 /// # send_next(&kv, &emails, std::future::pending()).await?;
 /// # assert!(emails.is_empty().await?);
+/// # let idle = send_next(&kv, &emails, async {});
+/// # tokio::time::timeout(std::time::Duration::from_secs(60), idle).await.expect("an idle worker stops")?;
 /// # Ok(()) }
 /// ```
 ///

@@ -110,13 +110,18 @@ const SPREAD_LASTS: Duration = Duration::from_secs(1);
 /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
 /// # use std::time::Duration;
 /// # use kvdb::recipes::Queue;
+/// # let setup = Queue::new(&kv, "emails");
+/// # setup.put("ann").await?;
+/// # let began = tokio::sync::Notify::new();
+/// # let reject = async |job: kvdb::recipes::RunningJob| { began.notify_one(); job.dead_letter("no mailbox").await };
+/// # setup.run_until(began.notified(), reject).await?;
 /// let emails = Queue::new(&kv, "emails").tries(3).ttl(Duration::from_secs(60));
 /// println!("{} emails are not sent", emails.len().await?);
 /// for email in emails.dead().await? {
 ///     println!("failed 3 times: {:?}", email.text());
 ///     emails.revive(&email.key).await?; // tries it 3 times again
 /// }
-/// assert!(emails.is_empty().await?);
+/// # assert_eq!(emails.len().await?, 1);
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]

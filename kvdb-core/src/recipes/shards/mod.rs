@@ -144,7 +144,8 @@ impl Shards {
     /// other members can take them over immediately. See [`Shards`] for an example.
     ///
     /// If a shard's work ends before [`Shard::leaving`] resolves, it is reported to [`on_failure`](Self::on_failure).
-    /// The member keeps the shard and restarts the work after a delay that grows from 1 to 30 seconds.
+    /// The member keeps the shard and restarts the work after a delay that grows from 1 to 30 seconds. Jitter
+    /// shortens each delay by up to half.
     ///
     /// The work for all shards runs inside this future, like the branches of a `select!`, so move any blocking work to
     /// another thread.

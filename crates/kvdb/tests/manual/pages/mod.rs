@@ -2,15 +2,22 @@
 //! example, and tests what the page says about it.
 #![allow(clippy::print_stdout, clippy::unused_async, reason = "the examples leave the app's work out")]
 
+mod programs;
 mod queues;
 mod readme;
 mod recipes;
 mod services;
+#[path = "../../../examples/sweep/mod.rs"]
+mod sweep;
 
 use std::path::Path;
 use std::time::Duration;
 
+use kvdb::prelude::*;
+use kvdb::sim::Fault;
 use tokio::time::sleep;
+
+use self::sweep::{Trial, sweep};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -22,6 +29,15 @@ async fn until(mut is_met: impl AsyncFnMut() -> kvdb::Result<bool>) {
         }
     };
     tokio::time::timeout(600 * SECOND, polling).await.unwrap();
+}
+
+/// Runs a scenario with a crash at every moment.
+fn with_crashes(scenario: impl AsyncFn(&Trial<'_>) -> anyhow::Result<()>) {
+    sweep(Fault::Crash, scenario);
+}
+
+async fn was_written_once(kv: &Handle, key: &str) -> kvdb::Result<bool> {
+    Ok(kv.get(key).await?.is_some_and(|pair| pair.created_index == pair.modified_index))
 }
 
 /// Returns code without what rustfmt changes.

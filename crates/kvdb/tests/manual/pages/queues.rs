@@ -34,6 +34,25 @@ where
     running.await?
 }
 
+/// Checks that a worker sends a job of this queue, whenever it crashes.
+fn sends_despite_a_crash(queue: &str, worker: impl AsyncFn(&App) -> anyhow::Result<()>) {
+    super::with_crashes(async |trial| {
+        Queue::new(&trial.observer, queue).put("hello").await?;
+        let process = async |kv: &Handle| {
+            let app = App { kv: kv.clone(), stop: CancellationToken::new() };
+            let stop = async {
+                trial.drained(queue).await;
+                app.stop.cancel();
+                Ok(())
+            };
+            tokio::try_join!(worker(&app), stop)
+        };
+        trial.run(process).await?;
+        assert_eq!(trial.observer.get("sent").await?.unwrap().value, "hello");
+        Ok(())
+    });
+}
+
 mod first {
     use kvdb::prelude::*;
     use kvdb::recipes::{Queue, RunningJob};
@@ -64,6 +83,15 @@ mod first {
         emails.run_until(crate::pages::until(async || emails.is_empty().await), newer).await?;
         assert!(emails.dead_jobs().await?.is_empty());
         Ok(())
+    }
+
+    #[test]
+    fn no_job_is_left_after_a_crash() {
+        crate::pages::with_crashes(async |trial| {
+            trial.run(async |kv| work(kv, trial.drained("emails")).await).await?;
+            assert!(Queue::new(&trial.observer, "emails").is_empty().await?);
+            Ok(())
+        });
     }
 }
 
@@ -139,6 +167,18 @@ mod payment {
         })
         .await
     }
+
+    #[test]
+    fn a_payment_is_booked_once_after_a_crash() {
+        crate::pages::with_crashes(async |trial| {
+            let payments = |kv: &Handle| kvdb::recipes::Queue::new(kv, "payments");
+            payments(&trial.observer).put("5").await?;
+            trial.run(async |kv| payments(kv).run_until(trial.drained("payments"), |job| book(kv, job)).await).await?;
+            assert_eq!(trial.observer.get_value("balances/ann").await?, Some(5));
+            assert_eq!(trial.observer.count("booked").await?, 0);
+            Ok(())
+        });
+    }
 }
 
 mod job_id {
@@ -150,8 +190,9 @@ mod job_id {
     async fn start_trial(kv: &Handle, mail: &Queue, user: &str) -> kvdb::Result<()> {
         let reminder = mail.after(Duration::from_secs(30 * 24 * 3600)).put_value_op(user)?;
         let id = reminder.key().rsplit('/').next().unwrap_or_default().to_owned();
-        kv.txn().then(txn::put(format!("trials/{user}"), id)).then(reminder).await?.or_err()?;
-        Ok(())
+        let trial = format!("trials/{user}");
+        let start = kv.txn().when(txn::absent(&trial)).then(txn::put(&trial, id)).then(reminder);
+        start.await.map(drop) // a repeated call finds the trial, and adds no second reminder
     }
 
     #[tokio::test(start_paused = true)]
@@ -163,6 +204,17 @@ mod job_id {
         assert!(mail.cancel(kv.get("trials/ann").await?.unwrap().text().unwrap()).await?);
         assert!(mail.is_empty().await?);
         Ok(())
+    }
+
+    #[test]
+    fn a_repeated_call_leaves_no_second_reminder() {
+        crate::pages::with_crashes(async |trial| {
+            trial.run(async |kv| start_trial(kv, &Queue::new(kv, "mail"), "ann").await).await?;
+            let mail = Queue::new(&trial.observer, "mail");
+            assert!(mail.cancel(trial.observer.get("trials/ann").await?.unwrap().text().unwrap()).await?);
+            assert!(mail.is_empty().await?);
+            Ok(())
+        });
     }
 }
 
@@ -228,9 +280,33 @@ mod retries {
         }
     }
 
+    /// It asks for a short pause, and then accepts.
+    #[derive(Default)]
+    struct BusyServer {
+        calls: std::cell::Cell<u32>,
+    }
+
+    impl Client for BusyServer {
+        async fn post(&self, _: &[u8]) -> anyhow::Result<Reply> {
+            self.calls.set(self.calls.get() + 1);
+            Ok(if self.calls.get() == 1 { Reply::RetryAfter(Duration::from_millis(5)) } else { Reply::Accepted })
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
         super::run_spawned("hooks", |app| async move { Ok(deliver(&app.kv, &*app, app.stop.cancelled()).await?) }).await
+    }
+
+    #[test]
+    fn a_snoozed_job_is_delivered_after_a_crash() {
+        crate::pages::with_crashes(async |trial| {
+            Queue::new(&trial.observer, "hooks").put("paid").await?;
+            let server = BusyServer::default();
+            trial.run(async |kv| deliver(kv, &server, trial.drained("hooks")).await).await?;
+            assert!((2..=3).contains(&server.calls.get()));
+            Ok(())
+        });
     }
 }
 
@@ -247,7 +323,8 @@ mod unique_until_it_begins {
 
     async fn reindex(kv: &Handle, job: RunningJob) -> kvdb::Result<()> {
         let document: u64 = job.json()?;
-        kv.delete(&format!("stale/{document}")).await?; // from now on, a request adds a new job
+        // From now on, a request adds a new job. Unlike `kv.delete`, this succeeds on a retry, when the marker is already gone.
+        kv.txn().then(txn::delete(format!("stale/{document}"))).await?.or_err()?;
         let text: Option<String> = kv.get_value(&format!("documents/{document}")).await?;
         println!("indexing {text:?}");
         Ok(())
@@ -274,6 +351,29 @@ mod unique_until_it_begins {
             assert_eq!(running.await??, 1);
         }
         Ok(())
+    }
+
+    #[test]
+    fn a_repeated_request_adds_one_job() {
+        crate::pages::with_crashes(async |trial| {
+            trial.run(async |kv| request_reindex(kv, &Queue::new(kv, "reindexing"), 7).await).await?;
+            assert_eq!(Queue::new(&trial.observer, "reindexing").len().await?, 1);
+            Ok(())
+        });
+    }
+
+    #[test]
+    fn a_retry_finishes_the_job_and_allows_the_next_one() {
+        crate::pages::with_crashes(async |trial| {
+            let queue = |kv: &Handle| Queue::new(kv, "reindexing").tries(3);
+            let request = async || request_reindex(&trial.observer, &queue(&trial.observer), 7).await;
+            request().await?;
+            trial
+                .run(async |kv| queue(kv).run_until(trial.drained("reindexing"), |job| reindex(kv, job)).await)
+                .await?;
+            assert!(request().await?);
+            Ok(())
+        });
     }
 }
 
@@ -321,6 +421,27 @@ mod unique {
         });
         assert_eq!(running.await??, 0);
         Ok(())
+    }
+
+    #[test]
+    fn a_repeated_request_adds_one_job() {
+        crate::pages::with_crashes(async |trial| {
+            trial.run(async |kv| request_export(kv, &Queue::new(kv, "exports"), "ann").await).await?;
+            assert_eq!(Queue::new(&trial.observer, "exports").len().await?, 1);
+            Ok(())
+        });
+    }
+
+    #[test]
+    fn a_retry_finishes_the_job_and_allows_the_next_one() {
+        crate::pages::with_crashes(async |trial| {
+            let queue = |kv: &Handle| Queue::new(kv, "exports").tries(3);
+            let request = async || request_export(&trial.observer, &queue(&trial.observer), "ann").await;
+            request().await?;
+            trial.run(async |kv| queue(kv).run_until(trial.drained("exports"), export).await).await?;
+            assert!(request().await?);
+            Ok(())
+        });
     }
 }
 
@@ -372,6 +493,13 @@ mod priorities {
     async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
         super::run_spawned("bulk-mail", |app| async move { Ok(work(&app.kv, &app.stop, |job| app.send(job)).await?) })
             .await
+    }
+
+    #[test]
+    fn a_crash_loses_no_job() {
+        super::sends_despite_a_crash("urgent-mail", async |app| {
+            Ok(work(&app.kv, &app.stop, |job| app.send(job)).await?)
+        });
     }
 }
 
@@ -439,6 +567,13 @@ mod rate_limit {
             |app| async move { Ok(work(&app.kv, app.stop.cancelled(), |job| app.send(job)).await?) },
         )
         .await
+    }
+
+    #[test]
+    fn a_crash_loses_no_job() {
+        super::sends_despite_a_crash("texts", async |app| {
+            Ok(work(&app.kv, app.stop.cancelled(), |job| app.send(job)).await?)
+        });
     }
 }
 
@@ -523,6 +658,19 @@ mod outbox {
         assert_eq!(ids, [1, 2, 2, 3]);
         Ok(())
     }
+
+    #[test]
+    fn a_crash_loses_no_row() {
+        crate::pages::with_crashes(async |trial| {
+            let table = Table { rows: vec![Row { id: 1, job: "welcome".to_owned() }].into(), has_failed: true.into() };
+            let is_empty = async || Ok(table.rows.lock().await.is_empty());
+            trial.run(async |kv| relay(kv, &table, trial.until(is_empty)).await).await?;
+            let mail = Queue::new(&trial.observer, "mail");
+            assert!((1..=2).contains(&mail.len().await?));
+            assert_eq!(mail.next().await?.json::<Row>()?.id, 1);
+            Ok(())
+        });
+    }
 }
 
 mod breaker {
@@ -588,5 +736,10 @@ mod breaker {
     #[tokio::test(start_paused = true)]
     async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
         super::run_spawned("mail", |app| async move { work(&app.kv, &app.stop, |job| app.send(job)).await }).await
+    }
+
+    #[test]
+    fn a_crash_loses_no_job() {
+        super::sends_despite_a_crash("mail", async |app| work(&app.kv, &app.stop, |job| app.send(job)).await);
     }
 }

@@ -26,6 +26,38 @@ async fn recorded(
     Ok(numbers)
 }
 
+mod seats {
+    use kvdb::prelude::*;
+
+    async fn reserve(kv: &Handle, seat: u32, guest: &str) -> anyhow::Result<()> {
+        let key = format!("seats/{seat}");
+        kv.run_transaction(async |tx| {
+            if let Some(reserved) = tx.get(&key).await? {
+                anyhow::ensure!(reserved.value == guest, "seat {seat} is taken");
+                return Ok(()); // an earlier call has already reserved and counted it
+            }
+            let taken: u32 = tx.get_value("seats/taken").await?.unwrap_or(0);
+            anyhow::ensure!(taken < 100, "sold out");
+            tx.put_value("seats/taken", &(taken + 1))?;
+            tx.put(&key, guest)?;
+            Ok(())
+        })
+        .await
+    }
+
+    #[test]
+    fn a_seat_is_counted_once_and_keeps_its_guest() {
+        crate::pages::with_crashes(async |trial| {
+            trial.run(async |kv| reserve(kv, 7, "Ann").await).await?;
+            tokio::time::sleep(3600 * crate::pages::SECOND).await;
+            assert_eq!(trial.observer.get_value("seats/taken").await?, Some(1));
+            assert!(reserve(&trial.observer, 7, "Bob").await.is_err());
+            assert_eq!(trial.observer.get("seats/7").await?.unwrap().value, "Ann");
+            Ok(())
+        });
+    }
+}
+
 mod nightly {
     use kvdb::prelude::*;
     use kvdb::recipes::{Once, OnceTurn};
@@ -52,6 +84,15 @@ mod nightly {
         assert_eq!(Vec::from_iter(numbers.iter().map(|number| number % 86_400)), [2 * 3600; 3]);
         assert!(numbers.is_sorted_by(|day, next| day + 86_400 == *next));
         Ok(())
+    }
+
+    #[test]
+    fn the_run_is_recorded_once_after_a_crash() {
+        crate::pages::with_crashes(async |trial| {
+            trial.run(async |kv| reports(kv, trial.written("once/nightly-report")).await).await?;
+            assert!(crate::pages::was_written_once(&trial.observer, "once/nightly-report").await?);
+            Ok(())
+        });
     }
 }
 
@@ -92,6 +133,18 @@ mod calendar {
         assert_eq!(ticks, ["Fri", "Mon", "Thu", "Tue", "Wed"].map(|day| format!("{day} 06:30:00")));
         Ok(())
     }
+
+    #[test]
+    fn the_first_tick_is_recorded_once_after_a_crash() {
+        crate::pages::with_crashes(async |trial| {
+            // The job is deployed on a Tuesday at midnight, and no replica is up at its tick.
+            reports(&trial.observer, tokio::time::sleep(crate::pages::SECOND)).await?;
+            tokio::time::sleep(6 * 3600 * crate::pages::SECOND).await;
+            trial.run(async |kv| reports(kv, trial.written("once/report")).await).await?;
+            assert!(crate::pages::was_written_once(&trial.observer, "once/report").await?);
+            Ok(())
+        });
+    }
 }
 
 mod migration {
@@ -102,34 +155,78 @@ mod migration {
 
     trait Database {
         async fn version(&self) -> anyhow::Result<usize>;
-        /// Applies a step and raises the version, in one transaction.
-        async fn apply(&self, step: &str) -> anyhow::Result<()>;
+        /// Applies a step and raises the version, in one transaction. Does nothing unless the version is `expected`.
+        async fn apply(&self, step: &str, expected: usize) -> anyhow::Result<()>;
     }
 
     async fn migrate(kv: &Handle, database: &impl Database) -> anyhow::Result<()> {
         let schema = Once::new(kv, "schema");
         let migrated = schema.run(STEPS.len().try_into()?, async |_| {
-            for step in STEPS.iter().skip(database.version().await?) {
-                database.apply(step).await?;
+            for (version, step) in STEPS.iter().enumerate().skip(database.version().await?) {
+                database.apply(step, version).await?;
             }
             anyhow::Ok(())
         });
-        migrated.await.map(drop) // now this replica may serve
+        migrated.await?;
+        anyhow::ensure!(
+            database.version().await? >= STEPS.len(),
+            "the schema is older than its record; if the database was restored, run `kvdb del once/schema` and restart"
+        );
+        Ok(()) // now this replica may serve
     }
 
+    /// Like a real database, it completes a step even if its client dies.
     #[derive(Default)]
-    struct Applied(std::cell::RefCell<Vec<String>>);
+    struct Applied {
+        steps: tokio::sync::watch::Sender<Vec<String>>,
+        is_quick: bool,
+    }
+
+    /// Longer than it takes another replica to get the lock.
+    const STEP_TIME: std::time::Duration = std::time::Duration::from_secs(120);
 
     impl Database for Applied {
         async fn version(&self) -> anyhow::Result<usize> {
-            Ok(self.0.borrow().len())
+            Ok(self.steps.borrow().len())
         }
 
-        async fn apply(&self, step: &str) -> anyhow::Result<()> {
-            tokio::time::sleep(crate::pages::SECOND).await;
-            self.0.borrow_mut().push(step.to_owned());
-            Ok(())
+        async fn apply(&self, step: &str, expected: usize) -> anyhow::Result<()> {
+            let steps = self.steps.clone();
+            let step = step.to_owned();
+            let time = if self.is_quick { std::time::Duration::from_millis(3) } else { STEP_TIME };
+            let transaction = async move {
+                tokio::time::sleep(time).await;
+                steps.send_modify(|steps| {
+                    if steps.len() == expected {
+                        steps.push(step);
+                    }
+                });
+            };
+            Ok(tokio::spawn(transaction).await?)
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_that_outlives_its_replica_is_applied_once() -> anyhow::Result<()> {
+        let sim = kvdb::sim::Sim::new();
+        let database = Applied::default();
+        assert!(tokio::time::timeout(STEP_TIME / 10, migrate(&sim.client("a")?, &database)).await.is_err());
+        sim.crash("a");
+        migrate(&sim.client("b")?, &database).await?;
+        assert_eq!(*database.steps.borrow(), STEPS);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_replica_serves_on_a_restored_database_until_it_is_migrated() -> anyhow::Result<()> {
+        let kv = kvdb::sim::Sim::new().client("a")?;
+        migrate(&kv, &Applied::default()).await?;
+        let restored = Applied::default();
+        assert!(migrate(&kv, &restored).await.unwrap_err().to_string().contains("kvdb del once/schema"));
+        kv.delete("once/schema").await?;
+        migrate(&kv, &restored).await?;
+        assert_eq!(*restored.steps.borrow(), STEPS);
+        Ok(())
     }
 
     #[tokio::test(start_paused = true)]
@@ -138,11 +235,21 @@ mod migration {
         let database = Applied::default();
         let replica = async |name| {
             migrate(&sim.client(name)?, &database).await?;
-            assert_eq!(*database.0.borrow(), STEPS);
+            assert_eq!(*database.steps.borrow(), STEPS);
             anyhow::Ok(())
         };
         tokio::try_join!(replica("a"), replica("b"))?;
         sim.client("restore")?.delete("once/schema").await?;
         replica("c").await
+    }
+
+    #[test]
+    fn each_step_is_applied_once_after_a_crash() {
+        crate::pages::with_crashes(async |trial| {
+            let database = Applied { is_quick: true, ..Applied::default() };
+            trial.run(async |kv| migrate(kv, &database).await).await?;
+            assert_eq!(*database.steps.borrow(), STEPS);
+            Ok(())
+        });
     }
 }

@@ -29,6 +29,15 @@ mod leader {
         assert_eq!(election.leader().await?, None);
         Ok(())
     }
+
+    #[test]
+    fn a_restarted_replica_leads() {
+        crate::pages::with_crashes(async |trial| {
+            trial.run(async |kv| campaign(kv, trial.written("schedule/next")).await).await?;
+            assert_eq!(trial.observer.get("schedule/next").await?.unwrap().value, "12:00");
+            Ok(())
+        });
+    }
 }
 
 mod retry_classes {
@@ -151,5 +160,20 @@ mod partitions {
         }
         assert!(Shards::new(&kv, "ingest", 64).owners().await?.iter().all(Option::is_none));
         Ok(())
+    }
+
+    #[test]
+    fn a_restarted_replica_continues_at_the_stored_offset() {
+        crate::pages::with_crashes(async |trial| {
+            let has_three = async || Ok(trial.observer.get_value::<u64>("offsets/0").await? >= Some(3));
+            let replica = async |kv: &Handle| {
+                Shards::new(kv, "ingest", 1).run_until(trial.until(has_three), |shard| consume(kv.clone(), shard)).await
+            };
+            trial.run(replica).await?;
+            let stored = trial.observer.get("offsets/0").await?.unwrap();
+            let offset: u64 = stored.json()?;
+            assert!(stored.version.is_none_or(|writes| writes == offset), "{stored:?}");
+            Ok(())
+        });
     }
 }
