@@ -463,8 +463,8 @@ pub trait KvdbExt: Kvdb {
     ///
     /// # Errors
     /// If the closure fails, returns its error after checking that its reads were consistent. Returns `Contention` if
-    /// other writers kept changing what the closure read. Returns `Ambiguous` if the reply to the commit was lost, in
-    /// which case either everything or nothing was committed.
+    /// other writers kept changing what the closure read. If the reply to the commit was lost, the error's retry class
+    /// is `Ambiguous`, and either everything or nothing was committed.
     ///
     /// # Cancel safety
     /// If you drop the future, the transaction commits either completely or not at all.
@@ -563,13 +563,12 @@ pub trait KvdbExt: Kvdb {
 
     /// Watches all keys under a prefix.
     ///
-    /// ```
+    /// ```no_run
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
     /// let mut watch = kv.watch_tree("config").current().await?; // first the current keys, then all changes
     /// while let Some(event) = watch.next().await.transpose()? {
     ///     println!("{event:?}");
-    ///     # break;
     /// }
     /// # Ok(()) }
     /// ```
@@ -731,7 +730,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// Can fail with the [errors common to all calls](crate::Kvdb).
+    /// Fails for the same reasons as [`Kvdb::compact_opts`].
     fn compact<'a>(&'a self, before: impl Into<Revision>) -> impl Future<Output = Result<()>> + Send + 'a {
         self.compact_opts(before.into(), CallOptions::default())
     }

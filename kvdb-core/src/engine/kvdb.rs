@@ -21,8 +21,8 @@ use crate::{
 /// instead, such as `kv.get("a")`.
 ///
 /// Your application holds a [`Handle`](crate::Handle), which you can pass to the [recipes](crate::recipes). An
-/// `Arc<dyn Kvdb>` can also hold a snapshot; to get the handle from such an `Arc`, use
-/// [`Handle::of`](crate::Handle::of).
+/// `Arc<dyn Kvdb>` can also hold a snapshot. If it holds a handle, [`Handle::of`](crate::Handle::of) returns that
+/// handle.
 ///
 /// Wrappers also implement this trait. Every method is required, so a wrapper cannot forget one.
 ///
@@ -42,7 +42,7 @@ use crate::{
 /// - [`TooLarge`]: A key, prefix, range bound, value or batch exceeds the store's [limits](crate::Kvdb::limits).
 /// - [`Unsupported`]: The store lacks a capability that the call requires.
 /// - [`ReadOnly`]: You tried to write to a snapshot.
-/// - [`StorageFull`]: The disk is full.
+/// - [`StorageFull`]: The store has run out of space.
 /// - [`StoreGone`]: The store's file was moved, replaced or removed while it was open.
 /// - [`Corrupt`]: The stored data is corrupt or was written by another program.
 /// - [`Closed`]: The handle has been closed, or the runtime that opened it has shut down.
@@ -55,7 +55,8 @@ use crate::{
 /// # Cancel safety
 ///
 /// Every method is cancel safe. If you drop its future, the write is applied either completely or not at all
-/// ([contract 10.2](crate::contract#10.2)).
+/// ([contract 10.2](crate::contract#10.2)). A large directory is deleted in several writes, so it can be left partially
+/// deleted.
 ///
 /// # Examples
 ///
@@ -222,9 +223,11 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns [`NotFound`], [`Modified`] or [`ValueMismatch`] if a precondition on the key's existence, revision or
-    /// value does not hold ([contract 3.11](crate::contract#3.11)). Returns [`LockLost`] if the deletion is fenced by a
-    /// lock that is no longer held, even if there is nothing to delete.
+    /// Returns [`NotFound`] if you delete a single key that does not exist, and [`Modified`] or [`ValueMismatch`] if a
+    /// precondition does not hold ([contract 3.11](crate::contract#3.11)).
+    ///
+    /// Returns [`LockLost`] if the deletion is fenced by a lock that is no longer held, even if there is nothing to
+    /// delete.
     ///
     /// A directory that exceeds the store's limit is deleted one page at a time, so an error can leave it partially
     /// deleted ([contract 3.9](crate::contract#3.9)).
@@ -353,7 +356,7 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// - [`LockTimeout`]: The lock did not become available within `wait`, which defaults to 300 seconds and replaces
     ///   the usual timeout. If the store is down, you get [`Unavailable`] instead
     ///   ([contract 8.3](crate::contract#8.3)).
-    /// - [`InvalidLock`]: Others are using the lock in a different mode.
+    /// - [`InvalidLock`]: Others are using the name in an incompatible way, such as for a semaphore.
     /// - [`TtlNotSupported`]: The store cannot grant the lock's TTL.
     /// - [`LockLost`]: The store lost your place in the lock's queue, for example in a failover
     ///   ([contract 8.17](crate::contract#8.17)).
@@ -450,8 +453,7 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns an error if the lease cannot be revoked. See the [common errors](crate::Kvdb#errors) for possible
-    /// causes.
+    /// Returns [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if the lease has already ended.
     async fn lease_revoke(&self, lease: &LeaseId, options: CallOptions) -> Result<()>;
 
     /// Returns a lease's remaining time and the keys attached to it.
@@ -485,8 +487,9 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns [`FutureRevision`] if the store has not reached `before` yet. Returns [`PermissionDenied`] if your user
-    /// has access only to its own prefix ([contract 11.3](crate::contract#11.3)).
+    /// Returns [`FutureRevision`] if the store has not reached `before` yet, or `Unsupported` if it lacks the `COMPACT`
+    /// capability. On etcd, returns [`PermissionDenied`] if your user has access only to its own prefix
+    /// ([contract 11.3](crate::contract#11.3)).
     ///
     /// # Examples
     ///
@@ -538,6 +541,8 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns [`Closed`] if the handle has already been closed. Other calls on a closed handle return the same error.
+    ///
+    /// If a lease cannot be revoked, this method returns the store's error, but the handle is still closed.
     ///
     /// # Examples
     ///

@@ -29,7 +29,8 @@ Examples:
   kvdb locks break nightly --token 42 --yes    for scripts
 
 Shows the locks, elections and semaphores of one domain, and names the domains inside of it that have locks. The idle workers of \
-a queue have the kind `worker`. The state `lock delay` is a former holder for which Consul keeps the lock closed. The age is the time since the holder asked for the lock, by its own clock.
+a queue have the kind `worker`. The state `lock delay` means that the holder has lost its session, and Consul is waiting \
+before it lets anyone else acquire the lock. The age is the time since the holder asked for the lock, by its own clock.
 
 `break` removes exactly the holder that it shows. The next waiter gets the lock immediately, and the fenced writes of the old holder \
 fail. If the holder is `kvdb lock` or `kvdb elect`, its command is killed. The work of the old holder can go on for a moment, or for \
