@@ -361,7 +361,8 @@ impl Mirror {
             && let Some(position) = &position
         {
             // The source was restored, or began again without its data. The target may have the only copy of the rest.
-            let (copied, now) = (position.revision, follow::present(&self.route.from, &self.route.prefix).await?);
+            let copied = position.revision;
+            let now = follow::present(&self.route.from, &self.route.prefix).await?;
             if copied > now {
                 let message = format!("the source went back from revision {copied} to {now}; the target may be newer");
                 return Err(Error::new(ErrorKind::NotEmpty, message).into());
