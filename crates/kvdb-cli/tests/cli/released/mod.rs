@@ -70,6 +70,11 @@ fn scripts_of_0_1_5_work() {
 }
 
 #[test]
+fn scripts_of_0_1_6_work() {
+    replay(include_str!("0.1.6.txt"), &FILE);
+}
+
+#[test]
 #[ignore = "needs servers: ./test command"]
 fn scripts_of_75ab508_and_48c1b1e_work_on_servers() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
@@ -101,6 +106,7 @@ fn scripts_that_administer_etcd_work() {
     let silent = listener.local_addr().unwrap().to_string();
     let variables = [("KVDB_URL", &*uri), ("KVDB_PASSWORD", ROOT.1), ("ENDPOINT", &endpoint), ("SILENT", &silent)];
     replay(include_str!("etcd.txt"), &variables);
+    replay(include_str!("0.1.6-etcd.txt"), &variables);
 }
 
 #[test]
