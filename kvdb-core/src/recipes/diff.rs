@@ -29,6 +29,8 @@ use crate::{Error, Handle, KvPair, Result};
 pub struct Diff<'a> {
     left: Sorted<'a>,
     right: Sorted<'a>,
+    /// The directory as the prefix spells it, if only the other store trims that prefix. It must be empty.
+    untrimmed: Option<Sorted<'a>>,
     compared: u64,
 }
 
@@ -61,17 +63,19 @@ impl Difference {
 impl<'a> Diff<'a> {
     /// Prepares to compare the keys below a prefix. `""` means the whole domain of each store. Reads nothing yet.
     ///
+    /// If either store has `trim_slashes`, the trimmed directory is compared in both.
+    ///
     /// # Errors
-    /// Returns `InvalidArgument` if no key can have the prefix, or if it names different directories in the two stores
-    /// because only one of them has `trim_slashes`.
+    /// Returns `InvalidArgument` if no key can have the prefix.
     pub fn new(left: &'a Handle, right: &'a Handle, prefix: &str) -> Result<Self> {
-        if stored_directory(left, prefix) != stored_directory(right, prefix) {
-            let message = "only one store has `trim_slashes=true`, so this prefix names two different directories; remove \
-                           its extra slashes, or check the copy with a dry run of the mirror";
-            return Err(Error::invalid(message).with_key(prefix));
-        }
-        let (left, right) = (Sorted::new(left, prefix, None, None)?, Sorted::new(right, prefix, None, None)?);
-        Ok(Self { left, right, compared: 0 })
+        let directory = stored_directory(left, &stored_directory(right, prefix));
+        let exact = [left, right].into_iter().find(|kv| stored_directory(*kv, prefix) != directory);
+        Ok(Self {
+            left: Sorted::new(left, &directory, None, None)?,
+            right: Sorted::new(right, &directory, None, None)?,
+            untrimmed: exact.map(|kv| Sorted::new(kv, prefix, None, None)).transpose()?,
+            compared: 0,
+        })
     }
 
     /// Returns the next difference, or `None` if all keys were compared.
@@ -79,9 +83,18 @@ impl<'a> Diff<'a> {
     /// # Errors
     /// Fails if a store cannot be listed. The next call continues after the last key that was compared.
     ///
+    /// Returns `InvalidArgument` if only one store trims the prefix, and the other has keys under the untrimmed prefix.
+    ///
     /// # Cancel safety
     /// If the future is dropped, no difference is lost.
     pub async fn next(&mut self) -> Result<Option<Difference>> {
+        if let Some(untrimmed) = &mut self.untrimmed
+            && let Some(pair) = untrimmed.peek().await?
+        {
+            let message = "only one store has `trim_slashes=true`, so the prefix names two different directories; remove \
+                           its extra slashes, or check the copy with a dry run of the mirror";
+            return Err(Error::invalid(message).with_key(&pair.key));
+        }
         while let Some(side) = next(&mut self.left, &mut self.right).await? {
             self.compared += 1;
             match side {

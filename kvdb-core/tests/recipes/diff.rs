@@ -26,12 +26,22 @@ async fn a_diff_and_a_preview_continue_after_an_error() {
 }
 
 #[tokio::test]
-async fn a_prefix_that_names_two_directories_is_rejected() {
+async fn a_prefix_is_trimmed_for_both_stores_unless_that_would_hide_keys() {
     let plain = store();
     let trimming = open(backend(), &Options::new().set("trim_slashes", true));
-    for [left, right] in [[&plain, &trimming], [&trimming, &plain]] {
-        assert_eq!(Diff::new(left, right, "/config").unwrap_err(), ErrorKind::InvalidArgument);
-        Diff::new(left, right, "config/").unwrap();
+    for kv in [&plain, &trimming] {
+        kv.put("config/a", "1").await.unwrap();
     }
-    Diff::new(&trimming, &trimming, "/config").unwrap();
+    for [left, right] in [[&plain, &trimming], [&trimming, &plain]] {
+        let mut diff = Diff::new(left, right, "/config").unwrap();
+        assert_eq!(diff.next().await.unwrap(), None);
+        assert_eq!(diff.compared(), 1);
+
+        plain.put("/config/b", "1").await.unwrap();
+        let mut diff = Diff::new(left, right, "/config").unwrap();
+        for _ in 0..2 {
+            assert_eq!(diff.next().await.unwrap_err(), ErrorKind::InvalidArgument);
+        }
+        plain.delete("/config/b").await.unwrap();
+    }
 }
