@@ -327,8 +327,8 @@ fn assert_sources_are_distinguished(first: &str, same: &str, others: &[String]) 
         let ran = kvdb.run(&["mirror", other, OTHER, "--once"]);
         assert!(ran.code != 0 && ran.err.contains("`staging`") && ran.err.contains("--delete"), "{other}: {ran:?}");
     }
-    succeeds(&["mirror", &others[0], OTHER, "--once", "--delete"]);
-    succeeds(&["diff", &others[0], OTHER]);
+    succeeds(&["mirror", others.first().unwrap(), OTHER, "--once", "--delete"]);
+    succeeds(&["diff", others.first().unwrap(), OTHER]);
 }
 
 #[test]

@@ -14,8 +14,8 @@ fn auto() -> Options {
 
 async fn assert_it_starts_to_refuse(sim: &Sim, kv: &Handle) {
     sim.delay("a", 3600 * SECOND);
-    kv.get("a").await.unwrap_err();
-    assert_eq!(kv.get("a").await.unwrap_err(), ErrorKind::NoQuorum);
+    assert!(kv.get("a").await.is_err());
+    assert!(kv.get("a").await.is_err_and(|error| error == ErrorKind::NoQuorum));
 }
 
 #[tokio::test(start_paused = true)]
