@@ -85,10 +85,13 @@ impl Cluster {
     /// The ids of the sessions that have not ended, as the leader knows them.
     ///
     /// # Errors
-    /// If there is no leader within two minutes.
+    /// If no leader has given a complete list within two minutes.
     pub fn sessions(&self) -> io::Result<BTreeSet<i64>> {
-        let text = self.member(self.leader()?)?.word("dump")?;
-        Ok(words::sessions(&text))
+        let listed = wait::until(READY, || {
+            let text = self.member(self.leader()?)?.word("dump")?;
+            Ok(words::sessions(&text))
+        })?;
+        listed.ok_or_else(|| wait::timed_out(format!("no complete list of sessions after {} s", READY.as_secs())))
     }
 
     /// Waits until a session has ended. It ends once its client was cut off for longer than its timeout: see

@@ -16,10 +16,16 @@ pub(super) fn ask(port: u16, word: &str, patience: Duration) -> io::Result<Strin
 }
 
 /// The sessions in the output of `dump`: the ids before the list of ephemeral nodes.
-pub(super) fn sessions(dump: &str) -> BTreeSet<i64> {
+///
+/// Returns `None` if their number differs from the count in the heading. The server prints sessions in groups by their
+/// deadline, and skips a session that a heartbeat moves to a new group meanwhile.
+pub(super) fn sessions(dump: &str) -> Option<BTreeSet<i64>> {
     let known = dump.split("ephemeral nodes dump").next().unwrap_or_default();
+    // The heading is `Session Sets (GROUPS)/(SESSIONS):`.
+    let count: usize = known.split(")/(").nth(1)?.split(')').next()?.parse().ok()?;
     let hex = |word: &str| u64::from_str_radix(word.strip_prefix("0x")?, 16).ok();
-    known.split_whitespace().filter_map(hex).map(u64::cast_signed).collect()
+    let ids: BTreeSet<i64> = known.split_whitespace().filter_map(hex).map(u64::cast_signed).collect();
+    (ids.len() == count).then_some(ids)
 }
 
 #[cfg(test)]
@@ -30,6 +36,13 @@ mod tests {
     fn sessions_are_distinguished_from_their_nodes() {
         let dump = "SessionTracker dump:\nSession Sets (2)/(1):\n0 expire at Tue:\n1 expire at Tue:\n\t0x100003ab1\n\
                     ephemeral nodes dump:\nSessions with Ephemerals (1):\n0x77:\n\t/a\n";
-        assert_eq!(sessions(dump).into_iter().collect::<Vec<_>>(), [0x1_0000_3ab1]);
+        assert_eq!(sessions(dump), Some([0x1_0000_3ab1].into()));
+    }
+
+    #[test]
+    fn an_incomplete_list_is_distinguished_from_an_empty_one() {
+        assert_eq!(sessions("Session Sets (1)/(0):\n0 expire at Tue:\n"), Some([].into()));
+        assert_eq!(sessions("Session Sets (1)/(2):\n1 expire at Tue:\n\t0x100003ab1\n"), None);
+        assert_eq!(sessions("This ZooKeeper instance is not currently serving requests\n"), None);
     }
 }

@@ -35,6 +35,33 @@ fn one_server_grants_sessions_from_two_ticks_to_forty_seconds_and_reports_their_
     assert!(!zookeeper.sessions().unwrap().contains(&id));
 }
 
+/// Sends a heartbeat and waits for the reply.
+fn ping(stream: &mut TcpStream) {
+    stream.write_all(&[8, -2, 11].map(i32::to_be_bytes).concat()).unwrap();
+    stream.read_exact(&mut [0; 20]).unwrap();
+}
+
+#[test]
+#[ignore = "flood: ./test soak"]
+fn sessions_are_listed_while_heartbeats_renew_them() {
+    let zookeeper = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
+    let member = zookeeper.member(0).unwrap();
+    let mut sessions: Vec<_> = (0..20).map(|_| session(member.endpoint(), i32::MAX)).collect();
+    let ids = sessions.iter().map(|(_, _, id)| *id).collect();
+    std::thread::scope(|scope| {
+        let listing = scope.spawn(|| {
+            for round in 0..2000 {
+                assert_eq!(zookeeper.sessions().unwrap(), ids, "round {round}");
+            }
+        });
+        while !listing.is_finished() {
+            for (stream, _, _) in &mut sessions {
+                ping(stream);
+            }
+        }
+    });
+}
+
 #[test]
 #[ignore = "failover: ./test soak"]
 fn three_servers_have_another_leader_when_theirs_is_killed() {

@@ -90,5 +90,5 @@ fn expire(servers: &Servers, proxies: &[Proxy]) -> io::Result<usize> {
         }
         std::thread::sleep(SESSION / 100);
     }
-    Err(io::Error::new(io::ErrorKind::TimedOut, "a session outlives its connections"))
+    Err(io::Error::new(io::ErrorKind::TimedOut, format!("none of the sessions {before:x?} expired after the cut")))
 }
