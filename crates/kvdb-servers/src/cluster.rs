@@ -15,10 +15,10 @@ use tempfile::TempDir;
 pub(crate) type Members = Mutex<Vec<Arc<Member>>>;
 
 /// The index of the member whose process this connection comes from.
-pub(crate) fn whose(members: &Weak<Members>, from: SocketAddr) -> Option<usize> {
+pub(crate) fn whose(members: &Weak<Members>, from: SocketAddr, to: SocketAddr) -> Option<usize> {
     let members = members.upgrade()?;
     let pids: Vec<_> = lock(&members).iter().map(|member| Some(member.process().ok()?.pid())).collect();
-    ownership::who_connects_from(&pids, from.port())
+    ownership::who_connects_from(&pids, from.port(), to.port())
 }
 
 /// Running servers of one store. Dropping it kills them and removes their files.

@@ -16,9 +16,13 @@ pub(crate) fn listens_on(pid: u32, port: u16) -> bool {
     listeners.filter_map(|row| socket(&row, port)).any(|socket| owns(pid, &socket))
 }
 
-/// Returns the index of the process that has an IPv4 connection from `port`.
-pub(crate) fn who_connects_from(pids: &[Option<u32>], port: u16) -> Option<usize> {
-    let mut sockets = rows("tcp").filter_map(|row| socket(&row, port));
+/// Returns the index of the process that has an IPv4 connection from `port` to the port `to`.
+/// Connections to different servers can share a source port.
+pub(crate) fn who_connects_from(pids: &[Option<u32>], port: u16, to: u16) -> Option<usize> {
+    let destination = format!(":{to:04X}");
+    let leads_there =
+        |row: &String| row.split_ascii_whitespace().nth(2).is_some_and(|remote| remote.ends_with(&destination));
+    let mut sockets = rows("tcp").filter(leads_there).filter_map(|row| socket(&row, port));
     sockets.find_map(|socket| pids.iter().position(|pid| pid.is_some_and(|pid| owns(pid, &socket))))
 }
 
@@ -61,7 +65,7 @@ mod tests {
         // It has copies of our sockets until its `exec` has finished, which can be after `spawn` has returned.
         BufReader::new(other.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
         let (ours, theirs) = (std::process::id(), other.id());
-        let connects_from = |pid, port| who_connects_from(&[None, Some(pid)], port) == Some(1);
+        let connects_from = |pid, from| who_connects_from(&[None, Some(pid)], from, port) == Some(1);
         let found = [listens_on(ours, port), listens_on(theirs, port), connects_from(ours, from)];
         let not = [connects_from(theirs, from), listens_on(ours, from)];
         other.kill().unwrap();
@@ -71,5 +75,14 @@ mod tests {
 
         drop(listener);
         assert!(!listens_on(ours, port));
+    }
+
+    #[test]
+    fn a_connection_from_the_same_port_to_another_server_is_not_mistaken_for_ours() {
+        let servers = [(); 2].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
+        let client = TcpStream::connect(servers[0].local_addr().unwrap()).unwrap();
+        let from = client.local_addr().unwrap().port();
+        let other = servers[1].local_addr().unwrap().port();
+        assert_eq!(who_connects_from(&[Some(std::process::id())], from, other), None);
     }
 }

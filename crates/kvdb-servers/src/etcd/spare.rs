@@ -32,7 +32,7 @@ impl EtcdSpare {
         let (client_proxy, shown) = setup.common.client_port(client)?;
         let peer_proxy = setup.peer_proxy.then(|| {
             let members = Arc::downgrade(members);
-            Proxy::start_reporting(peer, Box::new(move |from| whose(&members, from)))
+            Proxy::start_reporting(peer, Box::new(move |from, to| whose(&members, from, to)))
         });
         let peer_proxy = peer_proxy.transpose()?;
         let scheme = if setup.common.tls == Tls::Off { "http" } else { "https" };

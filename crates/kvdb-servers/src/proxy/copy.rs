@@ -20,7 +20,7 @@ struct Over;
 
 /// Forwards one connection until it ends.
 pub(super) fn run(shared: &Arc<Shared>, client: TcpStream) {
-    let tag = client.peer_addr().ok().and_then(|from| (shared.whose)(from));
+    let tag = client.peer_addr().ok().and_then(|from| (shared.whose)(from, client.local_addr().ok()?));
     let Some(connection) = open(shared, client, tag) else { return };
     let (shared_up, up) = (Arc::clone(shared), Arc::clone(&connection));
     let upward = thread::Builder::new().name("proxy-up".into()).spawn(move || {
@@ -47,7 +47,8 @@ pub(super) fn run(shared: &Arc<Shared>, client: TcpStream) {
 
 /// Connects to the server, and makes the connection known, if it is still wanted.
 fn open(shared: &Shared, client: TcpStream, tag: Option<usize>) -> Option<Arc<Connection>> {
-    let unwanted = |state: &State| state.refusing || state.ended || tag.is_some_and(|tag| state.denied.contains(&tag));
+    let is_denied = |state: &State| tag.map_or(!state.denied.is_empty(), |tag| state.denied.contains(&tag));
+    let unwanted = |state: &State| state.refusing || state.ended || is_denied(state);
     if unwanted(&lock(&shared.state)) {
         refuse(client);
         return None;

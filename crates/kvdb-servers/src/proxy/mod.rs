@@ -21,8 +21,8 @@ use std::time::Duration;
 /// How long the listener may take to close or to come back.
 const REBIND: Duration = Duration::from_secs(10);
 
-/// Returns the member that a connection comes from, by its address.
-type Whose = Box<dyn Fn(SocketAddr) -> Option<usize> + Send + Sync>;
+/// Returns the member that a connection comes from, by the addresses of its source and its destination.
+type Whose = Box<dyn Fn(SocketAddr, SocketAddr) -> Option<usize> + Send + Sync>;
 
 /// Listens on a free loopback port and forwards every connection to a server, until a fault is switched on.
 ///
@@ -69,7 +69,7 @@ impl Proxy {
     /// # Errors
     /// If there is no free port, or no thread can be started.
     pub fn start(target: u16) -> io::Result<Self> {
-        Self::start_reporting(target, Box::new(|_| None))
+        Self::start_reporting(target, Box::new(|_, _| None))
     }
 
     /// As [`start`](Self::start); `whose` tags a connection when it is accepted, for [`deny`](Self::deny).
@@ -79,7 +79,7 @@ impl Proxy {
 
     /// As [`start`](Self::start), on this port.
     pub(crate) fn start_at(port: u16, target: u16) -> io::Result<Self> {
-        Self::start_with(acceptor::bind(port)?, target, Box::new(|_| None))
+        Self::start_with(acceptor::bind(port)?, target, Box::new(|_, _| None))
     }
 
     fn start_with(listener: TcpListener, target: u16, whose: Whose) -> io::Result<Self> {
@@ -173,13 +173,14 @@ impl Proxy {
         self.shared.until_listening(true)
     }
 
-    /// Resets what belongs to this tag, now and whenever it comes again.
+    /// Resets what belongs to this tag, now and whenever it comes again. That includes connections without a tag:
+    /// they may come from that member, and one link that stays open defeats a partition.
     pub(crate) fn deny(&self, tag: usize) {
         self.shared.change(|state| {
             state.denied.insert(tag);
         });
         for connection in self.shared.connections() {
-            if connection.tag == Some(tag) {
+            if connection.tag.is_none_or(|own| own == tag) {
                 self.shared.reset(&connection);
             }
         }
@@ -270,5 +271,33 @@ impl Shared {
 impl std::fmt::Debug for Shared {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Shared").field("port", &self.port).field("target", &self.target).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{Read, Write};
+
+    #[test]
+    fn a_connection_of_unknown_origin_does_not_cross_a_partition() {
+        let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let proxy = Proxy::start(server.local_addr().unwrap().port()).unwrap();
+        std::thread::spawn(move || {
+            for stream in server.incoming().flatten().take(2) {
+                io::copy(&mut &stream, &mut &stream).ok();
+            }
+        });
+        let connect = || TcpStream::connect((Ipv4Addr::LOCALHOST, proxy.port()));
+        let echo = |mut stream: &TcpStream| stream.write_all(b"x").and_then(|()| stream.read_exact(&mut [0]));
+        let open = connect().unwrap();
+        echo(&open).unwrap();
+
+        proxy.deny(0);
+        echo(&open).unwrap_err();
+        connect().and_then(|new| echo(&new)).unwrap_err();
+
+        proxy.heal().unwrap();
+        echo(&connect().unwrap()).unwrap();
     }
 }

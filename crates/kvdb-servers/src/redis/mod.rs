@@ -202,7 +202,8 @@ fn member(setup: &RedisSetup, cluster: &Cluster, index: usize) -> io::Result<Mem
     if setup.is_cluster {
         let bus = free_port()?;
         let members = Arc::downgrade(&cluster.members);
-        let proxy = peer_proxy.insert(Proxy::start_reporting(bus, Box::new(move |from| whose(&members, from)))?);
+        let proxy =
+            peer_proxy.insert(Proxy::start_reporting(bus, Box::new(move |from, to| whose(&members, from, to)))?);
         config.extend([
             "cluster-enabled yes".to_owned(),
             format!("cluster-port {bus}"),
