@@ -358,7 +358,10 @@ async fn a_lock_is_renewed_while_a_migration_stands_still() {
     let migration = Migration::begin(&deployment.servers);
     migration.transfer(&PARTS[..3]);
     let hasty = deployment.connect(plain().timeout(Duration::from_secs(1))).await;
-    assert_eq!(hasty.put("a", "1").await.unwrap_err().retry(), Retry::Safe);
+    // The outcome is ambiguous if the last attempt is in flight at the deadline, and otherwise safe to retry.
+    let error = hasty.put("a", "1").await.unwrap_err();
+    assert_says(&error, "migrating");
+    assert_ne!(error.retry(), Retry::Never);
     migration.transfer(&PARTS[3..]);
     sleep(delay).await;
     assert!(lock.is_held());
