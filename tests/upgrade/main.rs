@@ -66,6 +66,9 @@ const SINCE_0_1_5: &[(&str, Scenario)] = &[
     ("the other skips a missed tick that precedes the recorded next one", scenarios::next_tick),
 ];
 
+const SINCE_0_1_6: &[(&str, Scenario)] =
+    &[("a mirror notices that the other has selected different keys", scenarios::mirror_selection)];
+
 type RedisScenario = fn(Version, Version);
 
 const REDIS_SINCE_0_1_3: &[(&str, RedisScenario)] = &[
@@ -99,7 +102,8 @@ fn scenarios() -> impl Iterator<Item = &'static (&'static str, Scenario)> {
         Ok("35e664a") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2],
         Ok("a6208cdc") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3],
         Ok("c97c4cc2") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4],
-        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5],
+        Ok("ff4da9ad") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5],
+        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5, SINCE_0_1_6],
     };
     lists.into_iter().flatten()
 }

@@ -22,6 +22,11 @@ pub(crate) fn main() {
     for line in std::io::stdin().lines() {
         let answer = match line.unwrap().split(' ').collect::<Vec<_>>()[..] {
             ["mirror"] => runtime.block_on(peer.mirror(&open(&format!("{domain}-copy")))),
+            ["mirror-from", option, value] => runtime.block_on(async {
+                let source = kvdb::connect_with(uri, Options::new().set("domain", domain).set(option, value)).await?;
+                let target = kvdb::connect_with(uri, Options::new().set("domain", format!("{domain}-copy"))).await?;
+                Ok(format!("{:?}", Mirror::new(&source, &target).once().run().await?.stage))
+            }),
             ref words => runtime.block_on(peer.answer(words)),
         };
         println!("{}", answer.unwrap_or_else(|error| describe(&*error)));

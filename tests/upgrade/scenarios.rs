@@ -537,3 +537,13 @@ pub(crate) fn earlier_tick(a: Client, b: Client) {
     assert_eq!(old.answer(), "ran after Some(1000)");
     old.says("count runs", "1");
 }
+
+/// `a` stores the field `selection` in the position. The source of `b` has the same address, but another `compat` option.
+pub(crate) fn mirror_selection(a: Client, b: Client) {
+    a.does("put kept 1");
+    a.says("mirror", "began kept=1");
+    a.does("put kept 2");
+    let refusal = b.ask("mirror-from compat portworx");
+    assert!(refusal.contains("that others wrote"), "{refusal}");
+    b.says("mirror", "resumed kept=2");
+}
