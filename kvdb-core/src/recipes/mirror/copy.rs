@@ -4,15 +4,16 @@ use super::batch::{Batch, is_same};
 use super::names::Names;
 use super::position::Position;
 use super::route::Route;
+use super::run::{Run, Stop, compare_on_clash, compare_on_gap};
 use super::target::Target;
-use super::{Mirror, MirrorPreview, MirrorReason, MirrorStage, Stop, gone, outdated};
+use super::{MirrorPreview, MirrorReason, MirrorStage};
 use crate::recipes::sorted::{Side, Sorted, next};
 use crate::{Kvdb, Result, Revision, Snapshot};
 
 /// After this many equal keys the position is written, although there is nothing to copy.
 const SAME: u64 = 5_000;
 
-impl Mirror {
+impl Run {
     /// Makes the target equal to the source at one revision. Starts at `begun` if an earlier copy was interrupted, else at
     /// the first key. Returns the position from which the changes of the source must be followed, and the copied snapshot if
     /// the source has no history.
@@ -22,13 +23,13 @@ impl Mirror {
         begun: Option<Position>,
         reason: MirrorReason,
     ) -> Result<(Position, Option<Snapshot>), Stop> {
-        if !self.delete {
+        if !self.settings.delete {
             MirrorPreview::check(&self.route, self.leased.skips).await?;
         }
         self.enter(MirrorStage::Copying(reason));
         let Route { from, to, .. } = self.route.clone();
         let prefix = self.route.directory();
-        let snapshot = match self.keeps_history() {
+        let snapshot = match self.route.source_has_history() {
             true => None,
             false => Some(from.snapshot_opts(&[&prefix], crate::SnapshotOptions::default()).await?),
         };
@@ -38,9 +39,9 @@ impl Mirror {
             None => Sorted::new(&from, &prefix, after.clone(), begun.as_ref().map(|begun| begun.revision))?,
         };
         let mut present = Sorted::new(&to, &prefix, after.clone(), None)?;
-        let is_empty = source.peek().await.map_err(gone)?.is_none();
+        let is_empty = source.peek().await.map_err(compare_on_gap)?.is_none();
         // The source had keys when the run began. It may have lost its data since.
-        if is_empty && begun.is_none() && !self.delete && present.peek().await?.is_some() {
+        if is_empty && begun.is_none() && !self.settings.delete && present.peek().await?.is_some() {
             return Err(Self::source_is_empty(&self.route.prefix).into());
         }
         if snapshot.is_none() {
@@ -48,10 +49,10 @@ impl Mirror {
         }
         self.progress.revision = snapshot.as_ref().map_or(source.revision(), Snapshot::revision);
         let names = self.names(snapshot.as_ref(), self.progress.revision).await;
-        let mut names = names.map_err(if begun.is_some() { outdated } else { gone })?;
+        let mut names = names.map_err(if begun.is_some() { compare_on_clash } else { compare_on_gap })?;
         names.read_copies(&self.route, after.as_deref().unwrap_or_default()).await?;
-        if self.counted {
-            self.progress.total = Some(source.count().await.map_err(gone)?);
+        if self.settings.counted {
+            self.progress.total = Some(source.count().await.map_err(compare_on_gap)?);
         }
         let mut position = match begun {
             Some(begun) => begun,
@@ -63,11 +64,11 @@ impl Mirror {
                 position
             }
         };
-        self.again = None;
+        self.pending_comparison = None;
         let (mut batch, mut same) = (Batch::default(), 0);
         loop {
             // A failure of the source is handled differently from one of the target.
-            source.peek().await.map_err(gone)?;
+            source.peek().await.map_err(compare_on_gap)?;
             let Some(side) = next(&mut source, &mut present).await? else { break };
             self.progress.read += u64::from(!matches!(side, Side::Right(_)));
             let Some(side) = self.leased.filter(side).and_then(|side| names.pair_up(side)) else { continue };

@@ -6,16 +6,17 @@ use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::position::Position;
+use super::run::{Run, Stop, compare_on_clash, compare_on_gap};
 use super::tail::Tail;
 use super::target::Target;
-use super::{Mirror, MirrorReason, MirrorStage, Stop, gone, outdated};
+use super::{MirrorReason, MirrorStage};
 use crate::{Capabilities, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions, WatchStart};
 
 /// How often the position is written if the changes are outside of the mirrored directory. It must be more often than stores
 /// delete history, which takes minutes, and rare enough that the writes do not matter.
 const KEEP: Duration = Duration::from_secs(10);
 
-impl Mirror {
+impl Run {
     /// Follows the changes after a position. With `once`, up to the current revision of the source, otherwise forever.
     pub(super) async fn follow(
         &mut self,
@@ -26,22 +27,27 @@ impl Mirror {
     ) -> Result<(), Stop> {
         self.progress.revision = position.revision;
         // All keys were copied as they were in this run. The source may have dropped the history since then.
-        if self.once && (snapshot.is_some() || self.is_whole) {
+        if self.settings.once && (snapshot.is_some() || self.is_whole) {
             return Ok(());
         }
         let now = present(&self.route.from, &self.route.prefix).await?;
         if snapshot.is_none() && position.revision > now {
-            return Err(Stop::Again(MirrorReason::Restored));
+            return Err(Stop::Compare(MirrorReason::Restored));
         }
-        let end = self.once.then_some(now);
+        let end = self.settings.once.then_some(now);
         if end.is_some_and(|end| position.revision >= end) {
             return Ok(());
         }
-        let mut names = self.names(snapshot.as_ref(), position.revision).await.map_err(outdated)?;
+        let mut names = self.names(snapshot.as_ref(), position.revision).await.map_err(compare_on_clash)?;
         self.enter(MirrorStage::Following);
         let mut options = WatchOptions { progress: true, ..WatchOptions::default() };
         options.start = snapshot.map_or(WatchStart::After(position.revision), WatchStart::Snapshot);
-        let watch = self.route.from.watch_opts(crate::Target::Tree(&self.route.prefix), options).await.map_err(gone)?;
+        let watch = self
+            .route
+            .from
+            .watch_opts(crate::Target::Tree(&self.route.prefix), options)
+            .await
+            .map_err(compare_on_gap)?;
         self.following = Some(Instant::now());
         let ordered = self.route.from.capabilities().contains(Capabilities::ORDERED_UPDATES);
         let mut tail = Tail::new(watch, ordered, target.room());
@@ -50,12 +56,12 @@ impl Mirror {
             let portion = tokio::select! {
                 biased;
                 error = lock.lost() => return Err(error.into()),
-                portion = tail.next(&mut self.leased) => portion.map_err(gone)?,
+                portion = tail.next(&mut self.leased) => portion.map_err(compare_on_gap)?,
             };
             self.progress.read += portion.read;
             let reached = portion.reached.max(self.progress.revision);
             let done = end.is_some_and(|end| reached >= end);
-            let batch = names.translate(portion.batch, target.room()).ok_or(Stop::Again(MirrorReason::NameClash))?;
+            let batch = names.translate(portion.batch, target.room()).ok_or(Stop::Compare(MirrorReason::NameClash))?;
             let mut parts = batch.parts(target.room()).into_iter().peekable();
             while let Some(part) = parts.next() {
                 if parts.peek().is_none() {

@@ -66,6 +66,10 @@ impl Position {
         (position.form == FORM && position.source == source).then_some(position)
     }
 
+    pub(super) fn is_from_older_release(&self) -> bool {
+        self.selection.is_none()
+    }
+
     pub(super) fn write(&self) -> Result<Bytes> {
         crate::types::to_json(self)
     }

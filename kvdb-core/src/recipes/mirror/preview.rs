@@ -70,7 +70,7 @@ impl Mirror {
     /// Fails if a store cannot be read. Returns `InvalidArgument` if no key can have the prefix, or if two keys would have the
     /// same name in the target. Unlike a run, it does not detect that the source and the target overlap.
     pub fn preview(&self) -> impl Future<Output = Result<MirrorPreview<'_>>> + Send {
-        MirrorPreview::new(&self.route, self.leased.skips)
+        MirrorPreview::new(&self.route, self.settings.skip_leased)
     }
 }
 

@@ -3,7 +3,7 @@
 use super::position::{Position, Selection, identity};
 use crate::recipes::sorted::stored_directory;
 use crate::types::Slashes;
-use crate::{Handle, Kvdb as _, Revision};
+use crate::{Capabilities, Handle, Kvdb as _, KvdbExt as _, Result, Revision};
 
 #[derive(Clone)]
 pub(super) struct Route {
@@ -31,13 +31,33 @@ impl Route {
         self.to.info().slashes == Slashes::Trim
     }
 
-    pub(super) fn selection(&self) -> Selection {
+    /// Returns whether the source can be read and followed from a past revision.
+    pub(super) fn source_has_history(&self) -> bool {
+        self.from.capabilities().contains(Capabilities::REVISION_READS | Capabilities::WATCH_RESUME)
+    }
+
+    pub(super) async fn is_source_empty(&self) -> Result<bool> {
+        Ok(self.from.list(&self.prefix).limit(1).names().await?.is_empty())
+    }
+
+    pub(super) async fn is_target_empty(&self) -> Result<bool> {
+        Ok(self.to.list(&self.directory()).limit(1).names().await?.is_empty())
+    }
+
+    fn selection(&self) -> Selection {
         Selection::new(&self.from.info(), self.directory())
     }
 
     /// Returns the position before the first key of a copy.
     pub(super) fn begin(&self, revision: Revision) -> Position {
         Position::begin(&self.source, self.selection(), revision)
+    }
+
+    /// Returns a stored position as the next commit writes it, with all fields of this release.
+    pub(super) fn upgrade(&self, stored: &Position) -> Position {
+        let mut position = self.begin(stored.revision);
+        position.copied.clone_from(&stored.copied);
+        position
     }
 
     /// Reads a stored position. Returns `None` if it belongs to another source.

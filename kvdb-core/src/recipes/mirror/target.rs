@@ -44,7 +44,7 @@ impl Target {
     }
 
     /// Reads the stored position.
-    pub(super) async fn kept(&mut self) -> Result<Option<Bytes>> {
+    pub(super) async fn read_position(&mut self) -> Result<Option<Bytes>> {
         let found = self.to.engine().peek(&self.kept.key).await?;
         let (value, token) = found.map_or((None, Revision::ZERO), |(value, token)| (Some(value), token));
         self.kept.written = token;
@@ -131,7 +131,7 @@ impl Target {
     }
 
     /// Returns whether `other` is the same store. Then it contains our lock, too.
-    pub(super) async fn is_behind(&self, other: &Handle) -> Result<bool> {
+    pub(super) async fn is_same_store(&self, other: &Handle) -> Result<bool> {
         let seen = other.engine().peek(&self.lock.key).await?;
         Ok(seen.is_some_and(|(_, token)| token == self.lock.written))
     }

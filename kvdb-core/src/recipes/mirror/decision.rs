@@ -1,0 +1,101 @@
+//! Decides how a pass over the source begins. This module does no I/O.
+//!
+//! A comparison is not always the safe choice, because it deletes every key of the target that the source lacks.
+
+use super::MirrorReason;
+use super::position::Position;
+
+#[derive(Debug, Default)]
+pub(super) struct Facts<'a> {
+    pub(super) stored: Stored<'a>,
+    /// The proof that the source has lost data since the position, in words.
+    pub(super) loss: Option<String>,
+    /// Why the user or the previous pass has asked for a comparison.
+    pub(super) pending_comparison: Option<MirrorReason>,
+    pub(super) may_delete: bool,
+    pub(super) source_has_history: bool,
+    pub(super) target_trims: bool,
+    pub(super) is_target_empty: bool,
+}
+
+/// What the target has in the key of the position.
+#[derive(Debug, Default)]
+pub(super) enum Stored<'a> {
+    #[default]
+    Nothing,
+    OtherSource,
+    Position(&'a Position),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision<'a> {
+    /// Continue an interrupted copy, or follow the changes after the position.
+    Resume(&'a Position),
+    /// Compare from the first key.
+    Compare(MirrorReason),
+    /// Fail with this message.
+    Refuse(String),
+}
+
+pub(super) fn decide(facts: Facts<'_>) -> Decision<'_> {
+    let compare = |reason| Decision::Compare(facts.pending_comparison.unwrap_or(reason));
+    let position = match facts.stored {
+        Stored::Nothing => return compare(MirrorReason::First),
+        Stored::OtherSource => return compare(MirrorReason::OtherSource),
+        Stored::Position(position) => position,
+    };
+    if let Some(loss) = facts.loss.filter(|_| !facts.may_delete) {
+        Decision::Refuse(format!("{loss}; the target may be newer"))
+    } else if let Some(reason) = facts.pending_comparison {
+        compare(reason)
+    } else if !facts.source_has_history {
+        compare(MirrorReason::NoHistory)
+    } else if facts.is_target_empty {
+        compare(MirrorReason::Emptied)
+    } else if position.copied.is_some() && position.selection.is_none() && facts.target_trims {
+        // Releases up to 0.1.5 may have deleted copies in the part that they have compared.
+        compare(MirrorReason::Resumed)
+    } else {
+        Decision::Resume(position)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Decision::{Compare, Refuse, Resume};
+    use super::MirrorReason::*;
+    use super::*;
+
+    fn position(fields: &str) -> Position {
+        serde_json::from_str(&format!(r#"{{"form":1,"source":"","revision":7,{fields}}}"#)).unwrap()
+    }
+
+    #[test]
+    fn each_set_of_facts_has_its_decision() {
+        let complete = position(r#""copied":null"#);
+        let begun = position(r#""copied":"a","selection":{"keyspace":"","compat":"none","directory":""}"#);
+        let begun_by_0_1_5 = position(r#""copied":"a""#);
+        let at = |position| Facts { stored: Stored::Position(position), source_has_history: true, ..Facts::default() };
+        let lost = |position| Facts { loss: Some("gone".into()), ..at(position) };
+        let refused = || Refuse("gone; the target may be newer".into());
+        let table = [
+            (Facts::default(), Compare(First)),
+            (Facts { stored: Stored::OtherSource, ..Facts::default() }, Compare(OtherSource)),
+            (Facts { pending_comparison: Some(Asked), ..Facts::default() }, Compare(Asked)),
+            (at(&complete), Resume(&complete)),
+            (Facts { pending_comparison: Some(Compacted), ..at(&complete) }, Compare(Compacted)),
+            (Facts { source_has_history: false, ..at(&complete) }, Compare(NoHistory)),
+            (Facts { is_target_empty: true, ..at(&complete) }, Compare(Emptied)),
+            (Facts { target_trims: true, ..at(&begun) }, Resume(&begun)),
+            (at(&begun_by_0_1_5), Resume(&begun_by_0_1_5)),
+            (Facts { target_trims: true, ..at(&begun_by_0_1_5) }, Compare(Resumed)),
+            (lost(&complete), refused()),
+            (lost(&begun), refused()),
+            (Facts { pending_comparison: Some(Asked), ..lost(&complete) }, refused()),
+            (Facts { may_delete: true, ..lost(&complete) }, Resume(&complete)),
+        ];
+        for (row, (facts, expected)) in table.into_iter().enumerate() {
+            assert_eq!(decide(facts), expected, "row {row}");
+        }
+    }
+}
