@@ -555,7 +555,7 @@ pub trait KvdbExt: Kvdb {
     ///
     /// # Errors
     /// Starting the watch can fail with the [errors common to all calls](crate::Kvdb). If the history that the watch
-    /// needs is gone, the watch fails with `Compacted` (or `FutureRevision` after an etcd restore), unless it is set to
+    /// needs is gone, the watch fails with `Compacted` (or `FutureRevision` after a restore), unless it is set to
     /// resynchronize. Resynchronizing is the default on stores without the `WATCH_RESUME` capability.
     fn watch_key<'a>(&'a self, key: &'a str) -> WatchBuilder<'a, Self> {
         WatchBuilder::new(self, Target::Key(key))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kvdb_core::backend::Gate;
-use kvdb_core::{Change, Changes, Feed, Key, Result, Revision, WatchSpec};
+use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Key, Result, Revision, WatchSpec};
 use kvdb_net::{Batches, Source, compacted, feed};
 use tokio::sync::watch;
 
@@ -110,6 +110,11 @@ impl Follower {
         let now = rows.next().ok_or_else(unexpected)?.horizon();
         if self.position.0 < number(now.pruned) {
             return Err(compacted(now.oldest));
+        }
+        if self.position.0 > number(now.newest) {
+            let message =
+                "the store was emptied or replaced; start from the present state, or watch with on_gap(Resync)";
+            return Err(Error::new(ErrorKind::FutureRevision { current: now.newest }, message));
         }
         let mut more = false;
         while let Some(row) = rows.next() {

@@ -327,7 +327,7 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// to starting it.
     ///
     /// Unless it is set to resynchronize after a gap, the watch fails with [`Compacted`] if the history it needs is
-    /// gone, or with [`FutureRevision`] if it detects that etcd was restored from a backup
+    /// gone, or with [`FutureRevision`] if it detects that the store was restored or replaced
     /// ([contract 7.8](crate::contract#7.8)).
     ///
     /// # Examples

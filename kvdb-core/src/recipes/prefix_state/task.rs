@@ -82,6 +82,8 @@ impl<K: Ord + Clone, V: Clone> Pending<K, V> {
             Step::Begin => {
                 // The old records stay until the new state is complete.
                 self.changes.clear();
+                // A replaced store counts from a lower revision.
+                self.reached = Revision::ZERO;
                 self.fresh = Some(Records::default());
             }
             Step::Event(Event::Put(pair)) => {
