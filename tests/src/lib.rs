@@ -21,6 +21,7 @@ pub mod portworx;
 pub mod profiles;
 pub mod queue_commands;
 pub mod queue_costs;
+pub mod replaced;
 mod run;
 mod simulated;
 pub mod statements;

@@ -57,6 +57,7 @@ const HEAVY: &[&str] = &[
     "demo: ",
     "mirror: dropped anywhere",
     "queue costs: a job of a long backlog",
+    "replaced: mirrors continue after a failover",
 ];
 
 /// The only tests of the mirror that the gate runs on a server.

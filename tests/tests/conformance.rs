@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use kvdb_tests::{
     Tier, command, compat, coverage, demo, dumps, exclusive, facade, guide, mirror, outages, portworx, profiles,
-    queue_commands, queue_costs, statements, stores, tiers, wrappers,
+    queue_commands, queue_costs, replaced, statements, stores, tiers, wrappers,
 };
 
 fn main() -> ExitCode {
@@ -24,6 +24,7 @@ fn main() -> ExitCode {
     tests.extend(profiles::tests(&stores.units));
     tests.extend(mirror::tests(&stores.plain));
     tests.extend(outages::tests(&plain));
+    tests.extend(replaced::tests(&plain));
     tests.extend(exclusive::tests(&plain));
     tests.extend(queue_commands::tests(&plain));
     tests.extend(queue_costs::tests(&plain));

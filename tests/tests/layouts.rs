@@ -359,6 +359,10 @@ async fn recipes_write_the_released_layouts() -> Result<()> {
                 let selection = r#","selection":{"keyspace":"","compat":"none","directory":"conf/"}"#;
                 written = Vec::from_iter(written.iter().map(|shape| shape.replace(selection, "")));
             }
+            // Releases up to 0.1.6 ignore the field `trim_slashes` there.
+            if !released.iter().any(|shape| shape.contains(r#""trim_slashes":"#)) {
+                written = Vec::from_iter(written.iter().map(|shape| shape.replace(r#","trim_slashes":false"#, "")));
+            }
             assert_eq!(written, released, "{recipe} of {release}");
         }
     }

@@ -74,6 +74,7 @@ type RedisScenario = fn(Version, Version);
 const REDIS_SINCE_0_1_3: &[(&str, RedisScenario)] = &[
     ("the bounds of the history hold for the other", redis::history_bounds),
     ("a dead holder's lock passes on after the clock steps back", redis::clock_steps_back),
+    ("a mirror's position with a loss is still read after a rollback", redis::mirror_after_a_loss),
 ];
 
 const REDIS_SINCE_0_1_4: &[(&str, RedisScenario)] =

@@ -106,3 +106,20 @@ pub(crate) fn clock_returns(first: Version, second: Version) {
     open(&server, second, "b", "").says("list", "k=1");
     assert_eq!(deadline(), original);
 }
+
+/// The header claims that the store is newer than the mirror's position. The present code records that as a loss, and releases up
+/// to 0.1.6 still accept such a position.
+pub(crate) fn mirror_after_a_loss(first: Version, second: Version) {
+    let server = Redis::start(RedisSetup::default()).unwrap();
+    let a = open(&server, first, "a", "");
+    a.does("put key 1");
+    a.says("mirror", "began key=1");
+    open(&server, second, "b", "").does("put key 2");
+    ask(&server, &["HSET", HEADER, "created", &ask(&server, &["HGET", HEADER, "revision"])]);
+    let present = open(&server, Version::Present, "c", "");
+    let refusal = present.ask("mirror");
+    assert!(refusal.contains("only copy"), "{refusal}");
+    open(&server, Version::Released, "d", "").says("mirror", "resumed key=2");
+    a.does("put key 3");
+    present.says("mirror", "resumed key=3");
+}

@@ -200,6 +200,7 @@ impl Backend for RedisBackend {
             ("recovery_delay", format!("{:?}", config.recovery_delay)),
             ("keyspace", format!("master_name={master_name} db={} prefix={}", config.db, config.prefix)),
         ];
+        details.extend(self.client.created().map(|created| ("created_revision", created.to_string())));
         if config.master_name.is_some() && addresses.len() == 1 {
             let advice = "the URI names only one Sentinel, which is less safe in a network partition. Name each one; on \
                           Kubernetes, use the pods' own names";

@@ -54,6 +54,8 @@ pub(crate) struct Client {
 struct Current {
     link: Option<Arc<Link>>,
     epoch: String,
+    /// See [`Link::created`].
+    created: u64,
     /// How often the epoch has changed.
     epochs: u64,
     /// The highest revision that came from an earlier epoch.
@@ -79,6 +81,11 @@ impl Client {
 
     pub(crate) fn recovery(&self) -> Option<Recovery> {
         Recovery::new(self.settings.config.recovery_delay, locked(&self.current).epochs)
+    }
+
+    /// Returns the revision at which the store of the last connection was created, if that is known.
+    pub(crate) fn created(&self) -> Option<u64> {
+        Some(locked(&self.current).created).filter(|created| *created > 0)
     }
 
     fn seen(&self) -> Revision {
@@ -293,6 +300,7 @@ impl Client {
             return Ok(link);
         }
         current.epoch.clone_from(&link.epoch);
+        current.created = link.created;
         current.epochs += 1;
         current.doubted = self.seen();
         drop(current);

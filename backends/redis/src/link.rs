@@ -22,6 +22,8 @@ pub(crate) struct Link {
     pub(crate) epoch: String,
     /// The recovery delay that the store has recorded.
     pub(crate) recorded_delay: Duration,
+    /// The revision at which the store was created. Zero if it does not exist, or if a release up to 0.1.6 created it.
+    pub(crate) created: u64,
     /// The hashes of the two variants of the script.
     growing: String,
     other: String,
@@ -47,7 +49,8 @@ impl Link {
             load(&connection, source(true)),
             load(&connection, source(false))
         )?;
-        let mut link = Self { connection, epoch: String::new(), recorded_delay: Duration::ZERO, growing, other };
+        let mut link =
+            Self { connection, epoch: String::new(), recorded_delay: Duration::ZERO, created: 0, growing, other };
         let mut request = open_request(settings, server.history_bytes());
         // Another client can begin an epoch in between, which may also lack the writes that this one has seen.
         for _ in 0..4 {
@@ -86,6 +89,7 @@ impl Link {
         self.epoch = values.text()?;
         let epoch = Epoch { revision, server: values.text()?, marker: values.text()? };
         self.recorded_delay = Duration::from_millis(values.number()?);
+        self.created = values.number()?;
         Ok(epoch)
     }
 

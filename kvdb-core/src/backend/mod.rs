@@ -193,6 +193,9 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// A mirror identifies its source by the detail `store`, or else by `endpoints`, and by `keyspace`. If options select
     /// among several sets of keys on one server, such as databases, put their effective values into `keyspace`. Mirrors
     /// store these texts, so keep them stable across releases.
+    ///
+    /// If revisions keep rising after the store has lost all of its data, report the revision at which the store was created as
+    /// `created_revision`. A mirror whose position is older then protects its target.
     fn details(&self) -> Vec<(&'static str, String)> {
         Vec::new()
     }

@@ -8,7 +8,7 @@ use crate::types::Slashes;
 use crate::{Error, Key, KeyRange, Result, Target};
 
 /// The segment that no user key may have. The library's own keys lie below one.
-const RESERVED: &str = "_kvdb";
+pub(super) const RESERVED: &str = "_kvdb";
 
 /// The prefix of all keys of a handle.
 #[derive(Clone, Debug)]

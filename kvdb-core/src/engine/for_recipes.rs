@@ -3,6 +3,7 @@
 //! A recipe gets the engine by `Handle::engine`. Calls on the engine do not pass through wrappers, so they are only for
 //! keep-alives, clean-up and checks of arguments. Reads and writes of a user's keys go through the verbs of the handle.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -11,9 +12,9 @@ use tokio::runtime;
 use tokio::time::Instant;
 
 use super::Engine;
-use super::core::check_put_size;
+use super::core::{check_put_size, key_inside};
 pub(crate) use super::deadline::Deadline;
-use super::domain::Domain;
+use super::domain::{Domain, RESERVED};
 pub(crate) use super::domain::{check_key, directory, relative_range};
 pub(crate) use super::job_ids::{microseconds, unix_microseconds};
 pub(crate) use super::keys::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
@@ -23,8 +24,8 @@ use crate::backend::Recovery;
 use crate::monitor::{Monitor, MonitorSlot};
 use crate::random::Generator;
 use crate::{
-    Batch, Bytes, Capabilities, Fence, Key, KvPair, LeaseId, Limits, LockHolder, LockLayout, LockOptions, Op,
-    Operation, Result, Revision, Target,
+    Batch, Bytes, Capabilities, ErrorKind, Fence, Key, KeyRange, KvPair, LeaseId, Limits, LockHolder, LockLayout,
+    LockOptions, Op, Operation, Result, Revision, Target, WatchSpec, key_text,
 };
 
 /// Checks the key and the size of a put in a domain, as the put itself does.
@@ -261,6 +262,38 @@ impl Engine {
             Ok(fetched.entry.map(|entry| (entry.value, entry.modified)))
         };
         result.await.map_err(|error| self.core.explain(Operation::Get, &key.to_string(), error))
+    }
+
+    /// Reads all notes of a recipe, by their directories.
+    pub(crate) async fn notes(&self, recipe: &str) -> Result<BTreeMap<String, Bytes>> {
+        let root = self.note_key(recipe, "")?;
+        let prefix = root.as_bytes().strip_suffix(RESERVED.as_bytes()).unwrap_or(root.as_bytes());
+        let (entries, _) = self.core.present(&KeyRange::prefix(prefix), self.core.deadline(None)).await?;
+        let notes = entries.into_iter().filter_map(|entry| {
+            let directory = entry.key.as_bytes().strip_prefix(prefix)?.strip_suffix(RESERVED.as_bytes())?;
+            Some((key_text::from_bytes(directory).into_owned(), entry.value))
+        });
+        Ok(notes.collect())
+    }
+
+    /// Returns the revision of the whole store if it is provably below `limit`. It needs no permission outside `directory`.
+    ///
+    /// The revision of a read can depend on what the handle has seen. So this opens a feed beyond that revision, which the
+    /// backend must check against the whole store.
+    pub(crate) async fn revision_below(&self, directory: &str, limit: Revision) -> Result<Option<Revision>> {
+        let key = key_inside(&self.core.target_range(Target::Tree(directory))?);
+        let seen = async || self.core.fetch(&key, &mut self.core.deadline(None)).await.map(|read| read.revision);
+        let opened = async {
+            let spec = WatchSpec::new(KeyRange::single(key.clone()), Some(seen().await?.max(limit).next()), false);
+            self.core.deadline(None).read(|| self.core.backend.watch(&spec)).await.map(drop)
+        };
+        let Err(error) = self.within(opened).await else { return Ok(None) };
+        match *error.kind() {
+            // The second read rules out a cluster member that lags.
+            ErrorKind::FutureRevision { current } => Ok((current < limit && seen().await? < limit).then_some(current)),
+            ErrorKind::Compacted { .. } | ErrorKind::PermissionDenied | ErrorKind::Unsupported(_) => Ok(None),
+            _ => Err(self.core.explain(Operation::Watch, directory, error)),
+        }
     }
 
     /// Deletes a note, if it exists.

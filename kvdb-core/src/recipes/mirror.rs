@@ -19,6 +19,7 @@ mod copy;
 mod decision;
 mod follow;
 mod leased;
+mod loss;
 mod names;
 mod position;
 mod preview;
@@ -27,6 +28,7 @@ mod route;
 mod run;
 mod tail;
 mod target;
+mod two_way;
 
 pub use preview::{MirrorAction, MirrorChange, MirrorPreview};
 pub use progress::{MirrorProgress, MirrorReason, MirrorStage};
@@ -36,6 +38,10 @@ use run::Run;
 use crate::{Handle, Result};
 
 /// Copies a directory of one store (the source) to another one (the target), and keeps both equal.
+///
+/// A mirror is a replica, not a backup, so stop it before you restore its source. If it can prove that the source has lost data,
+/// it deletes and overwrites nothing without [`Mirror::delete`], but many restores leave no proof. Two-way mirroring is
+/// unsupported.
 ///
 /// A comparison does not begin if it would delete or overwrite keys that others have written to the target since the mirror's
 /// last commit, unless [`Mirror::delete`] is set.
@@ -124,13 +130,13 @@ impl Mirror {
     }
 
     /// Compares all keys, independent of the position. Needed after others wrote to the target, or after the source was
-    /// restored from a backup.
+    /// restored from a backup. A comparison can delete keys even without [`Mirror::delete`], so check [`Mirror::preview`] first.
     pub fn compare(mut self) -> Self {
         self.settings.compare = true;
         self
     }
 
-    /// Also deletes and overwrites keys that others wrote to the target.
+    /// Also deletes and overwrites keys that others wrote to the target, or that the source has provably lost.
     ///
     /// Without it, a run fails with `NotEmpty` before it writes anything if there are such keys: before the first run this
     /// means any key, later those written after the last commit of this mirror. While it follows the source, a change of a key

@@ -428,6 +428,12 @@ impl Error {
         self
     }
 
+    /// Appends the next step to the message.
+    pub(crate) fn with_advice(mut self, advice: &str) -> Self {
+        self.0.message = format!("{}; {advice}", self.0.message).into();
+        self
+    }
+
     /// Copies the error for several readers of one failure. The source becomes part of the message.
     pub(crate) fn duplicate(&self) -> Self {
         let inner = &self.0;

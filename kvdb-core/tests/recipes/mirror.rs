@@ -3,6 +3,7 @@ use std::time::Duration;
 use kvdb_core::Options;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::Mirror;
+use kvdb_test_helpers::warnings;
 
 use crate::common::{CLIENT, simulated, soon, store};
 
@@ -34,4 +35,24 @@ async fn the_time_limit_of_an_outage_starts_again_with_each_outage() {
     assert!(!mirror.is_finished(), "{:?}", mirror.await);
     from.put("a", "2").await.unwrap();
     copied(&to, "2").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_running_mirror_in_the_other_direction_gets_a_warning() {
+    warnings::collect();
+    let settle = || tokio::time::sleep(Duration::from_secs(30));
+    for (theirs, ours, expected) in [("", "", 1), ("a", "a/", 1), ("a/b", "a", 1), ("", "a", 1), ("a", "ab", 0)] {
+        let one = store();
+        let other = store();
+        let running = tokio::spawn(Mirror::new(&one, &other).prefix(theirs).run());
+        settle().await;
+        Mirror::new(&other, &store()).prefix(ours).once().run().await.unwrap();
+        assert_eq!(warnings::take(&["two-way"]), 0, "a chain");
+        Mirror::new(&other, &one).prefix(ours).once().run().await.unwrap();
+        assert_eq!(warnings::take(&["two-way mirroring"]), expected, "{theirs} and {ours}");
+        running.abort();
+        settle().await;
+        Mirror::new(&other, &one).prefix(ours).once().run().await.unwrap();
+        assert_eq!(warnings::take(&["two-way"]), 0, "the way back");
+    }
 }

@@ -180,6 +180,50 @@ async fn an_old_position_gains_the_selection_without_adopting_foreign_keys() {
     assert_eq!(done.stage, MirrorStage::Copying(MirrorReason::OtherSource));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_change_of_the_targets_option_leads_to_a_comparison() {
+    let from = Store::with(plain(), &["/a"]).await;
+    let to = Store::with(plain(), &[]).await;
+    mirror(&from, &to).run().await.unwrap();
+    // A position without the option matches, and gains it.
+    to.downgrade_position("").await;
+    assert_eq!(mirror(&from, &to).run().await.unwrap().read, 0);
+
+    let trimmed = Store::over(Arc::clone(&to.backend), &trimming());
+    mirror(&from, &trimmed).run().await.unwrap();
+    assert_eq!(to.names().await, ["/a", "a"]);
+
+    let error = mirror(&from, &to).run().await.unwrap_err();
+    assert!(error == ErrorKind::NotEmpty && error.message().contains("`compare()`"), "{error}");
+    assert_eq!(to.names().await, ["/a", "a"]);
+    mirror(&from, &to).compare().run().await.unwrap();
+    assert_eq!(to.names().await, ["/a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_key_is_named_with_the_way_to_get_past_it() {
+    for kind in [ErrorKind::InvalidArgument, ErrorKind::TooLarge { limit: 1 }] {
+        for is_following in [false, true] {
+            let from = Store::with(plain(), &["a"]).await;
+            let rejection = kind.clone();
+            let picky = Faulty::new(backend(), move |call| match format!("{call:?}").contains("app/odd") {
+                true => Fault::Refuse(Error::new(rejection.clone(), "no")),
+                false => Fault::None,
+            });
+            let to = Store::over(Arc::new(picky), &plain());
+            if is_following {
+                mirror(&from, &to).run().await.unwrap();
+            }
+            from.kv.put_many([("b", "1"), ("odd", "1"), ("z", "1")]).await.unwrap();
+            let error = mirror(&from, &to).run().await.unwrap_err();
+            assert!(error == kind && error.key() == Some("odd") && error.message().contains("`compare()`"), "{error}");
+            from.kv.delete("odd").await.unwrap();
+            mirror(&from, &to).compare().run().await.unwrap();
+            assert_eq!(to.names().await, ["a", "b", "z"]);
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_transfer_rejects_a_key_that_it_cannot_name() {
     let store = Store::with(trimming(), &["dir", "dir/"]).await;

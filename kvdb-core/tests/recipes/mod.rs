@@ -1,5 +1,6 @@
 mod diff;
 mod mirror;
+mod mirror_losses;
 mod mirror_names;
 mod persistent_lease;
 mod prefix_state;

@@ -13,6 +13,7 @@ use etcd_client::{GetOptions, WatchOptions, WatchStream};
 use futures_util::future;
 use futures_util::{FutureExt, stream};
 use kvdb_core::backend::Gate;
+use kvdb_core::portworx::DetailedError::WatchRevisionCompacted;
 use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Key, KeyRange, Result, Revision, WatchSpec};
 use kvdb_net::{Batches, Call, Source, compacted, feed, future_revision};
 use tokio::time::Instant;
@@ -267,9 +268,9 @@ impl Follower {
         }
         let may_be_late = matches!(self.peer, Peer::Proxy(_)) && !reply.canceled;
         self.take(reply).map_err(|error| match error.kind() {
-            // To resume at the position would skip this change.
+            // To resume at the position would skip this change. The detail shows a mirror that etcd has lost nothing.
             ErrorKind::Compacted { .. } if may_be_late => {
-                diverged(self.position, "a proxy delivered a change too late")
+                diverged(self.position, "a proxy delivered a change too late").with_detail(WatchRevisionCompacted)
             }
             _ => error,
         })?;

@@ -65,7 +65,7 @@ async fn a_live_value_goes_back_behind_a_proxy_that_hides_the_break() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]
-async fn a_mirror_goes_back_with_the_store() {
+async fn a_mirror_goes_back_with_the_store_only_if_it_may_delete() {
     for flags in [OTHER_ID, &[]] {
         let (scene, target) = (Scene::new().await, start(EtcdSetup::default()));
         let copy = open(&target.endpoints(), Options::new()).await.unwrap();
@@ -75,8 +75,11 @@ async fn a_mirror_goes_back_with_the_store() {
         ctl(&scene.etcd, "put app/dir/b 3");
         until("the change has arrived", async || has("dir/b", "3").await).await;
         scene.restore(flags, "other");
-        until("the restored state is back", async || has("dir/a", "1").await && !has("dir/b", "3").await).await;
-        mirror.abort();
+        refused(timeout(LIMIT, mirror).await.unwrap().unwrap(), &ErrorKind::NotEmpty, "only copy");
+        refused(Mirror::new(&scene.kv, &copy).once().run().await, &ErrorKind::NotEmpty, "only copy");
+        assert!(has("dir/a", "2").await && has("dir/b", "3").await);
+        Mirror::new(&scene.kv, &copy).delete().once().run().await.unwrap();
+        assert!(has("dir/a", "1").await && !has("dir/b", "3").await);
     }
 }
 

@@ -22,7 +22,9 @@ if command == 'open' then
     end
 
     local function begin_epoch(server, name, marker)
+        local first = math.max(next_revision(), seen + 1)
         if epoch == '' then
+            call('HSET', HEADER, 'created', digits(first))
             for _, hash in ipairs({ ENTRIES, LEASES }) do
                 call('HSET', hash, '', '')
             end
@@ -32,7 +34,6 @@ if command == 'open' then
         end
         -- Holders may still rely on the delay that was recorded before.
         local wait = math.max(tonumber(call('HGET', HEADER, 'delay')) or 0, own_delay)
-        local first = math.max(next_revision(), seen + 1)
         commit(NEW_EPOCH, first)
         call('HSET', HEADER, 'layout', digits(LAYOUT), 'epoch', name, 'server', server, 'marker', marker,
             'first', digits(first), 'began', digits(now), 'wait', digits(wait), 'delay', digits(own_delay))
@@ -46,8 +47,9 @@ if command == 'open' then
         end
     end
 
-    -- Returns the epoch; the server's process, the marker script and the recovery delay that it was begun with. With three arguments
-    -- after the two bounds it first begins a new epoch, unless another client has replaced the caller's epoch meanwhile.
+    -- Returns the epoch; the server's process, the marker script and the recovery delay that it was begun with; and the revision at
+    -- which the store was created. With three arguments after the two bounds it first begins a new epoch, unless another client has
+    -- replaced the caller's epoch meanwhile.
     return reply(function()
         if tonumber(digits(microseconds)) ~= microseconds then
             fail('32 bits')
@@ -62,7 +64,7 @@ if command == 'open' then
         if epoch ~= '' then
             trim(false)
         end
-        local fields = call('HMGET', HEADER, 'server', 'marker', 'delay')
-        return { epoch, fields[1] or '', fields[2] or '', tonumber(fields[3]) or own_delay }
+        local fields = call('HMGET', HEADER, 'server', 'marker', 'delay', 'created')
+        return { epoch, fields[1] or '', fields[2] or '', tonumber(fields[3]) or own_delay, tonumber(fields[4]) or 0 }
     end)
 end

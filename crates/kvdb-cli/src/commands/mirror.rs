@@ -29,6 +29,10 @@ Examples:
   kvdb mirror redb:a.redb redb:b.redb --dry-run          print what would change
   kvdb mirror redb:a.redb redb:b.redb --once --delete    delete other keys of TO
 
+A mirror is a replica, not a backup: keys that FROM loses are deleted from TO. Stop the mirror before you restore FROM. If the \
+mirror can prove that FROM has lost data, it deletes and overwrites nothing without --delete, but many restores leave no proof. \
+Two-way mirroring is unsupported.
+
 The command first compares the two stores and writes the differences to TO. Then it applies every change of FROM. A \
 transaction of FROM is one transaction in TO, unless it is too large for TO. Leases and TTLs are not copied: a key in TO is \
 deleted when it is deleted in FROM, so it stays after the mirror has ended; --skip-leased leaves such keys out. \
@@ -36,7 +40,7 @@ Keys are relative to the domain of their store.
 
 TO also stores the revision that has been copied. After any interruption, the same command continues there. If the history \
 of FROM does not reach back to it, the stores are compared again; from Consul, ZooKeeper and Redis they always are. Changes that others \
-make in TO are only noticed with --compare.
+make in TO are only noticed by a comparison, which can delete them. Use --dry-run to list them.
 
 Without --delete, the command refuses to start if FROM is empty, or if a comparison would delete or overwrite keys that others \
 wrote to TO before its first run or since its last commit. Keys that others write to TO are no longer protected \
@@ -61,10 +65,10 @@ pub(crate) struct Mirror {
     /// Exit when TO is a copy of FROM
     #[arg(long)]
     once: bool,
-    /// Compare all keys, even if an earlier run can be continued
+    /// Compare all keys, even if an earlier run can be continued. This can delete keys of TO: try --dry-run first
     #[arg(long)]
     compare: bool,
-    /// Also delete and overwrite keys of TO that others wrote
+    /// Also delete and overwrite keys of TO that others wrote, or that FROM has lost
     #[arg(long)]
     delete: bool,
     /// Leave out keys that have a lease or a TTL, such as those of `temp` and `group join`
@@ -81,8 +85,20 @@ pub(crate) struct Mirror {
     wait: Option<Duration>,
 }
 
-/// The next step when keys of TO would be lost.
-const HINT: &str = "add --delete to do it, or --dry-run to see the keys";
+/// Names the flags of the next step, in place of the library's methods.
+fn advise(error: Error) -> Failure {
+    let mut message = error.message().to_owned();
+    for (method, flag) in [("`preview()`", "--dry-run"), ("`compare()`", "--compare"), ("`delete()`", "--delete")] {
+        message = message.replace(method, flag);
+    }
+    if message != error.message() {
+        Failure::with_message(&error, message)
+    } else if error == ErrorKind::NotEmpty {
+        Failure::with_hint(&error, "add --delete to do it, or --dry-run to see the keys")
+    } else {
+        Failure::Store(error)
+    }
+}
 
 impl Run for Mirror {
     fn missing_file(&self) -> MissingFile {
@@ -145,9 +161,7 @@ impl Mirror {
             leased.report("in the target", "--skip-leased --compare");
         }
         match ended {
-            Ok(Err(Failure::Store(error))) if *error.kind() == ErrorKind::NotEmpty => {
-                Err(Failure::with_hint(&error, HINT))
-            }
+            Ok(Err(Failure::Store(error))) => Err(advise(error)),
             Ok(ended) => report.end("done", &ended?, out),
             Err(signal) => {
                 report.end("interrupted", &report.last, out)?;

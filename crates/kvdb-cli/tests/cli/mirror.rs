@@ -253,7 +253,15 @@ fn a_source_that_was_restored_takes_no_keys_from_the_copy() {
     }
     kvdb.ok(&["mirror", ONE, OTHER, "--once"]);
     std::fs::copy(kvdb.path("old"), kvdb.path("one.redb")).unwrap();
-    assert!(kvdb.fails(1, &["mirror", ONE, OTHER, "--once"]).contains("the source went back"));
+    // The source passes the position during these rounds.
+    for _ in 0..4 {
+        let error = kvdb.fails(1, &["mirror", ONE, OTHER, "--once"]);
+        assert!(
+            ["the source went back", "only copy", "with --delete"].iter().all(|text| error.contains(text)),
+            "{error}"
+        );
+        kvdb.ok(&["--store", ONE, "put", "a", "1"]);
+    }
     assert_eq!(count(&kvdb, OTHER), 3);
     kvdb.ok(&["mirror", ONE, OTHER, "--once", "--delete"]);
     assert_eq!(count(&kvdb, OTHER), 1);

@@ -53,7 +53,8 @@ fn open(shared: &Shared, client: TcpStream, tag: Option<usize>) -> Option<Arc<Co
         refuse(client);
         return None;
     }
-    let Ok(server) = TcpStream::connect_timeout(&shared.target, CONNECT) else {
+    let target = *super::lock(&shared.target);
+    let Ok(server) = TcpStream::connect_timeout(&target, CONNECT) else {
         refuse(client);
         return None;
     };

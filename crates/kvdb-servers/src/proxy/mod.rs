@@ -37,7 +37,7 @@ pub struct Proxy {
 /// What the threads share. `state` is the only lock that is held while another is taken.
 pub(super) struct Shared {
     port: u16,
-    target: SocketAddr,
+    target: Mutex<SocketAddr>,
     whose: Whose,
     state: Mutex<State>,
     changed: Condvar,
@@ -85,7 +85,7 @@ impl Proxy {
     fn start_with(listener: TcpListener, target: u16, whose: Whose) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             port: listener.local_addr()?.port(),
-            target: SocketAddr::from((Ipv4Addr::LOCALHOST, target)),
+            target: Mutex::new(SocketAddr::from((Ipv4Addr::LOCALHOST, target))),
             whose,
             state: Mutex::new(State { listening: true, ..State::default() }),
             changed: Condvar::new(),
@@ -100,6 +100,12 @@ impl Proxy {
     #[must_use]
     pub fn port(&self) -> u16 {
         self.shared.port
+    }
+
+    /// Forwards new connections to another port of 127.0.0.1, and resets the open ones.
+    pub fn redirect(&self, target: u16) {
+        lock(&self.shared.target).set_port(target);
+        self.reset();
     }
 
     /// Refuses connections, and resets those there are.

@@ -1,10 +1,12 @@
 //! Compares all keys of both stores and writes the differences.
 
 use super::batch::{Batch, is_same};
+use super::decision::Refusal;
 use super::names::Names;
 use super::position::Position;
+use super::preview::Protected;
 use super::route::Route;
-use super::run::{Run, Stop, compare_on_clash, compare_on_gap};
+use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::target::Target;
 use super::{MirrorPreview, MirrorReason, MirrorStage};
 use crate::recipes::sorted::{Side, Sorted, next};
@@ -13,17 +15,26 @@ use crate::{Kvdb, Result, Revision, Snapshot};
 /// After this many equal keys the position is written, although there is nothing to copy.
 const SAME: u64 = 5_000;
 
+pub(super) struct Comparison<'a> {
+    pub(super) reason: MirrorReason,
+    /// The position of an interrupted copy. Without it, the comparison starts at the first key.
+    pub(super) begun: Option<Position>,
+    /// The revision of the stored position, unless the source is already known to have lost data since then.
+    pub(super) intact_at: Option<Revision>,
+    /// Why the comparison may only create keys.
+    pub(super) refusal: Option<&'a Refusal>,
+}
+
 impl Run {
-    /// Makes the target equal to the source at one revision. Starts at `begun` if an earlier copy was interrupted, else at
-    /// the first key. Returns the position from which the changes of the source must be followed, and the copied snapshot if
-    /// the source has no history.
+    /// Makes the target equal to the source at one revision. Returns the position from which the changes of the source must be
+    /// followed, and the copied snapshot if the source has no history.
     pub(super) async fn copy(
         &mut self,
         target: &mut Target,
-        begun: Option<Position>,
-        reason: MirrorReason,
+        comparison: Comparison<'_>,
     ) -> Result<(Position, Option<Snapshot>), Stop> {
-        if !self.settings.delete {
+        let Comparison { reason, begun, intact_at, refusal } = comparison;
+        if !self.settings.delete && refusal.is_none() {
             MirrorPreview::check(&self.route, self.leased.skips).await?;
         }
         self.enter(MirrorStage::Copying(reason));
@@ -39,7 +50,21 @@ impl Run {
             None => Sorted::new(&from, &prefix, after.clone(), begun.as_ref().map(|begun| begun.revision))?,
         };
         let mut present = Sorted::new(&to, &prefix, after.clone(), None)?;
-        let is_empty = source.peek().await.map_err(compare_on_gap)?.is_none();
+        let is_empty = source.peek().await.map_err(stop_for_source_error)?.is_none();
+        if let Some(revision) = intact_at {
+            self.check_source(revision).await?;
+        }
+        if let Some(refusal) = refusal {
+            // This must read the state that will be copied, and not a later one.
+            let preview = match &snapshot {
+                Some(snapshot) => MirrorPreview::new(&self.route, snapshot, None, self.leased.skips),
+                None => MirrorPreview::new(&self.route, &from, Some(source.revision()), self.leased.skips),
+            };
+            let damage = async { preview.await?.damage(Protected::All).await };
+            if let Some(damage) = damage.await.map_err(stop_for_source_error)? {
+                return Err(refusal.error(&damage).into());
+            }
+        }
         // The source had keys when the run began. It may have lost its data since.
         if is_empty && begun.is_none() && !self.settings.delete && present.peek().await?.is_some() {
             return Err(Self::source_is_empty(&self.route.prefix).into());
@@ -49,10 +74,10 @@ impl Run {
         }
         self.progress.revision = snapshot.as_ref().map_or(source.revision(), Snapshot::revision);
         let names = self.names(snapshot.as_ref(), self.progress.revision).await;
-        let mut names = names.map_err(if begun.is_some() { compare_on_clash } else { compare_on_gap })?;
+        let mut names = names.map_err(if begun.is_some() { stop_for_names_error } else { stop_for_source_error })?;
         names.read_copies(&self.route, after.as_deref().unwrap_or_default()).await?;
         if self.settings.counted {
-            self.progress.total = Some(source.count().await.map_err(compare_on_gap)?);
+            self.progress.total = Some(source.count().await.map_err(stop_for_source_error)?);
         }
         let mut position = match begun {
             Some(begun) => begun,
@@ -68,7 +93,7 @@ impl Run {
         let (mut batch, mut same) = (Batch::default(), 0);
         loop {
             // A failure of the source is handled differently from one of the target.
-            source.peek().await.map_err(compare_on_gap)?;
+            source.peek().await.map_err(stop_for_source_error)?;
             let Some(side) = next(&mut source, &mut present).await? else { break };
             self.progress.read += u64::from(!matches!(side, Side::Right(_)));
             let Some(side) = self.leased.filter(side).and_then(|side| names.pair_up(side)) else { continue };

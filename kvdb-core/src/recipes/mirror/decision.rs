@@ -4,6 +4,11 @@
 
 use super::MirrorReason;
 use super::position::Position;
+use crate::{Error, ErrorKind};
+
+/// The CLI replaces the methods in a mirror's errors with its flags.
+pub(super) const COMPARE_ADVICE: &str =
+    "check with `preview()` which keys a comparison would delete, then run the mirror once with `compare()`";
 
 #[derive(Debug, Default)]
 pub(super) struct Facts<'a> {
@@ -12,6 +17,7 @@ pub(super) struct Facts<'a> {
     pub(super) loss: Option<String>,
     /// Why the user or the previous pass has asked for a comparison.
     pub(super) pending_comparison: Option<MirrorReason>,
+    pub(super) may_compare: bool,
     pub(super) may_delete: bool,
     pub(super) source_has_history: bool,
     pub(super) target_trims: bool,
@@ -33,8 +39,35 @@ pub(super) enum Decision<'a> {
     Resume(&'a Position),
     /// Compare from the first key.
     Compare(MirrorReason),
-    /// Fail with this message.
-    Refuse(String),
+    /// Neither resume, nor delete or overwrite a key. The run fails unless a comparison would only create keys.
+    Refuse(Refusal),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Loss(String),
+    TrimmingChanged,
+}
+
+impl Refusal {
+    pub(super) const fn reason(&self) -> MirrorReason {
+        match self {
+            Self::Loss(_) => MirrorReason::Restored,
+            Self::TrimmingChanged => MirrorReason::TrimmingChanged,
+        }
+    }
+
+    /// `damage` says which keys a comparison would delete or overwrite.
+    pub(super) fn error(&self, damage: &str) -> Error {
+        let message = match self {
+            Self::Loss(proof) => format!(
+                "{proof}, and {damage}. The target may be the only copy, so save it first. Then restore the source, or \
+                 check the keys with `preview()` and run the mirror once with `delete()`"
+            ),
+            Self::TrimmingChanged => format!("the target's `trim_slashes` has changed, and {damage}; {COMPARE_ADVICE}"),
+        };
+        Error::new(ErrorKind::NotEmpty, message)
+    }
 }
 
 pub(super) fn decide(facts: Facts<'_>) -> Decision<'_> {
@@ -44,8 +77,11 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision<'_> {
         Stored::OtherSource => return compare(MirrorReason::OtherSource),
         Stored::Position(position) => position,
     };
-    if let Some(loss) = facts.loss.filter(|_| !facts.may_delete) {
-        Decision::Refuse(format!("{loss}; the target may be newer"))
+    if let Some(loss) = facts.loss {
+        if facts.may_delete { Decision::Compare(MirrorReason::Restored) } else { Decision::Refuse(Refusal::Loss(loss)) }
+    } else if position.trim_slashes.is_some_and(|trimmed| trimmed != facts.target_trims) {
+        let is_allowed = facts.may_compare || facts.may_delete;
+        if is_allowed { compare(MirrorReason::TrimmingChanged) } else { Decision::Refuse(Refusal::TrimmingChanged) }
     } else if let Some(reason) = facts.pending_comparison {
         compare(reason)
     } else if !facts.source_has_history {
@@ -75,9 +111,10 @@ mod tests {
         let complete = position(r#""copied":null"#);
         let begun = position(r#""copied":"a","selection":{"keyspace":"","compat":"none","directory":""}"#);
         let begun_by_0_1_5 = position(r#""copied":"a""#);
+        let trimmed = position(r#""copied":null,"trim_slashes":true"#);
         let at = |position| Facts { stored: Stored::Position(position), source_has_history: true, ..Facts::default() };
         let lost = |position| Facts { loss: Some("gone".into()), ..at(position) };
-        let refused = || Refuse("gone; the target may be newer".into());
+        let refused = || Refuse(Refusal::Loss("gone".into()));
         let table = [
             (Facts::default(), Compare(First)),
             (Facts { stored: Stored::OtherSource, ..Facts::default() }, Compare(OtherSource)),
@@ -91,8 +128,15 @@ mod tests {
             (Facts { target_trims: true, ..at(&begun_by_0_1_5) }, Compare(Resumed)),
             (lost(&complete), refused()),
             (lost(&begun), refused()),
-            (Facts { pending_comparison: Some(Asked), ..lost(&complete) }, refused()),
-            (Facts { may_delete: true, ..lost(&complete) }, Resume(&complete)),
+            (Facts { pending_comparison: Some(Asked), may_compare: true, ..lost(&complete) }, refused()),
+            (Facts { may_delete: true, ..lost(&complete) }, Compare(Restored)),
+            (Facts { source_has_history: false, ..lost(&complete) }, refused()),
+            (Facts { may_compare: true, ..lost(&trimmed) }, refused()),
+            (Facts { target_trims: true, ..at(&trimmed) }, Resume(&trimmed)),
+            (at(&trimmed), Refuse(Refusal::TrimmingChanged)),
+            (Facts { pending_comparison: Some(Compacted), ..at(&trimmed) }, Refuse(Refusal::TrimmingChanged)),
+            (Facts { may_compare: true, ..at(&trimmed) }, Compare(TrimmingChanged)),
+            (Facts { may_delete: true, ..at(&trimmed) }, Compare(TrimmingChanged)),
         ];
         for (row, (facts, expected)) in table.into_iter().enumerate() {
             assert_eq!(decide(facts), expected, "row {row}");

@@ -6,10 +6,10 @@ use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::position::Position;
-use super::run::{Run, Stop, compare_on_clash, compare_on_gap};
+use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::tail::Tail;
 use super::target::Target;
-use super::{MirrorReason, MirrorStage};
+use super::{MirrorReason, MirrorStage, loss};
 use crate::{Capabilities, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions, WatchStart};
 
 /// How often the position is written if the changes are outside of the mirrored directory. It must be more often than stores
@@ -32,13 +32,13 @@ impl Run {
         }
         let now = present(&self.route.from, &self.route.prefix).await?;
         if snapshot.is_none() && position.revision > now {
-            return Err(Stop::Compare(MirrorReason::Restored));
+            return Err(Stop::Loss(loss::went_back(position.revision, now)));
         }
         let end = self.settings.once.then_some(now);
         if end.is_some_and(|end| position.revision >= end) {
             return Ok(());
         }
-        let mut names = self.names(snapshot.as_ref(), position.revision).await.map_err(compare_on_clash)?;
+        let mut names = self.names(snapshot.as_ref(), position.revision).await.map_err(stop_for_names_error)?;
         self.enter(MirrorStage::Following);
         let mut options = WatchOptions { progress: true, ..WatchOptions::default() };
         options.start = snapshot.map_or(WatchStart::After(position.revision), WatchStart::Snapshot);
@@ -47,7 +47,8 @@ impl Run {
             .from
             .watch_opts(crate::Target::Tree(&self.route.prefix), options)
             .await
-            .map_err(compare_on_gap)?;
+            .map_err(stop_for_source_error)?;
+        self.check_source(position.revision).await?;
         self.following = Some(Instant::now());
         let ordered = self.route.from.capabilities().contains(Capabilities::ORDERED_UPDATES);
         let mut tail = Tail::new(watch, ordered, target.room());
@@ -56,8 +57,11 @@ impl Run {
             let portion = tokio::select! {
                 biased;
                 error = lock.lost() => return Err(error.into()),
-                portion = tail.next(&mut self.leased) => portion.map_err(compare_on_gap)?,
+                portion = tail.next(&mut self.leased) => portion.map_err(stop_for_source_error)?,
             };
+            if std::mem::take(&mut tail.has_resynced) {
+                self.check_source(self.progress.revision).await?;
+            }
             self.progress.read += portion.read;
             let reached = portion.reached.max(self.progress.revision);
             let done = end.is_some_and(|end| reached >= end);

@@ -21,10 +21,17 @@ pub(super) struct Position {
     /// Releases up to 0.1.5 ignore this field, and drop it when they write the position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) selection: Option<Selection>,
-    /// The target's revision at the mirror's last commit, if this write has only added the selection. Otherwise that write
+    /// The target's revision at the mirror's last commit, if this write has only added other fields. Otherwise that write
     /// would make the keys that others have written since then look like copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) committed: Option<Revision>,
+    /// The target's option of this name. Releases up to 0.1.6 ignore and drop this field and the next one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) trim_slashes: Option<bool>,
+    /// The proof that the source has lost data since `revision`, in words. It is stored because the proof disappears when the
+    /// source's revisions catch up. A comparison from the first key clears it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) loss: Option<String>,
 }
 
 /// Everything that selects the keys of a source, apart from its identity.
@@ -57,6 +64,8 @@ impl Position {
             copied: Some(String::new()),
             selection: Some(selection),
             committed: None,
+            trim_slashes: None,
+            loss: None,
         }
     }
 
@@ -67,7 +76,7 @@ impl Position {
     }
 
     pub(super) fn is_from_older_release(&self) -> bool {
-        self.selection.is_none()
+        self.selection.is_none() || self.trim_slashes.is_none()
     }
 
     pub(super) fn write(&self) -> Result<Bytes> {
@@ -90,7 +99,7 @@ pub(super) fn identity(info: &Info) -> Option<String> {
     Some(format!("{} {place} {}", info.backend, info.domain))
 }
 
-fn detail<'a>(info: &'a Info, name: &str) -> Option<&'a str> {
+pub(super) fn detail<'a>(info: &'a Info, name: &str) -> Option<&'a str> {
     info.details.iter().find(|(known, _)| *known == name).map(|(_, detail)| detail.as_str())
 }
 

@@ -9,7 +9,7 @@ use super::names::Names;
 use super::route::Route;
 use super::target::RECIPE;
 use crate::recipes::sorted::{Side, Sorted, next};
-use crate::{Error, ErrorKind, Info, Kvdb as _, Result, Revision, key_text};
+use crate::{Error, ErrorKind, Info, Kvdb, Result, Revision, key_text};
 
 /// The keys that a mirror would change if it compared everything now, in key order. Returned by [`Mirror::preview`].
 ///
@@ -70,19 +70,32 @@ impl Mirror {
     /// Fails if a store cannot be read. Returns `InvalidArgument` if no key can have the prefix, or if two keys would have the
     /// same name in the target. Unlike a run, it does not detect that the source and the target overlap.
     pub fn preview(&self) -> impl Future<Output = Result<MirrorPreview<'_>>> + Send {
-        MirrorPreview::new(&self.route, self.settings.skip_leased)
+        MirrorPreview::new(&self.route, &self.route.from, None, self.settings.skip_leased)
     }
 }
 
+/// The keys of the target that a comparison must neither delete nor overwrite.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protected {
+    Foreign,
+    All,
+}
+
 impl<'a> MirrorPreview<'a> {
-    async fn new(route: &'a Route, skips_leased: bool) -> Result<Self> {
-        let Route { from, to, prefix, .. } = route;
+    /// Compares the target with `from`, which is the source's handle or a snapshot of it.
+    pub(super) async fn new(
+        route: &'a Route,
+        from: &'a dyn Kvdb,
+        at: Option<Revision>,
+        skips_leased: bool,
+    ) -> Result<Self> {
+        let Route { to, prefix, .. } = route;
         let kept = to.engine().peek(&to.engine().note_key(RECIPE, prefix)?).await?;
         let own = kept.and_then(|(kept, written)| Some(route.position(&kept)?.committed.unwrap_or(written)));
-        let mut names = Names::read(route, from, None, skips_leased).await?;
+        let mut names = Names::read(route, from, at, skips_leased).await?;
         names.read_copies(route, "").await?;
         Ok(Self {
-            source: Sorted::new(from, &route.directory(), None, None)?,
+            source: Sorted::new(from, &route.directory(), None, at)?,
             target: Sorted::new(to, &route.directory(), None, None)?,
             own: own.unwrap_or(Revision::ZERO),
             leased: Leased::new(skips_leased),
@@ -93,17 +106,27 @@ impl<'a> MirrorPreview<'a> {
 
     /// Fails if a comparison would delete or overwrite keys that others wrote to the target.
     pub(super) async fn check(route: &'a Route, skips_leased: bool) -> Result<()> {
-        /// The most keys that the error names.
-        const NAMED: usize = 3;
-        let mut preview = Self::new(route, skips_leased).await?;
+        let preview = Self::new(route, &route.from, None, skips_leased).await?;
         if preview.names.folder().is_none() && !has_keys_after(route, preview.own).await? {
             return Ok(());
         }
+        match preview.damage(Protected::Foreign).await? {
+            Some(damage) => Err(Error::new(ErrorKind::NotEmpty, damage)),
+            None => Ok(()),
+        }
+    }
+
+    /// Describes the protected keys that a comparison would delete or overwrite, if there are any.
+    pub(super) async fn damage(mut self, protected: Protected) -> Result<Option<String>> {
+        /// The most keys that the error names.
+        const NAMED: usize = 3;
         // The comparison that follows gives the warning.
-        preview.names.silence();
-        let (mut deleted, mut overwritten, mut named) = (0_u64, 0_u64, Vec::new());
-        while let Some(change) = preview.next().await? {
-            if !change.foreign {
+        self.names.silence();
+        let mut deleted = 0_u64;
+        let mut overwritten = 0_u64;
+        let mut named = Vec::new();
+        while let Some(change) = self.next().await? {
+            if change.action == MirrorAction::Create || (protected == Protected::Foreign && !change.foreign) {
                 continue;
             }
             *(if change.action == MirrorAction::Delete { &mut deleted } else { &mut overwritten }) += 1;
@@ -112,13 +135,11 @@ impl<'a> MirrorPreview<'a> {
             }
         }
         if named.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let named = named.join(", ");
-        let message = format!(
-            "the mirror would delete {deleted} and overwrite {overwritten} keys that others wrote to the target, such as {named}"
-        );
-        Err(Error::new(ErrorKind::NotEmpty, message))
+        let keys = if protected == Protected::Foreign { "keys that others wrote to the target" } else { "keys" };
+        Ok(Some(format!("the mirror would delete {deleted} and overwrite {overwritten} {keys}, such as {named}")))
     }
 
     /// Returns the next key that would change, or `None` if all keys were compared.

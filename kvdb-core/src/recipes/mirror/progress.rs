@@ -53,7 +53,7 @@ pub enum MirrorReason {
     Resumed,
     /// The source no longer has the history since the position.
     Compacted,
-    /// The position is newer than the source: the source was restored from a backup.
+    /// The source has lost data: it was restored from a backup, emptied or replaced.
     Restored,
     /// The source keeps no history.
     NoHistory,
@@ -65,6 +65,8 @@ pub enum MirrorReason {
     Asked,
     /// The target has `trim_slashes`, and the trimmed name of a new key may belong to another key.
     NameClash,
+    /// The target's `trim_slashes` option has changed since the last run.
+    TrimmingChanged,
 }
 
 impl MirrorReason {
@@ -94,6 +96,7 @@ impl MirrorReason {
             Self::OtherSource => "the last run had another source; comparing all keys",
             Self::Emptied => "the target has lost its keys; copying again",
             Self::Asked => "comparing all keys, as requested",
+            Self::TrimmingChanged => "the target's `trim_slashes` has changed; comparing all keys",
             Self::NameClash => "a trimmed name may belong to another key; comparing all keys",
         }
     }

@@ -50,7 +50,9 @@ impl Route {
 
     /// Returns the position before the first key of a copy.
     pub(super) fn begin(&self, revision: Revision) -> Position {
-        Position::begin(&self.source, self.selection(), revision)
+        let mut position = Position::begin(&self.source, self.selection(), revision);
+        position.trim_slashes = Some(self.target_trims());
+        position
     }
 
     /// Returns a stored position as the next commit writes it, with all fields of this release.

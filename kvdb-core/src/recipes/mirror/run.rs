@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::copy::Comparison;
 use super::decision::{Decision, Facts, Stored, decide};
-use super::follow::present;
 use super::leased::Leased;
 use super::position::Position;
 use super::route::Route;
-use super::target::Target;
-use super::{Mirror, MirrorProgress, MirrorReason, MirrorStage, OnProgress, Settings};
+use super::target::{RECIPE, Target};
+use super::{Mirror, MirrorProgress, MirrorReason, MirrorStage, OnProgress, Settings, loss, two_way};
 use crate::engine::for_recipes::Deadline;
-use crate::{Error, ErrorKind, Kvdb, LockGuard, LockLayout, LockOptions, Result, Retry};
+use crate::{Error, ErrorKind, Kvdb, LockGuard, LockLayout, LockOptions, Result, Retry, Revision};
 
 /// How long the lock outlives a crash, if the target grants it.
 const TTL: Duration = Duration::from_secs(5);
@@ -30,6 +30,9 @@ pub(super) struct Run {
     is_checked: bool,
     /// Why the next pass must compare all keys, whatever the position is.
     pub(super) pending_comparison: Option<MirrorReason>,
+    /// A proof that the source has lost data, until the position records it.
+    unrecorded_loss: Option<String>,
+    has_warned_of_two_way: bool,
     /// Whether this run began a copy at the first key. Its result is as new as the run.
     pub(super) is_whole: bool,
     /// Since when the source is being followed.
@@ -46,6 +49,8 @@ impl Run {
             settings,
             on_progress,
             is_checked: false,
+            unrecorded_loss: None,
+            has_warned_of_two_way: false,
             is_whole: false,
             following: None,
             progress: MirrorProgress::default(),
@@ -74,9 +79,7 @@ impl Run {
     /// Takes the lock, and mirrors while it is held.
     async fn lock_and_mirror(&mut self) -> Result<()> {
         if !self.settings.delete && !self.is_checked {
-            if self.route.is_source_empty().await? && !self.route.is_target_empty().await? {
-                return Err(Self::source_is_empty(&self.route.prefix));
-            }
+            self.refuse_empty_source().await?;
             self.is_checked = true;
         }
         let lock = self.acquire_lock().await?;
@@ -90,8 +93,22 @@ impl Run {
         Ok(())
     }
 
+    /// Fails if only the target has keys. A proven loss is left to the pass, which records it before it refuses.
+    async fn refuse_empty_source(&mut self) -> Result<()> {
+        if !self.route.is_source_empty().await? || self.route.is_target_empty().await? {
+            return Ok(());
+        }
+        let target = self.route.to.engine();
+        let stored = target.peek(&target.note_key(RECIPE, &self.route.prefix)?).await?;
+        match stored.and_then(|(stored, _)| self.route.position(&stored)) {
+            Some(position) if self.find_loss(&position).await?.is_some() => Ok(()),
+            _ => Err(Self::source_is_empty(&self.route.prefix)),
+        }
+    }
+
     pub(super) fn source_is_empty(prefix: &str) -> Error {
-        let message = "the source has no key, and the target would lose all of its keys";
+        let message =
+            "the source has no key, and the target would lose all of its keys. If it is the only copy, save it first";
         Error::new(ErrorKind::NotEmpty, message).with_key(prefix)
     }
 
@@ -136,6 +153,7 @@ impl Run {
         loop {
             match self.pass(&mut target, lock).await {
                 Err(Stop::Compare(reason)) => self.pending_comparison = Some(reason),
+                Err(Stop::Loss(proof)) => self.unrecorded_loss = Some(proof),
                 Err(Stop::Failed(error)) => return Err(error),
                 Ok(()) => return Ok(()),
             }
@@ -147,20 +165,38 @@ impl Run {
         let stored = target.read_position().await?;
         let position = stored.as_ref().and_then(|stored| self.route.position(stored));
         let facts = self.gather_facts(stored.is_some(), position.as_ref()).await?;
+        if let Some(stored) = position.as_ref().filter(|stored| stored.loss != facts.loss) {
+            let mut marked = stored.clone();
+            marked.loss.clone_from(&facts.loss);
+            target.amend(stored, marked).await?;
+        }
+        self.unrecorded_loss = None;
+        let intact_at = position.as_ref().filter(|_| facts.loss.is_none()).map(|position| position.revision);
+        let comparison = |reason| Comparison { reason, intact_at, begun: None, refusal: None };
         let (position, snapshot) = match decide(facts) {
-            Decision::Refuse(message) => return Err(Error::new(ErrorKind::NotEmpty, message).into()),
-            Decision::Compare(reason) => self.copy(target, None, reason).await?,
-            Decision::Resume(begun) if begun.copied.is_some() => {
-                self.copy(target, Some(self.route.upgrade(begun)), MirrorReason::Resumed).await?
+            Decision::Refuse(refusal) => {
+                self.copy(target, Comparison { refusal: Some(&refusal), ..comparison(refusal.reason()) }).await?
             }
-            Decision::Resume(position) => {
-                let upgraded = self.route.upgrade(position);
-                if position.is_from_older_release() {
-                    target.amend(&upgraded).await?;
+            Decision::Compare(reason) => self.copy(target, comparison(reason)).await?,
+            Decision::Resume(stored) if stored.copied.is_some() => {
+                let begun = Some(self.route.upgrade(stored));
+                self.copy(target, Comparison { begun, ..comparison(MirrorReason::Resumed) }).await?
+            }
+            Decision::Resume(stored) => {
+                if stored.is_from_older_release() {
+                    target.amend(stored, self.route.upgrade(stored)).await?;
                 }
-                (upgraded, None)
+                (self.route.upgrade(stored), None)
             }
         };
+        if !self.has_warned_of_two_way && two_way::is_suspected(&self.route).await.unwrap_or(false) {
+            self.has_warned_of_two_way = true;
+            tracing::warn!(
+                target: "kvdb::notice",
+                "another mirror seems to copy the target back to the source; two-way mirroring is unsupported, because \
+                 writes circulate forever and overwrite newer ones. Stop one of the mirrors"
+            );
+        }
         self.follow(target, position, snapshot, lock).await
     }
 
@@ -168,6 +204,7 @@ impl Run {
         let mut facts = Facts {
             stored: if is_stored { Stored::OtherSource } else { Stored::Nothing },
             pending_comparison: self.pending_comparison,
+            may_compare: self.settings.compare,
             may_delete: self.settings.delete,
             source_has_history: self.route.source_has_history(),
             target_trims: self.route.target_trims(),
@@ -175,13 +212,26 @@ impl Run {
         };
         let Some(position) = position else { return Ok(facts) };
         facts.stored = Stored::Position(position);
-        if facts.source_has_history {
-            let copied = position.revision;
-            let now = present(&self.route.from, &self.route.prefix).await?;
-            facts.loss = (copied > now).then(|| format!("the source went back from revision {copied} to {now}"));
-            facts.is_target_empty = self.route.is_target_empty().await?;
-        }
+        facts.loss = self.find_loss(position).await?;
+        facts.is_target_empty = facts.source_has_history && self.route.is_target_empty().await?;
         Ok(facts)
+    }
+
+    /// Returns the proof of a loss that the position has recorded, that this run has seen, or that the source gives now.
+    async fn find_loss(&mut self, position: &Position) -> Result<Option<String>> {
+        if position.loss.is_none() && self.unrecorded_loss.is_none() {
+            self.unrecorded_loss = loss::since(&self.route, position.revision).await?;
+        }
+        Ok(position.loss.clone().or_else(|| self.unrecorded_loss.clone()))
+    }
+
+    /// Ends the pass if the source has lost data since this revision. Reads and watches are retried across an outage, so they
+    /// can reach another store than the previous check did.
+    pub(super) async fn check_source(&mut self, intact_at: Revision) -> Result<(), Stop> {
+        match loss::since(&self.route, intact_at).await? {
+            Some(proof) => Err(Stop::Loss(proof)),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn enter(&mut self, stage: MirrorStage) {
@@ -201,6 +251,8 @@ impl Run {
 pub(super) enum Stop {
     /// The source cannot be followed from the position: all keys must be compared.
     Compare(MirrorReason),
+    /// The source has lost data, and this is the proof.
+    Loss(String),
     Failed(Error),
 }
 
@@ -211,17 +263,23 @@ impl From<Error> for Stop {
 }
 
 /// Converts an error of the source. A gap in its history leads to a comparison.
-pub(super) fn compare_on_gap(error: Error) -> Stop {
+pub(super) fn stop_for_source_error(error: Error) -> Stop {
+    if let Some(proof) = loss::in_error(&error) {
+        return Stop::Loss(proof);
+    }
     match error.kind() {
-        ErrorKind::Compacted { .. } => Stop::Compare(MirrorReason::Compacted),
-        ErrorKind::FutureRevision { .. } => Stop::Compare(MirrorReason::Restored),
+        ErrorKind::Compacted { .. } | ErrorKind::FutureRevision { .. } => Stop::Compare(MirrorReason::Compacted),
         _ => Stop::Failed(error),
     }
 }
 
 /// Converts an error in reading the source's names at a past revision. A clash may have been resolved since then.
-pub(super) fn compare_on_clash(error: Error) -> Stop {
-    if error == ErrorKind::InvalidArgument { Stop::Compare(MirrorReason::NameClash) } else { compare_on_gap(error) }
+pub(super) fn stop_for_names_error(error: Error) -> Stop {
+    if error == ErrorKind::InvalidArgument {
+        Stop::Compare(MirrorReason::NameClash)
+    } else {
+        stop_for_source_error(error)
+    }
 }
 
 /// Returns whether the mirror can continue from its position. The position shows whether a failed write was applied.

@@ -36,12 +36,14 @@ pub(super) struct Tail {
     whole: Portion,
     /// The newest revision that the watch has reached.
     newest: Revision,
+    /// Whether the watch has bridged a gap. The reader resets it.
+    pub(super) has_resynced: bool,
 }
 
 impl Tail {
     pub(super) fn new(watch: Watch, ordered: bool, room: &Room) -> Self {
         let (part, whole, newest) = (Portion::default(), Portion::default(), watch.revision());
-        Self { watch, ordered, room: room.clone(), peeked: None, part, whole, newest }
+        Self { watch, ordered, room: room.clone(), peeked: None, part, whole, newest, has_resynced: false }
     }
 
     /// Waits for the first change. Returns it together with those that follow without a wait, as long as one commit has
@@ -62,12 +64,13 @@ impl Tail {
             let (pair, value) = match &event {
                 Event::Put(pair) => (pair, Some(pair.value.clone())),
                 Event::Delete(pair) | Event::Expire(pair) => (pair, None),
-                // The source was restored, or has lost its data. The deletions before this event must not be applied.
+                // The source may have lost data, so the deletions before this event must not be applied.
                 Event::Resynced { revision, .. } if *revision < self.newest => {
-                    let message = "the source has gone back to an older state";
-                    return Err(Error::new(ErrorKind::FutureRevision { current: *revision }, message));
+                    let message = "the watch has gone back to an older revision";
+                    return Err(Error::new(ErrorKind::Compacted { oldest: *revision }, message));
                 }
                 Event::Progress(revision) | Event::Synced(revision) | Event::Resynced { revision, .. } => {
+                    self.has_resynced |= matches!(event, Event::Resynced { .. });
                     self.newest = self.newest.max(*revision);
                     self.part.reached = self.part.reached.max(*revision);
                     match self.close() {

@@ -1,6 +1,7 @@
 //! The target store. Changes and the position are written in one commit, with conditions so that only one mirror writes.
 
 use super::batch::{Batch, Room};
+use super::decision::COMPARE_ADVICE;
 use super::position::Position;
 use super::route::Route;
 use crate::engine::for_recipes::directory;
@@ -53,9 +54,8 @@ impl Target {
     }
 
     /// Rewrites the position without counting that as a commit of the mirror.
-    pub(super) async fn amend(&mut self, position: &Position) -> Result<()> {
-        let mut position = position.clone();
-        position.committed = Some(self.kept.written);
+    pub(super) async fn amend(&mut self, stored: &Position, mut position: Position) -> Result<()> {
+        position.committed = stored.committed.or(Some(self.kept.written));
         self.commit(&Batch::default(), &position).await
     }
 
@@ -70,7 +70,9 @@ impl Target {
         if !batch.fits(&self.room)
             && let Some((key, value)) = batch.only()
         {
-            self.alone(key, value).await?;
+            self.alone(key, value)
+                .await
+                .map_err(|error| if is_rejection(&error) { rejected(error, key) } else { error })?;
             ops.clear();
         }
         let mut size = ops.len();
@@ -81,9 +83,31 @@ impl Target {
                 // A store may also limit the bytes of the values that one commit replaces.
                 Err(error) if size > 1 && matches!(error.kind(), ErrorKind::TooLarge { .. }) => size /= 2,
                 Ok(()) if !is_last => drop(ops.drain(..size)),
+                Err(error) if is_rejection(&error) => {
+                    ops.truncate(size);
+                    return Err(self.name_rejected_key(error, &ops).await);
+                }
                 result => return result,
             }
         }
+    }
+
+    /// A backend rejects a transaction as a whole, but it also rejects a read of the key whose name is the cause.
+    async fn name_rejected_key(&self, error: Error, ops: &[TxnOp]) -> Error {
+        if let Some(key) = error.key().map(str::to_owned) {
+            return rejected(error, &key);
+        }
+        for key in ops.iter().map(TxnOp::key) {
+            if ops.len() == 1 {
+                return rejected(error, key);
+            }
+            match self.to.get_opts(key, GetOptions::default()).await {
+                Ok(_) => {}
+                Err(error) if is_rejection(&error) => return rejected(error, key),
+                Err(_) => break,
+            }
+        }
+        error
     }
 
     /// Each write renews the position's key, so that an earlier one fails if it arrives late.
@@ -135,4 +159,13 @@ impl Target {
         let seen = other.engine().peek(&self.lock.key).await?;
         Ok(seen.is_some_and(|(_, token)| token == self.lock.written))
     }
+}
+
+fn is_rejection(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::TooLarge { .. } | ErrorKind::InvalidArgument)
+}
+
+/// Correcting the source is not enough, because a run that resumes reads the same revision again.
+fn rejected(error: Error, key: &str) -> Error {
+    error.with_key(key).with_advice(&format!("after you delete or correct this key in the source, {COMPARE_ADVICE}"))
 }
