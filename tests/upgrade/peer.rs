@@ -37,6 +37,7 @@ fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     match error.downcast_ref::<Error>().map(Error::kind) {
         Some(ErrorKind::LockTimeout { holder: Some(holder) }) => format!("held by {holder}"),
         Some(ErrorKind::AlreadyExists | ErrorKind::Modified) => "conflict".to_owned(),
+        Some(ErrorKind::NotEmpty) => format!("refused: {error}"),
         Some(ErrorKind::LockLost) => "lock lost".to_owned(),
         _ => format!("error: {}", error.to_string().escape_debug()),
     }
