@@ -3,7 +3,7 @@
 #![allow(clippy::print_stdout, reason = "`--nocapture` shows the counts")]
 
 use kvdb::prelude::*;
-use kvdb::recipes::Queue;
+use kvdb::recipes::{JobState, LockInspector, Queue};
 use kvdb_servers::Proxy;
 use kvdb_testsuite::{Proof, ensure, ensure_eq};
 use libtest_mimic::{Failed, Trial};
@@ -17,6 +17,7 @@ pub fn tests(stores: &[&str]) -> Vec<Trial> {
     for store in network::names().filter(|store| stores.contains(store)) {
         tests.push(metered("queue costs: a job of a long backlog takes under 20 kB", store, long_backlog));
         tests.push(metered("queue costs: a limited list reads only its values", store, limited_list));
+        tests.push(metered("queue costs: a producer does not multiply the bytes of reading a backlog", store, beside_a_producer));
     }
     tests
 }
@@ -78,6 +79,45 @@ async fn long_backlog(store: Metered) -> Proof {
     let bytes = (store.bytes() - before) / jobs;
     println!("backlog {backlog}: {bytes} bytes a job");
     ensure!(bytes < 20_000, "{bytes} bytes a job");
+    Ok(())
+}
+
+/// Returns the bytes of each way to read a backlog.
+async fn reading_costs(store: &Metered) -> Proof<Vec<(&'static str, u64)>> {
+    let mut costs = Vec::new();
+    for name in ["stats", "ls", "locks", "a new worker"] {
+        let queue = Queue::new(&store.kv, "q");
+        let before = store.bytes();
+        match name {
+            "stats" => drop(queue.stats().await?),
+            "ls" => drop(queue.jobs(JobState::Waiting, 100).await?),
+            "locks" => drop(LockInspector::new(&store.kv).other_domains().await?),
+            _ => queue.next().await?.finish().await?,
+        }
+        costs.push((name, store.bytes() - before));
+    }
+    Ok(costs)
+}
+
+async fn beside_a_producer(store: Metered) -> Proof {
+    /// Covers a keep-alive or a further connection, which matter only beside the cheapest calls.
+    const NOISE: u64 = 16_000;
+    fill(&store.direct, backlog(1000), 200).await?;
+    reading_costs(&store).await?;
+    let queue = Queue::new(&store.direct, "q");
+    let producer = tokio::spawn(async move {
+        for _ in 0..backlog(1000) / 2 {
+            queue.put("job").await.unwrap();
+        }
+    });
+    let busy = reading_costs(&store).await?;
+    producer.abort();
+    // Measured last, so that the growth of the backlog does not count.
+    let quiet = reading_costs(&store).await?;
+    for ((name, busy), (_, quiet)) in busy.into_iter().zip(quiet) {
+        println!("{name}: {busy} bytes beside a producer and {quiet} without, ratio {:.2}", busy as f64 / quiet as f64);
+        ensure!(busy <= quiet * 3 / 2 + NOISE, "{name}: {busy} bytes instead of {quiet}");
+    }
     Ok(())
 }
 

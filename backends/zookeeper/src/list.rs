@@ -34,7 +34,7 @@ pub(crate) struct Reading {
     value_nodes: BTreeSet<String>,
     /// The newest zxid of any node.
     pub(crate) newest: i64,
-    /// The read found directories or value nodes that were not known.
+    /// The read is incomplete: it found a new directory, or a new value node whose value is wanted.
     pub(crate) unknown: bool,
 }
 
@@ -137,7 +137,9 @@ pub(crate) async fn read(
             continue;
         };
         reading.newest = reading.newest.max(stat.pzxid);
-        reading.unknown |= known.take_up(range, directory, &children);
+        let directories_before = known.directories.len();
+        let has_new_nodes = known.take_up(range, directory, &children);
+        reading.unknown |= if values { has_new_nodes } else { known.directories.len() > directories_before };
         let listed = children.iter().filter(|name| path::is_value_node(name));
         reading.value_nodes.extend(listed.map(|name| path::child(directory, name)));
         if known.layout.is_plain(directory)
