@@ -15,9 +15,10 @@ use crate::client::reply;
 use crate::error::{contention, explain, lease_gone, mismatched, unanswered};
 use crate::layout::{Layout, RESERVED};
 use crate::lease::Hold;
+use crate::parents::{self, Removal};
+use crate::path;
 use crate::plan::{self, Act, Plan, Role, Step, Under, View};
 use crate::view::Fresh;
-use crate::{parents, path};
 
 /// How often a batch is planned again. That is needed when another client changed one of its keys, or a key with the
 /// same generation node, in between.
@@ -120,6 +121,7 @@ impl Shared {
         let (mut no_probes, mut denied) = (false, BTreeSet::new());
         let mut writer = client.writer().await?;
         let mut anchors = Anchors::new(client);
+        let mut removal = Removal::WhenEmpty;
         for _ in 0..ROUNDS {
             let (mut view, shown) = match known.take() {
                 Some(known) => known,
@@ -134,7 +136,8 @@ impl Shared {
             let steps = match plan::plan(self.layout(), batch, &view, under)? {
                 Plan::Steps(steps) => steps,
                 Plan::MissingGeneration(generation) => {
-                    denied.extend(parents::create(client, &[], &[&generation], &self.sessions.settings).await?);
+                    let settings = &self.sessions.settings;
+                    denied.extend(parents::create(client, &[], &[&generation], Removal::AfterUse, settings).await?);
                     continue;
                 }
                 Plan::Conflict { surely: true } => return Ok(Outcome::Conflict),
@@ -159,7 +162,7 @@ impl Shared {
                 continue;
             }
             if view.generations.values().any(Option::is_none) {
-                denied.extend(self.create_parents(client, &steps).await?);
+                denied.extend(self.create_parents(client, &steps, &mut removal).await?);
                 if view.denied != denied {
                     continue;
                 }
@@ -200,7 +203,7 @@ impl Shared {
                     known = Some((view, shown));
                 }
                 Verdict::MissingParent => {
-                    denied.extend(self.create_parents(client, &steps).await?);
+                    denied.extend(self.create_parents(client, &steps, &mut removal).await?);
                     known = Some((view, shown));
                 }
             }
@@ -209,12 +212,14 @@ impl Shared {
     }
 
     /// Creates the parent nodes and generation nodes that these steps need. Returns the denied generation nodes.
-    async fn create_parents(&self, client: &Client, steps: &[Step]) -> Result<Vec<String>> {
+    async fn create_parents(&self, client: &Client, steps: &[Step], removal: &mut Removal) -> Result<Vec<String>> {
         let creates = steps.iter().filter(|step| matches!(step.act, Act::Create { .. }));
         let value_nodes: Vec<&str> = creates.map(|step| step.path.as_str()).collect();
         let generations = steps.iter().filter(|step| step.role == Role::Generation);
         let own: Vec<&str> = generations.map(|step| step.path.as_str()).collect();
-        parents::create(client, &value_nodes, &own, &self.sessions.settings).await
+        // If a commit gets here again, the servers have probably removed its first parents.
+        let removal = std::mem::replace(removal, Removal::AfterUse);
+        parents::create(client, &value_nodes, &own, removal, &self.sessions.settings).await
     }
 
     fn multi<'a>(&self, client: &'a Client, steps: &[Step]) -> Result<(MultiWriter<'a>, usize)> {

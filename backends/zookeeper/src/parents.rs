@@ -5,12 +5,21 @@ use std::collections::BTreeSet;
 use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _, err};
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::Call;
-use zookeeper::{Acls, Client, CreateMode, CreateOptions, Error as Cause};
+use zookeeper::{Acls, Client, CreateMode, CreateOptions, Error as Cause, MultiWriteError};
 
 use crate::client::Settings;
 use crate::error::explain;
 use crate::layout::RESERVED;
 use crate::path;
+
+/// When the servers may remove a new container. They keep one that has never had a child (`ContainerManager.getCandidates`).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Removal {
+    /// Whenever it is empty, so that a refused write leaves nothing behind.
+    WhenEmpty,
+    /// Only after its first child, so that the write cannot lose the race with the removal.
+    AfterUse,
+}
 
 /// Creates the parent nodes of `value_nodes` as containers, which the servers remove once they are empty. Also creates
 /// `generations` and their barriers, which stay. All requests are sent at once. If a parent disappears meanwhile, that
@@ -22,6 +31,7 @@ pub(crate) async fn create(
     client: &Client,
     value_nodes: &[&str],
     generations: &[&str],
+    removal: Removal,
     settings: &Settings,
 ) -> Result<Vec<String>> {
     let barriers: BTreeSet<String> = generations.iter().map(|node| path::barrier_beside(node)).collect();
@@ -41,7 +51,15 @@ pub(crate) async fn create(
     let mode = |path: &str| if settings.layout.is_plain(path) { &stays } else { &container };
     let wanted = directories.into_iter().map(|path| (path, mode(path))).chain(own.iter().map(|path| (*path, &stays)));
     let create = |path, options| match settings.layout.is_plain(path) {
-        true => create_unseen(client, path, options),
+        true => create_unseen(client, path, "=", options).map_err(Cause::from).boxed(),
+        false if removal == Removal::WhenEmpty && !own.contains(&path) => {
+            let created = create_unseen(client, path, "==", options).map(|created| match created {
+                // Only the child was refused. The caller's next attempt does without it.
+                Err(MultiWriteError::OperationFailed { index: 1.., .. }) => Ok(()),
+                created => created.map_err(Cause::from),
+            });
+            created.boxed()
+        }
         false => client.create(path, b"", options).map_ok(drop).boxed(),
     };
     let requests: Vec<_> = wanted.map(|(path, options)| (path, create(path, options))).collect();
@@ -71,22 +89,22 @@ pub(crate) async fn create(
     Ok(denied)
 }
 
-/// Creates a parent node of the plain layout. Lists never show it, not even before its first key exists, because it has
-/// had a child.
+/// Creates a parent node that has already had a child. Lists of the plain layout never show such a node, and the servers
+/// remove such a container. With `suffix`, the child's name must not be that of a key in its layout.
 fn create_unseen<'a>(
     client: &'a Client,
     path: &'a str,
+    suffix: &str,
     options: &'a CreateOptions<'a>,
-) -> BoxFuture<'a, std::result::Result<(), Cause>> {
-    // No key can have this name.
-    let child = format!("{path}/{RESERVED}=");
+) -> BoxFuture<'a, std::result::Result<(), MultiWriteError>> {
+    let child = format!("{path}/{RESERVED}{suffix}");
     let mut writer = client.new_multi_writer();
     let added = writer
         .add_create(path, b"", options)
         .and_then(|()| writer.add_create(&child, b"", options))
         .and_then(|()| writer.add_delete(&child, None));
     match added {
-        Ok(()) => writer.commit().map_ok(drop).map_err(Cause::from).boxed(),
-        Err(cause) => err(cause).boxed(),
+        Ok(()) => writer.commit().map_ok(drop).boxed(),
+        Err(source) => err(MultiWriteError::RequestFailed { source }).boxed(),
     }
 }

@@ -94,3 +94,30 @@ async fn a_write_whose_reply_is_lost_is_ambiguous_and_a_read_is_safe() {
     let error = store.get(&key, &Read::default()).await.unwrap_err();
     assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, kvdb_core::Retry::Safe));
 }
+
+#[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
+async fn a_refused_write_leaves_no_parent() {
+    let store = open().await;
+    let prefix = prefix();
+    let taken = Key::from(format!("{prefix}taken"));
+    drop(written(&store, vec![], put(&taken, "1")).await);
+    for user in 0..10 {
+        let key = Key::from(format!("{prefix}users/{user}/name"));
+        let guards = vec![Guard::Absent(key.clone()), Guard::Absent(taken.clone())];
+        assert!(matches!(commit(&store, guards, vec![put(&key, "1"), put(&taken, "2")]).await, Outcome::Conflict));
+    }
+    let other = stranger().await;
+    let directory = format!("/{prefix}users");
+    until("the parents are gone", async || other.check_stat(&directory).await.unwrap().is_none()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
+async fn a_write_succeeds_although_the_server_removes_empty_parents_faster() {
+    let own = ZooKeeper::start(ZooKeeperSetup::default().container_check_ms(10).client_proxy()).unwrap();
+    let store = open_at(&own.endpoints(), &patient()).await;
+    own.member(0).unwrap().client_proxy().unwrap().delay(Duration::from_millis(100));
+    let batch = Batch { guards: vec![], ops: vec![put(&"a/b/c".into(), "1")] };
+    assert!(matches!(store.commit(&batch).await.unwrap(), Outcome::Committed { .. }));
+}
