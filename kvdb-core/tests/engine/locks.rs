@@ -6,7 +6,7 @@ use kvdb_core::prelude::*;
 use kvdb_core::{Backend, Batch, CallOptions, Key, KeyRange, Kvdb, Op, Options, Scan};
 use tokio::task::JoinHandle;
 
-use crate::common::{Plan, backend, lacking, open, soon, until};
+use crate::common::{Plan, backend, lacking, lost_request, open, soon, until};
 
 /// The keys of all waiters.
 async fn waiters(store: &Arc<dyn Backend>) -> Vec<String> {
@@ -171,4 +171,36 @@ async fn the_holder_of_a_name_that_is_too_long_is_not_requested() {
     let kv = open(backend(), &Options::new());
     let limit = kv.limits().key_bytes;
     assert_eq!(*kv.lock_holder(&"x".repeat(limit)).await.unwrap_err().kind(), ErrorKind::TooLarge { limit });
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_keys_do_not_pile_up_beside_a_holder() {
+    for end in ["release", "revoke", "close"] {
+        let [own, store] = crate::common::two_backends();
+        let plan = Plan::over(own);
+        let kv = plan.handle();
+        let holder = kv.lock("leader").await.unwrap();
+        let page = store.list(&KeyRange::all(), &Scan::default()).next().await.unwrap().unwrap();
+        let lease = page.entries[0].lease.clone().unwrap();
+        for _ in 0..700 {
+            plan.then("native_txn", 1, lost_request);
+            kv.lock("job").await.unwrap().release().await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let left = waiters(&store).await.len();
+        assert!((200..300).contains(&left), "{left} keys");
+        kv.put("a", "1").fenced_by(&holder).await.unwrap();
+        match end {
+            "release" => {
+                holder.release().await.unwrap();
+                tokio::time::sleep(Duration::from_secs(60)).await;
+            }
+            "revoke" => {
+                kv.lease_revoke(&lease, CallOptions::default()).await.unwrap();
+                assert_eq!(holder.valid_until(), None);
+            }
+            _ => kv.close().await.unwrap(),
+        }
+        assert_eq!(waiters(&store).await.len(), 0, "{end}");
+    }
 }

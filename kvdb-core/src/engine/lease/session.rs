@@ -23,6 +23,10 @@ use crate::engine::slot::Slot;
 use crate::types::Mutex;
 use crate::{Error, ErrorKind, Key, LeaseId, Result};
 
+/// After this many cancel keys, new locks get a new lease. The keys end only with their lease, which one long-lived holder keeps
+/// alive, and stores limit the keys of a lease.
+const MAX_CANCEL_KEYS: usize = 256;
+
 /// A lease that is kept alive.
 ///
 /// It is lost when the store reports that, or when a TTL has passed since the last successful keep-alive was *sent*: the
@@ -38,10 +42,12 @@ pub(crate) struct LeaseSession {
     expires: Mutex<Instant>,
     lost: Latch,
     users: AtomicUsize,
+    cancel_keys: AtomicUsize,
     keys: Arc<LeaseKeys>,
 }
 
-/// The sessions of a handle by TTL and number: 0 is shared, 1 is shared and has a lock delay, any other is dedicated.
+/// The sessions of a handle by TTL and number: 0 is shared, 1 is shared and has a lock delay, any other is dedicated
+/// or retired. A retired session keeps its locks, but gets no new ones.
 /// The map is never locked across an await.
 /// A slot is locked while its lease is being granted, so that two locks share one grant.
 #[derive(Default)]
@@ -125,8 +131,9 @@ impl LeaseSession {
         self.lost.wait().await;
     }
 
-    /// Protects a key from being deleted as a stray, until the lease ends.
-    pub(crate) fn keep_key(&self, key: Key) {
+    /// Protects a cancel key from being deleted as a stray, until the lease ends.
+    pub(crate) fn keep_cancel_key(&self, key: Key) {
+        self.cancel_keys.fetch_add(1, Ordering::Relaxed);
         self.keys.attach(key);
     }
 
@@ -217,6 +224,14 @@ impl Sessions {
         slots.retain(|_, slot| {
             Arc::strong_count(slot) > 1 || slot.value.try_lock().is_ok_and(|session| session.is_some())
         });
+        let cancel_keys =
+            |slot: &SessionSlot| Some(slot.value.try_lock().ok()?.as_ref()?.cancel_keys.load(Ordering::Relaxed));
+        if slots.get(&(ttl, number)).and_then(cancel_keys) >= Some(MAX_CANCEL_KEYS)
+            && let Some(unused) = (2..=u64::MAX).find(|unused| !slots.contains_key(&(ttl, *unused)))
+            && let Some(retired) = slots.remove(&(ttl, number))
+        {
+            slots.insert((ttl, unused), retired);
+        }
         Arc::clone(slots.entry((ttl, number)).or_default())
     }
 
@@ -292,6 +307,7 @@ impl Leases {
             expires: Mutex::new(later_than(sent, granted)),
             lost: Latch::default(),
             users: AtomicUsize::new(1),
+            cancel_keys: AtomicUsize::new(0),
             keys,
         });
         let keep_alive = Arc::clone(&session).keep_alive(Arc::downgrade(self), Arc::clone(&slot));

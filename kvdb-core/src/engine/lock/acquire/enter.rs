@@ -228,7 +228,7 @@ impl Request {
             return Ok(Some(entry));
         }
         // The attempt may still be on its way. Its cancel key makes it fail; the next one has other keys.
-        session.keep_key(keys.cancel.clone());
+        session.keep_cancel_key(keys.cancel.clone());
         leases.cleanup.commit(cancel(keys.clone(), session));
         // That fails if the lease has ended, which leaves the claim.
         leases.cleanup.delete_claim(keys.waiter.clone());
