@@ -111,8 +111,8 @@ fn explain(error: ConnectError) -> Error {
         return error.into();
     }
     let message = format!(
-        "the server closed the new connection: it is not serving, or this host has all connections that its `maxClientCnxns` \
-         allows, 60 by default ({error})"
+        "the server closed the new connection: it is not serving, its port expects TLS (`zk+https://`), or this host has all \
+         connections that its `maxClientCnxns` allows, 60 by default ({error})"
     );
     Error::new(ErrorKind::Unavailable, message)
 }

@@ -27,7 +27,8 @@ pub(crate) fn explain(call: Call, cause: Cause) -> Error {
         Cause::NoHosts | Cause::Timeout => (
             K::Unavailable,
             NotDone,
-            "no server can be reached, or this host has all connections that the servers' `maxClientCnxns` allows",
+            "no server can be reached, the ports expect TLS (`zk+https://`), or this host has all connections that the \
+             servers' `maxClientCnxns` allows",
         ),
         Cause::NoAuth => (K::PermissionDenied, Refused, "the user may not do this with the znode"),
         Cause::AuthFailed => (K::Unauthenticated, Refused, "the servers no longer accept the login of the session"),

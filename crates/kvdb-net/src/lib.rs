@@ -48,4 +48,6 @@ pub use pages::{list, pages};
 pub use pem::read_pem;
 pub use pool::{Candidate, Pool, Server};
 pub use range::{Newest, common_prefix, half_open, key_of, successor};
+#[doc(hidden)] // For the backends of this workspace.
+pub use renewed::Renewed;
 pub use tls::{TlsOptions, provider, tls_problem, without_tls};

@@ -1,5 +1,6 @@
 //! Certificates that are renewed while the process runs, as cert-manager and Vault do.
 
+use std::collections::BTreeMap;
 use std::fmt;
 #[cfg(unix)]
 use std::os::unix::fs::MetadataExt as _;
@@ -7,12 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use kvdb_core::Result;
+use kvdb_core::{Error, Result};
 
 use crate::locked;
 
 /// The content of some files. When one of them has changed, they are read again.
-pub(crate) struct Renewed<T> {
+#[doc(hidden)]
+pub struct Renewed<T> {
     files: Vec<PathBuf>,
     read: Box<dyn Fn() -> Result<Arc<T>> + Send + Sync>,
     /// When the files were last modified, and what they contained.
@@ -21,7 +23,7 @@ pub(crate) struct Renewed<T> {
 
 impl<T> Renewed<T> {
     /// Reads the files.
-    pub(crate) fn new(files: &[&Path], read: impl Fn() -> Result<Arc<T>> + Send + Sync + 'static) -> Result<Self> {
+    pub fn new(files: &[&Path], read: impl Fn() -> Result<Arc<T>> + Send + Sync + 'static) -> Result<Self> {
         let files: Vec<PathBuf> = files.iter().map(|file| file.to_path_buf()).collect();
         // The times are taken before the files are read, so that a change in between is noticed later.
         let modified = modified(&files);
@@ -30,21 +32,30 @@ impl<T> Renewed<T> {
     }
 
     /// Returns the content of the files. If they are being replaced or cannot be read, returns their last content.
-    pub(crate) fn current(&self) -> Arc<T> {
+    pub fn current(&self) -> Arc<T> {
         let modified = modified(&self.files);
         let mut current = locked(&self.current);
         if current.0 != modified {
             match (self.read)() {
                 Ok(renewed) => *current = (modified, renewed),
-                Err(error) => tracing::warn!(%error, "the changed TLS files cannot be used; the old ones stay in use"),
+                Err(error) => warn_once(&self.files, modified, &error),
             }
         }
         Arc::clone(&current.1)
     }
 }
 
+/// Warns once for each state of the files, however many connections and handles read them.
+fn warn_once(files: &[PathBuf], state: Vec<Option<Stamp>>, error: &Error) {
+    static REPORTED: Mutex<BTreeMap<Vec<PathBuf>, Vec<Option<Stamp>>>> = Mutex::new(BTreeMap::new());
+    if locked(&REPORTED).insert(files.to_vec(), state.clone()) != Some(state) {
+        let cause = error.message();
+        tracing::warn!(target: "kvdb::notice", %error, "the changed TLS files cannot be used; the old ones stay in use: {cause}");
+    }
+}
+
 /// Identifies one state of a file. A new file can have the time of the old one, and `chmod` can make a file readable.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 struct Stamp {
     modified: Option<SystemTime>,
     #[cfg(unix)]

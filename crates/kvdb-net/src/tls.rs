@@ -107,9 +107,9 @@ impl<'a> TlsOptions<'a> {
             (None, None) => None,
             (Some(certificate), Some(key)) => Some((certificate, key)),
             (Some(_), None) => {
-                return Err(
-                    invalid("`cert_file` needs its private key: set `cert_key_file`").with_detail(NoCertificate)
-                );
+                let message = "`cert_file` needs its private key: set `cert_key_file`. If the file is the server's CA, pass \
+                               it as `ca_file` instead";
+                return Err(invalid(message).with_detail(NoCertificate));
             }
             (None, Some(_)) => {
                 return Err(

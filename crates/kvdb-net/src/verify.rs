@@ -168,15 +168,24 @@ impl Authorities {
         Ok(ServerCertVerified::assertion())
     }
 
-    /// Warns if the entries that the server's chain leads to have all expired. Other entries of a bundle do not matter.
+    /// Warns if the server's chain is trusted only because of an expired entry. Other entries of a bundle do not matter.
     fn warn_if_expired(&self, server: Presented<'_>) {
-        let chain: Vec<_> =
-            server.intermediates.iter().chain([server.end_entity]).filter_map(|der| Certificate::parse(der)).collect();
-        let used = self.certificates.iter().filter(|known| chain.iter().any(|link| link.issuer == known.subject));
-        if let Some(newest) = used.max_by_key(|known| known.validity.1)
-            && check_use(newest, server.now) == Err(CertificateError::Expired)
-        {
-            let name = newest.common_name().unwrap_or_default();
+        let is_expired =
+            |certificate: &Certificate| check_use(certificate, server.now) == Err(CertificateError::Expired);
+        let mut unused: Vec<_> = server.intermediates.iter().filter_map(|der| Certificate::parse(der)).collect();
+        let mut links = Vec::from_iter(Certificate::parse(server.end_entity));
+        let mut expired = None;
+        while let Some(link) = links.pop() {
+            for known in self.certificates.iter().filter(|known| known.subject == link.issuer) {
+                if !is_expired(known) {
+                    return;
+                }
+                expired = Some(known);
+            }
+            links.extend(unused.extract_if(.., |next| next.subject == link.issuer && !is_expired(next)));
+        }
+        if let Some(expired) = expired {
+            let name = expired.common_name().unwrap_or_default();
             self.expiry_warning.call_once(|| {
                 tracing::warn!(target: "kvdb::notice", "the certificate {name:?} in `ca_file` has expired, but is still trusted: renew it");
             });

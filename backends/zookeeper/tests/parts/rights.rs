@@ -137,3 +137,33 @@ async fn without_ca_file_the_authorities_of_the_system_are_trusted() {
     let said = String::from_utf8_lossy(&trusting.stdout);
     assert!(trusting.status.success() && said.contains("1 passed"), "{said}");
 }
+
+#[tokio::test]
+#[ignore = "needs ZooKeeper: ./test zookeeper"]
+async fn renewed_certificates_are_used_after_the_connection_breaks() {
+    // Each server has its own CA, so neither side of the new one accepts the old files.
+    let [old, new] = [0, 1].map(|_| ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Mutual)).unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let install = |server: &ZooKeeper| {
+        let copy = |from, name| Some(directory.path().join(name)).inspect(|to| _ = std::fs::copy(from, to).unwrap());
+        let certs = server.certs().unwrap();
+        ZooKeeperConfig {
+            ca_file: copy(certs.ca(), "ca"),
+            cert_file: copy(certs.client_files().cert, "cert"),
+            cert_key_file: copy(certs.client_files().key, "key"),
+            dial_timeout: SOON / 3,
+            session_timeout: SOON * 2 / 3,
+            ..ZooKeeperConfig::default()
+        }
+    };
+    let proxy = Proxy::start(old.member(0).unwrap().port()).unwrap();
+    let store = open_at(&[format!("https://127.0.0.1:{}", proxy.port())], &install(&old)).await;
+    get(&store, &"k".into()).await;
+    install(&new);
+    proxy.redirect(new.member(0).unwrap().port());
+    until("the store replies", async || store.get(&"k".into(), &Read::default()).await.is_ok()).await;
+
+    let plain = open_at(&[format!("127.0.0.1:{}", proxy.port())], &patient()).await;
+    let error = plain.get(&"k".into(), &Read::default()).await.unwrap_err();
+    assert!(error.message().contains("zk+https"), "{error}");
+}

@@ -74,7 +74,8 @@ impl Handshake {
         client.time_provider = Arc::new(Year(self.year));
         let provider = provider().unwrap();
         let key = provider.key_provider.load_private_key(PrivateKeyDer::from_pem_file(file(self.key)).unwrap());
-        let identity = CertifiedKey::new(vec![CertificateDer::from_pem_file(crt(certificate)).unwrap()], key.unwrap());
+        let chain = CertificateDer::pem_file_iter(crt(certificate)).unwrap().map(|der| der.unwrap());
+        let identity = CertifiedKey::new(chain.collect(), key.unwrap());
         let mut refusals = Vec::new();
         for version in [&TLS12, &TLS13] {
             let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -233,6 +234,31 @@ async fn an_expired_ca_is_accepted_with_one_warning() {
     for (certificate, authority, count) in [("cured", "ca", 0), ("by-brief", "brief", 1)] {
         assert_eq!(USUAL.refusal(certificate, Name(authority).config()).await, None);
         assert_eq!(warnings::take(&["expired", authority]), count);
+    }
+}
+
+#[tokio::test]
+async fn an_expired_intermediate_beside_its_root_gets_a_warning_if_the_chain_needs_it() {
+    warnings::collect();
+    for (certificate, count) in [("by-brief", 1), ("chain", 1), ("chain-renewed", 0)] {
+        assert_eq!(USUAL.refusal(certificate, Name("bundle").config()).await, None);
+        assert_eq!(warnings::take(&["expired", "brief"]), count, "{certificate}");
+    }
+}
+
+#[tokio::test]
+async fn each_unusable_state_of_a_file_gets_one_warning() {
+    warnings::collect();
+    let directory = tempfile::tempdir().unwrap();
+    let ca = directory.path().join("ca");
+    fs::copy(crt("ca"), &ca).unwrap();
+    let configs = [0, 1].map(|_| TlsOptions { ca_file: Some(&ca), ..TlsOptions::default() }.client_config().unwrap());
+    for _ in 0..2 {
+        tempfile::NamedTempFile::new_in(&directory).unwrap().persist(&ca).unwrap();
+        for config in &configs {
+            assert_eq!(USUAL.refusal("cured", config.clone()).await, None);
+        }
+        assert_eq!(warnings::take(&["cannot be used", "ca_file"]), 1);
     }
 }
 

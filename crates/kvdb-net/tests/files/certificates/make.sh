@@ -47,3 +47,15 @@ issue by-self-cured other.key self-cured leaf.key
 issue by-v1 other.key self-v1 leaf.key
 self_signed brief other.key brief -days 3650
 issue by-brief leaf.key brief other.key
+
+# An intermediate that expires before its root, its renewal, and the chains that a server sends with each.
+intermediate() {
+    openssl req -new -key other.key -subj /CN=brief |
+        openssl x509 -req -days "$1" -CA root.crt -CAkey "$keys/root" -extfile <(echo basicConstraints=CA:TRUE)
+}
+key "$keys/root"
+self_signed root "$keys/root" root
+intermediate 3650 >"$keys/expiring"
+cat root.crt "$keys/expiring" >bundle.crt
+cat by-brief.crt "$keys/expiring" >chain.crt
+intermediate 36500 | cat by-brief.crt - >chain-renewed.crt
