@@ -1,4 +1,5 @@
 mod diff;
+mod edited_jobs;
 mod mirror;
 mod mirror_losses;
 mod mirror_names;

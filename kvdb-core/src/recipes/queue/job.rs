@@ -65,6 +65,7 @@ pub struct Job {
     pub value: Bytes,
     /// The number of the current attempt, starting at 1.
     pub attempt: u32,
+    claimed: ClaimedJob,
     pub(super) queue: Queue,
     lease: ClaimLease,
     fence: Fence,
@@ -76,6 +77,13 @@ pub struct Job {
     has_ended: AtomicBool,
     /// A write that ends the claim got no reply.
     is_in_doubt: AtomicBool,
+}
+
+/// The job as it was claimed. Every transition uses this, because the app can change the public fields.
+struct ClaimedJob {
+    id: String,
+    value: Bytes,
+    attempt: u32,
 }
 
 impl Job {
@@ -96,6 +104,7 @@ impl Job {
         let last_try = LastTry(Mutex::new(queue.retry_policy().is_last(attempt).then(burial)));
         Self {
             outcome: OutcomeReporter::new(queue, &id, Some(attempt)),
+            claimed: ClaimedJob { id: id.clone(), value: value.clone(), attempt },
             id,
             value,
             attempt,
@@ -142,7 +151,7 @@ impl Job {
         *self.last_try.0.lock() = None;
         self.has_ended.store(true, Ordering::Release);
         if !matches!(outcome, Outcome::GivenBack) || self.hurried.is_some() {
-            self.queue.shared.finder.forget(self.queue.layout().key(Directory::Jobs, &self.id));
+            self.queue.shared.finder.forget(self.queue.layout().key(Directory::Jobs, &self.claimed.id));
         }
     }
 
@@ -174,7 +183,7 @@ impl Job {
             return false;
         }
         // The claim wrote the count of attempts, and each end of the claim but its expiry deletes or writes that count.
-        match self.queue.kv.get(&self.queue.layout().key(Directory::Tries, &self.id)).await {
+        match self.queue.kv.get(&self.queue.layout().key(Directory::Tries, &self.claimed.id)).await {
             Ok(Some(tries)) => !outcome.removes_the_job() && tries.modified_index != self.fence.token(),
             tries => tries.is_ok(),
         }
@@ -182,7 +191,7 @@ impl Job {
 
     /// Returns the transaction that finishes the job as a part of a batch.
     pub(super) fn finish_step(&self) -> Txn {
-        self.queue.layout().finish_in_batch(&self.id, self.fence(), self.is_in_doubt())
+        self.queue.layout().finish_in_batch(&self.claimed.id, self.fence(), self.is_in_doubt())
     }
 
     /// Notes the reply to [`Job::finish_step`]. After `Ok` the job is finished or lost.
@@ -201,33 +210,39 @@ impl Job {
     }
 
     pub(super) async fn remove(&self, results: Vec<TxnOp>) -> Result<()> {
-        let mut writes = self.queue.layout().finish(&self.id);
+        let mut writes = self.queue.layout().finish(&self.claimed.id);
         writes.extend(results);
         self.end(writes, Outcome::Finished).await
     }
 
     pub(super) async fn bury(&self, reason: &str) -> Result<()> {
-        let burial = self.queue.layout().bury(&self.id, self.value.clone(), self.failure(reason));
+        let burial = self.queue.layout().bury(&self.claimed.id, self.claimed.value.clone(), self.failure(reason));
         self.end(burial, Outcome::Dead(reason)).await
     }
 
     pub(super) async fn unclaim(&self) -> Result<()> {
         *self.last_try.0.lock() = None;
-        let writes = self.queue.layout().give_back(&self.id, self.attempt - 1, self.hurried.as_deref());
+        let writes = self.queue.layout().give_back(&self.claimed.id, self.claimed.attempt - 1, self.hurried.as_deref());
         self.end(writes, Outcome::GivenBack).await
     }
 
     pub(super) async fn snooze(&self, pause: Duration) -> Result<()> {
-        self.end(self.parking(self.attempt - 1, Pause::Snooze(pause)), Outcome::Snoozed).await
+        self.end(self.parking(self.claimed.attempt - 1, Pause::Snooze(pause)), Outcome::Snoozed).await
     }
 
     fn failure<'a>(&self, reason: &'a str) -> FailedAttempt<'a> {
-        FailedAttempt { attempt: self.attempt, at: self.queue.now(), reason }
+        FailedAttempt { attempt: self.claimed.attempt, at: self.queue.now(), reason }
     }
 
     fn parking(&self, attempts: u32, pause: Pause<'_>) -> Vec<TxnOp> {
         let now = self.queue.now();
-        self.queue.layout().park(Parking { id: &self.id, value: self.value.clone(), attempts, pause, now })
+        self.queue.layout().park(Parking {
+            id: &self.claimed.id,
+            value: self.claimed.value.clone(),
+            attempts,
+            pause,
+            now,
+        })
     }
 
     /// Ends a failed attempt. Returns whether the job is dead. Otherwise it is retried: under `run_until` after its backoff, and
@@ -238,7 +253,7 @@ impl Job {
             return self.bury(reason).await.map(|()| true).inspect_err(|_| self.outcome.report(failed));
         }
         self.outcome.report(failed);
-        let Self { queue, id, attempt, .. } = self;
+        let Self { queue, claimed: ClaimedJob { id, attempt, .. }, .. } = self;
         if queue.is_supervised || self.hurried.is_some() {
             let length = if queue.is_supervised {
                 queue.retry_policy().pause_after(*attempt, queue.kv.engine().random())
