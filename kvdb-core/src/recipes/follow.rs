@@ -1,11 +1,11 @@
 //! A watch that survives temporary failures. It delivers the current state first, and again after each interruption.
 
-use std::time::Duration;
-
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
+use tokio::task::unconstrained;
+use tokio::time::{Instant, sleep};
 
-use crate::backend::{Backoff, Gate};
+use crate::backend::{Backoff, Gate, sleep_outside};
 use crate::types::AbortOnDrop;
 use crate::{Error, ErrorKind, Event, Handle, Kvdb, OnGap, Result, Target, Watch, WatchOptions, WatchStart};
 
@@ -38,8 +38,6 @@ pub(super) struct Follow {
     opening: Option<Opening>,
     /// The backoff between attempts.
     backoff: Backoff,
-    /// A watch has ended, so the next one starts after a pause.
-    is_broken: bool,
 }
 
 /// A watch that is being opened. That happens in a task, so that it survives a dropped `next`. A stored future would block
@@ -59,7 +57,7 @@ pub(super) enum Step {
 
 impl Follow {
     pub(super) fn new(kv: &Handle, keys: Keys) -> Self {
-        Self { kv: kv.clone(), keys, watch: None, opening: None, backoff: Backoff::new(), is_broken: false }
+        Self { kv: kv.clone(), keys, watch: None, opening: None, backoff: Backoff::new() }
     }
 
     /// Returns the next item. Only errors that waiting does not solve are returned. After one, the next call starts a new
@@ -94,10 +92,12 @@ impl Follow {
         let opening = match &mut self.opening {
             Some(opening) => opening,
             None => {
-                let pause = self.is_broken.then(|| self.backoff.next());
-                let mut open = Box::pin(open(self.kv.clone(), self.keys.clone(), pause));
+                if self.backoff.is_pausing() {
+                    pause_until(&self.kv, self.backoff.until()).await;
+                }
+                let mut open = Box::pin(open(self.kv.clone(), self.keys.clone()));
                 // A store in this process replies even if its runtime is idle.
-                if let Some(opened) = open.as_mut().now_or_never() {
+                if let Some(opened) = unconstrained(open.as_mut()).now_or_never() {
                     return opened;
                 }
                 let (sender, result) = oneshot::channel();
@@ -113,15 +113,23 @@ impl Follow {
     /// Schedules a restart of the watch after a pause. Returns the error if waiting does not solve it.
     fn breaks(&mut self, error: Error) -> Result<()> {
         self.watch = None;
-        self.is_broken = true;
+        self.backoff.next();
         if is_temporary(&error) { Ok(()) } else { Err(error) }
     }
 }
 
-async fn open(kv: Handle, keys: Keys, pause: Option<Duration>) -> Result<Watch> {
-    if let Some(pause) = pause {
-        kv.engine().within(async { tokio::time::sleep(pause).map(Ok).await }).await?;
+/// Sleeps even if the handle's runtime is idle or has ended, and if the caller's runtime has no timers.
+async fn pause_until(kv: &Handle, end: Instant) {
+    let engine = kv.engine();
+    let left = end.saturating_duration_since(Instant::now());
+    let is_in_own_runtime =
+        tokio::runtime::Handle::try_current().is_ok_and(|current| current.id() == engine.runtime().id());
+    if !is_in_own_runtime || engine.within(async { sleep(left).map(Ok).await }).await.is_err() {
+        sleep_outside(left).await;
     }
+}
+
+async fn open(kv: Handle, keys: Keys) -> Result<Watch> {
     // After a gap the watch restarts, too: the current state replaces the missing changes.
     let options = WatchOptions { start: WatchStart::Current, on_gap: Some(OnGap::Fail), ..WatchOptions::default() };
     kv.watch_opts(keys.target(), options).await

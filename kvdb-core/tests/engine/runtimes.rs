@@ -69,3 +69,39 @@ fn a_call_under_way_ends_with_the_runtime() {
         ended.join().unwrap();
     });
 }
+
+#[test]
+fn a_value_watch_pauses_between_errors_after_its_runtime_has_ended() {
+    let kv = runtime().block_on(store());
+    let mut values = kv.watch_value::<u32>("a");
+    runtime().block_on(async {
+        let mut errors = 0;
+        while let Some(next) = futures_util::FutureExt::now_or_never(values.next()) {
+            assert_eq!(next.unwrap_err(), ErrorKind::Closed);
+            errors += 1;
+            assert!(errors < 100, "it never yields");
+        }
+        assert_eq!(soon("the next error", values.next()).await.unwrap_err(), ErrorKind::Closed);
+    });
+}
+
+#[test]
+fn a_value_watch_on_memory_delivers_while_its_runtime_is_idle() {
+    const TIMEOUT: Duration = Duration::from_millis(50);
+    let idle = Builder::new_current_thread().enable_all().build().unwrap();
+    let [watched, written] = crate::common::two_backends();
+    let kv = idle.block_on(async { crate::common::open(watched, &Options::new().timeout(TIMEOUT)) });
+    let mut values = kv.watch_value::<u32>("a");
+    runtime().block_on(async {
+        let writer = crate::common::open(written, &Options::new());
+        assert_eq!(values.next().await.unwrap(), None);
+        for value in 0..3 {
+            assert!(tokio::time::timeout(4 * TIMEOUT, values.next()).await.is_err());
+            writer.put_value("a", &value).await.unwrap();
+            // Each poll has a new future, as in a busy `select!`.
+            let mut poll = || futures_util::FutureExt::now_or_never(values.next());
+            crate::common::until("the value arrives", async || poll().is_some_and(|next| next.unwrap() == Some(value)))
+                .await;
+        }
+    });
+}
