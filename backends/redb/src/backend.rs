@@ -16,7 +16,7 @@ use crate::config::{RedbConfig, Sharing};
 use crate::error::Failure;
 use crate::file::{self, Opened};
 use crate::journal::Storage;
-use crate::request::Request;
+use crate::request::{Request, has_write};
 use crate::store::FileStore;
 use crate::writer::{self, Thread};
 
@@ -200,7 +200,7 @@ impl Backend for RedbBackend {
     }
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
-        self.check_write()?;
+        if batch.ops.is_empty() { self.gate.check() } else { self.check_write() }?;
         check_batch(batch, self.store.limits())?;
         self.store.commit(batch).await
     }
@@ -230,7 +230,7 @@ impl Backend for RedbBackend {
     }
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
-        self.check_write()?;
+        if has_write(txn) { self.check_write() } else { self.gate.check() }?;
         check_txn(txn, self.store.limits())?;
         self.store.txn(txn).await
     }

@@ -192,7 +192,7 @@ fn txn_size(txn: &NativeTxn) -> usize {
     ops.sum()
 }
 
-fn has_write(txn: &NativeTxn) -> bool {
+pub(crate) fn has_write(txn: &NativeTxn) -> bool {
     txn.then.iter().chain(&txn.otherwise).any(|op| match op {
         NativeOp::Write(_) | NativeOp::PutKeeping { .. } => true,
         NativeOp::Txn(nested) => has_write(nested),

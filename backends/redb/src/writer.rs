@@ -244,6 +244,10 @@ impl Writer {
 
     /// Carries out a group of requests. On a full disk it refuses those that add data.
     fn write(&mut self, mut requests: Vec<Request>) -> Result<(), Failure> {
+        // A write that is refused below counts, too, because a lower limit is a way to make room.
+        if let Some(retention) = self.deferred_retention.take_if(|_| requests.iter().any(Request::is_write)) {
+            self.retention = retention;
+        }
         let (deletion, mut durability) = (self.bytes_to_delete_all(), self.durability);
         if let Some(space) = &mut self.space {
             let adds = requests.iter().map(Request::adds).sum();
@@ -254,9 +258,6 @@ impl Writer {
             if !space.fits(adds, deletion, &self.opened.database)? {
                 requests.extract_if(.., |request| request.adds() > 0).for_each(|request| refuse(request, disk_is_full));
             }
-        }
-        if let Some(retention) = self.deferred_retention.take_if(|_| requests.iter().any(Request::is_write)) {
-            self.retention = retention;
         }
         let mut plan = group::evaluate(&self.store, &mut self.retention, requests, &mut self.compactions);
         if let (Some(space), Some(deletion)) = (&mut self.space, plan.deletion_bytes()) {

@@ -1,5 +1,6 @@
 //! Opens the store that the command line names, and closes it again.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -199,6 +200,7 @@ impl Context {
     }
 
     async fn open_uri(&self, uri: &str, wait: Duration, missing_file: MissingFile) -> Result<Handle, Failure> {
+        self.check_log(uri)?;
         let mut options = self.options(uri)?;
         if missing_file != MissingFile::Create && is_file(uri) && !has_option(uri, "create") {
             options = options.set("create", false);
@@ -239,6 +241,19 @@ impl Context {
         Ok(kv)
     }
 
+    /// Fails if `--log` would append to the file of this store, which may not exist yet.
+    fn check_log(&self, uri: &str) -> Result<(), Failure> {
+        let Some((log, store)) = self.log.as_ref().zip(file_of(uri)) else { return Ok(()) };
+        let is_same = match (log.metadata(), store.metadata()) {
+            (Ok(log), Ok(store)) => log.dev() == store.dev() && log.ino() == store.ino(),
+            _ => std::path::absolute(log).is_ok_and(|log| std::path::absolute(store).is_ok_and(|store| log == store)),
+        };
+        if is_same {
+            return Err(Failure::Usage("`--log` names the store's own file: name another one".to_owned()));
+        }
+        Ok(())
+    }
+
     /// Connects, within `--timeout` if that is set.
     async fn connect(&self, uri: &str, options: Options) -> kvdb::Result<Handle> {
         // Reading a large file takes a while, which is no outage.
@@ -270,6 +285,7 @@ impl Context {
         (first, second): (&str, &str),
         work: impl AsyncFnOnce(&Handle, &Handle, Output) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
+        self.check_log(second)?;
         let first = self.open_uri(first, FILE_WAIT, MissingFile::Refuse).await?;
         let outcome = match self.open_uri(second, FILE_WAIT, self.missing_file).await {
             Ok(second) => {

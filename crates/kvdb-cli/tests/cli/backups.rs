@@ -76,3 +76,45 @@ fn an_empty_copy_of_plain_zookeeper_data_has_a_note() {
     }
     kvdb.ok(&["--store", uri, "snapshot", "--prefix", "nothing"]);
 }
+
+#[test]
+fn the_log_is_never_the_file_of_a_store() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["put", "a", "1"]);
+    std::fs::hard_link(kvdb.path("kvdb.redb"), kvdb.path("link")).unwrap();
+    let before = std::fs::read(kvdb.path("link")).unwrap();
+    for line in [
+        "--log=kvdb.redb get a",
+        "--log=link put a 2",
+        "--log=link diff mem: redb:kvdb.redb",
+        "--log=./new.redb --store redb:new.redb put a 1",
+    ] {
+        assert!(kvdb.fails(2, &line.split(' ').collect::<Vec<_>>()).contains("the store's own file"), "{line}");
+    }
+    assert!(std::fs::read(kvdb.path("link")).unwrap() == before && !kvdb.path("new.redb").exists());
+}
+
+#[test]
+fn every_reading_command_works_on_a_copy() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["put", "a", "1"]);
+    kvdb.ok(&["queue", "put", "q", "doomed"]);
+    kvdb.run(&["queue", "work", "q", "--tries", "1", "--until-empty", "--", "false"]);
+    let job = format!("queue ls q {}", kvdb.ok(&["queue", "put", "q", "waiting"]).trim());
+    let lease = format!("lease info {}", kvdb.ok(&["lease", "grant", "1h"]).trim());
+    let on_copy = |line: &str, input: &[u8]| {
+        let arguments: Vec<_> = ["--store", "redb:kvdb.redb?copy=true"].into_iter().chain(line.split(' ')).collect();
+        kvdb.run_with(&arguments, input)
+    };
+    let lines = "get a,ls,tree,find --name a,history a,wait a,lease list,txn,locks,group list g,queue stats,\
+                 queue dead q,queue ls q,snapshot,export out/,backup second,status,version,\
+                 mirror redb:kvdb.redb?copy=true redb:third --once,diff redb:kvdb.redb?copy=true redb:third";
+    for line in lines.split(',').chain([&*job, &*lease]) {
+        let ran = on_copy(line, b"\nget a\n");
+        assert_eq!(ran.code, 0, "{line}: {ran:?}");
+    }
+    assert!(on_copy("queue dead q", b"").out.contains("doomed"));
+    for writing in ["\nput a 2\n", "\nget a\n\ndel a\n"] {
+        assert!(on_copy("txn", writing.as_bytes()).err.contains("it is a copy"));
+    }
+}

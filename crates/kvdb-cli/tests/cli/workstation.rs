@@ -505,3 +505,16 @@ fn a_peer_outlives_a_take_over_without_descriptors() {
         owner = peer;
     }
 }
+
+#[test]
+#[ignore = "needs a disk of its own, by unshare: ./test command"]
+fn a_refused_write_applies_a_lower_limit_of_the_history() {
+    if has_small_disk() {
+        let kvdb = Kvdb::new();
+        let put = |store| kvdb.run_with(&["--store", store, "put", "a", "-"], &vec![b'v'; 400_000]);
+        let refusal = (0..200).map(|_| put("redb:kvdb.redb")).find(|ran| ran.code != 0).unwrap();
+        assert!(refusal.err.contains("disk is full"), "{refusal:?}");
+        put("redb:kvdb.redb?history_revisions=2");
+        assert_eq!(put("redb:kvdb.redb?history_revisions=2").code, 0);
+    }
+}
