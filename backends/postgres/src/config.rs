@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use crate::address::{Address, Lists};
 use crate::dialects;
+use crate::schema::NOTICE;
 use crate::socket::{KEEPALIVE_SECONDS, Keepalives};
 
 /// The most bytes of a key. An index row has at most 2,704, with the revision and its own header.
@@ -223,6 +224,15 @@ impl PostgresConfig {
     pub fn read(options: &Options) -> Result<Self> {
         let config: Self = dialects::translate(&dialects::settle_sslmode(options))?.backend_config()?;
         config.check()?;
+        if let Some(option) = config.tls_options().given()
+            && dialects::is_mode_from_negotiation(options)?
+        {
+            tracing::warn!(
+                target: NOTICE,
+                "`sslnegotiation=direct` means `sslmode=require`, so the server's name is not checked despite `{option}`: \
+                 add `sslmode=verify-full`"
+            );
+        }
         Ok(config)
     }
 

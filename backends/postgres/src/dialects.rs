@@ -111,7 +111,7 @@ pub(crate) fn translate(options: &Options) -> Result<Options> {
 
 /// Anyone can get a certificate from a public authority, so only a check of the name proves something.
 fn system_authorities(options: Options) -> Result<Options> {
-    if options.get("sslmode").is_some_and(|mode| mode != "verify-full") {
+    if raised_sslmode(&options).or(options.get("sslmode")).is_some_and(|mode| mode != "verify-full") {
         return Err(invalid("`sslrootcert=system` needs `sslmode=verify-full`: change one of them"));
     }
     if options.get("ca_file").or(options.get("trusted_ca_file")).is_some_and(|file| !file.is_empty()) {
@@ -135,13 +135,7 @@ fn without_connect_timeout(options: Options) -> Result<Options> {
 /// raise the mode. Against all others, `sslmode` wins.
 pub(crate) fn settle_sslmode(options: &Options) -> Options {
     let Some(given) = options.get("sslmode").filter(|mode| ENCRYPTED.contains(mode)) else { return options.clone() };
-    let mode = if has(options, "sslaccept", &["strict"]) || has(options, "ssl", &["verify-full"]) {
-        "verify-full"
-    } else if given == "require" && has(options, "ssl", &["verify-ca"]) {
-        "verify-ca"
-    } else {
-        given
-    };
+    let mode = raised_sslmode(options).unwrap_or(given);
     for (name, values, disagrees) in [
         ("transport_scheme", &["https"][..], mode != "verify-full"),
         ("transport_scheme", &["http"], true),
@@ -153,6 +147,22 @@ pub(crate) fn settle_sslmode(options: &Options) -> Options {
         }
     }
     options.clone().set("sslmode", mode)
+}
+
+/// Returns the mode to which another driver's option raises an explicit `sslmode`.
+pub(crate) fn raised_sslmode(options: &Options) -> Option<&'static str> {
+    let is_strict = has(options, "sslaccept", &["strict"]) || has(options, "ssl", &["verify-full"]);
+    match options.get("sslmode")? {
+        "require" | "verify-ca" if is_strict => Some("verify-full"),
+        "require" if has(options, "ssl", &["verify-ca"]) => Some("verify-ca"),
+        _ => None,
+    }
+}
+
+/// Returns whether `sslnegotiation=direct` is the only option that selects a mode.
+pub(crate) fn is_mode_from_negotiation(options: &Options) -> Result<bool> {
+    let others = options.clone().without("sslnegotiation");
+    Ok(has(options, "sslnegotiation", &["direct"]) && translate(&others)?.get("sslmode").is_none())
 }
 
 fn has(options: &Options, name: &str, values: &[&str]) -> bool {

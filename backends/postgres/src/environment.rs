@@ -69,9 +69,7 @@ fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result
     let own = given.get("sslmode").or(is_implied.then_some("verify-full"));
     let inherited = if own.is_none() {
         sslmode(settings)?
-    } else if is_set(given, "sslmode")
-        && !is_set(&dialects::translate(&options.clone().without("sslnegotiation"))?, "sslmode")
-    {
+    } else if dialects::is_mode_from_negotiation(&options)? {
         // `sslnegotiation=direct` only forbids plain text. The environment may still choose among the encrypted modes.
         sslmode(settings)?.filter(|mode| ENCRYPTED.contains(mode))
     } else {
@@ -90,9 +88,11 @@ fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result
             "PGSSLNEGOTIATION=direct asks for TLS, but `sslmode` does not require it: change one of them",
         ));
     }
+    // Where an explicit `verify-*` fails, a raised mode only warns, so that running deployments keep connecting.
+    let raised = dialects::raised_sslmode(&options);
     let mut checks_authority = has_authority || mode.starts_with("verify");
     match settings.file("PGSSLROOTCERT", "root.crt").filter(|_| !has_authority) {
-        Some(root) if root == Path::new("system") && mode != "verify-full" => {
+        Some(root) if root == Path::new("system") && raised.unwrap_or(mode) != "verify-full" => {
             return Err(invalid("PGSSLROOTCERT=system needs `sslmode` or PGSSLMODE verify-full: change one of them"));
         }
         Some(root) if root == Path::new("system") => {}
@@ -104,25 +104,32 @@ fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result
             options = options.without("sslrootcert").set("ca_file", root.display()).set("sslmode", mode);
             checks_authority = true;
         }
+        Some(root) if raised.is_some() => {
+            tracing::warn!(target: NOTICE, "PGSSLROOTCERT is ignored: `{}` does not exist", root.display());
+        }
         _ => {}
     }
-    if checks_authority {
-        refuse_revocation_lists(settings)?;
+    match revocation_list(settings) {
+        Some((_, list)) if checks_authority => {
+            return Err(invalid(format!(
+                "kvdb cannot check `{}` for revoked certificates, as psql does: to connect without this check, add \
+                 `read_env=false` and the options of TLS to the URI",
+                list.display()
+            )));
+        }
+        Some((variable, list)) if raised.is_some() => {
+            tracing::warn!(target: NOTICE, "{variable} is ignored: kvdb cannot check `{}` for revoked certificates", list.display());
+        }
+        _ => {}
     }
     identity(options, given, settings, mode)
 }
 
-/// Fails if the environment has a certificate revocation list. psql would check that list, and kvdb cannot.
-fn refuse_revocation_lists(settings: &Settings<'_>) -> Result<()> {
-    let lists = [settings.get("PGSSLCRLDIR").map(PathBuf::from), settings.file("PGSSLCRL", "root.crl")];
-    match lists.into_iter().flatten().find(|list| list.exists()) {
-        Some(list) => Err(invalid(format!(
-            "kvdb cannot check `{}` for revoked certificates, as psql does: to connect without this check, add \
-             `read_env=false` and the options of TLS to the URI",
-            list.display()
-        ))),
-        None => Ok(()),
-    }
+/// Returns the environment's certificate revocation list, and its variable. psql would check that list, and kvdb cannot.
+fn revocation_list(settings: &Settings<'_>) -> Option<(&'static str, PathBuf)> {
+    let directory = settings.get("PGSSLCRLDIR").map(|directory| ("PGSSLCRLDIR", PathBuf::from(directory)));
+    let file = settings.file("PGSSLCRL", "root.crl").map(|file| ("PGSSLCRL", file));
+    directory.into_iter().chain(file).find(|(_, list)| list.exists())
 }
 
 /// Adds the client's certificate and its key.

@@ -410,3 +410,34 @@ async fn plain_text_after_a_failed_handshake_gets_a_warning() {
         assert_eq!(kvdb_test_helpers::warnings::take(&["plain text"]), count);
     }
 }
+
+#[test]
+fn a_check_that_another_drivers_option_skips_gets_a_warning() {
+    kvdb_test_helpers::warnings::collect();
+    let list = tempfile::NamedTempFile::new().unwrap();
+    let list = &*format!("PGSSLCRL={}", list.path().display());
+    let strict = "sslmode=require&sslaccept=strict";
+    for (query, variables, mode, warning) in [
+        (strict, list, SslMode::VerifyFull, "PGSSLCRL"),
+        (strict, "PGSSLROOTCERT=missing.crt", SslMode::VerifyFull, "PGSSLROOTCERT"),
+        (strict, "PGSSLROOTCERT=system", SslMode::VerifyFull, ""),
+        ("sslmode=require&sslaccept=strict&sslrootcert=system", "", SslMode::VerifyFull, ""),
+        ("sslmode=require", list, SslMode::Require, ""),
+        ("sslnegotiation=direct&ca_file=ca.pem", "", SslMode::Require, "sslnegotiation"),
+        ("sslnegotiation=direct&ca_file=ca.pem&sslmode=require", "", SslMode::Require, ""),
+        ("sslnegotiation=direct", "", SslMode::Require, ""),
+    ] {
+        let config = PostgresConfig::read(&options("127.0.0.1:1", query, variables).unwrap()).unwrap();
+        assert_eq!(config.sslmode, Some(mode), "{query}");
+        assert_eq!(
+            kvdb_test_helpers::warnings::take(&[warning]),
+            usize::from(!warning.is_empty()),
+            "{query} {variables}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn prismas_sslcert_gets_the_advice_for_a_ca() {
+    fails("127.0.0.1:1", "sslmode=require&sslcert=ca.pem", "", "`ca_file`").await;
+}
