@@ -71,7 +71,7 @@ static WRAPPERS: &[&WrapperFactory] = &[
 /// ```
 #[must_use]
 pub fn wrappers() -> Vec<&'static WrapperFactory> {
-    // If two wrappers have the same name, `add_wrapper` returns the error.
+    // If two wrappers have the same name, opening a handle returns the error.
     let _ = register_wrappers();
     wrapper_factories()
 }

@@ -69,7 +69,8 @@ static REGISTERED: RwLock<Vec<&'static WrapperFactory>> = RwLock::new(Vec::new()
 /// # Errors
 /// `InvalidConfig` if another factory has the same name.
 pub fn register_wrapper(factory: &'static WrapperFactory) -> Result<()> {
-    let known = wrapper_factories();
+    let mut registered = REGISTERED.write().unwrap_or_else(PoisonError::into_inner);
+    let known = with_linked(&registered);
     if known.iter().any(|present| std::ptr::eq(*present, factory)) {
         return Ok(());
     }
@@ -79,14 +80,17 @@ pub fn register_wrapper(factory: &'static WrapperFactory) -> Result<()> {
             format!("two wrappers are named `{}`: {} and {}", factory.name, present.package, factory.package),
         ));
     }
-    REGISTERED.write().unwrap_or_else(PoisonError::into_inner).push(factory);
+    registered.push(factory);
     Ok(())
 }
 
 /// Returns all known wrappers, sorted by name.
 #[must_use]
 pub fn wrapper_factories() -> Vec<&'static WrapperFactory> {
-    let added = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
+    with_linked(&REGISTERED.read().unwrap_or_else(PoisonError::into_inner))
+}
+
+fn with_linked(added: &[&'static WrapperFactory]) -> Vec<&'static WrapperFactory> {
     let submitted = inventory::iter::<WrapperRegistration>.into_iter().map(|registration| registration.0);
     let mut all: Vec<&'static WrapperFactory> = Vec::new();
     for factory in submitted.chain(added.iter().copied()) {
@@ -98,11 +102,19 @@ pub fn wrapper_factories() -> Vec<&'static WrapperFactory> {
     all
 }
 
-/// Returns the wrapper with this name.
+/// Returns the first wrapper with this name or alias.
 pub(super) fn find(name: &str) -> Result<&'static WrapperFactory> {
     let all = wrapper_factories();
-    let found = all.iter().copied().find(|factory| factory.name == name || factory.aliases.contains(&name));
-    found.ok_or_else(|| {
+    let found: Vec<_> =
+        all.iter().copied().filter(|factory| factory.name == name || factory.aliases.contains(&name)).collect();
+    if let [used, ignored, ..] = found[..] {
+        tracing::warn!(
+            target: "kvdb::notice",
+            "two wrappers have the name `{name}`; using `{}` of {}, and not `{}` of {}",
+            used.name, used.package, ignored.name, ignored.package
+        );
+    }
+    found.first().copied().ok_or_else(|| {
         let known = all.iter().map(|factory| factory.name).collect::<Vec<_>>().join(", ");
         let known = if known.is_empty() { "none".to_owned() } else { known };
         Error::new(

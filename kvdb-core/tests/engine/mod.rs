@@ -14,3 +14,4 @@ mod text_files;
 mod transact;
 mod turns;
 mod watches;
+mod wrapper_names;
