@@ -356,6 +356,23 @@ withStore("10,000 locks have pages and a filter", async (store, context) => {
   await sees(page, "No lock matches the filter");
 });
 
+withStore("an update during a click on Next keeps the second page", async (store) => {
+  await store.startEtcd();
+  await store.holdEtcdLocks(60);
+  const page = await store.open(browser, `${await store.serve()}#locks`);
+  await sees(page, "1 to 50 of 60");
+  await button(page, "Next").hover();
+  await page.mouse.down();
+  const updated = page.waitForResponse(async (reply) => /\/locks/.test(reply.url()) && (await reply.text()).includes("newest"));
+  hold(store, "lock", "newest");
+  await updated;
+  // The update waits 700 ms for the click to end.
+  await page.waitForTimeout(200);
+  await page.mouse.up();
+  await page.waitForTimeout(1000);
+  await sees(page, "51 to 61 of 61");
+});
+
 withStore("a set of shards is one card, which opens to show its shards", async (store) => {
   await store.startEtcd();
   const seat = (name, id, member = id) => ({ lock: `<i>in/${name}`, id, of: 128, member, address: `<b>${id}:80` });

@@ -69,7 +69,7 @@ setInterval(() => {
 /**
  * Returns the function that reads a view again, if it is visible.
  * @param {string} id
- * @param {() => Promise<Node>} content
+ * @param {() => Promise<Node | (() => Node)>} content Resolves to a function if a click can change what is drawn.
  */
 const view = (id, content) =>
   oneAtATime(async () => {
@@ -78,7 +78,7 @@ const view = (id, content) =>
     const fresh = await content().catch((error) => problem(error.message));
     // An update can move a button away from the pointer, so it waits a moment for a click to end.
     if (byId(id).querySelector("button:active")) await sleep(CLICK_MS);
-    patch(byId(id), fresh);
+    patch(byId(id), typeof fresh === "function" ? fresh() : fresh);
   }, 500);
 
 /**
@@ -262,7 +262,7 @@ const locks = view("locks", async () => {
     listed = undefined;
     throw error;
   });
-  return lockPage();
+  return lockPage;
 });
 
 // No watch reports the end of a lock delay.
