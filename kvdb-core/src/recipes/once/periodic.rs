@@ -41,7 +41,8 @@ impl Once {
     /// `kvdb::guide::recipes` for an example that uses a cron expression with a time zone.
     ///
     /// If the job has no record yet, it waits for its first tick. Deploying a schedule that moves a tick into the past
-    /// doesn't trigger a run. After the last tick, `run_until` logs a warning and waits for `stop`.
+    /// doesn't trigger a run, unless the same schedule was already deployed before that tick and then rolled back.
+    /// After the last tick, `run_until` logs a warning and waits for `stop`.
     #[must_use]
     pub fn schedule(mut self, next_tick: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static) -> Self {
         self.schedule = Some(Schedule(Arc::new(next_tick)));
