@@ -108,6 +108,9 @@ pub mod running_commands {}
 #[cfg_attr(any(doc, doctest), doc = page!("import_and_export.md"))]
 pub mod import_and_export {}
 
+#[cfg_attr(any(doc, doctest), doc = page!("moving_and_restoring.md"))]
+pub mod moving_and_restoring {}
+
 #[cfg_attr(any(doc, doctest), doc = page!("ui.md"))]
 pub mod ui {}
 

@@ -31,6 +31,7 @@ mod macos;
 mod many_shards;
 mod min_interval;
 mod mirror;
+mod moving;
 mod notes;
 mod operating;
 mod processes;

@@ -1,0 +1,100 @@
+//! Runs the commands of `docs/moving_and_restoring.md`.
+
+use std::process::Command;
+
+use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup};
+use serde_json::Value;
+
+use crate::command::{Kvdb, binary};
+
+const PAGE: &str = include_str!("../../../../docs/moving_and_restoring.md");
+const COPY: &str = "redb:copy.redb";
+
+struct Operator<'a> {
+    kvdb: Kvdb,
+    old: &'a str,
+    new: &'a str,
+}
+
+impl Operator<'_> {
+    fn shell(&self, script: &str) -> String {
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &format!("kvdb() {{ \"$0\" --timeout 60s \"$@\"; }}\n{script}")]).arg(binary());
+        shell.envs([("OLD", self.old), ("NEW", self.new), ("STORE", self.old), ("COPY", COPY)]);
+        let output = shell.current_dir(self.kvdb.path("")).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn on(&self, store: &str, line: &str) -> String {
+        self.shell(&format!("kvdb --store '{store}' {line}"))
+    }
+
+    fn assert_jobs(&self, store: &str, waiting: u64) {
+        let stats: Value = serde_json::from_str(&self.on(store, "--json queue stats mail")).unwrap();
+        assert_eq!(["waiting", "scheduled", "dead"].map(|state| stats[state].as_u64().unwrap()), [waiting, 1, 1]);
+    }
+
+    fn work(&self, store: &str) -> String {
+        self.on(store, "queue work mail --count 1 -- cat")
+    }
+}
+
+fn follow_the_page(old: &str, new: &str) {
+    let operator = Operator { kvdb: Kvdb::new(), old, new };
+    // The first block only names the stores.
+    let mut blocks = PAGE.split("```sh").skip(2).map(|rest| rest.split("```").next().unwrap());
+    let mut run_blocks = |count| (0..count).for_each(|_| drop(operator.shell(blocks.next().unwrap())));
+    let nightly = |store| operator.on(store, "lock nightly --min-interval 1h -- echo ran");
+
+    operator.on(old, "queue put mail doomed");
+    operator.on(old, "queue work mail --tries 1 --until-empty -- false || true");
+    for job in ["delayed --delay 1h", "first", "second", "third"] {
+        operator.on(old, &format!("queue put mail {job}"));
+    }
+    operator.on(old, "put sessions/1 here --ttl 1h");
+    assert_eq!(nightly(old), "ran\n");
+
+    // Move, while the app finishes a job.
+    run_blocks(1);
+    assert_eq!(operator.work(old), "first");
+    run_blocks(1);
+    operator.assert_jobs(new, 2);
+    assert_eq!(operator.on(new, "ls mail"), operator.on(old, "ls mail"));
+    assert_eq!(operator.on(new, "ls sessions") + &nightly(new), "");
+    assert_eq!(operator.work(new), "second");
+
+    // Move back, and take a backup.
+    run_blocks(2);
+    operator.assert_jobs(old, 1);
+    run_blocks(2);
+    let saved = operator.on(old, "ls");
+
+    // Restore it beside a mirror that has newer keys.
+    assert_eq!(operator.work(old), "third");
+    operator.on(old, "put newer 1");
+    operator.shell(r#"kvdb mirror "$STORE" "$COPY" --once"#);
+    run_blocks(4);
+    assert_eq!(blocks.next(), None);
+    for store in [old, COPY] {
+        assert_eq!(operator.on(store, "ls"), saved);
+        operator.assert_jobs(store, 1);
+    }
+    assert_eq!(operator.work(old), "third");
+    assert!(std::fs::read_to_string(operator.kvdb.path("copy-before-restoring.json")).unwrap().contains("newer"));
+}
+
+#[test]
+#[ignore = "needs servers: ./test command"]
+fn an_app_moves_from_etcd_to_postgres_and_back() {
+    let etcd = Etcd::start(EtcdSetup::default()).unwrap();
+    let postgres = Postgres::start(PostgresSetup::default()).unwrap();
+    follow_the_page(&etcd.uri(), &format!("{}&domain=myapp", postgres.uri()));
+}
+
+#[test]
+#[ignore = "needs a server: ./test command"]
+fn an_app_moves_from_a_file_to_consul_and_back() {
+    let consul = Consul::start(ConsulSetup::default()).unwrap();
+    follow_the_page("redb:app.redb?domain=myapp", &consul.uri());
+}
