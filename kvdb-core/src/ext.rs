@@ -167,8 +167,8 @@ pub trait KvdbExt: Kvdb {
     /// # Errors
     /// If a condition you added does not hold, returns `Modified`, `ValueMismatch`, `NotFound` or `AlreadyExists`,
     /// depending on the condition. A fenced write fails if the lock has been lost. Returns `TooLarge` if the key or
-    /// value exceeds the store's limit, or `TtlNotSupported` if the store cannot grant the requested TTL. See also the
-    /// [errors common to all calls](crate::Kvdb).
+    /// value exceeds the store's limit, or `TtlNotSupported` if the store cannot grant the requested TTL. On ZooKeeper,
+    /// a put with a TTL returns `Unsupported`. See also the [errors common to all calls](crate::Kvdb).
     #[doc(alias("set", "insert"))]
     fn put<'a>(&'a self, key: &'a str, value: impl IntoValue) -> Put<'a, Self> {
         Put::new(self, key, Ok(value.into_value()))
@@ -201,7 +201,8 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// Returns `AlreadyExists` if the key exists.
+    /// Returns `AlreadyExists` if the key exists. With a TTL or a lease, returns `Recovering` during Redis's recovery
+    /// delay. See [`Kvdb::put_opts`] for the other errors.
     fn create<'a>(&'a self, key: &'a str, value: impl IntoValue) -> Put<'a, Self> {
         self.put(key, value).if_absent()
     }
@@ -216,7 +217,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// Returns `NotFound` if the key does not exist.
+    /// Returns `NotFound` if the key does not exist. See [`Kvdb::put_opts`] for the other errors.
     fn update<'a>(&'a self, key: &'a str, value: impl IntoValue) -> Put<'a, Self> {
         self.put(key, value).if_present()
     }
@@ -232,7 +233,8 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// Returns `NotFound` if the key does not exist.
+    /// Returns `NotFound` if the key does not exist. In ZooKeeper's plain layout, returns `NotEmpty` if the key has keys
+    /// below it. See [`Kvdb::delete_opts`] for the other errors.
     #[doc(alias = "remove")]
     fn delete<'a>(&'a self, key: &'a str) -> Delete<'a, Self> {
         Delete::new(self, key)
@@ -631,7 +633,8 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// Returns `LockTimeout` with the holder's ID if the lock does not become free in time.
+    /// Returns `LockTimeout` with the holder's ID if the lock does not become free in time. See [`Kvdb::lock_opts`] for
+    /// the other errors.
     #[doc(alias = "mutex")]
     fn lock<'a>(&'a self, name: &'a str) -> Lock<'a, Self> {
         Lock::new(self, name)
@@ -765,6 +768,7 @@ pub trait KvdbExt: Kvdb {
     /// # Errors
     /// Returns `InvalidArgument` if the file already exists, or `Unsupported` if the store lacks the `BACKUP`
     /// capability. Disk errors, such as `StorageFull`, are also returned. A failed backup leaves no new file behind.
+    /// The handle's timeout does not apply to a backup.
     fn backup<'a>(&'a self, path: impl AsRef<Path>) -> impl Future<Output = Result<()>> + Send + 'a {
         let path = path.as_ref().to_owned();
         async move { self.admin_opts(AdminRequest::Backup { path }, CallOptions::default()).await.map(drop) }

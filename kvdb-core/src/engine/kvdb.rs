@@ -28,7 +28,7 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Every call has a timeout, which defaults to 10 seconds and applies to each round trip or page
+/// Every call except a backup has a timeout, which defaults to 10 seconds and applies to each round trip or page
 /// ([contract 10.1](crate::contract#10.1)). Until it elapses, kvdb retries reads, as well as writes that were
 /// definitely not sent ([contract 10.3](crate::contract#10.3)).
 ///
@@ -42,6 +42,10 @@ use crate::{
 /// - [`TooLarge`]: A key, prefix, range bound, value or batch exceeds the store's [limits](crate::Kvdb::limits).
 /// - [`Unsupported`]: The store lacks a capability that the call requires.
 /// - [`ReadOnly`]: You tried to write to a snapshot.
+/// - [`Contention`](crate::ErrorKind::Contention): Other writers kept the call from completing, for example on
+///   PostgreSQL if the role has a `lock_timeout`.
+/// - [`StoreNotFound`](crate::ErrorKind::StoreNotFound): The store does not exist, and you have set `create=false`.
+/// - [`InvalidConfig`](crate::ErrorKind::InvalidConfig): The options or the server's settings are unsuitable.
 /// - [`StorageFull`]: The store has run out of space.
 /// - [`StoreGone`]: The store's file was moved, replaced or removed while it was open.
 /// - [`Corrupt`]: The stored data is corrupt or was written by another program.
@@ -189,7 +193,8 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     ///   ([contract 3.10](crate::contract#3.10)).
     /// - [`InvalidArgument`]: The preconditions contradict each other.
     /// - [`LockLost`]: The write is fenced by a lock that is no longer held.
-    /// - [`TtlNotSupported`]: The store cannot grant the requested TTL.
+    /// - [`TtlNotSupported`]: The store cannot grant the requested TTL. ZooKeeper has no TTLs on keys, so it returns
+    ///   `Unsupported` instead.
     /// - [`LeaseNotFound`]: The lease does not exist or has expired.
     /// - [`Recovering`]: You tried to create a key with a lease or TTL, on the condition that it is absent, during
     ///   Redis's recovery delay. It is safe to retry ([contract 8.18](crate::contract#8.18)).
@@ -224,7 +229,8 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns [`NotFound`] if you delete a single key that does not exist, and [`Modified`] or [`ValueMismatch`] if a
-    /// precondition does not hold ([contract 3.11](crate::contract#3.11)).
+    /// precondition does not hold ([contract 3.11](crate::contract#3.11)). In ZooKeeper's plain layout, returns
+    /// `NotEmpty` if the key has keys below it.
     ///
     /// Returns [`LockLost`] if the deletion is fenced by a lock that is no longer held, even if there is nothing to
     /// delete.
@@ -265,8 +271,8 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     ///   leases ([contract 4.4](crate::contract#4.4)).
     /// - [`Unsupported`]: The transaction compares key versions on Consul, or it lists or deletes a prefix or range on
     ///   a store without native transactions ([contract 4.10](crate::contract#4.10)).
-    /// - [`Contention`]: Other writers kept changing the same keys until the timeout elapsed. This happens only on
-    ///   stores without native transactions ([contract 4.3](crate::contract#4.3)).
+    /// - [`Contention`]: Other writers kept changing the same keys until the timeout elapsed. This happens on stores
+    ///   without native transactions ([contract 4.3](crate::contract#4.3)).
     /// - [`LeaseNotFound`] or [`Recovering`]: A write failed as described for [`put_opts`](crate::Kvdb::put_opts).
     ///
     /// # Examples
@@ -353,8 +359,8 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     ///
     /// This method can return the following errors:
     ///
-    /// - [`LockTimeout`]: The lock did not become available within `wait`, which defaults to 300 seconds and replaces
-    ///   the usual timeout. If the store is down, you get [`Unavailable`] instead
+    /// - [`LockTimeout`]: The lock did not become available within `wait`, which defaults to 300 seconds. Each round
+    ///   trip still has the usual timeout, so if the store is down, you get [`Unavailable`] or `Timeout` instead
     ///   ([contract 8.3](crate::contract#8.3)).
     /// - [`InvalidLock`]: Others are using the name in an incompatible way, such as for a semaphore.
     /// - [`TtlNotSupported`]: The store cannot grant the lock's TTL.

@@ -96,7 +96,7 @@ pub enum ErrorKind {
     Serialization,
     /// An argument of the call is wrong.
     InvalidArgument,
-    /// An option or endpoint is wrong. No connection was made.
+    /// An option or endpoint is wrong, or the server's settings are unsuitable, such as an eviction policy on Redis.
     InvalidConfig,
     /// The store does not grant this TTL.
     TtlNotSupported {

@@ -158,7 +158,7 @@ impl Mirror {
         if !matches!(ended, Ok(Err(_))) {
             let mut leased = Leased::new(self.skip_leased);
             leased.count = report.last.leased;
-            leased.report("in the target", "--skip-leased --compare");
+            leased.report("in the target", "--skip-leased --compare (check with --dry-run what else that deletes)");
         }
         match ended {
             Ok(Err(Failure::Store(error))) => Err(advise(error)),
