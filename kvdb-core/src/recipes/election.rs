@@ -327,7 +327,8 @@ impl Election {
     /// For a moment, the result may be a candidate that is just leaving the election.
     ///
     /// # Errors
-    /// Fails if the read fails. Returns `InvalidLock` if something else is using the lock with this name.
+    /// Returns `InvalidLock` if the leader's key cannot be decoded, for example because another program wrote it. See
+    /// also the [common errors](crate::Kvdb#errors).
     pub async fn leader(&self) -> Result<Option<Leader>> {
         Ok(self.kv.lock_holder_opts(&self.name, CallOptions::default()).await?.map(Leader::from))
     }
@@ -337,7 +338,7 @@ impl Election {
     /// During Consul's lock delay, the first candidate isn't the leader yet.
     ///
     /// # Errors
-    /// Fails if listing the candidates fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if listing the candidates fails.
     pub async fn candidates(&self) -> Result<Vec<Leader>> {
         let locks = locks(&self.kv, AdminRequest::ListLocks { name: Some(self.name.clone()), is_set: false }).await?;
         Ok(locks.into_iter().flat_map(|lock| [lock.holders, lock.waiters]).flatten().map(Leader::from).collect())
@@ -359,7 +360,7 @@ impl Election {
     ///
     /// # Errors
     /// Returns the same errors as [`Election::leader`]. This method queries the store once before it starts watching,
-    /// so it fails immediately if the store is unreachable.
+    /// so if the store is unreachable, it fails within the handle's timeout instead of waiting indefinitely.
     pub async fn observe(&self) -> Result<LeaderWatch> {
         self.leader().await?;
         let holders = self.kv.engine().holders(&self.name)?;

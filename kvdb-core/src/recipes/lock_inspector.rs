@@ -5,7 +5,7 @@ use futures_core::stream::BoxStream;
 use crate::types::LockState;
 use crate::{AdminReply, AdminRequest, Error, ErrorKind, Handle, KvdbExt as _, Result, Revision};
 
-/// All locks, elections and semaphores of a handle's domain.
+/// Lists the locks, elections and semaphores in a handle's domain, and lets you break a stuck lock.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -22,33 +22,35 @@ pub struct LockInspector {
 }
 
 impl LockInspector {
-    /// Sends nothing.
+    /// Creates an inspector for the handle's domain, without contacting the store.
     #[must_use]
     pub fn new(kv: &Handle) -> Self {
         Self { kv: kv.clone() }
     }
 
-    /// Returns the locks that have a holder or waiter, or that Consul's lock delay keeps closed, sorted by name.
+    /// Returns the locks that have a holder or waiter, or are blocked by Consul's lock delay, sorted by name.
     ///
-    /// Each domain has its own locks, see [`other_domains`](Self::other_domains). If the list is empty, show the
-    /// [`scope`](Self::scope) with it.
+    /// Each domain has its own locks (see [`other_domains`](Self::other_domains)). If you show an empty list to a user,
+    /// include the [`scope`](Self::scope) so that they know what was searched.
     ///
-    /// With `lock_layout=etcd` this reads the whole domain, because such locks are among its keys. With `lock_layout=portworx`,
-    /// a lock of the Go library is returned only while a process of kvdb waits for it.
+    /// With `lock_layout=etcd`, this method reads the whole domain, because the locks are stored among ordinary keys.
+    /// With `lock_layout=portworx`, a lock held by the Go library is listed only while a kvdb process is waiting for
+    /// it.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn list(&self) -> Result<Vec<LockState>> {
         locks(&self.kv, AdminRequest::ListLocks { name: None, is_set: false }).await
     }
 
-    /// Returns the full names of the domains inside of this one that have locks, sorted. A list of keys shows the keys of
-    /// such a domain, but [`list`](Self::list) does not return its locks. Locks in the layout `etcd` are not found.
+    /// Returns the sorted full names of the nested domains that have locks.
     ///
-    /// This reads the names of all keys of the domain.
+    /// A nested domain's keys appear when you list this domain's keys, but its locks do not appear in
+    /// [`list`](Self::list). This method reads the name of every key in the domain, and does not find locks that use
+    /// the `etcd` layout.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn other_domains(&self) -> Result<Vec<String>> {
         match self.kv.admin(AdminRequest::ListLockDomains).await? {
             AdminReply::LockDomains(domains) => Ok(domains),
@@ -56,27 +58,32 @@ impl LockInspector {
         }
     }
 
-    /// Returns a text for people that says where [`list`](Self::list) looks, and which locks it cannot show. Sends nothing.
+    /// Returns a human-readable description of where [`list`](Self::list) looks and which locks it cannot show. This
+    /// method does not contact the store.
     #[must_use]
     pub fn scope(&self) -> String {
         self.kv.engine().lock_scope()
     }
 
-    /// Returns a stream with an item at its start, and after each change of a lock. It continues through outages.
+    /// Returns a stream that yields once when it starts, and then whenever a lock may have changed.
     ///
-    /// The end of a lock delay has no item. List again every second while [`LockState::delayed`] is not empty.
+    /// The stream keeps running through outages. It does not yield when a lock delay ends, so call [`list`](Self::list)
+    /// every second while [`LockState::delayed`] is not empty.
     #[must_use]
     pub fn changes(&self) -> BoxStream<'static, Result<()>> {
         self.kv.engine().lock_changes()
     }
 
-    /// Removes the holder with this fencing token, and no other. Returns `false` if it has left already, or only waits.
+    /// Forcibly removes the lock holder that has the given fencing token, leaving any other holders in place.
     ///
-    /// Its fenced writes fail from now on, and the next waiter gets the lock immediately. The old holder notices that a moment
-    /// later, or never if it hangs. So its other work can overlap with that of the next holder.
+    /// Returns `false` if that holder has already left, or if the token belongs to a waiter.
+    ///
+    /// The removed holder's fenced writes now fail, and the next waiter acquires the lock immediately. The removed
+    /// holder notices only a moment later, or never if it is hung, so its unfenced work can overlap with the next
+    /// holder's.
     ///
     /// # Errors
-    /// The errors of a deletion.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if reading the lock or deleting the holder's key fails.
     pub async fn break_lock(&self, name: &str, token: Revision) -> Result<bool> {
         Ok(!locks(&self.kv, AdminRequest::BreakLock { name: name.to_owned(), token }).await?.is_empty())
     }

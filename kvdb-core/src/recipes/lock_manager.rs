@@ -21,10 +21,13 @@ use tokio::task::AbortHandle;
 use crate::types::Mutex;
 use crate::{Error, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockGuard, LockOptions, Operation, Result, Retry};
 
-/// Makes locks below a common root. Others see its value, see [`LockHolder::value`](crate::LockHolder::value).
+/// Creates locks that share a root directory and a value.
 ///
-/// A manager is one owner. A second lock of one manager and name gets `LockHeld` immediately, while the first one holds the name
-/// or waits for it. A clone is the same owner. Tasks that must wait for each other need a manager each.
+/// Other processes see the value in [`LockHolder::value`](crate::LockHolder::value).
+///
+/// A manager and its clones count as a single owner. While one of its locks is holding or waiting for a name, another
+/// attempt to acquire that name fails immediately with `LockHeld`. If tasks need to wait for each other, give each task
+/// its own manager.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -49,11 +52,14 @@ pub struct LockManager {
 }
 
 impl LockManager {
-    /// Makes a manager of the locks below `root`. A lock outlives a crash of its holder by `ttl`. Sends nothing.
+    /// Creates a manager for the locks under `root`, without contacting the store.
+    ///
+    /// `ttl` is how long a lock stays held after its holder crashes.
     ///
     /// # Errors
-    /// `InvalidArgument` or `TooLarge` for a root or value that the store does not take; `TtlNotSupported`; `Unsupported`
-    /// without LEASES; `Closed`.
+    /// Returns `InvalidArgument` or `TooLarge` if the store doesn't accept the root or value, and `TtlNotSupported` if
+    /// it doesn't support the TTL. Returns `Unsupported` if the store lacks `LEASES`, and `Closed` if the handle has
+    /// been closed.
     pub fn new(kv: &Handle, root: &str, value: impl IntoValue, ttl: Duration) -> Result<Self> {
         let options = LockOptions {
             ttl: Some(ttl),
@@ -65,7 +71,7 @@ impl LockManager {
         Ok(Self { kv: kv.clone(), root: root.to_owned(), options, claims: Arc::default() })
     }
 
-    /// Returns a lock object for this name. Sends nothing.
+    /// Creates a [`ManagedLock`] with the given name, without acquiring it or contacting the store.
     #[must_use]
     pub fn create(&self, name: &str) -> ManagedLock {
         ManagedLock {
@@ -107,7 +113,7 @@ impl Claim {
     }
 }
 
-/// A lock of a [`LockManager`]. Dropping it releases it in the background.
+/// A lock created by a [`LockManager`]. Dropping it releases the lock in the background.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -147,13 +153,16 @@ impl Drop for Held {
 }
 
 impl ManagedLock {
-    /// Takes the lock. Waits without a limit; drop the future to cancel. The result reports the loss of the lock.
+    /// Acquires the lock, and returns a [`LockLoss`] that reports when it is no longer held.
+    ///
+    /// This method waits indefinitely for the lock. To stop waiting, drop the future.
     ///
     /// # Errors
-    /// `LockHeld` if a lock object of this manager, including this one, holds the name or waits for it; those of a lock.
+    /// Returns `LockHeld` if this or another lock from the same manager is already holding or waiting for the name, and
+    /// `InvalidLock` if the name is in use as a semaphore. See [`lock_opts`](crate::Kvdb::lock_opts) for other errors.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is left that blocks others.
+    /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.
     pub async fn acquire(&self) -> Result<LockLoss> {
         let claim = self.claims.claim(&self.name).ok_or_else(|| {
             Error::new(ErrorKind::LockHeld, "this lock manager holds the lock or waits for it already; unlock it first")
@@ -184,27 +193,32 @@ impl ManagedLock {
         loss
     }
 
-    /// Reports the loss, then releases the lock. It is Ok if it is not held.
+    /// Notifies the [`LockLoss`] and then releases the lock. Unlocking a lock that is not held is not an error.
     ///
     /// # Errors
-    /// If the store cannot be reached. The lock is then released in the background when it is back, or ends with its lease.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the release fails, for example because the store is
+    /// unreachable. The lock is then either released in the background when the store comes back, or expires with its
+    /// lease.
     ///
     /// # Cancel safety
-    /// After the first poll the lock is released, even if the future is dropped.
+    /// Once the future has been polled, the lock is released even if you drop the future.
     pub async fn unlock(&self) -> Result<()> {
         let Some(held) = self.held.lock().take() else { return Ok(()) };
         held.is_lost.send_replace(true);
         held.lock.release().await
     }
 
-    /// Returns whether this object holds the lock, as far as this process knows. The clock stands still while a machine is
-    /// suspended.
+    /// Returns whether this object holds the lock, as far as this process knows.
+    ///
+    /// The answer can be out of date, because the clock stops while the machine is suspended.
     #[must_use]
     pub fn is_locked(&self) -> bool {
         self.held.lock().as_ref().is_some_and(|held| held.lock.is_held())
     }
 
-    /// Returns the fence of the lock while it is held. A write with it fails with `LockLost` after the lock was lost.
+    /// Returns the lock's fence, or `None` if the lock is not held.
+    ///
+    /// A write that uses the fence fails with `LockLost` if the lock has since been lost.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
         self.held.lock().as_ref().filter(|held| held.lock.is_held()).map(|held| held.lock.fence())
@@ -220,7 +234,7 @@ impl fmt::Debug for ManagedLock {
     }
 }
 
-/// Reports that a [`ManagedLock`] is no longer held, because it was lost or unlocked. A clone reports the same.
+/// Reports when a [`ManagedLock`] has been lost or unlocked. All clones track the same lock.
 #[derive(Clone, Debug)]
 pub struct LockLoss {
     is_lost: watch::Receiver<bool>,
@@ -231,7 +245,7 @@ impl LockLoss {
     /// Waits until the lock is no longer held.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is lost.
+    /// You can drop the future and call `lost` again without missing the loss.
     pub async fn lost(&self) {
         // If the sender is gone, the lock was dropped.
         let _ = self.is_lost.clone().wait_for(|lost| *lost).await;

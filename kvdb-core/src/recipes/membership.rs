@@ -18,7 +18,9 @@ use crate::engine::for_recipes::directory;
 use crate::types::reads_value;
 use crate::{Error, Handle, IntoValue, KvPair, Kvdb, KvdbExt, Operation, Result, Revision};
 
-/// A group of members. Each process joins it under an id, and everyone can list and watch the members.
+/// Tracks which processes in a group are alive, for example for service discovery.
+///
+/// Each process joins the group under an id, and any process can list or watch the members.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -39,35 +41,37 @@ pub struct Membership {
     group: String,
 }
 
-/// A member of a group, as everyone sees it.
+/// Describes a member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberRecord {
-    /// Its id in the group.
+    /// The member's id within the group.
     pub id: String,
-    /// Its data, such as an address.
+    /// The member's data, such as its address.
     pub data: Bytes,
-    /// The revision since which it has been a member without a break.
+    /// The revision at which the member joined, or last rejoined after an interruption.
     pub since: Revision,
 }
 
 reads_value!(MemberRecord, data, id);
 
 impl Membership {
-    /// Returns the group with the members below the directory `group`. Sends nothing.
+    /// Creates a `Membership` whose members are stored in the directory `group`, without contacting the store.
     #[must_use]
     pub fn new(kv: &Handle, group: &str) -> Self {
         Self { kv: kv.clone(), group: kv.info().stored_name(group).into_owned() }
     }
 
-    /// Joins the group with this id, or with a random one. Returns when everyone can see the member.
+    /// Joins the group and waits until other processes can see the new member.
     ///
-    /// Two living members with the same id overwrite each other, unless `options` have [`super::OnConflict::Claim`], which
-    /// refuses the second one. A member that starts again after a crash replaces what it left behind.
+    /// If `id` is `None`, a random id is used. Two live members with the same id overwrite each other, unless you set
+    /// [`super::OnConflict::Claim`] in `options`, which rejects the second one. If a member restarts with the same id
+    /// after a crash, it replaces its old entry.
     ///
     /// # Errors
-    /// `InvalidArgument` for an id that is empty or contains a slash; those of [`PersistentLease::new`] and
-    /// [`PersistentLease::ready`]. It waits as long as the store is unreachable; add a timeout if you need one.
+    /// Returns `InvalidArgument` if the group's name is empty, or if the id is empty or contains a slash. Also returns
+    /// any error from [`PersistentLease::new`] or [`PersistentLease::ready`]. If the store is unreachable, the call
+    /// waits indefinitely, so wrap it in a timeout if you need one.
     ///
     /// # Cancel safety
     /// If the future is dropped, the member leaves the group.
@@ -91,15 +95,17 @@ impl Membership {
     /// Returns the current members, sorted by id.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if listing the members fails.
     pub async fn members(&self) -> Result<Vec<MemberRecord>> {
         let len = directory(&self.group).len();
         let pairs = self.kv.list(&self.group).await?;
         Ok(pairs.iter().filter_map(|pair| record(pair, len)).collect())
     }
 
-    /// Watches the members. The first item is the current set, even if it is empty; after every change the new set
-    /// follows. A slow reader gets only the newest set.
+    /// Watches the group for changes.
+    ///
+    /// The watch first yields the current set of members, even if it is empty, and then the new set after each change.
+    /// If you read slowly, you get only the latest set.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -111,7 +117,7 @@ impl Membership {
     /// ```
     ///
     /// # Errors
-    /// As [`watch_prefix`].
+    /// Returns the same errors as [`watch_prefix`].
     pub fn watch(&self) -> Result<MembershipWatch> {
         let len = directory(&self.group).len();
         let decode = move |pair: &KvPair| Ok::<_, Infallible>((pair.key.clone(), record(pair, len)));
@@ -126,7 +132,7 @@ fn record(pair: &KvPair, directory: usize) -> Option<MemberRecord> {
     (!id.is_empty() && !id.contains('/')).then(member)
 }
 
-/// Our membership in a group. It ends when this is dropped.
+/// This process's membership in a group. Dropping it leaves the group.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -155,74 +161,76 @@ pub struct Member {
 }
 
 impl Member {
-    /// Returns its id in the group.
+    /// Returns the member's id within the group.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Sets its data. Never blocks; the latest data wins.
+    /// Updates the member's data in the background, without blocking. The most recent update wins.
     ///
     /// # Errors
-    /// As [`PersistentLease::set_value`].
+    /// Returns the same errors as [`PersistentLease::set_value`].
     pub fn set_data(&self, data: impl IntoValue) -> Result<()> {
         self.lease.set_value(data)
     }
 
-    /// Waits until others see the latest data.
+    /// Waits until other processes can see the member's latest data.
     ///
     /// # Errors
-    /// As [`PersistentLease::ready`].
+    /// Returns the same errors as [`PersistentLease::ready`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing changes.
+    /// Dropping the future has no effect on the membership.
     pub async fn ready(&self) -> Result<KvPair> {
         self.lease.ready().await
     }
 
-    /// Returns its state, as far as this process knows.
+    /// Returns the member's state, as far as this process knows.
     #[must_use]
     pub fn state(&self) -> PersistentState {
         self.lease.state()
     }
 
-    /// Returns its states over time, starting with the current one.
+    /// Returns a stream that yields the member's current state and later changes.
     #[must_use]
     pub fn states(&self) -> PersistentStates {
         self.lease.states()
     }
 
-    /// Waits until others may no longer see this member, and returns the new state. Returns immediately if that is the case
-    /// already.
+    /// Waits until this member might no longer be visible to other processes, and returns its new state.
+    ///
+    /// If the state is not currently `Present`, this method returns immediately.
     ///
     /// # Cancel safety
-    /// A loss that is repaired between two calls is not reported. In a `select!` loop, pin the future outside the loop.
+    /// If the membership is lost and restored between two calls, the loss is not reported. When you use `select!` in a
+    /// loop, pin the future outside the loop.
     pub async fn lost(&self) -> PersistentState {
         self.lease.changed(PersistentState::Present).await
     }
 
-    /// Leaves the group. After this has returned, nobody sees the member. It is Ok to leave twice.
+    /// Leaves the group. Once this method succeeds, the member is no longer listed. Leaving twice is not an error.
     ///
     /// # Errors
-    /// As [`PersistentLease::close`].
+    /// Returns the same errors as [`PersistentLease::close`].
     ///
     /// # Cancel safety
-    /// As [`PersistentLease::close`].
+    /// Once the future has been polled, the member leaves even if you drop the future.
     pub async fn leave(&self) -> Result<()> {
         self.lease.close().await
     }
 }
 
-/// The members of a group over time.
+/// A stream that yields a group's members whenever they change. Returned by [`Membership::watch`].
 #[must_use = "the watch ends when it is dropped"]
 #[derive(Debug)]
 pub struct MembershipWatch(PrefixWatch<String, Option<MemberRecord>>);
 
 impl MembershipWatch {
-    /// Waits for a new set of members and returns it, sorted by id. Returns `None` after the error that ended the watch.
+    /// Waits for the next set of members, sorted by id. An error ends the watch, and later calls return `None`.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is lost.
+    /// You can drop the future without losing an update.
     pub async fn next(&mut self) -> Option<Result<Vec<MemberRecord>>> {
         self.0.next().await.map(|state| state.map(members))
     }

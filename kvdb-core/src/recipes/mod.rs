@@ -1,32 +1,32 @@
 //! Ready-made building blocks: locks, elections, membership, mirrors and more. All of them work on every store.
 //!
-//! An app holds a [`Handle`](crate::Handle), which `kvdb::connect` returns, and passes it to a recipe.
-//! A service runs an [`Election`], a [`Once`], a [`Queue`] and [`Shards`] in the same way: with `run_until(stop, work)`.
-//! To write your own recipe, use the verbs of a [`Handle`](crate::Handle), and its [`Engine`].
+//! To use a recipe, pass it the [`Handle`](crate::Handle) that `kvdb::connect` returns. In a service, you run
+//! [`Election`], [`Once`], [`Queue`] and [`Shards`] the same way, by calling `run_until(stop, work)`. To write your own
+//! recipe, use the methods of [`Handle`](crate::Handle) and its [`Engine`].
 //!
 //! | job | recipes |
 //! |---|---|
 //! | limit who runs | [`Election`] for one leader, [`RwLock`], [`Semaphore`], [`LockManager`]; [`LockInspector`] lists and breaks locks |
-//! | run a job once across replicas, also periodically | [`Once`] |
+//! | run a job once across replicas, or once per period | [`Once`] |
 //! | share partitions among replicas | [`Shards`] |
-//! | know who is alive | [`Membership`], and the table below |
+//! | track which processes are alive | [`Membership`], and the table below |
 //! | hand out work | [`Queue`] |
-//! | follow a state | [`live_value`](crate::Handle::live_value) for a key, [`watch_prefix`] for a directory, [`wait_for()`] for a condition |
-//! | follow each change | [`call_back`], [`UpdatesCollector`]; [`history()`] returns the past changes of a key |
-//! | change keys together | [`run_transaction`](crate::KvdbExt::run_transaction) |
+//! | watch the current state | [`live_value`](crate::Handle::live_value) for a key, [`watch_prefix`] for a directory, [`wait_for()`] for a condition |
+//! | process each change | [`call_back`], [`UpdatesCollector`]; [`history()`] returns the past changes of a key |
+//! | update keys atomically | [`run_transaction`](crate::KvdbExt::run_transaction) |
 //! | copy and compare | [`Mirror`], [`Transfer`], [`Diff`]; [`DumpWriter`] and [`deserialize`] write and read a dump |
 //!
 //! # Keep a key alive
 //!
-//! Each of these keeps a key while the process lives, and lets the key expire after a crash. If in doubt, choose
-//! [`PersistentLease`].
+//! Each of these recipes keeps a key in the store while your process is running, and lets the key expire if the process
+//! crashes. If in doubt, choose [`PersistentLease`].
 //!
 //! | choose | for | if the lease is lost |
 //! |---|---|---|
 //! | [`PersistentLease`] | one key with a value, such as the address of a service | it writes the key again |
-//! | [`Membership`] | such a key for each process of a group that others list or watch | it writes the key again |
+//! | [`Membership`] | one key per process, in a group that others can list or watch | it writes the key again |
 //! | [`TempKey`] | a marker without options: the value is `1`, and the TTL about 10 s | it writes the key again |
-//! | [`KeptLease`] | several keys that must end together | the keys stay deleted, and [`KeptLease::lost`] returns |
+//! | [`KeptLease`] | several keys that must expire together | the keys stay deleted, and [`KeptLease::lost`] resolves |
 
 mod callback;
 mod collector;

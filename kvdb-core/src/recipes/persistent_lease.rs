@@ -30,7 +30,7 @@ pub use state::{PersistentState, PersistentStates};
 use state::{Status, closed};
 use task::Owner;
 
-/// What to do if the key has a value of another owner.
+/// What a [`PersistentLease`] does when another owner has written its key.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -48,33 +48,34 @@ use task::Owner;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum OnConflict {
-    /// Overwrites any other value. Closing deletes the key, whatever its value is.
+    /// Overwrites any other value. Closing the persistent lease deletes the key, whatever its value is.
     #[default]
     Reassert,
-    /// Keeps the other value. Writes ours when the key is gone.
+    /// Keeps the other value, and writes your value once the key has been deleted or has expired.
     Yield,
     /// Keeps the other value and fails with `AlreadyExists`.
     Fail,
     /// Allows one owner at a time.
     ///
-    /// At the start, it fails with `AlreadyExists` if the key has no lease, or if its owner is alive. If the owner crashed,
-    /// it waits until that lease has ended. An owner is alive if it renews its lease. If the store does not return the
-    /// remaining time of a lease (LEASE_INFO), this is decided after twice the TTL plus the slack of the store.
+    /// At startup, the persistent lease fails with `AlreadyExists` if an existing key has no lease or its
+    /// owner is still renewing the lease. If the owner has crashed, kvdb waits for the old lease to expire. On stores
+    /// that do not report a lease's remaining time (`LEASE_INFO`), the owner counts as alive if its key still exists
+    /// after twice the TTL plus the store's TTL slack.
     ///
-    /// Later, a value without a lease is overwritten, as with `Reassert`, and the key of another owner is kept, as with
-    /// `Yield`.
+    /// Once you have claimed the key, kvdb overwrites any value that has no lease, as with `Reassert`, but keeps a
+    /// value that has another owner's lease, as with `Yield`.
     Claim,
-    /// The same as `Claim`, but takes the key from any other owner at the start.
+    /// Like `Claim`, but takes the key from any existing owner at startup.
     TakeOver,
 }
 
-/// Options of a [`PersistentLease`].
+/// Options for a [`PersistentLease`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PersistentLeaseOptions {
-    /// How long the key outlives a crash of its owner. Default: 10 s, as in code-server.
+    /// How long the key remains after its owner crashes. Defaults to 10 seconds, as in code-server.
     pub ttl: Duration,
-    /// What to do if the key has a value of another owner.
+    /// What to do if another owner has written the key.
     pub on_conflict: OnConflict,
 }
 
@@ -85,14 +86,14 @@ impl Default for PersistentLeaseOptions {
 }
 
 impl PersistentLeaseOptions {
-    /// Sets how long the key outlives a crash of its owner.
+    /// Sets how long the key remains after its owner crashes.
     #[must_use]
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// Sets what to do if the key has a value of another owner.
+    /// Sets what to do if another owner has written the key.
     #[must_use]
     pub const fn on_conflict(mut self, on_conflict: OnConflict) -> Self {
         self.on_conflict = on_conflict;
@@ -100,8 +101,10 @@ impl PersistentLeaseOptions {
     }
 }
 
-/// Keeps a key with a value at the store until it is closed or dropped. It restores the key if it is deleted or overwritten,
-/// if its lease is lost, and after outages.
+/// Keeps a key in the store while your process is running, for example to advertise a service's address.
+///
+/// Until you close or drop the persistent lease, it restores the key whenever the key is deleted or overwritten, when
+/// the underlying lease is lost, and after an outage.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -116,7 +119,8 @@ impl PersistentLeaseOptions {
 /// # Ok(()) }
 /// ```
 ///
-/// It has its own clone of the handle: closing the handle ends it, dropping other clones does not.
+/// A persistent lease holds its own clone of the handle, so it keeps running if you drop yours. Closing the handle
+/// stops it.
 #[must_use = "the key is deleted when its persistent lease is dropped"]
 pub struct PersistentLease {
     /// After an abort, the key is deleted and the leases are ended in the background.
@@ -142,11 +146,14 @@ struct Wanted {
 }
 
 impl PersistentLease {
-    /// Starts to keep `key` at the store with `value`. This call does not wait for that; [`PersistentLease::ready`] does.
+    /// Starts a background task that writes `value` to `key` and keeps the key alive.
+    ///
+    /// This function returns immediately. To wait for the write, call [`PersistentLease::ready`].
     ///
     /// # Errors
-    /// `InvalidArgument` or `TooLarge` for a key or value that the store does not take; `TtlNotSupported`; `Unsupported`
-    /// without LEASES; `Closed`.
+    /// Returns `InvalidArgument` or `TooLarge` if the store doesn't accept the key or value, and `TtlNotSupported` if
+    /// it doesn't support the TTL. Returns `Unsupported` if the store lacks `LEASES`, and `Closed` if the handle has
+    /// been closed.
     #[allow(clippy::unused_async, reason = "all calls that take something at the store are async")]
     pub async fn new(kv: &Handle, key: &str, value: impl IntoValue, options: PersistentLeaseOptions) -> Result<Self> {
         let value = value.into_value();
@@ -169,15 +176,17 @@ impl PersistentLease {
         &self.common.key
     }
 
-    /// Waits until the store has the key with the value that was set last before this call. Returns the pair as it was
-    /// written.
+    /// Waits until the store has the last value that you set before this call, and returns the written pair.
     ///
     /// # Errors
-    /// Errors that waiting does not solve, such as `PermissionDenied`; the persistent lease retries nevertheless.
-    /// `AlreadyExists` after it has failed; `Closed`.
+    /// Returns `AlreadyExists` if the [`OnConflict`] policy has given up because of another owner, and `Closed` if the
+    /// persistent lease or its handle has been closed.
+    ///
+    /// This method waits through outages, but returns errors that waiting cannot resolve, such as `PermissionDenied`.
+    /// After such an error, the persistent lease still keeps retrying in the background.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing changes.
+    /// Dropping the future has no effect on the persistent lease.
     pub async fn ready(&self) -> Result<KvPair> {
         if self.state() == PersistentState::Closed {
             return Err(self.common.explain(closed()));
@@ -191,11 +200,14 @@ impl PersistentLease {
         reply.unwrap_or_else(|| Err(closed())).map_err(|error| self.common.explain(error))
     }
 
-    /// Sets the value. Never blocks, even if the store is unreachable. If it is called several times in a row, the last
-    /// value wins, and others may never see the earlier ones.
+    /// Sets a new value, which is written in the background.
+    ///
+    /// This method never blocks, even if the store is unreachable. If you call it several times in a row, the last
+    /// value wins, and other processes may never see the earlier ones.
     ///
     /// # Errors
-    /// `TooLarge`; `AlreadyExists` once it has failed; `Closed`.
+    /// Returns `TooLarge` if the value exceeds the store's limit, `AlreadyExists` if the state is
+    /// [`PersistentState::Failed`], and `Closed` if the persistent lease or its handle has been closed.
     pub fn set_value(&self, value: impl IntoValue) -> Result<()> {
         let common = &self.common;
         let value = value.into_value();
@@ -213,7 +225,7 @@ impl PersistentLease {
         Ok(())
     }
 
-    /// Returns its state, as far as this process knows.
+    /// Returns the current state, as far as this process knows.
     #[must_use]
     pub fn state(&self) -> PersistentState {
         let state = self.common.status.borrow().state;
@@ -221,11 +233,13 @@ impl PersistentLease {
         if !state.is_final() && self.common.kv.engine().is_closed() { PersistentState::Closed } else { state }
     }
 
-    /// Waits until the state differs from `seen`, and returns it. If the key is lost during the wait, this returns `Lost` even
-    /// if the key has been restored since.
+    /// Waits until the state differs from `seen`, and returns the new state.
+    ///
+    /// If `seen` is `Present` and the key is lost during the wait, this method returns `Lost` even if the key has since
+    /// been restored.
     ///
     /// # Cancel safety
-    /// A state that begins and ends between two calls is not reported.
+    /// You can safely drop the future, but if a state begins and ends between two calls, it is not reported.
     pub async fn changed(&self, seen: PersistentState) -> PersistentState {
         let mut status = self.common.status.subscribe();
         let losses = status.borrow().losses;
@@ -237,21 +251,25 @@ impl PersistentLease {
         }
     }
 
-    /// Returns its states over time, starting with the current one.
+    /// Returns a stream that yields the current state and later changes.
     #[must_use]
     pub fn states(&self) -> PersistentStates {
         PersistentStates::new(self.common.status.subscribe())
     }
 
-    /// Deletes the key. After this has returned, nothing writes it again. It is Ok to close it twice, or after the handle
-    /// was closed. With [`OnConflict::Yield`], a value of another owner stays.
+    /// Stops the persistent lease and deletes its key.
+    ///
+    /// Once this method returns, the persistent lease never writes the key again. Closing it twice, or after the handle
+    /// has been closed, is not an error. If another owner has written the key, the key is deleted only under
+    /// [`OnConflict::Reassert`].
     ///
     /// # Errors
-    /// If the store cannot be reached within the handle's timeout. The key is then deleted in the background when the store
-    /// is back, or ends with its lease.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if deleting the key or revoking its lease fails, for
+    /// example because the store is unreachable for the handle's whole timeout. The key is then either deleted in the
+    /// background when the store comes back, or expires with its lease. Later calls return the same error.
     ///
     /// # Cancel safety
-    /// After the first poll the key is deleted, even if the future is dropped.
+    /// Once the future has been polled, the key is deleted even if you drop the future.
     pub async fn close(&self) -> Result<()> {
         self.common.closing.send_replace(true);
         let mut status = self.common.status.subscribe();

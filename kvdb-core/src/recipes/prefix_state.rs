@@ -29,23 +29,24 @@ mod tree;
 
 use records::Records;
 
-/// The content of a directory at one revision.
+/// The decoded contents of a directory at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PrefixState<K, V> {
-    /// All decoded records. If two keys decode to the same `K`, the one that was written last is here.
+    /// The decoded records. If two keys decode to the same `K`, the most recently written one wins.
     ///
-    /// You can keep it until you have the next state. A change copies the tree only if you keep the one before, too.
+    /// Holding on to this tree until you receive the next state is cheap. A change copies the tree only if you are also
+    /// still holding the previous one, or if several keys decode to the same `K`.
     pub tree: Arc<BTreeMap<K, V>>,
-    /// All keys that cannot be decoded, with the error. Sorted by key.
+    /// The keys whose values could not be decoded, each with its error message, sorted by key.
     pub invalid: Vec<(String, String)>,
-    /// Every change at or below this revision is included.
+    /// The state includes every change up to and including this revision.
     pub revision: Revision,
-    /// The watch was interrupted since the last state that was read, so states may be missing.
+    /// Whether the watch has been interrupted since you last read a state, in which case you may have missed states.
     pub resynced: bool,
 }
 
-/// A running watch of a directory. Returned by [`watch_prefix`].
+/// A stream of a directory's decoded contents. Returned by [`watch_prefix`].
 #[must_use = "the watch ends when it is dropped"]
 pub struct PrefixWatch<K, V> {
     task: AbortOnDrop,
@@ -66,11 +67,13 @@ struct Stage<K, V> {
     ended: Option<Error>,
 }
 
-/// Watches the keys below `prefix` and returns their decoded state after every change. `decode` makes a record of each pair.
+/// Watches the directory `prefix`, and yields its decoded contents after each change.
 ///
-/// The first state always comes, even if the directory is empty. A pair that cannot be decoded is not in the tree, even if
-/// an earlier value of its key was; it is listed as invalid. A slow reader gets only the newest state, and the memory is
-/// limited by the size of the directory.
+/// `decode` converts each key-value pair into a map entry. If it fails, the key is listed in [`PrefixState::invalid`]
+/// and left out of the tree, even if its previous value was valid.
+///
+/// The watch always yields an initial state, even if the directory is empty. If you read slowly, you get only the
+/// latest state, so memory use is bounded by the size of the directory.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -83,13 +86,14 @@ struct Stage<K, V> {
 /// # Ok(()) }
 /// ```
 ///
-/// The watch ends with an error that waiting does not solve (`PermissionDenied`, `Closed`, ..), with
-/// [`PrefixWatch::close`], or when it is dropped.
+/// The watch ends when you drop it or call [`PrefixWatch::close`], or after an error that waiting cannot resolve, such
+/// as `PermissionDenied` or `Closed`.
 ///
 /// `decode` runs in the handle's runtime, so it must not block. If it panics, the watch ends with `Internal`.
 ///
 /// # Errors
-/// `InvalidArgument` or `TooLarge` for a prefix that no key can have; `Closed`.
+/// Returns `InvalidArgument` if the prefix is invalid, `TooLarge` if it is too long, and `Closed` if the handle has
+/// been closed. Errors from the store are returned by [`PrefixWatch::next`].
 pub fn watch_prefix<K, V, E, F>(kv: &Handle, prefix: &str, decode: F) -> Result<PrefixWatch<K, V>>
 where
     K: Ord + Clone + Send + Sync + 'static,
@@ -100,10 +104,10 @@ where
     start(kv, Keys::Tree(prefix.to_owned()), decode)
 }
 
-/// Watches the keys that begin with `text`, as [`watch_prefix`] watches a directory.
+/// Like [`watch_prefix`], but watches all keys that start with the string `text` instead of a directory.
 ///
 /// # Errors
-/// As [`watch_prefix`].
+/// Returns the same errors as [`watch_prefix`].
 pub fn watch_text_prefix<K, V, E, F>(kv: &Handle, text: &str, decode: F) -> Result<PrefixWatch<K, V>>
 where
     K: Ord + Clone + Send + Sync + 'static,
@@ -133,10 +137,10 @@ where
 }
 
 impl<K: Send + Sync + 'static, V: Send + Sync + 'static> PrefixWatch<K, V> {
-    /// Waits for a new state and returns the newest one. Returns `None` after `close`, or after the error that ended it.
+    /// Waits for a new state and returns the latest one, or `None` if the watch was closed or has returned an error.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no state is lost.
+    /// You can drop the future without losing an update.
     pub async fn next(&mut self) -> Option<Result<PrefixState<K, V>>> {
         self.states.next().await
     }

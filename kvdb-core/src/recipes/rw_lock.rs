@@ -15,8 +15,10 @@
 use crate::builders::Lock;
 use crate::{Handle, KvdbExt, LockLayout, LockMode};
 
-/// A lock that many readers can hold at the same time, or one writer. First come, first served: a reader waits for earlier
-/// writers that are still waiting, so neither side can starve the other.
+/// A distributed reader-writer lock, which can be held by many readers or by one writer.
+///
+/// The lock is granted in FIFO order. A new reader queues behind any waiting writers, so neither side can starve the
+/// other.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -34,8 +36,8 @@ use crate::{Handle, KvdbExt, LockLayout, LockMode};
 /// # }
 /// ```
 ///
-/// All methods return a [`crate::LockGuard`] when awaited, with a fencing token and a fence. A handle can hold the lock
-/// several times, as several readers.
+/// Readers and writers both receive a [`crate::LockGuard`] with a fencing token and a fence. A single handle can hold
+/// several read locks at the same time.
 #[derive(Clone, Debug)]
 pub struct RwLock {
     kv: Handle,
@@ -43,46 +45,49 @@ pub struct RwLock {
 }
 
 impl RwLock {
-    /// Returns the lock with this name. Sends nothing.
+    /// Creates an `RwLock` with the given name, without contacting the store.
     #[must_use]
     pub fn new(kv: &Handle, name: &str) -> Self {
         Self { kv: kv.clone(), name: name.to_owned() }
     }
 
-    /// Takes the lock as a reader. Set the wait, TTL and id as for any lock.
+    /// Acquires the lock for shared read access. You can set `wait`, `ttl` and `id` as for any lock.
     ///
     /// # Errors
-    /// The errors of a lock; `InvalidLock` if others use the name for a semaphore.
+    /// Returns `LockTimeout` if the lock does not become available in time, and `InvalidLock` if the name is in use as
+    /// a semaphore. See [`lock_opts`](crate::Kvdb::lock_opts) for other errors.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is left that blocks others.
+    /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.
     pub fn read(&self) -> Lock<'_, Handle> {
         self.kv.lock(&self.name).layout(LockLayout::Kvdb).mode(LockMode::Shared)
     }
 
-    /// Takes the lock as a writer. Set the wait, TTL and id as for any lock.
+    /// Acquires the lock for exclusive write access. You can set `wait`, `ttl` and `id` as for any lock.
     ///
     /// # Errors
-    /// The errors of a lock; `InvalidLock` if others use the name for a semaphore.
+    /// Returns `LockTimeout` if the lock does not become available in time, and `InvalidLock` if the name is in use as
+    /// a semaphore. See [`lock_opts`](crate::Kvdb::lock_opts) for other errors.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is left that blocks others.
+    /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.
     pub fn write(&self) -> Lock<'_, Handle> {
         self.kv.lock(&self.name).layout(LockLayout::Kvdb)
     }
 
-    /// Takes the lock as a reader if it is free. Otherwise returns `LockTimeout` immediately.
+    /// Attempts to acquire the lock for shared read access, without waiting.
     ///
     /// # Errors
-    /// As [`RwLock::read`].
+    /// Returns `LockTimeout` if a writer holds the lock or is waiting for it. Otherwise, it fails like
+    /// [`RwLock::read`].
     pub fn try_read(&self) -> Lock<'_, Handle> {
         self.kv.try_lock(&self.name).layout(LockLayout::Kvdb).mode(LockMode::Shared)
     }
 
-    /// Takes the lock as a writer if it is free. Otherwise returns `LockTimeout` immediately.
+    /// Attempts to acquire the lock for exclusive write access, without waiting.
     ///
     /// # Errors
-    /// As [`RwLock::write`].
+    /// Returns `LockTimeout` if the lock is not free. Otherwise, it fails like [`RwLock::write`].
     pub fn try_write(&self) -> Lock<'_, Handle> {
         self.kv.try_lock(&self.name).layout(LockLayout::Kvdb)
     }

@@ -15,7 +15,7 @@ use std::num::NonZeroU32;
 use crate::builders::Lock;
 use crate::{Error, Handle, KvdbExt, LockLayout, LockMode, Operation, Result};
 
-/// A lock with a limited number of holders at a time. First come, first served.
+/// A distributed semaphore, which limits the number of concurrent holders and grants permits in FIFO order.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -32,8 +32,9 @@ use crate::{Error, Handle, KvdbExt, LockLayout, LockMode, Operation, Result};
 /// # }
 /// ```
 ///
-/// A permit is a [`crate::LockGuard`] with a fencing token and a fence. At every revision of the store there are at most as
-/// many holders as permits, independent of any clock: a write with the fence of a former holder is refused.
+/// Each permit is a [`crate::LockGuard`] with a fencing token and a fence. At no revision of the store are there more
+/// holders than permits. This guarantee does not depend on clocks, because the store rejects any write that uses a
+/// former holder's fence.
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     kv: Handle,
@@ -42,10 +43,12 @@ pub struct Semaphore {
 }
 
 impl Semaphore {
-    /// Returns the semaphore with this name and number of permits. Everyone must use the same number. Sends nothing.
+    /// Creates a `Semaphore` with the given name and number of permits, without contacting the store.
+    ///
+    /// All processes that share the semaphore must use the same number of permits.
     ///
     /// # Errors
-    /// `InvalidArgument` if the number is 0.
+    /// Returns `InvalidArgument` if `permits` is 0.
     pub fn new(kv: &Handle, name: &str, permits: u32) -> Result<Self> {
         let permits = NonZeroU32::new(permits).ok_or_else(|| {
             Error::invalid("a semaphore needs at least one permit").with_operation(Operation::Lock).with_key(name)
@@ -59,21 +62,22 @@ impl Semaphore {
         self.permits.get()
     }
 
-    /// Takes a permit. Set the wait, TTL and id as for any lock.
+    /// Waits for a permit and acquires it. You can set `wait`, `ttl` and `id` as for any lock.
     ///
     /// # Errors
-    /// The errors of a lock; `InvalidLock` if others use the name with another number of permits, or for a lock.
+    /// Returns `LockTimeout` if no permit becomes available in time, and `InvalidLock` if the name is in use as a lock
+    /// or with a different number of permits. See [`lock_opts`](crate::Kvdb::lock_opts) for other errors.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is left that blocks others.
+    /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.
     pub fn acquire(&self) -> Lock<'_, Handle> {
         self.kv.lock(&self.name).layout(LockLayout::Kvdb).mode(LockMode::Permits(self.permits))
     }
 
-    /// Takes a permit if one is free. Otherwise returns `LockTimeout` immediately.
+    /// Acquires a permit if one is available, without waiting.
     ///
     /// # Errors
-    /// As [`Semaphore::acquire`].
+    /// Returns `LockTimeout` if no permit is available. Otherwise, it fails like [`Semaphore::acquire`].
     pub fn try_acquire(&self) -> Lock<'_, Handle> {
         self.kv.try_lock(&self.name).layout(LockLayout::Kvdb).mode(LockMode::Permits(self.permits))
     }

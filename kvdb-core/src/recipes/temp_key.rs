@@ -12,7 +12,9 @@ use crate::{Handle, Kvdb, Result};
 const VALUE: &str = "1";
 const TTL: Duration = Duration::from_secs(10);
 
-/// Keeps a key with the value `1` at the store until it is closed or dropped, or until its handle is closed.
+/// A marker key with the value `1` that shows that this process is alive.
+///
+/// The key stays in the store until you close or drop the `TempKey`, or close its handle.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -28,14 +30,14 @@ const TTL: Duration = Duration::from_secs(10);
 pub struct TempKey(PersistentLease);
 
 impl TempKey {
-    /// Writes the key. Returns when the store has it.
+    /// Writes the key and waits until the store has confirmed the write.
     ///
     /// # Errors
-    /// The errors of [`PersistentLease::new`] and [`PersistentLease::ready`]. It waits as long as the store is unreachable; add
-    /// a timeout if you need one.
+    /// Returns any error from [`PersistentLease::new`] or [`PersistentLease::ready`]. If the store is unreachable, the
+    /// call waits indefinitely, so wrap it in a timeout if you need one.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the key is deleted.
+    /// If you drop the future, the key is deleted in the background.
     pub async fn new(kv: &Handle, key: &str) -> Result<Self> {
         let ttl = kv.limits().nearest_ttl(TTL);
         let lease = PersistentLease::new(kv, key, VALUE, PersistentLeaseOptions::default().ttl(ttl)).await?;
@@ -49,7 +51,7 @@ impl TempKey {
         self.0.key()
     }
 
-    /// Returns its state, as far as this process knows.
+    /// Returns the key's state, as far as this process knows.
     #[must_use]
     pub fn state(&self) -> PersistentState {
         self.0.state()
@@ -58,10 +60,10 @@ impl TempKey {
     /// Deletes the key, as [`PersistentLease::close`] does.
     ///
     /// # Errors
-    /// As [`PersistentLease::close`].
+    /// Returns the same errors as [`PersistentLease::close`].
     ///
     /// # Cancel safety
-    /// As [`PersistentLease::close`].
+    /// Once the future has been polled, the key is deleted even if you drop the future.
     pub async fn close(&self) -> Result<()> {
         self.0.close().await
     }

@@ -14,7 +14,7 @@ use crate::monitor::Report;
 use crate::types::Attachment;
 use crate::{Bytes, ErrorKind, Event, Handle, KvPair, KvdbExt, Operation, Result, Revision};
 
-/// The decoded value of a key, now and after each change. Returned by [`Handle::watch_value`].
+/// A watch that yields a key's current value and each new one, decoded from JSON. Returned by [`Handle::watch_value`].
 #[must_use = "the watch must be read with `next`"]
 pub struct ValueWatch<T> {
     follow: Follow,
@@ -26,8 +26,10 @@ pub struct ValueWatch<T> {
 }
 
 impl Handle {
-    /// Watches the value of one key, decoded from JSON: for configuration that is reloaded while the service runs.
-    /// [`Handle::live_value`] does the loop for you.
+    /// Watches a key and decodes its values from JSON.
+    ///
+    /// Use this to reload configuration while your service is running. If you only need the latest value,
+    /// [`Handle::live_value`] runs the following loop for you.
     ///
     /// ```no_run
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -57,10 +59,11 @@ impl Handle {
 }
 
 impl Handle {
-    /// Keeps the value of one key, decoded from JSON, up to date in the background: configuration that any task can read.
+    /// Returns a receiver that holds a key's latest value, decoded from JSON and updated in the background.
     ///
-    /// A key that does not exist is `T::default()`. A new value that cannot be decoded is logged, and the last good one stays;
-    /// so does the last value during an outage. The updates end when all receivers are dropped or the handle is closed.
+    /// Use this for configuration that any task can read. If the key does not exist, the value is `T::default()`. If a
+    /// new value cannot be decoded, kvdb logs the error and keeps the last good value. It also keeps that value during
+    /// an outage. Updates stop when all receivers have been dropped or the handle is closed.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -78,8 +81,8 @@ impl Handle {
     /// ```
     ///
     /// # Errors
-    /// The errors of a read. `Serialization` if the present value cannot be decoded; the message names the field. To start anyway, use
-    /// [`Handle::live_value_with_default`].
+    /// Returns `Serialization`, with a message that names the field, if the current value cannot be decoded. To start
+    /// anyway, use [`Handle::live_value_with_default`]. See also the [common errors](crate::Kvdb#errors).
     pub async fn live_value<T>(&self, key: &str) -> Result<watch::Receiver<T>>
     where
         T: DeserializeOwned + Default + Send + Sync + 'static,
@@ -89,10 +92,10 @@ impl Handle {
         Ok(self.keep_up_to_date(key, values, first, None, T::default))
     }
 
-    /// Like [`Handle::live_value`], but has the value `default` whenever the key is absent.
+    /// Like [`Handle::live_value`], but uses `default` whenever the key does not exist.
     ///
-    /// It also starts with `default` if the present value cannot be decoded. So a typo in the
-    /// configuration does not keep a service from starting. The error is logged.
+    /// If the initial value cannot be decoded, kvdb logs the error and starts with `default`, so a typo in the
+    /// configuration does not prevent your service from starting.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -103,7 +106,7 @@ impl Handle {
     /// ```
     ///
     /// # Errors
-    /// The errors of a read.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the initial read fails or the watch cannot be started.
     pub async fn live_value_with_default<T>(&self, key: &str, default: T) -> Result<watch::Receiver<T>>
     where
         T: DeserializeOwned + Clone + Send + Sync + 'static,
@@ -111,10 +114,10 @@ impl Handle {
         self.live_with_fallback(key, default.clone(), move || default.clone()).await
     }
 
-    /// Like [`Handle::live_value`], but starts with `fallback` if the present value cannot be decoded.
+    /// Like [`Handle::live_value`], but starts with `fallback` if the initial value cannot be decoded.
     ///
     /// # Errors
-    /// The errors of a read.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the initial read fails or the watch cannot be started.
     #[deprecated(note = "an absent key gives `T::default()`, not the fallback; use `live_value_with_default`")]
     pub async fn live_value_or<T>(&self, key: &str, fallback: T) -> Result<watch::Receiver<T>>
     where
@@ -205,17 +208,18 @@ impl Handle {
 }
 
 impl<T: DeserializeOwned> ValueWatch<T> {
-    /// Returns the current value at the first call, and then each new one. `None`: the key does not exist.
-    /// The watch goes on after `None`, so use `loop`, and not `while let Ok(Some(..))`.
+    /// Returns the current value on the first call, and waits for a new value on later calls.
     ///
-    /// It continues after an outage, with the value that the key has then.
+    /// `None` means that the key does not exist, not that the watch has ended, so use `loop` rather than
+    /// `while let Ok(Some(..))`. After an outage, the watch resumes with the key's latest value.
     ///
     /// # Errors
-    /// `Serialization` if the value is not JSON of this type; the message names the field. The next call waits for the next
-    /// value. Otherwise only errors that waiting does not solve, such as `PermissionDenied` and `Closed`.
+    /// Returns `Serialization`, with a message that names the field, if the value cannot be decoded as `T`. You can
+    /// then call `next` again to wait for the next value. Otherwise, it fails only on errors that waiting cannot
+    /// resolve, such as `PermissionDenied` and `Closed`.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no value is lost.
+    /// You can drop the future without losing a value.
     pub async fn next(&mut self) -> Result<Option<T>> {
         loop {
             let found = match self.follow.next().await? {

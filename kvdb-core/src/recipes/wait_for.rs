@@ -35,8 +35,10 @@ impl Condition {
     }
 }
 
-/// Waits until `condition` holds for `key`. Returns the pair that met it, or `None` for [`Condition::Absent`]. If it holds
-/// already, this returns immediately, with data as fresh as that of a plain read.
+/// Waits until `condition` holds for `key`.
+///
+/// Returns the pair that met the condition, or `None` for [`Condition::Absent`]. If the condition already holds, this
+/// function returns immediately, and the result is as fresh as an ordinary read.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -50,16 +52,16 @@ impl Condition {
 /// # Ok(()) }
 /// ```
 ///
-/// The condition held at the revision of the pair; the key may have changed since. A state that lasted only briefly may be
-/// missed on stores without ORDERED_UPDATES, or while the store is unreachable.
+/// The condition held at the returned pair's revision, but the key may have changed since. A short-lived state can be
+/// missed if the store lacks `ORDERED_UPDATES` or is unreachable at the time.
 ///
-/// It waits without a limit. Use [`wait_for_within`] to set one.
+/// This function waits indefinitely. To set a time limit, use [`wait_for_within`].
 ///
 /// # Errors
-/// Only errors that waiting does not solve: `InvalidArgument`, `PermissionDenied`, `Closed`, ..
+/// Fails only on errors that waiting cannot resolve, such as `InvalidArgument`, `PermissionDenied` and `Closed`.
 ///
 /// # Cancel safety
-/// If the future is dropped, its watch ends and nothing is left.
+/// Dropping the future stops the watch and leaves nothing behind in the store.
 pub async fn wait_for(kv: &Handle, key: &str, condition: Condition) -> Result<Option<KvPair>> {
     wait(kv, key, condition, &mut false).await
 }
@@ -86,7 +88,7 @@ async fn wait(kv: &Handle, key: &str, condition: Condition, is_synced: &mut bool
     }
 }
 
-/// The same as [`wait_for`] with a time limit.
+/// Like [`wait_for`], but with a time limit.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -99,10 +101,11 @@ async fn wait(kv: &Handle, key: &str, condition: Condition, is_synced: &mut bool
 /// ```
 ///
 /// # Errors
-/// `Timeout` when the time is over; those of [`wait_for`].
+/// Returns `Timeout` if the condition is not observed within `time`, including when the store is unreachable.
+/// Otherwise, it fails like [`wait_for`].
 ///
 /// # Cancel safety
-/// As [`wait_for`].
+/// Dropping the future stops the watch and leaves nothing behind in the store.
 pub async fn wait_for_within(kv: &Handle, key: &str, condition: Condition, time: Duration) -> Result<Option<KvPair>> {
     let state = match &condition {
         Condition::Exists => "the key still does not exist",

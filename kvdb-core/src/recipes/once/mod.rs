@@ -220,7 +220,8 @@ impl Once {
     /// Returns the last completed number, along with when it was recorded and by whom.
     ///
     /// # Errors
-    /// Fails if the read fails. Returns `Serialization` if the key `once/<name>` holds something other than a record.
+    /// Returns `Serialization` if the key `once/<name>` holds something other than a record. See also the
+    /// [common errors](crate::Kvdb#errors).
     pub async fn last(&self) -> Result<Option<OnceRecord>> {
         // A strict read can cost a write.
         let is_newest = self.kv.capabilities().contains(Capabilities::LINEARIZABLE_READS);
@@ -243,15 +244,16 @@ impl Once {
 
     /// Overwrites the last completed number so that higher numbers run again.
     ///
-    /// Pass `None` to clear the record, and to forget when a schedule was first seen. If your user may not delete the hidden
-    /// key with that time, kvdb only logs a warning. Any work that is currently running will still record its own number.
+    /// Pass `None` to clear the record, along with the hidden key that stores when a schedule was first seen. If you
+    /// lack permission to delete that key, kvdb only logs a warning. Any work that is currently running will still
+    /// record its own number.
     ///
     /// If you reset to a number, replicas in [`run_until`](Self::run_until) pick up the change within about a minute.
     /// Resetting to `None` affects only replicas that start later, because a running replica cannot tell whether the
     /// record was cleared or the store lost it.
     ///
     /// # Errors
-    /// Fails if the write fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the write fails.
     pub async fn reset(&self, number: Option<u64>) -> Result<()> {
         let write = number.map_or_else(|| Ok(txn::delete(&self.key)), |number| self.record(number, 0, None))?;
         self.kv.txn().then(write).await?.or_err()?;
@@ -493,8 +495,8 @@ impl OnceTurn {
     ///
     /// # Errors
     /// Returns `LockLost` if the lock has been lost, and `Modified` if this number or a higher one was recorded in the
-    /// meantime. Also fails if the transaction fails. The error is ambiguous if a reply was lost and a later run has
-    /// since replaced the record.
+    /// meantime. The error is ambiguous if a reply was lost and a later run has since replaced the record. See also the
+    /// [common errors](crate::Kvdb#errors).
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
         self.write(results.into_iter().collect(), self.refusal_limit).await
     }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::{Error, ErrorKind, KvPair};
 
-/// The state of a [`PersistentLease`](super::PersistentLease), as far as this process knows. The store may be ahead of it.
+/// The last known state of a [`PersistentLease`](super::PersistentLease), which may lag behind the store.
 ///
 /// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -29,22 +29,22 @@ use crate::{Error, ErrorKind, KvPair};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum PersistentState {
-    /// The key was not written yet.
+    /// The key has not been written yet.
     Pending,
-    /// The key has our value, and its lease is kept alive.
+    /// The key has your value, and its lease is being kept alive.
     Present,
-    /// The key was deleted or overwritten, or its lease was lost. It is being restored.
+    /// The key is being restored because it was deleted or overwritten, or its lease was lost.
     Lost,
-    /// The key has a value of another owner. It is written again when that is gone ([`super::OnConflict::Yield`]).
+    /// Another owner has the key. Your value will be written once the key is gone (see [`super::OnConflict::Yield`]).
     Yielded,
-    /// The key has a value of another owner, and nothing more is done ([`super::OnConflict::Fail`]). Final.
+    /// Another owner has the key, and kvdb has given up (see [`super::OnConflict::Fail`]). This state is final.
     Failed,
-    /// The persistent lease or its handle was closed. Final.
+    /// The persistent lease or its handle has been closed. This state is final.
     Closed,
 }
 
 impl PersistentState {
-    /// Returns whether no other state follows.
+    /// Returns whether the state can no longer change.
     #[must_use]
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Failed | Self::Closed)
@@ -116,8 +116,10 @@ pub(super) fn closed() -> Error {
     Error::new(ErrorKind::Closed, "the persistent lease was closed; make a new one")
 }
 
-/// The states of a persistent lease over time, starting with the current one. A slow reader gets only the newest. `Present`
-/// twice in a row means that the key was written again in between. It ends after a final state.
+/// A stream of a persistent lease's states, starting with the current one.
+///
+/// If you read slowly, you get only the latest state. Receiving `Present` twice in a row means that the key was
+/// rewritten in between. The stream ends after a final state.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -153,7 +155,7 @@ impl PersistentStates {
     /// Waits for the next state. Returns `None` after a final one.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no state is lost.
+    /// You can drop the future without losing an update.
     pub async fn next(&mut self) -> Option<PersistentState> {
         self.0.next().await
     }

@@ -60,7 +60,7 @@ impl Queue {
     /// The count includes jobs that workers currently hold and jobs that are not due yet. It excludes dead jobs.
     ///
     /// # Errors
-    /// Fails if listing the keys fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn len(&self) -> Result<u64> {
         self.layout().unfinished_jobs().list(&self.kv).count().await
     }
@@ -68,7 +68,7 @@ impl Queue {
     /// Returns whether all jobs are finished or dead.
     ///
     /// # Errors
-    /// Fails if listing the keys fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn is_empty(&self) -> Result<bool> {
         Ok(self.len().await? == 0)
     }
@@ -78,7 +78,7 @@ impl Queue {
     /// This method reads the name of every job.
     ///
     /// # Errors
-    /// Fails if listing the keys fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn stats(&self) -> Result<QueueStats> {
         let layout = self.layout();
         let now = self.now();
@@ -121,11 +121,11 @@ impl Queue {
     ///
     /// The list is not a snapshot, so if a job changes state during the call, it may be missing or out of date.
     ///
-    /// If the store supports `NATIVE_TXN`, it returns only the claims and about as many jobs as you ask for, however
-    /// long the backlog is.
+    /// If the store supports `NATIVE_TXN`, this method reads only the claims and about as many jobs as you ask for,
+    /// however long the backlog is.
     ///
     /// # Errors
-    /// Fails if a read fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if a read fails.
     pub async fn jobs(&self, state: JobState, limit: usize) -> Result<Vec<JobInfo>> {
         listing::first_jobs(self, state, limit).await
     }
@@ -135,7 +135,7 @@ impl Queue {
     /// Returns `None` if the job has finished, was removed, or never existed.
     ///
     /// # Errors
-    /// Fails if the read fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if a read fails.
     pub async fn job(&self, id: &str) -> Result<Option<JobInfo>> {
         listing::one_job(self, id).await
     }
@@ -151,8 +151,8 @@ impl Queue {
     /// dead job, use [`revive`](Self::revive).
     ///
     /// # Errors
-    /// Fails if the transaction fails. If its outcome is unknown, call `make_due` again. In that case, `false` can also
-    /// mean that the first call succeeded.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if a read or the transaction fails. If the outcome is
+    /// unknown, call `make_due` again. In that case, `false` can also mean that the first call succeeded.
     pub async fn make_due(&self, id: &str) -> Result<bool> {
         let layout = self.layout();
         loop {
@@ -174,7 +174,7 @@ impl Queue {
     /// This function reads the name of every key in the domain.
     ///
     /// # Errors
-    /// Fails if listing the keys fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn names(kv: &Handle) -> Result<Vec<String>> {
         let mut pages =
             kv.list_opts(Target::Tree(""), ListOptions { keys_only: true, ..ListOptions::default() }).await?;
@@ -193,8 +193,8 @@ impl Queue {
     /// one TTL, because it looks the same in the store as a running job.
     ///
     /// # Errors
-    /// Fails if the transaction fails. If its outcome is unknown, call `cancel` again. In that case, `false` can also
-    /// mean that the first call removed the job.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if a read or the transaction fails. If the outcome is
+    /// unknown, call `cancel` again. In that case, `false` can also mean that the first call removed the job.
     pub async fn cancel(&self, id: &str) -> Result<bool> {
         let layout = self.layout();
         loop {
@@ -214,7 +214,7 @@ impl Queue {
     /// Each pair's key is the job's id.
     ///
     /// # Errors
-    /// Fails if listing the keys fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn dead(&self) -> Result<Vec<KvPair>> {
         let directory = self.layout().prefix(Directory::Dead);
         let mut dead = self.kv.list(&directory).await?;
@@ -227,7 +227,7 @@ impl Queue {
     /// Like [`Queue::dead`], but also returns when and why each job last failed.
     ///
     /// # Errors
-    /// Fails if listing the keys fails.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if a read fails.
     pub async fn dead_jobs(&self) -> Result<Vec<DeadJob>> {
         let layout = self.layout();
         let dead = self.dead().await?;
@@ -250,7 +250,7 @@ impl Queue {
     /// Permanently deletes a dead job.
     ///
     /// # Errors
-    /// Returns `NotFound` if no dead job has this id.
+    /// Returns `NotFound` if no dead job has this id. See also the [common errors](crate::Kvdb#errors).
     pub async fn discard(&self, id: &str) -> Result<()> {
         if self.commit(self.layout().discard(id)).await? { Ok(()) } else { Err(self.not_dead(id)) }
     }
@@ -260,7 +260,7 @@ impl Queue {
     /// On Consul and ZooKeeper, each worker may take up to 1/64 of the backlog ahead of the revived job.
     ///
     /// # Errors
-    /// Returns `NotFound` if no dead job has this id.
+    /// Returns `NotFound` if no dead job has this id. See also the [common errors](crate::Kvdb#errors).
     pub async fn revive(&self, id: &str) -> Result<()> {
         let layout = self.layout();
         loop {

@@ -274,7 +274,7 @@ impl Job {
     ///
     /// # Errors
     /// Returns `LockLost` if this worker has lost the job, in which case another worker may have it. If the outcome is
-    /// unknown, the job may run again.
+    /// unknown, the job may run again. See also the [common errors](crate::Kvdb#errors).
     ///
     /// # Cancel safety
     /// If you drop the future, the job is either removed or retried.
@@ -337,8 +337,9 @@ impl Job {
     /// error.
     ///
     /// # Errors
-    /// Returns `LockLost` if this worker has lost the job. After any error, the next worker that claims the job uses
-    /// its own `tries` setting to decide whether to try it again.
+    /// Fails only on the job's last attempt, with `LockLost` if this worker has lost the job, or with one of the
+    /// [common errors](crate::Kvdb#errors). After any error, the next worker that claims the job uses its own `tries`
+    /// setting to decide whether to try it again.
     pub async fn fail_with(self, reason: &str) -> Result<bool> {
         self.fail_attempt(reason).await.inspect(|_| self.keep_lease())
     }
@@ -349,7 +350,7 @@ impl Job {
     ///
     /// # Errors
     /// Returns `LockLost` if this worker has lost the job. If the store is unreachable, the attempt counts, and another
-    /// worker receives the job once the store is back.
+    /// worker receives the job once the store is back. See also the [common errors](crate::Kvdb#errors).
     #[doc(alias = "requeue")]
     pub async fn give_back(self) -> Result<()> {
         self.unclaim().await?;

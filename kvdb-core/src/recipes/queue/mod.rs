@@ -232,8 +232,8 @@ impl Queue {
     /// ordered by those processes' clocks. When workers compete for jobs, they choose among the first 1,024 free ones.
     ///
     /// # Errors
-    /// Fails if the write fails. If its outcome is unknown, the job may have been added, so calling `put` again may
-    /// create a duplicate.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the write fails. If its outcome is unknown, the job
+    /// may have been added, so calling `put` again may create a duplicate.
     ///
     /// If duplicates matter, include your own id in the value. In the worker, write the result with
     /// `kv.create(..).fenced_by(&job)`, treat `AlreadyExists` as success, and then call [`Job::finish`].

@@ -194,7 +194,8 @@ impl Shards {
     /// An entry is `None` while the shard is moving between members, or if no member is running.
     ///
     /// # Errors
-    /// Fails if listing the owners fails. Returns `InvalidArgument` if the set has a different number of shards.
+    /// Returns `InvalidArgument` if the shard count is not between 1 and 65,536, or differs from the count that the
+    /// members use. See also the [common errors](crate::Kvdb#errors).
     pub async fn owners(&self) -> Result<Vec<Option<ShardOwner>>> {
         self.check()?;
         let mut roster = Roster::new(self);
@@ -242,8 +243,8 @@ impl ShardOwners {
     /// If you read slowly, you get only the latest owners. During an outage, this method keeps waiting.
     ///
     /// # Errors
-    /// Returns the same errors as [`Shards::run_until`]. After an error, the next call starts over with the current
-    /// owners.
+    /// Returns the same errors as [`Shards::owners`], except for those caused by an outage. After an error, the next
+    /// call starts over with the current owners.
     ///
     /// # Cancel safety
     /// You can drop the future without losing an update.

@@ -125,30 +125,36 @@ impl Tenure {
 macro_rules! has_tenure {
     ($type:ty) => {
         impl $type {
-            /// Returns the fence, which also has the fencing token.
+            /// Returns a fence that protects your writes and carries the fencing token.
             #[must_use]
             pub fn fence(&self) -> crate::Fence {
                 self.tenure.fence.clone()
             }
 
-            /// Returns the earliest moment at which another process can take over without a drain, see
-            /// [`LockGuard::valid_until`](crate::LockGuard::valid_until). `None` after a loss or a release.
+            /// Returns the earliest time at which another process could take over without waiting for a drain.
+            ///
+            /// Returns `None` once ownership has been lost or released. See
+            /// [`LockGuard::valid_until`](crate::LockGuard::valid_until) for details.
             #[must_use]
             pub fn valid_until(&self) -> Option<std::time::Instant> {
                 self.tenure.valid_until()
             }
 
-            /// Resolves at a graceful shutdown, or when a shard must move. The work then has the drain time to return, and its
-            /// fence stays valid meanwhile. At a loss the work is dropped, and this resolves only for clones in other tasks.
+            /// Resolves when a graceful shutdown begins, or when a shard must move to another member.
+            ///
+            /// Your work then has the drain time to return, during which its fence stays valid. If ownership is lost
+            /// instead, the work is cancelled, so this future resolves only for clones that you passed to other tasks.
             ///
             /// # Cancel safety
-            /// Dropping the future loses nothing.
+            /// You can drop the future and call `leaving` again without missing the signal.
             pub async fn leaving(&self) {
                 self.tenure.leaving().await;
             }
 
-            /// Returns whether the work should end. It also shows a loss while the recipe's future is not polled, which
-            /// [`leaving`](Self::leaving) does not.
+            /// Returns whether your work should stop.
+            ///
+            /// Unlike [`leaving`](Self::leaving), this method detects lost ownership even while the recipe's future is
+            /// not being polled.
             #[must_use]
             pub fn is_leaving(&self) -> bool {
                 self.tenure.is_leaving()

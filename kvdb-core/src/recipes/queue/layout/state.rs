@@ -12,7 +12,7 @@ use crate::{Compare, Handle, KvPair, KvdbExt as _, Result, Revision, txn};
 pub enum JobState {
     /// The job is due, and no worker has it. This includes a retry whose time has come.
     Waiting,
-    /// A worker has the job, or has died or dropped it less than a TTL ago.
+    /// A worker holds the job. This state lasts for up to one TTL after the worker dies or drops the job.
     Running,
     /// The job has failed, and its next attempt is not due yet.
     Retrying,
