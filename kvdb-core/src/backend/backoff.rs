@@ -16,8 +16,9 @@ const LONGEST: Duration = Duration::from_millis(500);
 /// If an attempt lasted this long, it did not fail at once. The next failure then begins with the shortest pause again.
 const LASTED: Duration = Duration::from_secs(5);
 
-/// The pauses between attempts. Each one takes twice as long as the last, up to a longest one, with jitter. If an attempt
-/// lasted for 5 s, the next pause is the shortest one again.
+/// Exponential backoff with jitter, for use between retries.
+///
+/// The delay doubles after each attempt, up to a maximum. It is reset if an attempt runs for at least 5 seconds.
 #[derive(Debug)]
 pub struct Backoff {
     first: Duration,
@@ -32,13 +33,13 @@ impl Backoff {
         Self::between(FIRST, LONGEST)
     }
 
-    /// Creates a backoff that grows between these two durations.
+    /// Creates a backoff whose delay starts at `first` and grows to at most `longest`.
     #[must_use]
     pub const fn between(first: Duration, longest: Duration) -> Self {
         Self { first, longest, pause: first, until: None }
     }
 
-    /// Starts again with the shortest pause, after an attempt that worked.
+    /// Resets the delay to its initial value. Call this after a successful attempt.
     pub const fn reset(&mut self) {
         self.pause = self.first;
     }
@@ -73,12 +74,13 @@ impl Backoff {
         self.until.unwrap_or_else(Instant::now)
     }
 
-    /// Waits for the next pause.
+    /// Sleeps for the next delay.
     pub async fn pause(&mut self) {
         sleep(self.next()).await;
     }
 
-    /// Waits for the next pause. Returns at once when `closed` turns true, see [`Gate::subscribe`](crate::backend::Gate).
+    /// Sleeps for the next delay, but returns as soon as `closed` becomes `true`. See
+    /// [`Gate::subscribe`](crate::backend::Gate::subscribe).
     pub async fn pause_until_closed(&mut self, closed: &mut watch::Receiver<bool>) {
         tokio::select! {
             biased;

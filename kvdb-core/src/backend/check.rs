@@ -2,11 +2,11 @@ use std::collections::HashSet;
 
 use crate::{Batch, Error, ErrorKind, Guard, Key, KeyRange, LeaseChange, Limits, NativeOp, NativeTxn, Op, Result};
 
-/// Checks a batch against the limits of a store and the rules of batches ([contract 4.4](crate::contract#4.4)).
+/// Validates a batch against a store's limits and the rules for batches ([contract 4.4](crate::contract#4.4)).
 ///
 /// # Errors
-/// `TooLarge` over a limit; `InvalidArgument` for a key that is written twice, a range delete that covers another
-/// write, or too many leases.
+/// Returns `TooLarge` if a key, a value or the whole batch exceeds a limit. Returns `InvalidArgument` if the batch
+/// writes a key twice, deletes a range that overlaps another of its writes, or uses too many leases.
 pub fn check_batch(batch: &Batch, limits: &Limits) -> Result<()> {
     let parts = batch.guards.len() + batch.ops.len();
     if parts > limits.batch_ops {
@@ -37,10 +37,11 @@ pub fn check_batch(batch: &Batch, limits: &Limits) -> Result<()> {
     Ok(())
 }
 
-/// Checks a transaction against the limits of a store, each branch as [`check_batch`] checks a batch.
+/// Validates a transaction against a store's limits by applying [`check_batch`] to each branch.
 ///
 /// # Errors
-/// `TooLarge` over a limit; `InvalidArgument` for a branch that writes a key twice.
+/// Returns `TooLarge` or `InvalidArgument` if [`check_batch`] rejects a branch, for example because it exceeds a limit
+/// or writes a key twice.
 pub fn check_txn(txn: &NativeTxn, limits: &Limits) -> Result<()> {
     for branch in [&txn.then, &txn.otherwise] {
         let mut ops = Vec::with_capacity(branch.len());

@@ -7,27 +7,28 @@ use std::sync::{PoisonError, RwLock};
 use crate::registry::BackendFactory;
 use crate::{Options, Result};
 
-/// The meaning of the path in a URI of a store.
+/// How the path in a store's URI is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UriPath {
-    /// The domain, as in `etcd://host/myapp`. This is the default.
+    /// The path is the domain, as in `etcd://host/myapp`. This is the default.
     Domain,
-    /// The value of this option, such as `database` in `postgres://host/shop`.
+    /// The path sets the given option. For example, `postgres://host/shop` sets `database`.
     Option(&'static str),
-    /// A file, which is the endpoint. The URI has no host. The store takes the options `create` and `copy`.
+    /// The path names a file, which is the endpoint, and the URI has no host. The store accepts the `create` and `copy`
+    /// options.
     File,
 }
 
-/// A further scheme of a store's URIs, in lower case. It is not a name of the backend, so only a URI can use it.
+/// An additional, lowercase URI scheme for a store. It is valid only in URIs, and cannot be used as a backend name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UriScheme {
-    /// A scheme that sets an option to `true`, as `rediss://host` sets `tls`.
+    /// A scheme that sets an option to `true`. For example, `rediss://host` sets `tls`.
     Flag {
-        /// The scheme.
+        /// The name of the scheme.
         name: &'static str,
-        /// The option.
+        /// The option that the scheme enables.
         option: &'static str,
     },
     /// A scheme whose path is the endpoint, as in `unix:///run/redis.sock`. It may have the form `store+transport`.
@@ -35,7 +36,7 @@ pub enum UriScheme {
 }
 
 impl UriScheme {
-    /// Returns the scheme as a URI has it.
+    /// Returns the scheme as it appears in a URI.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         let (Self::Flag { name, .. } | Self::Socket(name)) = self;
@@ -43,12 +44,14 @@ impl UriScheme {
     }
 }
 
-/// Adds the settings of an environment to the options of a store with these endpoints.
+/// A function that takes a store's endpoints and options, and adds options from environment variables.
 ///
-/// It must keep every option that is set, and must not choose another server, database or namespace.
+/// It must not override options that are already set, or select a different server, database or namespace.
 pub type ReadEnvironment = fn(&[String], Options, &Environment) -> Result<Options>;
 
-/// The conventions of one backend. A backend crate submits them to `inventory`, beside its factory:
+/// Describes a backend's URI syntax, environment variables and CLI help.
+///
+/// A backend crate submits its conventions to `inventory` along with its factory:
 ///
 /// ```
 /// # use kvdb_core::registry::{BackendFactory, Conventions, UriPath};
@@ -64,25 +67,26 @@ pub type ReadEnvironment = fn(&[String], Options, &Environment) -> Result<Option
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Conventions {
-    /// The backend.
+    /// The backend that these conventions apply to.
     pub factory: &'static BackendFactory,
-    /// The meaning of the path of a URI.
+    /// How a URI's path is interpreted.
     pub path: UriPath,
-    /// Reads the variables of the store's own tools. It is called only with the option `read_env=true`.
+    /// Reads the environment variables that the store's own tools use. It is called only if `read_env=true` is set.
     pub environment: ReadEnvironment,
-    /// URIs for the help of the command, each with a short explanation.
+    /// Example URIs for the CLI's help, each with a short explanation.
     pub examples: &'static [(&'static str, &'static str)],
-    /// Options that the command sets unless the URI does.
+    /// Default options for the CLI. Options in the URI take precedence.
     pub command_options: &'static [(&'static str, &'static str)],
-    /// Options that name a file, besides those that end with `_file`.
+    /// Options whose values are file paths, in addition to those whose names end in `_file`.
     pub file_options: &'static [&'static str],
-    /// The option and its value that show the data of other programs, if the store hides it by default.
+    /// The option and value that make other programs' data visible, if the store hides that data by default.
     pub foreign_data: Option<(&'static str, &'static str)>,
-    /// The schemes of its URIs besides the names of the backend.
+    /// URI schemes that are accepted in addition to the backend's names.
     pub schemes: &'static [UriScheme],
-    /// Whether the word in `scheme://word@host` may be a password. A URI with `@` in its path is then refused.
+    /// Whether `word` in `scheme://word@host` can be a password. If so, URIs with `@` in their path are rejected.
     pub password_alone: bool,
-    /// A transport with which the path of a URI is another option, and that option.
+    /// A `(transport, option)` pair. If a URI uses this transport, its path sets this option instead of the usual one.
+    /// For example, Redis uses `("sentinel", "master_name")`.
     pub transport_path: Option<(&'static str, &'static str)>,
 }
 
@@ -91,7 +95,7 @@ inventory::collect!(Conventions);
 static REGISTERED: RwLock<Vec<Conventions>> = RwLock::new(Vec::new());
 
 impl Conventions {
-    /// Returns the defaults: the path is the domain, and there are no variables and no help.
+    /// Creates the default conventions: the path is the domain, and there are no environment variables or examples.
     #[must_use]
     pub const fn of(factory: &'static BackendFactory) -> Self {
         Self {
@@ -162,16 +166,18 @@ impl Conventions {
         Self { transport_path: Some((transport, option)), ..self }
     }
 
-    /// Registers the conventions at run time, as [`register`](crate::registry::register) does for a factory. They replace
-    /// earlier ones of the same factory.
+    /// Registers the conventions at run time, as [`register`](crate::registry::register) does for a factory. This
+    /// replaces any conventions previously registered for the same factory.
     pub fn register(self) {
         let mut registered = REGISTERED.write().unwrap_or_else(PoisonError::into_inner);
         registered.retain(|known| !std::ptr::eq(known.factory, self.factory));
         registered.push(self);
     }
 
-    /// Returns the conventions of a backend: those registered at run time, else those in `linked` (the list of the facade) or
-    /// in `inventory`, else the defaults.
+    /// Returns a backend's conventions, or the defaults if it has none.
+    ///
+    /// Conventions registered at run time take precedence, followed by those in `linked` (the `kvdb` crate's built-in
+    /// list) and then those submitted to `inventory`.
     #[must_use]
     pub fn find(factory: &'static BackendFactory, linked: &[Self]) -> Self {
         let registered = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
@@ -181,19 +187,19 @@ impl Conventions {
     }
 }
 
-/// Environment variables. A test collects its own from pairs of names and values.
+/// A set of environment variables. In tests, you can build one by collecting name-value pairs.
 #[derive(Clone, Default)]
 pub struct Environment(BTreeMap<String, String>);
 
 impl Environment {
-    /// Returns the variables of this process. Bytes that are not UTF-8 become U+FFFD, so that a setting is never dropped.
+    /// Returns this process's environment. Invalid UTF-8 is replaced with U+FFFD, so no variable is skipped.
     #[must_use]
     pub fn of_process() -> Self {
         let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
         std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
     }
 
-    /// Returns the value of a variable. An empty one counts as unset.
+    /// Returns a variable's value, or `None` if it is unset or empty.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
@@ -206,7 +212,7 @@ impl<K: Into<String>, V: Into<String>> FromIterator<(K, V)> for Environment {
     }
 }
 
-/// Shows the names only: the values may be secrets.
+/// Shows only the names, because values may contain secrets.
 impl fmt::Debug for Environment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()

@@ -1,4 +1,4 @@
-//! The way to write a backend that wraps another backend.
+//! Support for backends that wrap another backend.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,12 +15,14 @@ macro_rules! decorator {
         { $(fn $plain:ident($($input:ident: $input_type:ty),*) -> $output:ty;)* }
         $(async fn $call:ident($($argument:ident: $argument_type:ty),*) -> $reply:ty;)*
     ) => {
-        /// A [`Backend`] that forwards each method to an inner backend, unless it overrides the method.
+        /// A [`Backend`] that forwards every method you don't override to an inner backend.
         ///
-        /// Override a method with a plain `async fn`, without `#[async_trait]`. Reads also arrive by `get_together`,
-        /// `native_txn` and `at_once`, writes by `native_txn` and `at_once`, and grants by `grant_with_delay`.
+        /// Override async methods with a plain `async fn`, without `#[async_trait]`.
+        ///
+        /// To intercept every read, also override `get_together`, `native_txn` and `at_once`. Likewise, writes can go
+        /// through `native_txn` and `at_once`, and lease grants through `grant_with_delay`.
         pub trait Decorator: fmt::Debug + Send + Sync + 'static {
-            /// Returns the backend that gets the forwarded calls.
+            /// Returns the backend that calls are forwarded to.
             fn inner(&self) -> &dyn Backend;
             $(
                 #[doc = concat!("As [`Backend::", stringify!($plain), "`].")]

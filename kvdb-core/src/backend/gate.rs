@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::outage::Outages;
 use crate::{Error, ErrorKind, Options, Result};
 
-/// Whether a handle is open. Closing it ends the calls and watches of this handle, not those of other handles.
+/// Tracks whether a handle is open. Closing a gate ends that handle's calls and watches, but no other handle's.
 #[derive(Debug)]
 pub struct Gate {
     closed: AtomicBool,
@@ -22,21 +22,21 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// Refuses a call on a closed handle.
+    /// Checks that the handle is still open.
     ///
     /// # Errors
-    /// `Closed` once [`Gate::close`] was called.
+    /// Returns `Closed` if [`Gate::close`] has been called.
     pub fn check(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) { Err(Self::closed_error()) } else { Ok(()) }
     }
 
-    /// Closes the handle and wakes everything that waits for it. Closing it twice is no error.
+    /// Marks the handle as closed and wakes all subscribers. It is safe to call this more than once.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.signal.send_replace(true);
     }
 
-    /// Takes the options of the handle, which [`Gate::note`] needs.
+    /// Sets up outage reporting from the handle's options. [`Gate::note`] has no effect until you call this.
     pub fn observe(&self, options: &Options) {
         if let Some(outages) = options.outages() {
             // Fails the second time: a handle is opened once.
@@ -44,21 +44,22 @@ impl Gate {
         }
     }
 
-    /// Reports the result of a request that began at `began`, for [`Options::on_outage`]. Only a watch that reconnects
-    /// by itself has to call this: the engine sees the results of all calls.
+    /// Records the result of a request that started at `began`, so that [`Options::on_outage`] can report outages.
+    ///
+    /// You only need to call this from a watch that reconnects by itself. The engine sees all other results.
     pub fn note<T>(&self, began: Instant, result: &Result<T>) {
         if let Some(outages) = self.outages.get() {
             outages.note(began, result.as_ref().map(|_| ()));
         }
     }
 
-    /// The error of a call on a closed handle.
+    /// Returns the `Closed` error that calls on a closed handle should fail with.
     #[must_use]
     pub fn closed_error() -> Error {
         Error::new(ErrorKind::Closed, "open the store again")
     }
 
-    /// A receiver that becomes `true` when the handle is closed.
+    /// Returns a receiver whose value becomes `true` when the handle is closed.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<bool> {
         self.signal.subscribe()

@@ -5,8 +5,9 @@ use bytes::Bytes;
 
 use crate::{Change, Changes, Entry, Key, Revision};
 
-/// The last known entries of a watched range. A list of the range is compared with them where a store cannot report
-/// what has changed. Values are kept only if the watch wants previous entries.
+/// The last known entries in a watched range.
+///
+/// If a store cannot report what has changed, you can list the range and compare the result with these entries.
 #[derive(Debug)]
 pub struct Known {
     /// Each with a hash of its value: after a restore, the same revision can have another one.
@@ -15,7 +16,8 @@ pub struct Known {
 }
 
 impl Known {
-    /// An empty range.
+    /// Creates an empty set of entries. Values are kept only if `values` is `true`, so set it if the watch needs
+    /// previous entries.
     #[must_use]
     pub fn new(values: bool) -> Self {
         Self { entries: BTreeMap::new(), values }
@@ -88,9 +90,10 @@ impl Known {
         rest
     }
 
-    /// Replaces the entries by `present` and returns the differences: writes by modified revision, then deletions in
-    /// order of the keys, with `revision` as theirs ([contract 7.6](crate::contract#7.6)). A deleted entry has its value
-    /// only if values are kept.
+    /// Replaces the known entries with `present` and returns the differences ([contract 7.6](crate::contract#7.6)).
+    ///
+    /// Writes come first, ordered by modification revision. Deletions follow in key order, and are reported at
+    /// `revision`. A deleted entry includes its value only if values are being kept.
     pub fn differences(&mut self, present: &[Entry], revision: Revision) -> Vec<Change> {
         let mut before = std::mem::take(&mut self.entries);
         let mut changes = Vec::new();

@@ -1,5 +1,5 @@
-//! Everything that the author of a backend needs: the trait [`Backend`], its data, the registry, and the checks that
-//! every backend makes.
+//! Everything you need to implement a backend: the [`Backend`] trait, its data types, the registry, and shared
+//! validation functions.
 
 mod backoff;
 mod check;
@@ -27,28 +27,30 @@ pub use bytes::Bytes;
 pub use check::{check_batch, check_txn};
 pub use futures_core::stream::BoxStream;
 pub use gate::Gate;
-/// Its macro `submit!` registers a backend; see [`registry::Registration`].
+/// Provides the `submit!` macro, which registers a backend. See [`registry::Registration`].
 pub use inventory;
 pub use known::Known;
 pub(crate) use observed::observed;
 pub use recovery::Recovery;
 pub use registry::{BackendFactory, Registration};
 
-/// The calls that a store in this process can finish without waiting. `None` means that nothing was done and the caller
-/// must use the async method of the same name.
+/// A synchronous fast path for in-process stores.
+///
+/// If a method returns `None`, it has had no effect, and the caller must fall back to the async method of the same
+/// name.
 pub trait AtOnce {
-    /// [`Backend::get`].
+    /// Attempts [`Backend::get`] without waiting.
     fn get(&self, key: &Key, read: &Read) -> Option<Result<Fetched>>;
 
-    /// [`Backend::commit`].
+    /// Attempts [`Backend::commit`] without waiting.
     fn commit(&self, batch: &Batch) -> Option<Result<Outcome>>;
 }
 
-/// Keeps a revision readable until it is dropped.
+/// A guard that keeps a revision readable until the guard is dropped.
 pub struct Pin {
-    /// The revision.
+    /// The pinned revision.
     pub revision: Revision,
-    /// Releases the revision when it is dropped.
+    /// A value that unpins the revision when dropped.
     pub hold: Box<dyn Send + Sync>,
 }
 
@@ -58,149 +60,161 @@ impl fmt::Debug for Pin {
     }
 }
 
-/// A coordination store: nine required methods over opaque absolute keys, no policy.
+/// The low-level interface that connects kvdb to a coordination store.
 ///
-/// An implementation must guarantee the following. The engine derives everything else of the contract from it.
+/// Its nine required methods operate on opaque, absolute keys and leave all policy to kvdb's engine. The engine builds
+/// the rest of the contract on these guarantees, which every implementation must provide:
 ///
-/// * `commit` is atomic: all guards hold and all ops are written in one revision, or nothing is.
-/// * Every changing commit has a revision greater than all before, kept over restarts where the store is durable.
-/// * `get` and `list` show every write that was acknowledged before they began, unless the caller accepts stale data.
-/// * A watch is registered when `watch` returns: no later write is missed.
-/// * A future may be dropped at any await: the write is then applied as a whole or not at all.
-/// * Errors carry an [`ErrorKind`] and a [`Retry`] class. A write that was sent without a reply is `Ambiguous`. The
-///   engine adds operation, key and backend.
-/// * Nothing panics.
+/// * `commit` is atomic. Either all guards hold and all operations are applied in one revision, or nothing is written.
+/// * Every commit that changes data has a higher revision than all earlier commits. If the store is durable, this also
+///   holds across restarts.
+/// * `get` and `list` see every write that was acknowledged before they began, unless the caller accepts stale data.
+/// * A watch is registered by the time `watch` returns, so it misses no later write.
+/// * A future may be dropped at any await point. Its write is then applied either completely or not at all.
+/// * Errors carry an [`ErrorKind`] and a [`Retry`] class. If a write was sent but no response arrived, the class is
+///   `Ambiguous`. The engine adds the operation, key and backend name to the error.
+/// * No method panics.
 ///
-/// To wrap another backend, implement [`decorator::Decorator`] instead: it also forwards the optional methods.
+/// To wrap another backend, implement [`decorator::Decorator`] instead, which also forwards the optional methods.
 #[async_trait]
 pub trait Backend: fmt::Debug + Send + Sync + 'static {
-    /// The features of the store. The engine refuses calls that need another one.
+    /// Returns the features that the store supports. The engine rejects calls that require any other feature.
     fn capabilities(&self) -> Capabilities;
 
-    /// The sizes and TTLs that the store accepts. The engine refuses calls beyond them.
+    /// Returns the sizes and TTLs that the store accepts. The engine rejects calls outside these limits.
     fn limits(&self) -> Limits;
 
     /// Reads one key.
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched>;
 
-    /// Lists a range in key order, in pages that all show one revision while the stream lives. The last page may be
-    /// empty; there is at least one page.
+    /// Lists a range in key order, as a stream of pages that all reflect the same revision.
+    ///
+    /// The stream must yield at least one page. The last page may be empty.
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>>;
 
-    /// Checks the guards and writes the ops, all or nothing, in one revision.
+    /// Checks the batch's guards and, if they all hold, applies its operations atomically in one revision.
     async fn commit(&self, batch: &Batch) -> Result<Outcome>;
 
     /// Registers a watch.
     ///
     /// # Errors
-    /// `Compacted` when the history after `spec.after` is gone; `FutureRevision` when `after` is above the current revision.
+    /// Returns `Compacted` if the history after `spec.after` has been discarded, and `FutureRevision` if `spec.after`
+    /// is greater than the current revision.
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed>;
 
-    /// Grants a lease of at least `ttl`. Returns its id and the granted TTL.
+    /// Grants a lease that lasts at least `ttl`, and returns its ID and the granted TTL.
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)>;
 
-    /// Restarts the TTL of the lease. Returns the TTL.
+    /// Renews a lease and returns its TTL.
     ///
     /// # Errors
-    /// `LeaseNotFound`.
+    /// Returns `LeaseNotFound` if the lease does not exist or has expired.
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration>;
 
-    /// Ends the lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     ///
     /// # Errors
-    /// `LeaseNotFound`.
+    /// Returns `LeaseNotFound` if the lease does not exist or has expired.
     async fn revoke(&self, lease: &LeaseId) -> Result<()>;
 
-    /// Returns the remaining time of a lease and the keys attached to it (LEASE_INFO).
+    /// Returns a lease's remaining time and attached keys. Requires the `LEASE_INFO` capability.
     async fn lease_info(&self, _lease: &LeaseId) -> Result<LeaseInfo> {
         Err(Error::unsupported(Capabilities::LEASE_INFO))
     }
 
-    /// Drops the history before `before` (COMPACT). The state at `before` stays readable. Compacting twice is no error.
+    /// Discards history older than the revision `before`. Requires the `COMPACT` capability.
+    ///
+    /// The state at `before` remains readable. Repeating a compaction is not an error.
     ///
     /// # Errors
-    /// `FutureRevision` when `before` is above the current revision.
+    /// Returns `FutureRevision` if `before` is greater than the current revision. The default implementation returns
+    /// `Unsupported`.
     async fn compact(&self, _before: Revision) -> Result<()> {
         Err(Error::unsupported(Capabilities::COMPACT))
     }
 
-    /// Evaluates if/then/else in one step (NATIVE_TXN).
+    /// Executes an if/then/else transaction atomically. Requires the `NATIVE_TXN` capability.
     ///
     /// # Errors
-    /// `NotFound` when a put keeps the value or lease of an absent key; nothing is then written.
+    /// Returns `NotFound`, and writes nothing, if a put tries to keep the value or lease of a key that does not exist.
+    /// The default implementation returns `Unsupported`.
     async fn native_txn(&self, _txn: &NativeTxn) -> Result<NativeReply> {
         Err(Error::unsupported(Capabilities::NATIVE_TXN))
     }
 
-    /// Reads several different keys at one revision; the results are aligned with `keys`. `None` means that the store
-    /// cannot do that, or not for so many keys; the engine then reads each one with [`Backend::get`].
+    /// Reads several distinct keys at the same revision, and returns the results in the order of `keys`.
+    ///
+    /// Returns `None` if the store doesn't support this, or if there are too many keys. The engine then reads each key
+    /// with [`Backend::get`].
     async fn get_together(&self, _keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
         Ok(None)
     }
 
-    /// Keeps the current revision readable until the pin is dropped. `None` where that is not possible or costs
-    /// something.
+    /// Keeps the current revision readable until the returned pin is dropped. Returns `None` if the store cannot do
+    /// this for free.
     fn pin(&self) -> Option<Pin> {
         None
     }
 
-    /// Administers users and members (USERS, MEMBERS).
+    /// Manages users and cluster members. Requires the `USERS` or `MEMBERS` capability, respectively.
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
         Err(Error::unsupported(request.needs()))
     }
 
-    /// The key and the value by which the Go library portworx/kvdb holds the lock `name` in `domain` for `id`
-    /// (PORTWORX_LOCKS).
+    /// Returns the key and value that the Go library portworx/kvdb writes when `id` acquires the lock `name` in
+    /// `domain`. Requires the `PORTWORX_LOCKS` capability.
     fn portworx_lock(&self, _domain: &str, _name: &str, _id: &str) -> Result<(Key, Bytes)> {
         Err(Error::unsupported(Capabilities::PORTWORX_LOCKS))
     }
 
-    /// Deletes a lock's key that another program's holder left behind when it died, where such keys stay (Consul).
-    /// Returns whether there was one.
+    /// Deletes a lock key that another program left behind when it died, and returns whether there was such a key.
+    /// Implement this if the store doesn't remove these keys itself, as is the case with Consul.
     async fn delete_abandoned_lock(&self, _key: &Key) -> Result<bool> {
         Ok(false)
     }
 
-    /// The longest lock delay, on a store whose leases can end before their TTL (Consul). Zero means that this client
-    /// asks for no delay, but respects those of others.
+    /// Returns the maximum lock delay if the store's leases can end before their TTL elapses, as Consul's can.
+    ///
+    /// Zero means that this client doesn't request a delay, but still respects the delays of other clients.
     fn lock_delay(&self) -> Option<Duration> {
         None
     }
 
-    /// As [`Backend::grant`]. When this lease ends, the keys that it still has are *delayed* for `ttl`, at most for
-    /// [`Backend::lock_delay`].
+    /// Like [`Backend::grant`], but when the lease ends, its remaining keys enter a lock delay. The delay lasts for
+    /// `ttl` or [`Backend::lock_delay`], whichever is shorter.
     async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
         self.grant(ttl).await
     }
 
-    /// Returns whether the lock delay of a deleted key still runs.
+    /// Returns whether a deleted key's lock delay is still in effect.
     async fn is_delayed(&self, _key: &Key) -> Result<bool> {
         Ok(false)
     }
 
-    /// The recovery delay and the present epoch, on a store that can lose acknowledged writes (Redis).
+    /// Returns the recovery delay and the current epoch if the store can lose acknowledged writes, as Redis can.
     fn recovery(&self) -> Option<Recovery> {
         None
     }
 
-    /// The calls that this store can finish without waiting, if there are any.
+    /// Returns the store's synchronous fast path, if it has one.
     fn at_once(&self) -> Option<&dyn AtOnce> {
         None
     }
 
-    /// Details for `info`, such as the id of a file's store.
+    /// Returns name-value pairs for [`Kvdb::info`](crate::Kvdb::info) to report, such as a file store's ID.
     ///
-    /// A mirror identifies its source by the detail `store`, or else by `endpoints`, and by `keyspace`. If options select
-    /// among several sets of keys on one server, such as databases, put their effective values into `keyspace`. Mirrors
-    /// store these texts, so keep them stable across releases.
+    /// A mirror identifies its source by two details: `store` (or `endpoints` if `store` is missing) and `keyspace`. If
+    /// options select one of several sets of keys on a server, such as a database, report their effective values as
+    /// `keyspace`. Mirrors persist these strings, so keep them stable across releases.
     ///
-    /// If revisions keep rising after the store has lost all of its data, report the revision at which the store was created as
-    /// `created_revision`. A mirror whose position is older then protects its target.
+    /// If revisions keep increasing after the store has lost all of its data, report the revision at which the store
+    /// was created as `created_revision`. A mirror with an older position can then detect the loss and protect its
+    /// target.
     fn details(&self) -> Vec<(&'static str, String)> {
         Vec::new()
     }
 
-    /// Releases connections, files and threads. Later calls return `Closed`, and open feeds end with it.
+    /// Releases connections, files and threads. Later calls and any open feeds must fail with `Closed`.
     async fn close(&self) -> Result<()> {
         Ok(())
     }

@@ -4,29 +4,31 @@ use std::time::Duration;
 
 use crate::{Error, ErrorKind};
 
-/// The recovery delay of a store that can lose acknowledged writes, and the losses that the handle has noticed.
+/// The recovery state of a store that can lose acknowledged writes.
 ///
-/// After each possible loss, such a store refuses new locks and claims for at least `delay`, and keeps the leases that it had
-/// before. The engine then keeps [contract 8.18](crate::contract#8.18): it trusts a keep-alive for `delay` at most, and in a new
-/// epoch only after it has read the holder's key again.
+/// Whenever it may have lost writes, such a store rejects new locks and claims for at least `delay`, and preserves its
+/// existing leases. To uphold [contract 8.18](crate::contract#8.18), the engine trusts each keep-alive for at most
+/// `delay`. When the epoch changes, it reads the holder's key again before trusting another keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovery {
-    /// The recovery delay. It is above zero.
+    /// The recovery delay, which is greater than zero.
     pub delay: Duration,
-    /// A number that rises when the handle notices a possible loss, before any call returns a reply from after that loss.
+    /// A counter that increases when the handle detects that writes may have been lost. It must increase before any
+    /// call returns a response that the store sent after the loss.
     pub epoch: u64,
 }
 
 impl Recovery {
-    /// Returns `None` for a delay of zero.
+    /// Creates a recovery state, or returns `None` if `delay` is zero.
     #[must_use]
     pub const fn new(delay: Duration, epoch: u64) -> Option<Self> {
         if delay.is_zero() { None } else { Some(Self { delay, epoch }) }
     }
 
-    /// Returns the error of a write that the delay refuses: one that creates a key under a lease, on the condition that a key is
-    /// absent.
+    /// Creates the `Recovering` error for a write rejected during the recovery delay. `left` is the remaining delay.
+    ///
+    /// This applies to writes that create a key with a lease, on the condition that a key is absent.
     #[must_use]
     pub fn refusal(left: Duration) -> Error {
         let seconds = left.as_millis().div_ceil(1000);

@@ -1,4 +1,4 @@
-//! The known backends: those linked into this program, and those registered at run time.
+//! The registry of backends that are linked into this program or registered at run time.
 
 use std::fmt;
 use std::future::Future;
@@ -9,27 +9,29 @@ pub use super::conventions::{Conventions, Environment, ReadEnvironment, UriPath,
 use crate::types::present_runtime;
 use crate::{Backend, Capabilities, Error, ErrorKind, Limits, Options, Result};
 
-/// The future of a [`BackendFactory`].
+/// The future returned by a [`BackendFactory`]'s `connect` and `version` functions.
 pub type Connecting<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
-/// Opens the stores of one backend. Each backend crate has one as `pub static FACTORY` and submits it with
+/// Describes a backend and opens its stores.
+///
+/// Each backend crate defines a `pub static FACTORY` and registers it with
 /// `inventory::submit! { Registration(&FACTORY) }`.
 pub struct BackendFactory {
-    /// The name that apps use.
+    /// The name that applications use to select the backend.
     pub name: &'static str,
-    /// Other names for it, including those of portworx/kvdb.
+    /// Alternative names for the backend, including those that portworx/kvdb uses.
     pub aliases: &'static [&'static str],
-    /// The name of its API in portworx/kvdb, such as `etcdv3`. `kvdb::version` returns it.
+    /// The name that portworx/kvdb uses for the store's API, such as `etcdv3`. Returned by `kvdb::version`.
     pub api: &'static str,
-    /// The crate and its version. It distinguishes two linked versions.
+    /// The crate's name and version, used to tell two linked versions apart.
     pub package: &'static str,
-    /// The capabilities of a store of this kind, as far as they are known without a store.
+    /// The backend's capabilities, as far as they are known before connecting.
     pub capabilities: Capabilities,
-    /// The limits of a store of this kind, as far as they are known without a store.
+    /// Returns the backend's limits, as far as they are known before connecting.
     pub limits: fn() -> Limits,
-    /// Opens a store. An endpoint is an address, a path or a name. No endpoint means the default one.
+    /// Opens a store. Each endpoint is an address, a path or a name. An empty list selects the default endpoint.
     pub connect: fn(Vec<String>, Options) -> Connecting<Arc<dyn Backend>>,
-    /// Returns the version of the store behind one endpoint.
+    /// Returns the version of the store at the given endpoint.
     pub version: fn(String, Options) -> Connecting<String>,
 }
 
@@ -40,9 +42,10 @@ impl fmt::Debug for BackendFactory {
 }
 
 impl BackendFactory {
-    /// Opens a backend with any option of its store. A config struct, such as `ConsulConfig`, has only some of the options.
+    /// Opens a backend. Unlike a config struct such as `ConsulConfig`, this accepts all of the store's options.
     ///
-    /// Pass the same options to [`Handle::open`](crate::Handle::open), which reads those of every store, such as `timeout`.
+    /// Pass the same options to [`Handle::open`](crate::Handle::open), which reads the options that are common to all
+    /// stores, such as `timeout`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -53,7 +56,8 @@ impl BackendFactory {
     /// ```
     ///
     /// # Errors
-    /// `InvalidConfig` for an unknown or invalid option, or outside a tokio runtime; the errors of the backend.
+    /// Returns `InvalidConfig` if an option is unknown or invalid, if `password_file` cannot be read, or if called
+    /// outside a tokio runtime. If the backend fails to open the store, its error is returned unchanged.
     pub async fn open(&self, endpoints: &[String], options: &Options) -> Result<Arc<dyn Backend>> {
         present_runtime()?;
         (self.connect)(endpoints.to_vec(), options.clone().read_password_file()?).await
@@ -64,7 +68,7 @@ impl BackendFactory {
     }
 }
 
-/// A backend crate submits this to `inventory`.
+/// The value that a backend crate submits to `inventory` to register its factory.
 #[derive(Debug)]
 pub struct Registration(pub &'static BackendFactory);
 
@@ -72,11 +76,13 @@ inventory::collect!(Registration);
 
 static REGISTERED: RwLock<Vec<&'static BackendFactory>> = RwLock::new(Vec::new());
 
-/// Registers a backend at run time: for static libraries, where the linker drops what `inventory` collects, and for
-/// tests. It is Ok to register the same factory twice.
+/// Registers a backend at run time.
+///
+/// Use this in tests, and in static libraries, where the linker discards `inventory` registrations. Registering the
+/// same factory again has no effect.
 ///
 /// # Errors
-/// `InvalidConfig` if another factory has one of its names.
+/// Returns `InvalidConfig` if another factory already uses this factory's name or one of its aliases.
 pub fn register(factory: &'static BackendFactory) -> Result<()> {
     let mut added = REGISTERED.write().unwrap_or_else(std::sync::PoisonError::into_inner);
     let submitted = inventory::iter::<Registration>.into_iter().map(|registration| registration.0);
@@ -93,8 +99,10 @@ pub fn register(factory: &'static BackendFactory) -> Result<()> {
     Ok(())
 }
 
-/// Returns all backends, sorted by name: `linked` (the list of the facade), those submitted to `inventory`, and those
-/// registered at run time. Each factory is returned once.
+/// Returns all backends, sorted by name and without duplicates.
+///
+/// This includes the backends in `linked` (the `kvdb` crate's built-in list), those submitted to `inventory`, and those
+/// registered at run time.
 #[must_use]
 pub fn factories(linked: &[&'static BackendFactory]) -> Vec<&'static BackendFactory> {
     let added = REGISTERED.read().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -109,10 +117,11 @@ pub fn factories(linked: &[&'static BackendFactory]) -> Vec<&'static BackendFact
     all
 }
 
-/// Returns the backend with this name.
+/// Looks up a backend by its name or an alias.
 ///
 /// # Errors
-/// `UnknownBackend` lists the known ones. `InvalidConfig` if two factories have the name.
+/// Returns `InvalidConfig` if two factories use the name, and `UnknownBackend` if none does. In the latter case, the
+/// message lists the available backends, unless `name` looks like a URI.
 pub fn find(name: &str, linked: &[&'static BackendFactory]) -> Result<&'static BackendFactory> {
     let all = factories(linked);
     let mut found = all.iter().copied().filter(|factory| factory.has_name(name));

@@ -18,10 +18,11 @@ tokio::task_local! {
 }
 
 impl Gate {
-    /// Returns until when the running call may wait in a queue of the backend, or `None` if it has no timeout.
+    /// Returns the time until which the current call may wait in a backend's queue, or `None` if it has no timeout.
     ///
-    /// The last tenth of the timeout is left for the reply. A backend that gives up at this moment returns `Timeout`
-    /// with [`Retry::Safe`]. A write that still runs at the end of its timeout is ambiguous.
+    /// The last tenth of the timeout, up to 60 seconds, is reserved for the response. A backend that gives up at this
+    /// deadline should return `Timeout` with [`Retry::Safe`]. If a write is still running when the full timeout
+    /// elapses, its outcome is ambiguous.
     #[must_use]
     pub fn queue_deadline() -> Option<Instant> {
         let (limit, at) = CALL.try_with(|call| *call).ok()?;

@@ -34,17 +34,17 @@ pub(crate) fn check_put(domain: &str, key: &str, value: &Bytes, limits: &Limits)
 }
 
 impl Engine {
-    /// Returns the runtime in which the store was opened. Tasks of recipes run there.
+    /// Returns the runtime in which the store was opened. Recipes spawn their tasks on this runtime.
     #[must_use]
     pub fn runtime(&self) -> &runtime::Handle {
         &self.core.runtime
     }
 
-    /// Runs a future as if it were awaited in that runtime, so that it can use timers on any thread.
+    /// Runs a future in the context of the store's runtime, so that it can use timers on any thread.
     ///
     /// # Errors
-    /// The errors of the future; `Closed` if the runtime has ended; `Timeout` if it does not run
-    /// ([contract 10.12](crate::contract#10.12)).
+    /// Returns the future's error if it fails. Returns `Closed` if the runtime has shut down, and `Timeout` if it is a
+    /// current-thread runtime that is not being driven ([contract 10.12](crate::contract#10.12)).
     pub async fn within<T>(&self, future: impl Future<Output = Result<T>>) -> Result<T> {
         self.core.within(future).await
     }
@@ -93,7 +93,7 @@ impl Engine {
     /// Checks that the handle is open.
     ///
     /// # Errors
-    /// `Closed` with this operation and name.
+    /// Returns `Closed` if the handle has been closed. The error includes `operation` and `name`.
     pub fn ensure_open(&self, operation: Operation, name: &str) -> Result<()> {
         self.core.ensure_open().map_err(|error| self.core.explain(operation, name, error))
     }
@@ -109,10 +109,12 @@ impl Engine {
         self.core.until_closed().await;
     }
 
-    /// Checks a put under a lease of this TTL without asking the store.
+    /// Validates a put that uses a lease with the given TTL, without contacting the store.
     ///
     /// # Errors
-    /// The errors of the put that do not need the store.
+    /// Returns `InvalidArgument` if the key is invalid, and `TooLarge` or `TtlNotSupported` if the key, value or TTL is
+    /// outside the store's limits. Returns `Unsupported` if the store has no leases, and `Closed` if the handle is
+    /// closed.
     pub fn check_leased(&self, key: &str, value: &Bytes, ttl: Duration) -> Result<()> {
         let check = || {
             self.core.ensure_open()?;
@@ -123,14 +125,14 @@ impl Engine {
         check().map_err(|error| self.core.explain(Operation::Put, key, error))
     }
 
-    /// Returns the option `lock_layout`; `None` if neither the URI nor the options have set it.
+    /// Returns the `lock_layout` option, or `None` if it was set in neither the URI nor the options.
     #[must_use]
     pub const fn chosen_lock_layout(&self) -> Option<LockLayout> {
         self.chosen_lock_layout
     }
 
-    /// Returns how long a keep-alive protects a lock with this TTL: the TTL, or the store's longest lock delay or its
-    /// recovery delay if that is shorter.
+    /// Returns how long one keep-alive protects a lock with the given TTL. This is the TTL, capped at the store's
+    /// maximum lock delay or recovery delay if it has one.
     #[must_use]
     pub fn lock_validity(&self, ttl: Duration) -> Duration {
         let ttl = self.lease_validity(ttl);
@@ -154,26 +156,31 @@ impl Engine {
         self.leases.held_keys.add(lease, &fence.key, fence.written, epoch, self.core.timeout).await
     }
 
-    /// Checks a lock call without asking the store.
+    /// Validates a lock's name and options without contacting the store.
     ///
     /// # Errors
-    /// The errors of the call that do not need the store.
+    /// Returns `InvalidArgument` if the name is invalid or the layout doesn't allow the lock mode, and `TooLarge` or
+    /// `TtlNotSupported` if the name, value or TTL is outside the store's limits. Returns `Unsupported` if the store
+    /// doesn't support leases or the layout, and `Closed` if the handle is closed.
     pub fn check_lock(&self, name: &str, options: LockOptions) -> Result<()> {
         let checked = self.locks.request(name, options);
         checked.map(drop).map_err(|error| self.core.explain(Operation::Lock, name, error))
     }
 
-    /// Checks the target of a watch without asking the store.
+    /// Validates a watch target without contacting the store.
     ///
     /// # Errors
-    /// The errors of the watch that do not need the store.
+    /// Returns `InvalidArgument` if the key, prefix or range bound is invalid, `TooLarge` if it is too long, and
+    /// `Closed` if the handle is closed.
     pub fn check_target(&self, target: Target<'_>) -> Result<()> {
         let checked = self.core.ensure_open().and_then(|()| self.core.target_range(target));
         checked.map(drop).map_err(|error| self.core.explain(Operation::Watch, target.name(), error))
     }
 
-    /// Keeps a lease alive that was requested at `sent`. Resolves when it is lost: the store reports it, or a TTL has passed
-    /// since the last successful keep-alive was sent.
+    /// Keeps a lease alive, and resolves when it is lost. `sent` is the time at which the lease was requested.
+    ///
+    /// The lease is lost when the store reports that it has ended, or one TTL after the last successful keep-alive was
+    /// sent. If the store has a recovery delay that is shorter than the TTL, that delay applies instead.
     pub async fn keep_until_lost(&self, lease: &LeaseId, ttl: Duration, sent: Instant) {
         self.keep_reporting(lease, ttl, sent, |_| ()).await;
     }
@@ -205,23 +212,23 @@ impl Engine {
         self.leases.leave_to_expire(lease);
     }
 
-    /// Revokes a lease in the background, however long the store cannot be reached.
+    /// Revokes a lease in the background, retrying for as long as the store is unreachable and the handle is open.
     pub fn revoke_later(&self, lease: LeaseId) {
         self.leases.cleanup.revoke(lease);
     }
 
-    /// Returns the holder of a lock, now and after each change.
+    /// Returns a stream that yields a lock's current holder, and then the new holder whenever it changes.
     ///
     /// # Errors
-    /// `InvalidArgument` for a name that no lock can have.
+    /// Returns `InvalidArgument` if the lock name is invalid, and `TooLarge` if it is too long.
     pub fn holders(&self, name: &str) -> Result<BoxStream<'static, Result<Option<LockHolder>>>> {
         self.locks.holders(name)
     }
 
-    /// Returns how many clients hold a lock or wait for it.
+    /// Returns the number of clients that are holding or waiting for a lock.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Returns `InvalidArgument` if the lock name is invalid. See also the [common errors](crate::Kvdb#errors).
     pub async fn lock_queue(&self, name: &str, layout: LockLayout) -> Result<usize> {
         let queued = self.locks.queued(name, layout).await;
         queued.map_err(|error| self.core.explain(Operation::LockHolder, name, error))
@@ -231,30 +238,30 @@ impl Engine {
         self.locks.changes()
     }
 
-    /// Returns the fence of a key as this write left it: it holds while the key is unchanged.
+    /// Returns a fence that holds as long as the key has not changed since the write that returned `written`.
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid key.
+    /// Returns `InvalidArgument` if the key is invalid.
     pub fn fence(&self, written: &KvPair) -> Result<Fence> {
         let key = self.core.domain.key(&written.key)?;
         Ok(Fence::new(key, written.modified_index, written.modified_index))
     }
 
-    /// Returns the key in which a recipe stores a note about a directory, by [`Txn::note`](crate::Txn::note). Users neither see
-    /// nor write it.
+    /// Returns the key under which a recipe can store a note about a directory, using [`Txn::note`](crate::Txn::note).
+    /// Ordinary reads and writes cannot access this key.
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid directory; `TooLarge` if the key is too long.
+    /// Returns `InvalidArgument` if the directory name is invalid, and `TooLarge` if the resulting key is too long.
     pub fn note_key(&self, recipe: &str, directory: &str) -> Result<Key> {
         let key = self.core.domain.note(recipe, directory)?;
         self.core.check_key_size(&key)?;
         Ok(key)
     }
 
-    /// Reads the value and the revision of a note, or of the key of a fence.
+    /// Reads a note or a fence's key, and returns its value and modification revision if it exists.
     ///
     /// # Errors
-    /// The errors of a read.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the read fails.
     pub async fn peek(&self, key: &Key) -> Result<Option<(Bytes, Revision)>> {
         let result = async {
             self.core.ensure_open()?;
@@ -303,11 +310,11 @@ impl Engine {
         self.core.deadline(None).write(|| self.core.backend.commit(&batch)).await.map(drop)
     }
 
-    /// Returns whether a directory can have keys in common with the same directory of another handle, if both have the same
-    /// store.
+    /// Returns whether `directory` in this engine's domain can share keys with `directory` in `other`'s domain,
+    /// assuming that both use the same store.
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid directory.
+    /// Returns `InvalidArgument` if the directory name is invalid.
     pub fn overlaps(&self, other: &Self, directory: &str) -> Result<bool> {
         let (ours, theirs) = (self.core.domain.places(directory)?, other.core.domain.places(directory)?);
         let places = ours.first().zip(theirs.first()).map(|(ours, theirs)| (ours.as_bytes(), theirs.as_bytes()));

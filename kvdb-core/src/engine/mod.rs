@@ -56,11 +56,11 @@ use feed::Watches;
 use lease::Leases;
 use lock::{LockSettings, Locks};
 
-/// One opened store under one domain. It offers recipes what they need besides the verbs of [`Kvdb`].
-/// [`Handle::engine`](crate::Handle::engine) returns it.
+/// Low-level access to an open store and domain, for recipes that need more than the methods of [`Kvdb`]. Returned by
+/// [`Handle::engine`](crate::Handle::engine).
 ///
-/// Calls on the engine do not pass through wrappers, so use them only for keep-alives, clean-up and checks of
-/// arguments. A recipe reads and writes the keys of users through the handle.
+/// Calls on the engine bypass wrappers, so use them only for keep-alives, cleanup and argument validation. A recipe
+/// should read and write application keys through the handle.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -158,7 +158,7 @@ async fn close(core: Arc<Core>, leases: Arc<Leases>) -> Result<()> {
     revoked
 }
 
-/// Reads go to the frozen store; everything else returns `ReadOnly`.
+/// Reads are served from the snapshot. Writes, watches, locks, leases and administrative calls fail with `ReadOnly`.
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl Kvdb for Snapshot {

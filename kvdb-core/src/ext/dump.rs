@@ -95,8 +95,10 @@ pub(crate) async fn serialize<K: Kvdb + ?Sized>(kv: &K) -> Result<Vec<u8>> {
     write().map_err(|source| invalid_dump("the dump cannot be written as JSON").with_source(source))
 }
 
-/// Writes the same JSON as [`KvdbExt::serialize`](crate::KvdbExt::serialize) pair by pair, for a dump that is too large for
-/// memory. It makes many small writes, so give it a buffered writer.
+/// Writes a dump one pair at a time, for data that is too large to fit in memory.
+///
+/// The JSON is the same as that of [`KvdbExt::serialize`](crate::KvdbExt::serialize). Use a buffered writer, because
+/// this type makes many small writes.
 ///
 /// ```
 /// use kvdb::recipes::{DumpWriter, deserialize_from};
@@ -115,19 +117,19 @@ pub struct DumpWriter<W> {
 }
 
 impl<W: Write> DumpWriter<W> {
-    /// Begins the dump of a store at this revision.
+    /// Starts a dump by writing its header, which records the store's `revision`.
     ///
     /// # Errors
-    /// The errors of the writer.
+    /// Returns an error if the underlying writer fails.
     pub fn new(mut to: W, revision: Revision) -> io::Result<Self> {
         write!(to, r#"{{"format":"{FORMAT}","version":{VERSION},"revision":{},"pairs":["#, revision.get())?;
         Ok(Self { to, is_empty: true })
     }
 
-    /// Adds a pair.
+    /// Appends a pair to the dump.
     ///
     /// # Errors
-    /// The errors of the writer.
+    /// Returns an error if the underlying writer fails.
     pub fn write(&mut self, pair: KvPair) -> io::Result<()> {
         if !std::mem::take(&mut self.is_empty) {
             self.to.write_all(b",")?;
@@ -144,10 +146,11 @@ impl<W: Write> DumpWriter<W> {
         Ok(serde_json::to_writer(&mut self.to, &pair)?)
     }
 
-    /// Ends the dump and returns the writer, without flushing it. A dump without its end is refused as truncated.
+    /// Completes the dump and returns the underlying writer without flushing it. If you don't call this, the dump is
+    /// rejected as truncated when it is read.
     ///
     /// # Errors
-    /// The errors of the writer.
+    /// Returns an error if the underlying writer fails.
     pub fn finish(mut self) -> io::Result<W> {
         self.to.write_all(b"]}")?;
         Ok(self.to)
@@ -172,7 +175,7 @@ pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
         .map_err(|source| invalid_dump("the dump cannot be written as JSON").with_source(source))
 }
 
-/// Reads the output of [`KvdbExt::serialize`](crate::KvdbExt::serialize), or that of portworx/kvdb. It needs no store.
+/// Parses a dump written by [`KvdbExt::serialize`](crate::KvdbExt::serialize) or portworx/kvdb. No store is needed.
 ///
 /// ```
 /// let pairs = kvdb::recipes::deserialize(br#"[{"Key": "a", "Value": "MQ=="}]"#)?;
@@ -181,8 +184,8 @@ pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
 /// ```
 ///
 /// # Errors
-/// `Serialization` if the dump is corrupt, truncated or of a newer format. Also if a pair has an unknown field in place of
-/// `Value`.
+/// Returns `Serialization` if the dump is corrupt, is truncated or uses a newer format, or if a pair has an unknown
+/// field instead of `Value`.
 pub fn deserialize(dump: &[u8]) -> Result<Vec<KvPair>> {
     let dump = dump.strip_prefix(BYTE_ORDER_MARK).unwrap_or(dump);
     let mut pairs = Vec::new();
@@ -200,13 +203,14 @@ pub fn deserialize(dump: &[u8]) -> Result<Vec<KvPair>> {
     Ok(pairs)
 }
 
-/// Reads what [`deserialize`] reads, and calls `each` with one pair after the other. It buffers the reader.
+/// Like [`deserialize`], but streams the dump from a reader and calls `each` for every pair. Reads are buffered.
 ///
-/// The pairs before an error have been passed to `each` by then, so act on them only after it has returned `Ok`.
-/// [`KvPair::kvdb_index`] is zero if a tool has moved the dump's revision behind its pairs.
+/// An error can occur after some pairs have been passed to `each`, so don't act on them until this function returns
+/// `Ok`. [`KvPair::kvdb_index`] is zero if the JSON has been reordered so that the revision comes after the pairs.
 ///
 /// # Errors
-/// Those of [`deserialize`]. An error of the reader is `Serialization`, too, with that error as its source.
+/// Returns the same errors as [`deserialize`]. If the reader fails, returns `Serialization` with the cause as its
+/// source.
 pub fn deserialize_from(dump: impl Read, mut each: impl FnMut(KvPair)) -> Result<()> {
     let failed = |source| invalid_dump("the dump cannot be read").with_source(source);
     let mut dump = BufReader::new(dump);

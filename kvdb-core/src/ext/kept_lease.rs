@@ -13,11 +13,12 @@ use tokio::time::Instant;
 
 use crate::{CallOptions, ErrorKind, Handle, Kvdb, Lease, Result};
 
-/// A lease that stays alive as long as this process. Returned by
+/// A lease that is renewed in the background until you close or drop it. Returned by
 /// [`Grant::keep_alive`](crate::builders::Grant::keep_alive).
 ///
-/// Pass it wherever a lease is expected: `kv.put("a", "1").lease(&lease)`. When it ends, all its keys are deleted.
-/// [`PersistentLease`](crate::recipes::PersistentLease) also writes its key again after a loss.
+/// You can pass it wherever a lease is expected, as in `kv.put("a", "1").lease(&lease)`. When the lease ends, all of
+/// its keys are deleted. To have a key recreated after its lease is lost, use
+/// [`PersistentLease`](crate::recipes::PersistentLease).
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -63,8 +64,10 @@ impl KeptLease {
         Ok(Self { kv: kv.clone(), lease, is_lost, expires, task: task.abort_handle(), ended: false })
     }
 
-    /// Resolves when the lease is lost: somebody revoked it, the store was unreachable for too long, or the handle was
-    /// closed. Its keys are deleted by then, or soon after if the store was unreachable.
+    /// Waits until the lease is lost.
+    ///
+    /// This happens if the lease is revoked, the store is unreachable for too long, or the handle is closed. By then,
+    /// the lease's keys have been deleted, or will be soon if the store was unreachable.
     pub async fn lost(&self) {
         // An error means that the runtime of the store has ended, and the keep-alives with it.
         let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;
@@ -86,13 +89,14 @@ impl KeptLease {
         self.ended = !revoke;
     }
 
-    /// Ends the lease and deletes its keys. It is Ok if it is lost already.
+    /// Revokes the lease, which deletes its keys. It is not an error if the lease no longer exists.
     ///
     /// # Errors
-    /// If the store cannot be reached. The lease is then ended in the background when it is back.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the request fails. If the store is unreachable, kvdb
+    /// revokes the lease in the background once the store is available again.
     ///
     /// # Cancel safety
-    /// After the first poll the lease ends, even if the future is dropped.
+    /// This method is cancel safe. If you drop the future, the lease is revoked in the background.
     pub async fn close(mut self) -> Result<()> {
         self.task.abort();
         match self.kv.lease_revoke(&self.lease, CallOptions::default()).await {

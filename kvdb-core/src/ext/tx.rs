@@ -75,7 +75,7 @@ impl<K: ?Sized> Clone for Tx<'_, K> {
 }
 
 impl<K: ?Sized> fmt::Debug for Tx<'_, K> {
-    /// Shows names only: a value may be a secret.
+    /// Shows only the keys, because values may contain secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.state.lock();
         f.debug_struct("Tx")
@@ -132,7 +132,8 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// transaction first read it.
     ///
     /// # Errors
-    /// Fails if the read fails. Returns `InvalidArgument` if the transaction has ended.
+    /// Returns `InvalidArgument` if the key is invalid or the transaction has ended. See also the
+    /// [common errors](crate::Kvdb#errors).
     pub async fn get(&self, key: &str) -> Result<Option<KvPair>> {
         let key = &*self.stored_name(key);
         if let Some(known) = self.open()?.known(key) {
@@ -182,8 +183,8 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// above.
     ///
     /// # Errors
-    /// Fails if the listing fails. Returns `Unsupported` if the store lacks `NATIVE_TXN`, as Consul and ZooKeeper do,
-    /// and `InvalidArgument` if the transaction has ended.
+    /// Returns `Unsupported` if the store lacks `NATIVE_TXN`, as Consul and ZooKeeper do, and `InvalidArgument` if the
+    /// directory name is invalid or the transaction has ended. See also the [common errors](crate::Kvdb#errors).
     pub async fn list(&self, directory: &str) -> Result<Vec<KvPair>> {
         let directory = &*self.stored_name(directory);
         let inside = crate::engine::for_recipes::directory(directory);
@@ -300,7 +301,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// It can detect that a lease has ended only if the store has `LEASE_INFO`, which Consul and ZooKeeper lack.
     ///
     /// # Errors
-    /// Fails with the error that the commit would return, such as `Modified`, `LockLost`, `TooLarge` or
+    /// Fails with the error that [`Tx::commit`] would return, such as `Modified`, `LockLost`, `TooLarge` or
     /// `LeaseNotFound`.
     pub async fn prepare(&self) -> Result<()> {
         let dry_run = self.open()?.dry_run();
@@ -351,6 +352,9 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// # Errors
     /// Returns `Modified` if anything the transaction read has changed, and `LockLost` if a fence's lock has been lost.
     /// In both cases, nothing was written.
+    ///
+    /// Returns `TooLarge` if the reads and writes exceed the store's limits, and `InvalidArgument` if the transaction
+    /// has already ended. See [`Kvdb::txn_opts`] for the other errors.
     ///
     /// If the store didn't reply, the error is marked [`Retry::Ambiguous`](crate::Retry::Ambiguous), which means that
     /// either all of the writes were applied or none were.
@@ -419,7 +423,7 @@ impl TxPut {
 }
 
 impl fmt::Debug for TxPut {
-    /// Shows the key only: a value may be a secret.
+    /// Shows only the key, because the value may contain a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TxPut").field("key", &self.key).finish_non_exhaustive()
     }

@@ -11,19 +11,20 @@ use futures_util::StreamExt;
 use crate::types::Attachment;
 use crate::{Event, OnGap, Result, Revision, Snapshot};
 
-/// Options of a watch.
+/// Options for starting a watch.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct WatchOptions {
     /// Where the watch starts.
     pub start: WatchStart,
-    /// Every event has the pair before the change, too.
+    /// Whether events also include the key-value pair as it was before the change.
     pub previous: bool,
-    /// What to do if the history that the watch needs is gone. `None`: `Fail` on stores with WATCH_RESUME, else `Resync`.
+    /// What to do if the store has discarded history that the watch needs. Defaults to `Fail` if the store supports
+    /// `WATCH_RESUME`, and to `Resync` otherwise.
     pub on_gap: Option<OnGap>,
-    /// Delivers [`Event::Progress`] also on stores with ORDERED_UPDATES.
+    /// Whether to deliver [`Event::Progress`] on stores with `ORDERED_UPDATES`. Other stores always deliver it.
     pub progress: bool,
-    /// How long the start of the watch may take. `None`: the handle's timeout.
+    /// The timeout for starting the watch. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
 }
 
@@ -31,19 +32,22 @@ pub struct WatchOptions {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub enum WatchStart {
-    /// With the first write after the call has returned.
+    /// Starts with the first write made after the watch call returns.
     #[default]
     Now,
-    /// With the first change after this revision.
+    /// Starts with the first change after the given revision.
     After(Revision),
-    /// With the current state, then [`Event::Synced`], then every change.
+    /// Delivers the current state, followed by [`Event::Synced`] and then every later change.
     Current,
-    /// With the first change after this snapshot of the same store and domain. No change is missed or repeated.
+    /// Starts with the first change after the given snapshot, so that no change is missed or repeated. The snapshot
+    /// must come from the same store and domain.
     Snapshot(Snapshot),
 }
 
-/// A stream of the events of a key, a directory or a range. It ends by drop, by `close` of the handle, or with one typed
-/// error that is its last item (contract 7.10).
+/// A stream of events for a key, directory or range.
+///
+/// A watch runs until you drop it or it fails. If it fails, the error is its last item
+/// ([contract 7.10](crate::contract#7.10)). Closing the handle ends the watch with a `Closed` error.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -61,7 +65,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Makes a watch of a stream, for wrappers.
+    /// Creates a watch from a stream of the events after `revision`. Use this when implementing a wrapper.
     #[must_use]
     pub fn new(events: BoxStream<'static, Result<Event>>, revision: Revision) -> Self {
         Self { events, revision, attached: Vec::new() }
@@ -72,15 +76,15 @@ impl Watch {
         self.attached.extend(attachment);
     }
 
-    /// Returns the next event; `None` after the error that ended the watch.
+    /// Waits for the next event. Once the watch has returned an error, later calls return `None`.
     ///
     /// # Cancel safety
-    /// Dropping the future loses no event.
+    /// This method is cancel safe. No event is lost if you drop the future.
     pub async fn next(&mut self) -> Option<Result<Event>> {
         self.events.next().await
     }
 
-    /// The revision after which the watch starts.
+    /// Returns the revision after which the watch starts.
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision

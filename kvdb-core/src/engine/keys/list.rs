@@ -17,30 +17,30 @@ use crate::{
     Target,
 };
 
-/// One page of a list, sorted by key.
+/// One page of a listing, sorted by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListPage {
-    /// The pairs; empty for a list of names only or a count.
+    /// The key-value pairs. This is empty if you requested only names or a count.
     pub pairs: Vec<KvPair>,
-    /// The names, for a list of names only.
+    /// The key names, if you requested only names.
     pub names: Vec<String>,
     /// The number of keys on this page.
     pub count: u64,
-    /// The revision that all pages of the list show.
+    /// The revision at which all pages of the listing were read.
     pub revision: Revision,
 }
 
-/// A whole list.
+/// A complete listing, with all of its pages merged into one.
 pub type Listing = ListPage;
 
-/// A list as a stream of pages; [`Pages::collect`] joins them. Dropping it ends the list.
+/// A stream of a listing's pages. Use [`Pages::collect`] to merge them. Dropping the stream cancels the listing.
 pub struct Pages {
     stream: BoxStream<'static, Result<ListPage>>,
 }
 
 impl Pages {
-    /// Makes `Pages` of a stream, for wrappers.
+    /// Creates `Pages` from a stream. Use this when implementing a wrapper.
     #[must_use]
     pub fn new(stream: BoxStream<'static, Result<ListPage>>) -> Self {
         Self { stream }
@@ -48,18 +48,19 @@ impl Pages {
 
     /// Returns the next page.
     ///
-    /// An error ends the list: later calls return `None`, although keys may remain.
+    /// An error ends the listing. Later calls return `None`, even if some keys have not been returned yet.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe. No page is lost if you drop the future.
     pub async fn next(&mut self) -> Option<Result<ListPage>> {
         self.stream.next().await
     }
 
-    /// Returns all pages as one.
+    /// Reads all remaining pages and merges them into one listing.
     ///
     /// # Errors
-    /// The error of the first page that failed: a list is complete or an error.
+    /// If a page cannot be read, returns its error rather than a partial listing. See
+    /// [`Kvdb::list_opts`](crate::Kvdb::list_opts) and the [common errors](crate::Kvdb#errors).
     pub async fn collect(mut self) -> Result<Listing> {
         let mut all = ListPage::default();
         while let Some(page) = self.stream.next().await {

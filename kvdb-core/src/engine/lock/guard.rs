@@ -25,10 +25,12 @@ use crate::{CallOptions, Capabilities, Error, ErrorKind, Fence, Key, KvPair, Kvd
 /// from the first moment.
 const UNWATCHED: Duration = Duration::from_millis(50);
 
-/// A lock that is held until it is released, dropped or lost. Derefs to its pair, whose key is the lock's name.
+/// A guard that holds a distributed lock until the lock is released or lost, or the guard is dropped.
 ///
-/// Safety comes from the fence, not from the clock: a process that was suspended may notice the loss late. So writes that
-/// must not happen without the lock carry [`LockGuard::fence`].
+/// The guard dereferences to a [`KvPair`] whose key is the lock's name.
+///
+/// A process that was suspended may notice too late that it has lost the lock, so don't rely on timing for safety. If a
+/// write must only happen while you hold the lock, protect it with [`LockGuard::fence`].
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -365,44 +367,50 @@ impl LockGuard {
         }
     }
 
-    /// The lock's name.
+    /// Returns the lock's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.held.pair.key
     }
 
-    /// The id that was given when the lock was taken, or a generated one.
+    /// Returns the holder ID that you set when acquiring the lock, or a generated ID if you didn't set one.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// The fencing token: rises with every holder of the lock.
+    /// Returns the fencing token, a number that increases with each new holder of the lock.
     #[must_use]
     pub fn fencing_token(&self) -> Revision {
         self.held.token()
     }
 
-    /// Proof of holding: a write that carries it fails with `LockLost` once the lock is lost or passed on.
+    /// Returns a fence, which makes a write conditional on this guard still holding the lock.
+    ///
+    /// A fenced write fails with `LockLost` once the lock has been lost or has passed to another holder.
     #[must_use]
     pub fn fence(&self) -> Fence {
         let (key, written) = self.held.key.clone();
         Fence::new(key, written, self.fencing_token())
     }
 
-    /// Returns whether the lock is held, as far as this process knows. Its clock stops while the machine is suspended.
+    /// Returns whether the lock is still held, as far as this process knows.
+    ///
+    /// The result can be out of date, because it relies on a clock that stops while the machine is suspended.
     #[must_use]
     pub fn is_held(&self) -> bool {
         *self.held.state.borrow() == State::Held && self.held.session.is_alive() && !self.held.locks.core.is_closed()
     }
 
-    /// Returns the earliest moment at which another process can get the lock: one TTL after the last successful keep-alive
-    /// was sent, by a clock that stands still while a machine is suspended. `None` once the lock is no longer held.
+    /// Returns the earliest time at which another process could acquire the lock, or `None` if it is no longer held.
     ///
-    /// Three keep-alives are sent per TTL, and each successful one moves this moment forward; while the store does not
-    /// reply it stands still. [`LockGuard::lost`] resolves only when it has passed, so work that needs time to stop
-    /// watches this instead. On Consul it is at most 60 s ahead, and on Redis one `recovery_delay`.
-    /// [Contract 8.5](crate::contract#8.5) names the faults in which only the fence protects.
+    /// This deadline is one TTL after the last successful keep-alive was sent, measured by a clock that stops while the
+    /// machine is suspended. It is at most 60 seconds away on Consul, and at most one `recovery_delay` away on Redis.
+    /// kvdb sends at least three keep-alives per TTL, and each successful one extends the deadline.
+    ///
+    /// If the store stops responding, [`LockGuard::lost`] resolves only after the deadline has passed, so check this
+    /// method instead if your work needs time to stop. [Contract 8.5](crate::contract#8.5) lists the failures in which
+    /// only a fence protects your data.
     ///
     /// ```
     /// use std::time::{Duration, Instant};
@@ -421,10 +429,12 @@ impl LockGuard {
         self.is_held().then_some(deadline)
     }
 
-    /// After a loss, returns until when Consul's lock delay keeps the next holder out: the last
-    /// [`valid_until`](Self::valid_until). Keep the guard while the work stops; a release or a drop ends the delay.
+    /// Returns the time until which Consul's lock delay prevents other processes from acquiring a lost lock.
     ///
-    /// `None` while the lock is held, after a release, without a lock delay, and if somebody deleted the lock's key.
+    /// This is the final [`valid_until`](Self::valid_until) deadline. Keep the guard until your work has
+    /// stopped, because releasing or dropping it ends the delay.
+    ///
+    /// Returns `None` if the lock is still held, has been released or has no lock delay, or if its key was deleted.
     #[must_use]
     pub fn reserved_until(&self) -> Option<std::time::Instant> {
         let Held { locks, key, queue_key, session, has_claim, .. } = &*self.held;
@@ -434,11 +444,13 @@ impl LockGuard {
             .then(|| session.valid_until().into_std())
     }
 
-    /// Resolves with `LockLost` when the store reports that the lock is lost, when its TTL has passed since the last
-    /// successful keep-alive was sent, or when the handle is closed. After a release it never resolves.
+    /// Waits until the lock is lost, and returns a `LockLost` error.
+    ///
+    /// The future resolves when the store reports the loss, when the [`valid_until`](Self::valid_until) deadline
+    /// passes, or when the handle is closed. It never resolves if you release the lock first.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe. If you drop the future, a later call still reports the loss.
     pub async fn lost(&self) -> Error {
         let core = &self.held.locks.core;
         self.held.watch();
@@ -488,16 +500,17 @@ impl LockGuard {
         }
     }
 
-    /// Releases the lock. A second release, or one after a loss, is Ok and never affects the next holder. Passes the
-    /// wrappers of the handle through which the lock was taken.
+    /// Releases the lock. The call passes through the wrappers of the handle that acquired the lock.
     ///
-    /// After a loss it deletes the lock's key, in case the store still has it. It waits at most a second for that.
+    /// Releasing a lock that has already been released or lost succeeds, and never affects the next holder. If the lock
+    /// was lost, this method spends up to one second deleting its key, in case the store still has it.
     ///
     /// # Errors
-    /// When the store cannot be reached; the lock is then released in the background once it can, or by its lease.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the request fails, for example because the store is
+    /// unreachable. The lock is then released in the background as soon as possible, or when its lease expires.
     ///
     /// # Cancel safety
-    /// Once polled, the lock is released even if the future is dropped.
+    /// Once the future has been polled, the lock is released even if you drop the future.
     #[doc(alias = "unlock")]
     pub async fn release(&self) -> Result<()> {
         match self.handle.get() {

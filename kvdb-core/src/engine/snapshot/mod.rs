@@ -17,10 +17,13 @@ use frozen::{Base, Frozen, cover_of, read_only, within, without_overlaps};
 /// the range again for each page. etcd returns 16,000 keys in one page.
 const COPIED_PAGE: usize = 16 << 20;
 
-/// A read-only [`Kvdb`](crate::Kvdb) that shows the store at one revision: every write at or below it under the prefixes,
-/// and none above. Reads return the same as long as it lives. Where the store can pin its history, taking a snapshot costs
-/// next to nothing; it holds that history until it is dropped, and ends with the store's handle. Elsewhere it is a copy in
-/// memory.
+/// A read-only [`Kvdb`](crate::Kvdb) that shows the store as it was at one revision.
+///
+/// Under the prefixes you requested, a snapshot includes every write up to that revision and none after it, so repeated
+/// reads return the same result.
+///
+/// If the store can pin its history, taking a snapshot is almost free. Such a snapshot retains that history until it is
+/// dropped, and stops working when the store's handle is closed. On other stores, a snapshot is an in-memory copy.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -78,14 +81,16 @@ impl Snapshot {
         Err(self.store.explain(operation, key, read_only()))
     }
 
-    /// The revision that it shows. A snapshot that is not [consistent](SnapshotOptions::consistent) has every write up to this
-    /// revision, and can have some later ones.
+    /// Returns the revision at which the snapshot was taken.
+    ///
+    /// If the snapshot is not [consistent](SnapshotOptions::consistent), it includes every write up to this revision,
+    /// but may also include some later ones.
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Sets a pair in the snapshot only: value and revisions as they are in `pair`.
+    /// Inserts `pair` into the snapshot, keeping its value and revisions. The store itself is not modified.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -97,7 +102,7 @@ impl Snapshot {
     /// ```
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid key.
+    /// Returns `InvalidArgument` if the key is invalid.
     pub fn snap_put(&self, pair: &KvPair) -> Result<()> {
         self.frozen.put(Entry {
             key: self.store.domain.key(&self.go_store.stored(&pair.key))?,
