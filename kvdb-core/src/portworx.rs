@@ -1,24 +1,24 @@
-//! The API of the Go library `github.com/portworx/kvdb`, for programs that are ported from it.
+//! The API of the Go library `github.com/portworx/kvdb`, for programs that you port from it.
 //!
-//! Import this module instead of the prelude: some methods have the same name but other arguments. All types, constants
-//! and methods have the names of the Go library, in `snake_case` where Rust needs it. A Go `error` is an [`Error`],
-//! which can be compared with the Go names: `error == ErrNotFound`. The meaning of each call is that of
-//! [`contract`](crate::contract).
+//! Import this module instead of the prelude, because some methods have the same names but take different arguments.
+//! Types, constants and methods keep their Go names, in `snake_case` where Rust requires it. A Go `error` becomes an
+//! [`Error`], which you can compare with the Go error names: `error == ErrNotFound`. Each call behaves as specified in
+//! the [`contract`](crate::contract).
 //!
-//! Keys are stored as the Go library stores them. On Consul, repeated slashes become one, and slashes at the start are
-//! removed. On ZooKeeper, slashes at both ends are removed. On other stores, every name is a key of its own.
+//! Keys are stored as the Go library stores them. On Consul, repeated slashes are collapsed and leading slashes are
+//! removed. On ZooKeeper, leading and trailing slashes are removed. The other stores use key names unchanged.
 //!
-//! **Open the store with the option `compat=portworx`** to get the behaviour of the Go library
+//! **Open the store with the `compat=portworx` option** to get the Go library's behaviour
 //! ([contract 13.19](crate::contract#13.19)):
 //!
 //! | | with the option | without it |
 //! |---|---|---|
-//! | a prefix in `enumerate`, `watch_tree`, `snapshot` and a collector | a text: `a` covers `a` and `ab/c`. On ZooKeeper a directory | a directory |
+//! | a prefix in `enumerate`, `watch_tree`, `snapshot` and a collector | a string prefix: `a` matches `a` and `ab/c` (on ZooKeeper, a directory) | a directory |
 //! | hidden keys, such as `a/_b` | left out of `enumerate` and `serialize`, except on ZooKeeper | listed |
 //! | the action of an expired key in a watch or a collector | `KVDelete` | `KVExpire` on memory, a file, PostgreSQL and Redis |
-//! | `serialize` | the array that Go's `Deserialize` reads | the dump of kvdb |
+//! | `serialize` | the array that Go's `Deserialize` reads | kvdb's own dump format |
 //! | locks on etcd and Consul | exclude Go processes | do not exclude them |
-//! | znodes | those of the Go library (`layout=plain`) | others, so Go's data seems to be missing |
+//! | znodes | the Go library's layout (`layout=plain`) | kvdb's own layout, so Go's data appears to be missing |
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -35,7 +35,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! With both APIs in scope, the compiler cannot decide between them:
+//! If both APIs are in scope, the compiler rejects calls as ambiguous:
 //!
 //! ```compile_fail,E0034
 //! use kvdb::portworx::*;
@@ -48,17 +48,18 @@
 //!
 //! # Rolling upgrade
 //!
-//! By default, locks of this library do not exclude those of the Go library: they use other keys. While Go processes run,
-//! open the store with `lock_layout=portworx` ([`crate::LockLayout::Portworx`]), on etcd or Consul, with the same domain and
-//! lock names. Then a lock also holds the key of the Go library. `compat=portworx` sets this option, and `lock_layout=kvdb`
-//! beside it takes it back.
+//! By default, this library and the Go library store their locks under different keys, so they do not exclude each
+//! other. On etcd or Consul, while Go processes are still running, open the store with `lock_layout=portworx`
+//! ([`crate::LockLayout::Portworx`]) and use the same domain and lock names. Each lock then also holds the Go library's
+//! key. `compat=portworx` implies this option, unless you also set `lock_layout=kvdb`.
 //!
 //! 1. Replace the Go processes one by one. Start each new one with the option.
 //! 2. When no Go process is left, restart the new ones one by one without the option.
 //!
-//! A lock has one holder at any time, because processes with and without the option exclude each other, too. If the key of
-//! the Go library is deleted, the lock is lost. A Go process does this if it unlocks after it has lost its own lock. A Go
-//! process checks for a free lock once a second, so it may wait long if others take the lock again at once.
+//! A lock has at most one holder throughout the upgrade, because processes with and without the option also exclude
+//! each other. However, you lose the lock if the Go library's key is deleted, which happens when a Go process unlocks a
+//! lock that it has already lost. A Go process polls for a free lock once a second, so it may wait a long time if other
+//! processes keep reacquiring the lock immediately.
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -95,19 +96,20 @@ pub use names::*;
 pub use tx::Tx;
 pub use value::Value;
 
-/// The methods of the Go library, for every [`Kvdb`]. A TTL is in whole seconds; 0 means none. Every call has the timeout of
-/// the handle.
+/// The Go library's methods, implemented for every [`Kvdb`].
+///
+/// TTLs are in whole seconds, and 0 means no TTL. Every call uses the handle's timeout.
 ///
 /// # Cancel safety
-/// As [`Kvdb`]: if a future is dropped, either nothing was written or the whole write.
+/// As with [`Kvdb`], if you drop a future, the write is applied either completely or not at all. The exception is
+/// `delete_tree`, which can leave a large directory partially deleted.
 pub trait Portworx: Kvdb {
-    /// Returns the name of the store in the Go library, such as `etcdv3-kv`.
+    /// Returns the Go library's name for the store, such as `etcdv3-kv`.
     fn string(&self) -> &'static str {
         names::store_name(self.info().backend)
     }
 
-    /// Returns the names of the active wrappers in the Go library, such as [`Wrapper_Log`]. The first one is the nearest to
-    /// the store.
+    /// Returns the Go library's names for the active wrappers, such as [`Wrapper_Log`], innermost first.
     fn wrappers(&self) -> Vec<WrapperName> {
         self.info().wrappers.into_iter().map(names::wrapper_name).collect()
     }
@@ -137,7 +139,7 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `NotFound` if the key does not exist.
+    /// Returns `NotFound` if the key does not exist. See also the [common errors](crate::Kvdb#errors).
     fn get(&self, key: &str) -> impl Future<Output = Result<KvPair>> + Send {
         async move {
             self.get_opts(&stored(self, key), GetOptions::default()).await?.ok_or_else(|| {
@@ -149,7 +151,7 @@ pub trait Portworx: Kvdb {
         }
     }
 
-    /// Reads a key and decodes its value as JSON into `value`. After an error, `value` is unchanged.
+    /// Reads a key and decodes its value as JSON into `value`. If this fails, `value` is left unchanged.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -162,7 +164,7 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `NotFound`; `Serialization` with the key if the value is not JSON of this type.
+    /// Fails like [`Portworx::get`], or with `Serialization`, naming the key, if the value cannot be decoded as a `T`.
     fn get_val<T: DeserializeOwned + Send>(
         &self,
         key: &str,
@@ -175,7 +177,7 @@ pub trait Portworx: Kvdb {
         }
     }
 
-    /// Reads a key and returns the result of `copy` for its value.
+    /// Reads a key, passes its value to `copy`, and returns the result.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -186,7 +188,8 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `NotFound`. Then `copy` is not called.
+    /// Returns `NotFound` without calling `copy` if the key does not exist. See also the
+    /// [common errors](crate::Kvdb#errors).
     fn get_with_copy<T>(
         &self,
         key: &str,
@@ -195,7 +198,7 @@ pub trait Portworx: Kvdb {
         async move { Ok(copy(&Portworx::get(self, key).await?.value)) }
     }
 
-    /// Writes a key. Text and bytes are stored without encoding, anything else as JSON.
+    /// Writes a key. Strings and bytes are stored as they are, and any other value is encoded as JSON.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -205,7 +208,9 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `TtlNotSupported` with the TTLs that the store grants; `Serialization` if the value cannot be written as JSON.
+    /// Returns `Serialization` if the value cannot be encoded as JSON, or `TtlNotSupported`, with the supported range,
+    /// if the store cannot grant `ttl`. ZooKeeper has no TTLs on keys, so it returns `Unsupported` instead. See also
+    /// the [common errors](crate::Kvdb#errors).
     fn put(&self, key: &str, value: impl Into<Value>, ttl: u64) -> impl Future<Output = Result<KvPair>> + Send {
         write(self, key, value.into(), ttl, PutOptions::default())
     }
@@ -221,23 +226,24 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `AlreadyExists`; those of [`Portworx::put`].
+    /// Returns `AlreadyExists` if the key exists, or `Recovering` if you set a TTL during Redis's recovery delay. It
+    /// can also fail like [`Portworx::put`].
     fn create(&self, key: &str, value: impl Into<Value>, ttl: u64) -> impl Future<Output = Result<KvPair>> + Send {
         let when = crate::Precondition::absent();
         write(self, key, value.into(), ttl, PutOptions { when, ..PutOptions::default() })
     }
 
-    /// Writes a key that must exist already.
+    /// Writes a key that must already exist.
     ///
     /// # Errors
-    /// `NotFound`; those of [`Portworx::put`].
+    /// Returns `NotFound` if the key does not exist. It can also fail like [`Portworx::put`].
     fn update(&self, key: &str, value: impl Into<Value>, ttl: u64) -> impl Future<Output = Result<KvPair>> + Send {
         let when = crate::Precondition::present();
         write(self, key, value.into(), ttl, PutOptions { when, ..PutOptions::default() })
     }
 
     /// Returns all pairs below a prefix, sorted by key. `""` means the whole domain.
-    /// With `compat=portworx` the prefix is a text, and hidden keys are left out.
+    /// With `compat=portworx`, `prefix` is a string prefix and hidden keys are omitted, except on ZooKeeper.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -250,7 +256,7 @@ pub trait Portworx: Kvdb {
         select_pairs(self, prefix, Some)
     }
 
-    /// Returns the result of `copy` for every value below a prefix that `select` accepts, in the order of the keys.
+    /// Filters the values below a prefix with `select`, maps them with `copy`, and returns the results in key order.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -269,8 +275,8 @@ pub trait Portworx: Kvdb {
         select_pairs(self, prefix, move |pair| select(&pair.value).then(|| copy(&pair.value)))
     }
 
-    /// Returns the result of `copy` for every pair below a prefix that `select` accepts, in the order of the keys. Both
-    /// functions get the pair and its value.
+    /// Filters the pairs below a prefix with `select`, maps them with `copy`, and returns the results in key order.
+    /// Both functions receive the pair and its value.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -292,17 +298,18 @@ pub trait Portworx: Kvdb {
     /// Deletes a key and returns the deleted pair.
     ///
     /// # Errors
-    /// `NotFound` if the key does not exist.
+    /// Returns `NotFound` if the key does not exist. In ZooKeeper's plain layout, returns `NotEmpty` if the key has
+    /// keys below it. See also the [common errors](crate::Kvdb#errors).
     fn delete(&self, key: &str) -> impl Future<Output = Result<KvPair>> + Send {
         async move { KvdbExt::delete(self, &stored(self, key)).await }
     }
 
-    /// Deletes all keys below a prefix. It is Ok if there are none. `""` means the whole domain.
+    /// Deletes all keys below a prefix, and succeeds even if there are none. `""` means the whole domain.
     fn delete_tree(&self, prefix: &str) -> impl Future<Output = Result<()>> + Send {
         async move { KvdbExt::delete_tree(self, &stored(self, prefix)).await.map(drop) }
     }
 
-    /// Returns the names of the first level below a prefix, sorted, each once. An empty `sep` means [`DefaultSeparator`].
+    /// Returns the distinct names one level below a prefix, in sorted order. An empty `sep` means [`DefaultSeparator`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -315,12 +322,13 @@ pub trait Portworx: Kvdb {
         async move { KvdbExt::keys(self, &stored(self, prefix)).separator(sep).await }
     }
 
-    /// Writes `pair.value` under the conditions of `flags` and `prev_value`, in one atomic step. With [`KVTTL`] the key
-    /// lives for `pair.ttl`, without it forever. A `get` returns no TTL on etcd, Consul and Redis, so set `pair.ttl` yourself,
-    /// or the key becomes permanent.
+    /// Atomically writes `pair.value` if the conditions given by `flags` and `prev_value` hold.
     ///
-    /// A pair with `modified_index` 0, such as a new one, creates the key: with [`KVModifiedIndex`] and any `prev_value`, or
-    /// without both conditions and `prev_value`.
+    /// With [`KVTTL`], the key expires after `pair.ttl`. Without that flag, it is permanent. On etcd, Consul and Redis,
+    /// `get` does not return the TTL, so set `pair.ttl` yourself to keep the key from becoming permanent.
+    ///
+    /// To create a key, pass a pair whose `modified_index` is 0, such as a new pair. Either set [`KVModifiedIndex`], in
+    /// which case `prev_value` is ignored, or pass neither a condition flag nor a `prev_value`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -334,8 +342,9 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `Modified`, `ValueMismatch`, `NotFound` or `AlreadyExists`, depending on the condition that does not hold;
-    /// `InvalidArgument` without a condition if the index is not 0.
+    /// Returns `Modified`, `ValueMismatch`, `NotFound` or `AlreadyExists`, depending on which condition does not hold.
+    /// Returns `InvalidArgument` if the conditions contradict each other, or if there are none and `modified_index` is
+    /// not 0. See [`Kvdb::put_opts`] for other errors.
     fn compare_and_set(
         &self,
         pair: &KvPair,
@@ -351,11 +360,12 @@ pub trait Portworx: Kvdb {
         }
     }
 
-    /// Deletes a key under the conditions of `flags`, and returns the deleted pair. Without a flag, the key must have the
-    /// value `pair.value`.
+    /// Deletes a key if the conditions given by `flags` hold, and returns the deleted pair. If you pass no flags, the
+    /// key's value must equal `pair.value`.
     ///
     /// # Errors
-    /// `Modified`, `ValueMismatch` or `NotFound`, depending on the condition that does not hold.
+    /// Returns `Modified`, `ValueMismatch` or `NotFound`, depending on which condition does not hold, or
+    /// `InvalidArgument` if the conditions contradict each other. It can also fail like [`Portworx::delete`].
     fn compare_and_delete(&self, pair: &KvPair, flags: KVFlags) -> impl Future<Output = Result<KvPair>> + Send {
         async move {
             let pair = KvPair { key: stored(self, &pair.key).into_owned(), ..pair.clone() };
@@ -363,13 +373,17 @@ pub trait Portworx: Kvdb {
         }
     }
 
-    /// Calls `callback(key, &opaque, change)` for every change of a key after `wait_index`. 0 means from now on. Every write
-    /// after this call has returned is delivered. [`crate::recipes::call_back`] describes how the watch ends.
+    /// Calls `callback(key, &opaque, change)` for each change to a key after `wait_index`, or from now on if it is 0.
     ///
-    /// On Consul and ZooKeeper, which keep no history, deletions between `wait_index` and this call are not delivered.
+    /// The watch covers all writes made after this method returns. See [`crate::recipes::call_back`] for how it ends.
+    ///
+    /// Consul and ZooKeeper keep no history, so they do not deliver deletions made between `wait_index` and this call.
+    /// They may also coalesce rapid changes to a key.
     ///
     /// # Errors
-    /// Errors at the start, such as `Compacted`. Later ones are passed to the callback.
+    /// Fails if the watch cannot be started, for example with `Compacted` if the history after `wait_index` is gone, or
+    /// with `InvalidArgument` outside a tokio runtime. Later errors are passed to the callback. See also the
+    /// [common errors](crate::Kvdb#errors).
     fn watch_key<O, C>(
         &self,
         key: &str,
@@ -384,9 +398,10 @@ pub trait Portworx: Kvdb {
         watch(self, Target::Key(key), wait_index.into(), opaque, callback)
     }
 
-    /// Calls `callback` for every change of a key below a prefix, and of the key with this name, like
-    /// [`Portworx::watch_key`]. Its first argument is the prefix. A prefix that ends with a slash means only the keys below.
-    /// With `compat=portworx` the prefix is a text.
+    /// Like [`Portworx::watch_key`], but watches all keys below `prefix` as well as the key `prefix` itself.
+    ///
+    /// The callback's first argument is the prefix. To watch only the keys below the prefix, end it with a slash. With
+    /// `compat=portworx`, `prefix` is a string prefix, except on ZooKeeper.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -400,7 +415,7 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// As [`Portworx::watch_key`].
+    /// Returns the same errors as [`Portworx::watch_key`].
     fn watch_tree<O, C>(
         &self,
         prefix: &str,
@@ -415,15 +430,16 @@ pub trait Portworx: Kvdb {
         watch(self, Target::Tree(prefix), wait_index.into(), opaque, callback)
     }
 
-    /// Takes a lock. Waits as long as the handle is configured to.
+    /// Acquires a lock, waiting up to the handle's configured wait time.
     ///
     /// # Errors
-    /// `LockTimeout` with the id of the holder.
+    /// Returns `LockTimeout`, with the holder's id if it is known, if the lock does not become available in time. See
+    /// [`Kvdb::lock_opts`] for other errors.
     fn lock(&self, key: &str) -> impl Future<Output = Result<LockGuard>> + Send {
         async move { self.lock_opts(&stored(self, key), LockOptions::default()).await }
     }
 
-    /// Takes a lock with an id that others see.
+    /// Acquires a lock, using `locker_id` to identify the holder to other processes.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -435,7 +451,7 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `LockTimeout` with the id of the holder.
+    /// Returns the same errors as [`Portworx::lock`].
     fn lock_with_id(&self, key: &str, locker_id: &str) -> impl Future<Output = Result<LockGuard>> + Send {
         async move {
             let options = LockOptions { id: Some(locker_id.to_owned()), ..LockOptions::default() };
@@ -443,11 +459,11 @@ pub trait Portworx: Kvdb {
         }
     }
 
-    /// Takes a lock. Waits at most `lock_try_duration`. If the lock is held longer than `lock_hold_duration`, the fatal
-    /// callback is called. A hold duration of zero means no limit, whatever the setting of the handle is.
+    /// Acquires a lock, waiting at most `lock_try_duration`. If you hold the lock for longer than `lock_hold_duration`,
+    /// kvdb calls the fatal callback. A hold duration of zero means no limit, regardless of the handle's setting.
     ///
     /// # Errors
-    /// `LockTimeout` with the id of the holder.
+    /// Returns the same errors as [`Portworx::lock`].
     fn lock_with_timeout(
         &self,
         key: &str,
@@ -464,7 +480,7 @@ pub trait Portworx: Kvdb {
         async move { self.lock_opts(&stored(self, key), options).await }
     }
 
-    /// Returns whether a lock is held, and the id of the holder.
+    /// Returns whether a lock is held, along with the holder's id, which is empty if the lock is free.
     fn is_key_locked(&self, key: &str) -> impl Future<Output = Result<(bool, String)>> + Send {
         async move {
             let holder = self.lock_holder_opts(&stored(self, key), CallOptions::default()).await?;
@@ -472,17 +488,21 @@ pub trait Portworx: Kvdb {
         }
     }
 
-    /// Releases a lock. It is Ok to release a lock twice, or one that was lost: the next holder keeps it.
+    /// Releases a lock. If you have already released or lost it, this succeeds without affecting the next holder.
     ///
     /// # Errors
-    /// `InvalidLock` if the guard belongs to another store.
+    /// Returns `InvalidLock` if the guard belongs to another store or handle. See also the
+    /// [common errors](crate::Kvdb#errors).
     fn unlock(&self, guard: &LockGuard) -> impl Future<Output = Result<()>> + Send {
         async move { self.unlock_opts(guard, CallOptions::default()).await }
     }
 
-    /// Takes a snapshot of these directories, and of the keys with the same names, and returns it with its index. An empty
-    /// list means the whole domain. If `consistent` is false, the snapshot may be cheaper and may show several indexes. Only
-    /// a snapshot has [`Snapshot::snap_put`]. With `compat=portworx` the prefixes are texts.
+    /// Takes a snapshot of the given directories and returns it along with its index.
+    ///
+    /// The snapshot also includes any key with the same name as one of the directories. An empty list means the whole
+    /// domain. With `compat=portworx`, `prefixes` are string prefixes, except on ZooKeeper. If `consistent` is false,
+    /// the snapshot may be cheaper to take but may mix data from several indexes. [`Snapshot::snap_put`] is available
+    /// only on snapshots.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -495,7 +515,8 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// `Contention` if others kept writing until the timeout.
+    /// Returns `Contention` if concurrent writes prevent the snapshot from completing before the timeout. See also the
+    /// [common errors](crate::Kvdb#errors).
     fn snapshot(
         &self,
         prefixes: &[&str],
@@ -512,19 +533,21 @@ pub trait Portworx: Kvdb {
         }
     }
 
-    /// Starts a transaction that buffers its writes, see [`Tx`]. In new code, use [`KvdbExt::run_transaction`].
+    /// Starts a [`Tx`], a transaction that buffers its writes. In new code, use [`KvdbExt::run_transaction`].
     ///
     /// # Errors
-    /// None. It returns a `Result` because the call of the Go library can fail.
+    /// This method never fails. It returns a `Result` to match the Go library's signature.
     fn tx_new(&self) -> Result<Tx<'_, Self>> {
         Ok(Tx::new(self))
     }
 
-    /// Returns the whole domain as JSON. It shows one index if the store has ATOMIC_LIST.
-    /// With `compat=portworx` it is the array that the Go library reads, without hidden keys.
+    /// Serializes the whole domain as JSON. If the store supports `ATOMIC_LIST`, the dump reflects a single index. With
+    /// `compat=portworx`, the dump is the array that the Go library reads, and it omits hidden keys as `enumerate`
+    /// does.
     ///
     /// # Errors
-    /// The errors of a list. A failed read never returns an empty dump.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the keys cannot be listed. A failed read never
+    /// produces an empty dump.
     fn serialize(&self) -> impl Future<Output = Result<Vec<u8>>> + Send {
         async move {
             if Dialect::of(self).is_go() {
@@ -535,18 +558,19 @@ pub trait Portworx: Kvdb {
         }
     }
 
-    /// Reads the output of [`Portworx::serialize`], or that of the Go library. Writes nothing to the store.
+    /// Parses a dump produced by [`Portworx::serialize`] or by the Go library. This does not write to the store.
     ///
     /// # Errors
-    /// `Serialization` if the dump is damaged, cut short or of a newer format.
+    /// Returns `Serialization` if the dump is corrupt, truncated or in a newer format.
     fn deserialize(&self, dump: &[u8]) -> Result<KVPairs> {
         KvdbExt::deserialize(self, dump)
     }
 
-    /// Deletes the history before an index. It is Ok if that is done already.
+    /// Discards the history before an index. This succeeds even if that history has already been discarded.
     ///
     /// # Errors
-    /// `FutureRevision` if the store has not reached the index; `Unsupported` without COMPACT.
+    /// Returns `FutureRevision` if the store has not reached `index` yet, or `Unsupported` if it lacks the `COMPACT`
+    /// capability. See also the [common errors](crate::Kvdb#errors).
     fn compact(&self, index: impl Into<Revision> + Send) -> impl Future<Output = Result<()>> + Send {
         async move { self.compact_opts(index.into(), CallOptions::default()).await }
     }

@@ -4,7 +4,7 @@
 //!
 //! # Open a store
 //!
-//! With the option `compat=portworx`, prefixes, dumps, locks and znodes are those of the Go library.
+//! Set the `compat=portworx` option to make prefixes, dumps, locks and znodes work as they do in the Go library.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -21,7 +21,7 @@
 //!
 //! # Keys
 //!
-//! A TTL is in seconds; 0 means none. An [`Error`] can be compared with the error names of the Go library.
+//! TTLs are in seconds, and 0 means no TTL. You can compare an [`Error`] with the Go library's error names.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -77,7 +77,8 @@
 //!
 //! # Watch
 //!
-//! The callback gets every change after the index; 0 means from now on. If it returns an error, the watch stops.
+//! The callback receives the changes after the given index, or from now on if the index is 0. To stop the watch, return
+//! an error from the callback.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -114,7 +115,7 @@
 //!
 //! # Snapshot
 //!
-//! A collector can start at the index of a snapshot, and replay later changes.
+//! To replay the changes made after a snapshot, start a collector at the snapshot's index.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -147,7 +148,7 @@
 //!
 //! # Users and members
 //!
-//! These work on etcd. Other stores return `ErrNotSupported`, but Consul and ZooKeeper can list their members.
+//! These methods work on etcd. Other stores return `ErrNotSupported`, but Consul and ZooKeeper can list their members.
 //!
 //! ```no_run
 //! # async fn administer() -> kvdb::Result<()> {
@@ -173,13 +174,13 @@ pub use crate::{Version, instance, set_instance, version};
 
 /// Opens a store, as [`crate::new`] does. `fatal_error_cb` is called for failures that no call can report.
 ///
-/// Options can be collected from a map, with the names of the Go library or ours.
+/// You can collect `options` from a map that uses either the Go library's option names or kvdb's.
 ///
 /// # Errors
-/// As [`crate::new`].
+/// Returns the same errors as [`crate::new`].
 ///
 /// # Cancel safety
-/// As [`crate::new`].
+/// As with [`crate::new`], nothing is left open if you drop the future.
 pub async fn new(
     name: &str,
     domain: &str,

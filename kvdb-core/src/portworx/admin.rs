@@ -8,7 +8,10 @@ use crate::{
     AdminReply, AdminRequest, CallOptions, Error, ErrorKind, Kvdb, MemberInfo, PermissionType, Result, Secret,
 };
 
-/// The methods of the Go library for users. They need a store with USERS, which is etcd; others return `Unsupported`.
+/// The Go library's methods for managing users.
+///
+/// They require the `USERS` capability, which only etcd has. Other stores return `Unsupported`. Every method returns
+/// `PermissionDenied` if you are not an administrator. See also the [common errors](crate::Kvdb#errors).
 ///
 /// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -20,30 +23,34 @@ use crate::{
 /// # Ok(()) }
 /// ```
 pub trait Users: Kvdb {
-    /// Adds a user, and a role with the same name that holds the permissions. If it fails halfway, call it again.
+    /// Adds a user, and a role with the same name to hold the user's permissions. If this fails partway, call it again.
     ///
     /// # Errors
-    /// `AlreadyExists` if the user exists, or a role with this name and permissions; `InvalidArgument` for an empty name or
-    /// password;
-    /// `PermissionDenied` if our user may not administer.
+    /// Returns `AlreadyExists` if the user already exists and has a role, or if a role with this name already has
+    /// permissions. Returns `InvalidArgument` if the name or password is empty. See [`Users`] for other errors.
     fn add_user(&self, username: &str, password: &str) -> impl Future<Output = Result<()>> + Send {
         done(self, AdminRequest::AddUser { name: username.to_owned(), password: Secret::new(password) })
     }
 
-    /// Removes a user and the role with the same name. If it fails halfway, call it again.
+    /// Removes a user, and the role with the same name unless other users have it. If this fails partway, call it
+    /// again.
     ///
     /// # Errors
-    /// `NotFound` if neither exists; `PermissionDenied` if our user may not administer.
+    /// Returns `NotFound` if there is neither a user nor a role to remove. Returns `InvalidArgument` if the name is
+    /// empty, or if it is `root` and authentication is enabled. See [`Users`] for other errors.
     fn remove_user(&self, username: &str) -> impl Future<Output = Result<()>> + Send {
         done(self, AdminRequest::RemoveUser { name: username.to_owned() })
     }
 
-    /// Allows a user to access the keys below `subtree`, and the locks named `subtree` or below it. `a/*` means the same as
-    /// `a`, and `""` the whole domain. The key `subtree` itself is not included. A subtree has one grant; a new one replaces
-    /// it. If it fails halfway, call it again.
+    /// Grants a user access to the keys and locks below `subtree`.
+    ///
+    /// The grant includes the lock named `subtree`, but not the key with that name. `a/*` is the same as `a`, and `""`
+    /// means the whole domain. A new grant replaces the user's previous grant for the same subtree. If this method
+    /// fails partway, call it again.
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid subtree; `PermissionDenied` if our user may not administer.
+    /// Returns `NotFound` if the user's role does not exist, or `InvalidArgument` if the name is empty or the subtree
+    /// is invalid. See [`Users`] for other errors.
     fn grant_user_access(
         &self,
         username: &str,
@@ -58,10 +65,10 @@ pub trait Users: Kvdb {
         done(self, request)
     }
 
-    /// Revokes the access of a user to a subtree, whatever the permission is. The Go library ignores `perm_type`, too.
+    /// Revokes a user's access to a subtree. As in the Go library, `perm_type` is ignored.
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid subtree; `PermissionDenied` if our user may not administer.
+    /// Returns the same errors as [`Users::grant_user_access`]. Revoking a grant that does not exist is not an error.
     fn revoke_users_access(
         &self,
         username: &str,
@@ -74,8 +81,11 @@ pub trait Users: Kvdb {
 
 impl<K: Kvdb + ?Sized> Users for K {}
 
-/// The methods of the Go library for cluster members. They need a store with MEMBERS; others return `Unsupported`, like
-/// `ControllerNotSupported` in the Go library. etcd has all of them, Consul and ZooKeeper only a few.
+/// The Go library's methods for managing cluster members.
+///
+/// They require the `MEMBERS` capability. Stores without it return `Unsupported`, like the Go library's
+/// `ControllerNotSupported`. etcd supports every method, while Consul and ZooKeeper can only list members and get or
+/// set endpoints. See also the [common errors](crate::Kvdb#errors).
 ///
 /// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -86,7 +96,7 @@ impl<K: Kvdb + ?Sized> Users for K {}
 /// # Ok(()) }
 /// ```
 ///
-/// Replaces a member:
+/// To replace a member:
 ///
 /// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -102,10 +112,11 @@ impl<K: Kvdb + ?Sized> Users for K {}
 /// # Ok(()) }
 /// ```
 pub trait Controller: Kvdb {
-    /// Adds a voting member that will be started next. Returns the peer URLs of all members by name.
+    /// Adds a voting member, which you should start afterwards. Returns all members' peer URLs, keyed by name.
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid port.
+    /// Returns `AlreadyExists` if a member already has this name or address, `InvalidArgument` if the name is empty or
+    /// the address is invalid, or `NoQuorum` if too few members have started. See [`Controller`] for other errors.
     fn add_member(
         &self,
         node_ip: &str,
@@ -116,10 +127,10 @@ pub trait Controller: Kvdb {
         async move { peer_urls(self, AdminRequest::AddMember { host, port: port?, name }).await }
     }
 
-    /// Adds a member that does not vote until it is promoted. Returns the peer URLs of all members by name.
+    /// Adds a member that does not vote until it is promoted. Returns all members' peer URLs, keyed by name.
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid port.
+    /// Fails like [`Controller::add_member`], or with `InvalidArgument` if the cluster cannot accept more learners.
     fn add_learner(
         &self,
         node_ip: &str,
@@ -130,33 +141,37 @@ pub trait Controller: Kvdb {
         async move { peer_urls(self, AdminRequest::AddLearner { host, port: port?, name }).await }
     }
 
-    /// Makes a learner a voting member when it is in sync. It is Ok if it votes already. The Go library has no such call.
+    /// Promotes a learner to a voting member once it has caught up. This succeeds even if it is already a voting
+    /// member. The Go library has no equivalent method.
     ///
     /// # Errors
-    /// `MemberNotFound` if there is no such member; `Unavailable` if it was not in sync within the timeout. Then it is safe
-    /// to call it again.
+    /// Returns `MemberNotFound` if there is no such member. Returns `Unavailable` if the learner does not catch up
+    /// before the timeout, in which case it is safe to retry. See [`Controller`] for other errors.
     fn promote_member(&self, member_id: u64) -> impl Future<Output = Result<()>> + Send {
         done(self, AdminRequest::PromoteMember { id: member_id })
     }
 
-    /// Removes the member with this name, or a member that never started and was added with this host (or host and port). It
-    /// is Ok if there is none.
+    /// Removes the member named `node_name`. A member that has never started has no name, so it is matched by
+    /// `node_ip`, which is a host with an optional port. This succeeds even if no member matches.
     ///
     /// # Errors
-    /// `InvalidArgument` if several members match; `NoQuorum` if too few members would be left.
+    /// Returns `InvalidArgument` if several members match, or if the name and host belong to different members. Returns
+    /// `NoQuorum` if too few started members would remain. See [`Controller`] for other errors.
     fn remove_member(&self, node_name: &str, node_ip: &str) -> impl Future<Output = Result<()>> + Send {
         done(self, AdminRequest::RemoveMember { name: node_name.to_owned(), host: node_ip.to_owned() })
     }
 
-    /// Removes the member with this id. It is Ok if there is none.
+    /// Removes the member with this id. This succeeds even if there is no such member.
     fn remove_member_by_id(&self, member_id: u64) -> impl Future<Output = Result<()>> + Send {
         done(self, AdminRequest::RemoveMemberById { id: member_id })
     }
 
-    /// Changes the address where other members reach a member. Returns the peer URLs of all members by name.
+    /// Changes a member's peer address. Returns all members' peer URLs, keyed by name.
     ///
     /// # Errors
-    /// `MemberNotFound` if no member has this name; `InvalidArgument` for an invalid port.
+    /// Returns `MemberNotFound` if no member has this name, or `AlreadyExists` if the address is taken. Returns
+    /// `InvalidArgument` if the address is invalid or several members have this name. See [`Controller`] for other
+    /// errors.
     fn update_member(
         &self,
         node_ip: &str,
@@ -167,7 +182,8 @@ pub trait Controller: Kvdb {
         async move { peer_urls(self, AdminRequest::UpdateMember { host, port: port?, name }).await }
     }
 
-    /// Returns the members by id, with their health. With `compat=portworx` a dead member has no client URLs, as in Go.
+    /// Returns the members and their health, keyed by id. With `compat=portworx`, an unreachable member has no client
+    /// URLs, as in Go.
     fn list_members(&self) -> impl Future<Output = Result<BTreeMap<u64, MemberInfo>>> + Send {
         async move {
             let AdminReply::Members(mut members) = ask(self, AdminRequest::ListMembers { within: None }).await? else {
@@ -200,7 +216,8 @@ pub trait Controller: Kvdb {
     /// Defragments the database file of one endpoint. `timeout` is in seconds; 0 means 60.
     ///
     /// # Errors
-    /// `Timeout` if it takes longer; `InvalidArgument` for an invalid endpoint; `Unavailable` if it cannot be reached.
+    /// Returns `Timeout` if defragmentation takes longer than `timeout`, `InvalidArgument` if the endpoint is invalid,
+    /// or `Unavailable` if it cannot be reached. See [`Controller`] for other errors.
     fn defragment(&self, endpoint: &str, timeout: u64) -> impl Future<Output = Result<()>> + Send {
         let timeout = Duration::from_secs(timeout);
         done(self, AdminRequest::Defragment { endpoint: endpoint.to_owned(), timeout })

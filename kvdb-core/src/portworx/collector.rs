@@ -7,16 +7,18 @@ use super::watch::collected;
 use crate::recipes::{self, Replay};
 use crate::{KvPair, Kvdb, Result, Revision};
 
-/// A callback of a replay. Its arguments are the collected prefix, the opaque value of its entry, and the pair. An error ends
-/// the replay. The pair is never an error: the replay itself returns the error that ended the collector.
+/// A callback that receives each replayed update.
+///
+/// Its arguments are the collector's prefix, the [`ReplayCb`]'s opaque value, and the pair. Return an error to stop the
+/// replay. The pair is always `Ok`: if the collector has failed, `replay_updates` returns that error instead.
 pub type WatchCB<'a, O> = Box<dyn FnMut(&str, &O, Result<KvPair>) -> Result<()> + Send + 'a>;
 
-/// One receiver of a replay.
+/// A callback for [`UpdatesCollector::replay_updates`], along with the filters that select its updates.
 pub struct ReplayCb<'a, O = ()> {
-    /// The directory whose updates it receives, and those of the key with this name. `""` means all collected ones.
-    /// With `compat=portworx` it is the beginning of a text.
+    /// The directory whose updates are replayed, including the key with the same name. `""` selects all collected
+    /// updates. With `compat=portworx`, this is a string prefix, except on ZooKeeper.
     pub prefix: String,
-    /// Receives only updates after this index. 0 means all.
+    /// Only updates after this index are replayed. 0 selects all updates.
     pub wait_index: Revision,
     /// A value that is passed to the callback.
     pub opaque: O,
@@ -34,8 +36,8 @@ impl<O: fmt::Debug> fmt::Debug for ReplayCb<'_, O> {
     }
 }
 
-/// Collects the updates below a prefix until it is stopped or dropped. It is [`recipes::UpdatesCollector`] with the replay
-/// of the Go library.
+/// Collects the updates below a prefix until it is stopped or dropped. This type wraps [`recipes::UpdatesCollector`] in
+/// the Go library's replay API.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -53,11 +55,13 @@ pub struct UpdatesCollector {
     prefix: String,
 }
 
-/// Starts to collect the updates below a prefix after `start_index`. 0 means from now on. Every update after this call has
-/// returned is collected. The prefix covers the same keys as in [`watch_tree`](super::Portworx::watch_tree).
+/// Starts collecting the updates below a prefix after `start_index`, or from now on if it is 0.
+///
+/// The collector covers all writes made after this function returns. The prefix matches the same keys as in
+/// [`watch_tree`](super::Portworx::watch_tree).
 ///
 /// # Errors
-/// The errors of a watch, such as `Compacted`.
+/// Returns the same errors as [`recipes::UpdatesCollector::new`], such as `Compacted`.
 pub async fn new_updates_collector<K: Kvdb + ?Sized>(
     kv: &K,
     prefix: &str,
@@ -77,13 +81,13 @@ impl UpdatesCollector {
         self.collector.stop();
     }
 
-    /// Calls each callback, in order, with the collected updates that match its prefix and are newer than its index.
-    /// Returns the index of the last collected update, or the start index if there is none. It may be called again,
-    /// also while updates are collected.
+    /// Replays the collected updates in order, passing each one to the callbacks whose `prefix` and `wait_index` match.
+    ///
+    /// Returns the index up to which updates have been collected, which is initially the start index. You can call this
+    /// method repeatedly, even while the collector is running.
     ///
     /// # Errors
-    /// The error of a callback. If updates are missing, no callback is called: the error that ended the watch, or
-    /// `TooLarge` if there were too many updates.
+    /// Fails if a callback returns an error or if updates are missing. See [`recipes::UpdatesCollector::replay`].
     pub fn replay_updates<O: Send + Sync>(&self, update_cb: &mut [ReplayCb<'_, O>]) -> Result<Revision> {
         let watched = self.prefix.as_str();
         let mut replays: Vec<Replay<'_>> = update_cb

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{FatalErrorCB, WrapperName};
 use crate::{Error, Handle, Options, Result};
 
-/// The settings of the Go library. `set_lock_hold_duration` is a method of the handle itself.
+/// The Go library's methods for a handle's settings. `set_lock_hold_duration` is an inherent method of [`Handle`].
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -17,7 +17,7 @@ use crate::{Error, Handle, Options, Result};
 /// # Ok(()) }
 /// ```
 pub trait Settings {
-    /// Sets the callback for failures that no call can report. It may call anything, including this method.
+    /// Sets the callback for failures that no call can report. The callback may call any method, including this one.
     fn set_fatal_cb(&self, callback: FatalErrorCB);
 
     /// Returns how long a lock may be held before the fatal callback is called. Zero means no limit.
@@ -41,8 +41,8 @@ impl Settings for Handle {
     }
 }
 
-/// Adds a wrapper and returns the handle. Every clone of the handle has the wrapper, too, so it is not necessary to get the
-/// store again, as in the Go library.
+/// Adds a wrapper and returns the handle. The wrapper applies to every clone of the handle, so unlike in the Go
+/// library, you don't need to switch to the returned handle.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -52,16 +52,17 @@ impl Settings for Handle {
 /// ```
 ///
 /// # Errors
-/// `UnknownWrapper` with the known names; `InvalidArgument` if the handle has it already.
+/// Returns `UnknownWrapper`, listing the known names, if there is no such wrapper, or `InvalidArgument` if the wrapper
+/// is already active. It also fails if the wrapper cannot be created from `options`.
 pub fn add_wrapper(wrapper: WrapperName, kvdb: &Handle, options: &Options) -> Result<Handle> {
     kvdb.add_wrapper(wrapper, &options.for_local_use())?;
     Ok(kvdb.clone())
 }
 
-/// Removes a wrapper and returns the handle. It is Ok if the handle does not have it.
+/// Removes a wrapper and returns the handle. This succeeds even if the wrapper is not active.
 ///
 /// # Errors
-/// `UnknownWrapper` with the known names.
+/// Returns `UnknownWrapper`, listing the known names, if there is no such wrapper.
 pub fn remove_wrapper(wrapper: WrapperName, kvdb: &Handle) -> Result<Handle> {
     kvdb.remove_wrapper(wrapper)?;
     Ok(kvdb.clone())
@@ -69,14 +70,14 @@ pub fn remove_wrapper(wrapper: WrapperName, kvdb: &Handle) -> Result<Handle> {
 
 /// Returns the store below the outermost wrapper, or `None` if there is no wrapper.
 ///
-/// The result shares its connection, locks and other wrappers with `kvdb`, and closing one closes both. Add and remove
-/// wrappers on `kvdb` only; the result does not follow such changes.
+/// The returned handle shares its connection, locks and remaining wrappers with `kvdb`, and closing either closes both.
+/// Add and remove wrappers only on `kvdb`. Such changes do not affect the returned handle.
 #[must_use]
 pub fn wrapped_kvdb(kvdb: &Handle) -> Option<Handle> {
     kvdb.below_outermost()
 }
 
-/// Logs the error and **ends the process** with exit code 2, as the panic in the Go function does. No destructor runs.
+/// Logs the error and **terminates the process** with exit code 2, like the Go function's panic. No destructors run.
 ///
 /// ```
 /// use kvdb::portworx::*;

@@ -13,9 +13,9 @@ pub type KVPair = KvPair;
 pub type KVPairs = Vec<KvPair>;
 /// What happened to a pair.
 pub type KVAction = KvAction;
-/// Flags of `compare_and_set` and `compare_and_delete`.
+/// Flags for `compare_and_set` and `compare_and_delete`.
 pub type KVFlags = KvFlags;
-/// Called when something breaks that no call can report.
+/// A callback for failures that no call can report.
 pub type FatalErrorCB = FatalCallback;
 /// The name of a wrapper.
 pub type WrapperName = &'static str;
@@ -36,9 +36,9 @@ names! {
     KVGet: KvAction = KvAction::Get;
     /// The key was deleted.
     KVDelete: KvAction = KvAction::Delete;
-    /// The key was deleted because its TTL was over. With `compat=portworx`, an expired key has [`KVDelete`] instead, as in Go.
+    /// The key's TTL expired. With `compat=portworx`, expired keys are reported as [`KVDelete`] instead, as in Go.
     KVExpire: KvAction = KvAction::Expire;
-    /// Unknown. The Go library has this spelling.
+    /// The action is unknown. The misspelled name matches the Go library.
     KVUknown: KvAction = KvAction::Unknown;
 }
 
@@ -49,7 +49,7 @@ names! {
     KVCreatedIndex: KvFlags = KvFlags::CREATED_INDEX;
     /// The key must have the same modified index as the pair. 0 means that the key must not exist.
     KVModifiedIndex: KvFlags = KvFlags::MODIFIED_INDEX;
-    /// Writes with the TTL of the pair.
+    /// The key is written with the pair's TTL.
     KVTTL: KvFlags = KvFlags::TTL;
 }
 
@@ -72,7 +72,7 @@ names! {
     Wrapper_None: WrapperName = "Wrapper_None";
     /// The wrapper that logs every call.
     Wrapper_Log: WrapperName = "Wrapper_Log";
-    /// The wrapper that refuses calls while the store has no quorum.
+    /// The wrapper that rejects calls while the store has no quorum.
     Wrapper_NoQuorum: WrapperName = "Wrapper_NoQuorum";
 }
 
@@ -89,11 +89,11 @@ names! {
     CertKeyFileKey: &str = "CertKeyFile";
     /// The option for the path of the trusted CA certificate. etcd prefers it to [`CAFileKey`]; the other stores do not.
     TrustedCAFileKey: &str = "TrustedCAFile";
-    /// The option that requires a client certificate: on etcd, it is an error without one. The other stores ignore it.
+    /// The option that makes a missing client certificate an error on etcd. The other stores ignore it.
     ClientCertAuthKey: &str = "ClientCertAuth";
-    /// Accepted and ignored: calls are retried until their `timeout`.
+    /// An option that is accepted but ignored, because calls are retried until their `timeout` elapses.
     RetryCountKey: &str = "RetryCount";
-    /// The option for the token of stores with access control lists.
+    /// The option for the ACL token, on stores that have access control lists.
     ACLTokenKey: &str = "ACLToken";
     /// The option for the TLS server name on Consul. The other stores ignore it.
     CAAuthAddress: &str = "CAAuthAddress";
@@ -106,17 +106,17 @@ names! {
 }
 
 names! {
-    /// The API name of Consul that `version` returns.
+    /// The API name that `version` returns for Consul.
     ConsulVersion1: &str = "consulv1";
     /// The name of etcd without a version.
     EtcdBaseVersion: &str = "etcd";
-    /// The API name of etcd that `version` returns.
+    /// The API name that `version` returns for etcd.
     EtcdVersion3: &str = "etcdv3";
-    /// The API name of the memory store that `version` returns.
+    /// The API name that `version` returns for the memory store.
     MemVersion1: &str = "memv1";
-    /// The API name of the file store that `version` returns.
+    /// The API name that `version` returns for the file store.
     BoltVersion1: &str = "boltv1";
-    /// The API name of ZooKeeper that `version` returns.
+    /// The API name that `version` returns for ZooKeeper.
     ZookeeperVersion1: &str = "zookeeperv1";
 }
 
@@ -136,29 +136,32 @@ names! {
     ErrWatchStopped: ErrorKind = ErrorKind::WatchStopped;
     /// The key does not exist.
     ErrNotFound: ErrorKind = ErrorKind::NotFound;
-    /// The key exists already.
+    /// The key already exists.
     ErrExist: ErrorKind = ErrorKind::AlreadyExists;
     /// A value could not be encoded or decoded.
     ErrUnmarshal: ErrorKind = ErrorKind::Serialization;
-    /// An argument of the call is wrong.
+    /// An argument is invalid.
     ErrIllegal: ErrorKind = ErrorKind::InvalidArgument;
-    /// The key has another value than the given one.
+    /// The key's value differs from the expected value.
     ErrValueMismatch: ErrorKind = ErrorKind::ValueMismatch;
-    /// The value is empty. No call returns this, because every store takes empty values.
+    /// The value is empty. No call returns this error, because every store accepts empty values.
     ErrEmptyValue: ErrorKind = ErrorKind::Detailed(DetailedError::EmptyValue);
     /// The key was written after the given index.
     ErrModified: ErrorKind = ErrorKind::Modified;
-    /// The lease for the TTL has ended.
+    /// The lease that backs the TTL has ended.
     ErrSetTTLFailed: ErrorKind = ErrorKind::LeaseNotFound;
-    /// The guard belongs to another store or handle.
+    /// The guard belongs to another store or handle, or others are using the lock in an incompatible way.
     ErrInvalidLock: ErrorKind = ErrorKind::InvalidLock;
-    /// There is a user name without a password. It equals every wrong option; [`DetailedError::NoPassword`] only this one.
+    /// A user name was given without a password. This constant matches every `InvalidConfig` error, so use
+    /// [`DetailedError::NoPassword`] to match only this case.
     ErrNoPassword: ErrorKind = ErrorKind::InvalidConfig;
-    /// The store does not take these credentials.
+    /// The store does not support this kind of credentials.
     ErrAuthNotSupported: ErrorKind = ErrorKind::Detailed(DetailedError::AuthNotSupported);
-    /// One half of a certificate pair is missing. It equals every wrong option; [`DetailedError::NoCertificate`] only this one.
+    /// The client certificate or its private key is missing. This constant matches every `InvalidConfig` error, so use
+    /// [`DetailedError::NoCertificate`] to match only this case.
     ErrNoCertificate: ErrorKind = ErrorKind::InvalidConfig;
-    /// There is no such permission. It equals every wrong argument; [`DetailedError::UnknownPermission`] only this one.
+    /// The permission is unknown. This constant matches every `InvalidArgument` error, so use
+    /// [`DetailedError::UnknownPermission`] to match only this case.
     ErrUnknownPermission: ErrorKind = ErrorKind::InvalidArgument;
     /// The cluster has no such member.
     ErrMemberDoesNotExist: ErrorKind = ErrorKind::MemberNotFound;
@@ -170,7 +173,7 @@ names! {
     ErrNoConnection: ErrorKind = ErrorKind::Unavailable;
     /// The store's cluster has lost its quorum.
     ErrNoQuorum: ErrorKind = ErrorKind::NoQuorum;
-    /// A snapshot can only be written with `snap_put`.
+    /// You tried to write to a snapshot with a method other than `snap_put`.
     ErrSnap: ErrorKind = ErrorKind::ReadOnly;
     /// The options cannot be combined. No call returns this, because every store has snapshots.
     ErrSnapWithInterfaceNotSupported: ErrorKind = ErrorKind::Detailed(DetailedError::SnapWithInterfaceNotSupported);
@@ -179,21 +182,21 @@ names! {
 }
 
 names! {
-    /// The store cannot do this, or there is no store with this name.
+    /// The store does not support the operation, or there is no store with this name.
     ErrNotSupported: DetailedError = DetailedError::NotSupported;
-    /// The store does not grant this TTL, or no TTL at all.
+    /// The store cannot grant this TTL, or does not support TTLs at all.
     ErrTTLNotSupported: DetailedError = DetailedError::TtlNotSupported;
     /// The history that the watch needs was compacted.
     ErrWatchRevisionCompacted: DetailedError = DetailedError::WatchRevisionCompacted;
 }
 
-/// The constant `Name` of each store's package in the Go library: `use kvdb::portworx::stores::v3;`.
+/// The `Name` constants from the Go library's store packages. Import a package with `use kvdb::portworx::stores::v3;`.
 pub mod stores {
     macro_rules! packages {
         ($($package:ident $name:literal $store:literal,)*) => {$(
             #[doc = $store]
             pub mod $package {
-                /// The name that opens this store.
+                /// The name to pass to `new` to open this store.
                 pub const Name: &str = $name;
             }
         )*};

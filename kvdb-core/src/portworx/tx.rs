@@ -11,8 +11,8 @@ use crate::{Error, ErrorKind, KvPair, Kvdb, Operation, Result, Revision};
 
 /// A transaction that buffers its writes. Returned by [`tx_new`](super::Portworx::tx_new).
 ///
-/// It sees its own writes, repeated reads of a key return the same, and the commit is one step. If it is dropped without a
-/// commit, nothing is written. It is [`crate::Tx`] with the arguments of the Go library.
+/// The transaction sees its own writes, its reads are repeatable, and it commits atomically. If you drop it without
+/// committing, nothing is written. This type wraps [`crate::Tx`] in the Go library's method signatures.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -42,12 +42,14 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         Self { tx: crate::Tx::new(kv), kv }
     }
 
-    /// Writes a key when the transaction is committed. A `ttl` of 0 seconds means none. Returns the pair as the transaction
-    /// sees it; its indexes are those of the store until the commit.
+    /// Buffers a write until the transaction commits. `ttl` is in seconds, and 0 means no TTL.
+    ///
+    /// Returns the pair as the transaction sees it. If the transaction has already read the key, the pair has the
+    /// indexes from that read. Otherwise, its indexes are 0.
     ///
     /// # Errors
-    /// `Serialization` if the value cannot be written as JSON; `InvalidArgument` for an invalid key, or after the transaction
-    /// has ended.
+    /// Returns `Serialization` if the value cannot be encoded as JSON, or `InvalidArgument` if the key is invalid or
+    /// the transaction has ended.
     pub async fn put(&self, key: &str, value: impl Into<Value>, ttl: u64) -> Result<KvPair> {
         let put = async {
             let value = value.into().into_bytes()?;
@@ -61,18 +63,19 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         self.pair(Operation::Put, key, put.await)
     }
 
-    /// Reads a key. Returns the transaction's own write, or the state at the first read of this key.
+    /// Reads a key. Returns the transaction's own write if there is one, and otherwise the pair as it was first read.
     ///
     /// # Errors
-    /// `NotFound`; `InvalidArgument` after the transaction has ended.
+    /// Returns `NotFound` if the key does not exist, or `InvalidArgument` if the transaction has ended. See also the
+    /// [common errors](crate::Kvdb#errors).
     pub async fn get(&self, key: &str) -> Result<KvPair> {
         self.pair(Operation::Get, key, self.tx.get(&stored(self.kv, key)).await)
     }
 
-    /// Reads a key and decodes its value as JSON into `value`. After an error, `value` is unchanged.
+    /// Reads a key and decodes its value as JSON into `value`. If this fails, `value` is left unchanged.
     ///
     /// # Errors
-    /// The errors of [`Tx::get`]; `Serialization` with the key.
+    /// Fails like [`Tx::get`], or with `Serialization`, naming the key, if the value cannot be decoded as a `T`.
     pub async fn get_val<T: DeserializeOwned>(&self, key: &str, value: &mut T) -> Result<KvPair> {
         let pair = self.get(key).await?;
         *value = pair.json()?;
@@ -82,24 +85,26 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
     /// Checks whether the commit would succeed now.
     ///
     /// # Errors
-    /// `Modified` if something that was read has changed; the errors that the store would return for the writes.
+    /// Returns `Modified` if a key that the transaction read has changed, or `InvalidArgument` if the transaction has
+    /// ended. It also fails if the store would reject the writes; see [`crate::Tx::prepare`].
     pub async fn prepare(&self) -> Result<()> {
         self.tx.prepare().await
     }
 
-    /// Commits everything in one step and ends the transaction. Returns the index of its writes.
+    /// Commits all writes atomically, ends the transaction, and returns the index of the writes.
     ///
     /// # Errors
-    /// `Modified` if something that was read has changed; then nothing was written. If the store did not reply, the error
-    /// has `Retry::Ambiguous`.
+    /// Returns `Modified` without writing anything if a key that the transaction read has changed, or `InvalidArgument`
+    /// if the transaction has already ended. If the store did not respond, the commit may have been applied, and
+    /// [`Error::retry`] returns `Retry::Ambiguous`. See [`crate::Tx::commit`] for other errors.
     pub async fn commit(&self) -> Result<Revision> {
         self.tx.commit().await
     }
 
-    /// Ends the transaction. Nothing is written.
+    /// Ends the transaction and discards its writes.
     ///
     /// # Errors
-    /// `InvalidArgument` after the transaction has ended.
+    /// Returns `InvalidArgument` if the transaction has already ended.
     pub fn abort(&self) -> Result<()> {
         self.tx.abort()
     }

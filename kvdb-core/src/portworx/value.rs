@@ -4,9 +4,9 @@ use serde::Serialize;
 use crate::types::to_json;
 use crate::{IntoValue, Result};
 
-/// A value as in portworx/kvdb: text and bytes are stored without encoding, anything else as JSON.
+/// A value to write. As in portworx/kvdb, strings and bytes are stored as they are, and anything else as JSON.
 ///
-/// Text, bytes, numbers and `bool` are converted automatically. Use [`Value::json`] for everything else.
+/// Strings, bytes, numbers and `bool` are converted automatically. Use [`Value::json`] for other types.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -20,10 +20,10 @@ use crate::{IntoValue, Result};
 pub struct Value(Result<Bytes>);
 
 impl Value {
-    /// Makes a JSON value of anything. If that is not possible, the call that gets the value fails with `Serialization`.
-    /// Unlike in Go, a NaN or an infinite number is not an error: it is stored as `null`.
+    /// Encodes any serializable value as JSON. If encoding fails, the method that you pass the value to returns
+    /// `Serialization`. Unlike in Go, NaN and infinite numbers do not cause an error and are stored as `null`.
     ///
-    /// This applies to text and bytes, too: `Value::json("a")` is stored with quotes, `Value::from("a")` without.
+    /// Strings and bytes are encoded too: `Value::json("a")` is stored with quotes, and `Value::from("a")` without.
     #[must_use]
     pub fn json<T: Serialize + ?Sized>(value: &T) -> Self {
         Self(to_json(value))
@@ -40,7 +40,7 @@ impl<T: IntoValue> From<T> for Value {
     }
 }
 
-/// `nil` of the Go library: JSON `null`.
+/// Converts `()`, the equivalent of Go's `nil`, to JSON `null`.
 impl From<()> for Value {
     fn from((): ()) -> Self {
         Self::json(&())

@@ -11,12 +11,12 @@ use crate::aside::aside;
 use crate::types::Mutex;
 use crate::{Error, ErrorKind, Event, KvPair, Operation, Result, Watch};
 
-/// Calls `callback` for every change of `watch`, one at a time. It stops when the callback returns an error, when the
-/// watch ends, or after [`CallbackWatch::cancel`].
+/// Calls `callback` for each change that `watch` delivers, one at a time, in the background.
 ///
-/// At most one call has an error, and it is the last call. It is `WatchStopped`, with the callback's own error as its
-/// source, or the error that ended the watch (`Compacted`, `Closed`, ..). After `cancel` there is no last call. A callback
-/// that panicked is not called again.
+/// If the callback returns an error, it is called one last time with `WatchStopped`, whose source is the callback's own
+/// error. If the watch fails, the callback is called one last time with the watch's error, such as `Compacted` or
+/// `Closed`. Only this final call receives an error. There is no final call if the callback panics, or if you stop the
+/// watch with [`CallbackWatch::cancel`].
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -32,14 +32,15 @@ use crate::{Error, ErrorKind, Event, KvPair, Operation, Result, Watch};
 /// # Ok(()) }
 /// ```
 ///
-/// The callback may block: only this watch waits for it, as for any slow reader.
+/// The callback may block. Like any slow reader, it delays only its own watch.
 ///
-/// The callback can miss deletions if the watch starts `after` a revision whose history is gone, and resyncs. That is the
-/// default on Consul and ZooKeeper. The callback then gets every existing key, kvdb logs a warning, and the watch continues.
-/// To get `Compacted` instead, start the watch with `on_gap(OnGap::Fail)`.
+/// The callback can miss deletions if the watch starts `after` a revision whose history is gone and then
+/// resynchronizes, which is the default on Consul and ZooKeeper. In that case, the callback receives every existing
+/// key, kvdb logs a warning, and the watch continues. To get `Compacted` instead, start the watch with
+/// `on_gap(OnGap::Fail)`.
 ///
 /// # Errors
-/// `InvalidArgument` outside of a tokio runtime.
+/// Returns `InvalidArgument` if called outside a tokio runtime.
 pub fn call_back(
     watch: Watch,
     callback: impl FnMut(Result<KvPair>) -> Result<()> + Send + 'static,
@@ -64,12 +65,15 @@ pub struct CallbackWatch {
 }
 
 impl CallbackWatch {
-    /// Stops the watch. After this has returned, the callback does not run and is not called again. It may be called more
-    /// than once.
+    /// Stops the watch. Once this method returns, the callback is not running and will not be called again. It is safe
+    /// to cancel more than once.
     ///
-    /// It waits for a callback that is running on another thread, so do not hold a lock that the callback needs. On a
-    /// single-thread runtime, a callback that waits for a call of the store needs that thread, too: cancel on another one.
-    /// Inside of a callback, of this or another watch, it does not wait: the running call is the last one.
+    /// This method blocks while the callback is running on another thread, so do not hold a lock that the callback
+    /// needs. On a current-thread runtime, a callback that is waiting for the store also needs the runtime's thread, so
+    /// cancel from a different thread.
+    ///
+    /// If you call this method from inside any watch's callback, it does not block. A call to the callback that is
+    /// already in progress runs to completion, and is the last one.
     pub fn cancel(&self) {
         self.gate.state.lock().cancelled = true;
         self.task.abort();
@@ -82,7 +86,7 @@ impl CallbackWatch {
         }
     }
 
-    /// Returns whether the callback will not be called again.
+    /// Returns `true` if the watch has ended or been cancelled, so the callback will not be called again.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.gate.state.lock().cancelled || self.task.is_finished()

@@ -18,8 +18,8 @@ const MOST_BYTES: usize = 64 << 20;
 
 /// Collects all updates below a prefix in memory, until it is stopped or dropped.
 ///
-/// Typical use: start a collector, take a snapshot and process it, then replay what changed meanwhile. It keeps at most
-/// 100,000 updates and 64 MiB. After that it stops, and `replay` returns an error.
+/// Typically, you start a collector, take and process a snapshot, and then replay what changed in the meantime. A
+/// collector holds at most 100,000 updates and 64 MiB. If it exceeds either limit, it stops and `replay` fails.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -64,16 +64,16 @@ impl State {
     }
 }
 
-/// A callback for each update of a replay.
+/// A callback that receives each replayed update.
 pub type ReplayCallback<'a> = Box<dyn FnMut(&KvPair) -> Result<()> + Send + 'a>;
 
-/// One receiver of a replay.
+/// A callback for [`UpdatesCollector::replay`], along with the filters that select its updates.
 pub struct Replay<'a> {
-    /// The directory whose updates it receives. `""` means all collected ones.
+    /// The directory whose updates are replayed. `""` selects all collected updates.
     pub prefix: String,
-    /// Receives only updates after this revision.
+    /// Only updates after this revision are replayed.
     pub after: Revision,
-    /// Called for each update. An error ends the replay.
+    /// The function to call for each update. Return an error from it to stop the replay.
     pub callback: ReplayCallback<'a>,
 }
 
@@ -95,11 +95,14 @@ impl fmt::Debug for UpdatesCollector {
 }
 
 impl UpdatesCollector {
-    /// Starts to collect updates below `prefix`: after a revision, or from now on with `None`. Every update after this
-    /// call has returned is collected, by a task of the current tokio runtime.
+    /// Starts collecting the updates below `prefix` after the given revision, or from now on if `after` is `None`.
+    ///
+    /// The collector runs as a task on the current tokio runtime, and covers all writes made after this function
+    /// returns.
     ///
     /// # Errors
-    /// The errors of a watch, such as `Compacted` and `FutureRevision`; `InvalidArgument` outside of a runtime.
+    /// Returns `InvalidArgument` if called outside a tokio runtime. It also fails if the watch cannot be started, for
+    /// example with `Compacted` or `FutureRevision`; see [`Kvdb::watch_opts`].
     pub async fn new<K: Kvdb + ?Sized>(kv: &K, prefix: &str, after: Option<Revision>) -> Result<Self> {
         let start = after.map_or(WatchStart::Now, WatchStart::After);
         let options = WatchOptions { start, ..WatchOptions::default() };
@@ -122,18 +125,21 @@ impl UpdatesCollector {
         Ok(Self { state, task: AbortOnDrop(task), slashes: kv.info().slashes })
     }
 
-    /// Stops collecting, without waiting for updates that are on their way. The collected updates can still be replayed.
+    /// Stops collecting, without waiting for updates that are in flight. The collected updates can still be replayed.
     pub fn stop(&self) {
         self.task.0.abort();
     }
 
-    /// Calls every callback with the collected updates of its prefix, in order. Returns the revision of the last collected
-    /// update, or that of the start. A replay has only whole transactions, so you can call it again while updates are being
-    /// collected, and continue after the returned revision.
+    /// Replays the collected updates in order, passing each one to the callbacks whose `prefix` and `after` match.
+    ///
+    /// Returns the revision up to which updates have been collected, which is initially the start revision. Only
+    /// complete transactions are replayed, so you can call this method again while the collector is running and
+    /// continue after the returned revision.
     ///
     /// # Errors
-    /// The error of a callback. If updates are missing, no callback is called: the error that ended the watch, or
-    /// `TooLarge` if there were too many updates.
+    /// If a callback fails, the replay stops and returns its error. If updates are missing, this method fails without
+    /// calling any callback. It returns `TooLarge` if the collector exceeded its limits, `Compacted` if the store lacks
+    /// the required history, and otherwise the error that ended the watch.
     pub fn replay(&self, replays: &mut [Replay<'_>]) -> Result<Revision> {
         let (updates, reached) = {
             let state = self.state.lock();

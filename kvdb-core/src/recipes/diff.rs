@@ -5,13 +5,13 @@ use std::fmt;
 use super::sorted::{Side, Sorted, next, stored_directory};
 use crate::{Error, Handle, KvPair, Result};
 
-/// Compares the keys of two stores and returns the differences, in the order of the keys.
+/// Compares the keys in two stores and returns the differences in key order.
 ///
-/// Keys are compared by their names relative to each domain, and by their values. Revisions, leases and times to live are
-/// not compared. Names are compared as they are stored, so `/a` and `a` differ even with `trim_slashes`.
+/// Keys are matched by their names relative to each store's domain, and compared by value. Revisions, leases and TTLs
+/// are ignored. Names are matched as they are stored, so `/a` and `a` differ even with `trim_slashes`.
 ///
-/// Each store is read page by page at one revision. If a store ends a long list early, the rest is read at a newer
-/// revision. Only one page of each store is in memory.
+/// Each store is read at a single revision, and only one page per store is held in memory. If a store ends a long
+/// listing early, the remaining keys are read at a newer revision.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -43,9 +43,9 @@ pub enum Difference {
     OnlyRight(KvPair),
     /// Both stores have the key, with different values.
     Changed {
-        /// The pair of the first store.
+        /// The pair in the first store.
         left: KvPair,
-        /// The pair of the second store.
+        /// The pair in the second store.
         right: KvPair,
     },
 }
@@ -61,12 +61,13 @@ impl Difference {
 }
 
 impl<'a> Diff<'a> {
-    /// Prepares to compare the keys below a prefix. `""` means the whole domain of each store. Reads nothing yet.
+    /// Prepares to compare the keys below a prefix, without contacting either store. `""` means each store's whole
+    /// domain.
     ///
     /// If either store has `trim_slashes`, the trimmed directory is compared in both.
     ///
     /// # Errors
-    /// Returns `InvalidArgument` if no key can have the prefix.
+    /// This function does not currently fail. An invalid prefix is reported by [`Diff::next`].
     pub fn new(left: &'a Handle, right: &'a Handle, prefix: &str) -> Result<Self> {
         let directory = stored_directory(left, &stored_directory(right, prefix));
         let exact = [left, right].into_iter().find(|kv| stored_directory(*kv, prefix) != directory);
@@ -78,15 +79,17 @@ impl<'a> Diff<'a> {
         })
     }
 
-    /// Returns the next difference, or `None` if all keys were compared.
+    /// Returns the next difference, or `None` once all keys have been compared.
     ///
     /// # Errors
-    /// Fails if a store cannot be listed. The next call continues after the last key that was compared.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if either store cannot be listed. You can call this
+    /// method again to continue after the last key that was compared.
     ///
-    /// Returns `InvalidArgument` if only one store trims the prefix, and the other has keys under the untrimmed prefix.
+    /// Returns `InvalidArgument` if the prefix is invalid, or if only one store trims the prefix and the other has keys
+    /// under the untrimmed prefix.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no difference is lost.
+    /// This method is cancel safe. If you drop the future, no difference is lost.
     pub async fn next(&mut self) -> Result<Option<Difference>> {
         if let Some(untrimmed) = &mut self.untrimmed
             && let Some(pair) = untrimmed.peek().await?
@@ -109,7 +112,7 @@ impl<'a> Diff<'a> {
         Ok(None)
     }
 
-    /// Returns how many keys were compared so far.
+    /// Returns how many keys have been compared so far.
     #[must_use]
     pub const fn compared(&self) -> u64 {
         self.compared

@@ -2,18 +2,19 @@
 
 use crate::{Capabilities, Error, ErrorKind, Event, Handle, Kvdb, KvdbExt, ListOptions, Result, Revision, Target};
 
-/// The changes of a key that a store still has. Returned by [`history`].
+/// A key's past changes, as far back as the store has retained them. Returned by [`history`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct History {
-    /// Puts, deletions and expiries, the oldest first.
+    /// The puts, deletions and expiries, oldest first.
     pub events: Vec<Event>,
-    /// If older changes were compacted, the oldest revision. The first event is then the value at that revision; without
-    /// REVISION_READS only if the key still has that value.
+    /// The oldest available revision, if earlier changes have been compacted. In that case, the first event holds the
+    /// key's value at that revision, if it had one. On a store without `REVISION_READS`, that event is included only if
+    /// the key has not changed since.
     pub compacted: Option<Revision>,
 }
 
-/// Returns the past changes of a key (WATCH_RESUME).
+/// Returns the past changes to a key.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -26,7 +27,8 @@ pub struct History {
 /// ```
 ///
 /// # Errors
-/// `Unsupported` on a store without history; the errors of a watch.
+/// Returns `Unsupported` if the store keeps no history, that is, if it lacks the `WATCH_RESUME` capability. The history
+/// is read through a watch, so see [`Kvdb::watch_opts`] for other errors.
 pub async fn history(kv: &Handle, key: &str) -> Result<History> {
     if !kv.capabilities().contains(Capabilities::WATCH_RESUME) {
         return Err(Error::unsupported(Capabilities::WATCH_RESUME).with_backend(kv.info().backend));

@@ -37,26 +37,26 @@ use run::Run;
 
 use crate::{Handle, Result};
 
-/// Copies a directory of one store (the source) to another one (the target), and keeps both equal.
+/// Copies a directory from one store (the source) to another (the target), and keeps the copy up to date.
 ///
-/// A mirror is a replica, not a backup, so stop it before you restore its source. If it can prove that the source has lost data,
-/// it deletes and overwrites nothing without [`Mirror::delete`], but many restores leave no proof. Two-way mirroring is
-/// unsupported.
+/// A mirror is a replica, not a backup, so stop it before you restore its source. If the mirror can prove that the
+/// source has lost data, it does not delete or overwrite anything unless you set [`Mirror::delete`], but many restores
+/// are undetectable. Two-way mirroring is unsupported.
 ///
-/// A comparison does not begin if it would delete or overwrite keys that others have written to the target since the mirror's
-/// last commit, unless [`Mirror::delete`] is set.
+/// The mirror first compares all keys at a single source revision, and then follows the source's changes. It saves its
+/// position in the target, so a later run resumes from there if the source still has that history (which requires
+/// `REVISION_READS` and `WATCH_RESUME`). Otherwise, it compares all keys again and writes the differences.
 ///
-/// Keys have the same names relative to each domain. Keys with a lease become permanent, and are deleted when the source
-/// deletes them. Keys in `_kvdb` are never changed. A transaction of the source is one commit in the target, if it is small
-/// enough. Several fast ones may be combined.
+/// Between comparisons, the mirror does not notice changes that other writers make in the target directory. Use
+/// [`Mirror::compare`] to force a comparison. Unless you set [`Mirror::delete`], the mirror refuses to start a
+/// comparison that would delete or overwrite keys that others have written since its last commit.
 ///
-/// First all keys are compared, at one revision of the source. Then its changes are followed. A later run continues where
-/// the last one ended, if the source still has that history (REVISION_READS, WATCH_RESUME). Otherwise it compares all keys
-/// again and writes the differences. Changes that others make below the prefix of the target are not noticed; use
-/// [`Mirror::compare`] to compare again.
+/// Keys keep their names, relative to each store's domain. Leased keys are copied as permanent keys, and are deleted
+/// when the source deletes them. Keys in `_kvdb` are not mirrored. Each source transaction is applied to the target in
+/// a single commit if it is small enough, and transactions in quick succession may be combined.
 ///
-/// If the target has `trim_slashes`, copies get the trimmed names, and the mirror keeps all names of the source in memory. It
-/// logs a warning and skips the keys that the target lists but cannot name.
+/// If the target has `trim_slashes`, the copies get trimmed names, and the mirror keeps all source key names in memory.
+/// If the target lists keys that its handle cannot address, the mirror logs a warning and skips them.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -69,7 +69,7 @@ use crate::{Handle, Result};
 /// # Ok(()) }
 /// ```
 ///
-/// A copy that others may have changed, with its progress:
+/// To recheck a target that others may have changed, and report progress:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -111,7 +111,7 @@ struct Settings {
 type OnProgress = Box<dyn FnMut(&MirrorProgress) + Send>;
 
 impl Mirror {
-    /// Mirrors the whole domain of `from` to `to`.
+    /// Creates a mirror that copies the whole domain of `from` to `to`.
     pub fn new(from: &Handle, to: &Handle) -> Self {
         Self { route: Route::new(from, to), settings: Settings::default(), on_progress: None }
     }
@@ -122,29 +122,34 @@ impl Mirror {
         self
     }
 
-    /// Ends when the target has the state that the source had when the last pass began. Without it, the mirror follows the
-    /// source forever.
+    /// Stops the mirror once the target has reached the state that the source had when the last pass began. By
+    /// default, the mirror follows the source forever.
     pub fn once(mut self) -> Self {
         self.settings.once = true;
         self
     }
 
-    /// Compares all keys, independent of the position. Needed after others wrote to the target, or after the source was
-    /// restored from a backup. A comparison can delete keys even without [`Mirror::delete`], so check [`Mirror::preview`] first.
+    /// Compares all keys instead of resuming from the saved position.
+    ///
+    /// Use this after others have written to the target, or after the source has been restored from a backup. A
+    /// comparison can delete keys even without [`Mirror::delete`], so check [`Mirror::preview`] first.
     pub fn compare(mut self) -> Self {
         self.settings.compare = true;
         self
     }
 
-    /// Also deletes and overwrites keys that others wrote to the target, or that the source has provably lost.
+    /// Allows the mirror to delete and overwrite keys that others wrote to the target, or that the source has provably
+    /// lost.
     ///
-    /// Without it, a run fails with `NotEmpty` before it writes anything if there are such keys: before the first run this
-    /// means any key, later those written after the last commit of this mirror. While it follows the source, a change of a key
-    /// there replaces whatever others wrote to that key of the target meanwhile. It also fails if the source is empty and the
-    /// target is not, because the source is probably the wrong one then.
+    /// Without this option, a comparison that would delete or overwrite such keys fails with `NotEmpty` before changing
+    /// any key. On the first run, this protects every key in the target. On later runs, a key counts as another
+    /// writer's only if it was written after this mirror's last commit. A run also fails if the source is empty but the
+    /// target is not, because you have probably chosen the wrong source.
     ///
-    /// Only a comparison looks for such keys. A run that resumes from its position does not notice them, and once it has
-    /// committed again, a later comparison deletes them even without this option.
+    /// Only a comparison checks for other writers' keys. While the mirror is following the source, each change
+    /// overwrites whatever others have written to that key in the target. A run that resumes from its saved position
+    /// does not notice their keys either, and once it has committed again, a later comparison deletes them even without
+    /// this option.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -179,32 +184,34 @@ impl Mirror {
         self
     }
 
-    /// Counts the keys of the source before they are copied, for [`MirrorProgress::total`]. It reads all names again.
+    /// Counts the source's keys before copying them, to fill in [`MirrorProgress::total`]. This costs an extra listing.
     pub fn counted(mut self) -> Self {
         self.settings.counted = true;
         self
     }
 
-    /// Sets the id that another waiting mirror sees. Default: a random one.
+    /// Sets the id that other mirrors see while they are waiting for this one. Defaults to a random id.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.settings.id = Some(id.into());
         self
     }
 
-    /// Sets how long the lock outlives a crash. Default: 5 s, or the nearest TTL that the target grants.
+    /// Sets how long the mirror's lock outlives a crash. Defaults to 5 seconds, or the nearest TTL that the target
+    /// grants.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.settings.ttl = Some(ttl);
         self
     }
 
-    /// Sets how long to wait for another mirror to end. Default: twice the TTL, plus the slack of the target and twice its
-    /// recovery delay. That is enough if the other one crashed, but not if it is still running.
+    /// Sets how long to wait for another mirror to release the lock. Defaults to twice the TTL, plus the target's
+    /// `ttl_slack` and twice its recovery delay. That is long enough if the other mirror has crashed, but not if it is
+    /// still running.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.settings.wait = Some(wait);
         self
     }
 
-    /// Sets a function that is called after every step. It must not block.
+    /// Sets a callback that receives the progress after every step. It must not block.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -219,16 +226,22 @@ impl Mirror {
         self
     }
 
-    /// Runs the mirror. With [`Mirror::once`] it ends; otherwise it runs until a permanent failure, or until a handle is
-    /// closed.
+    /// Runs the mirror until it fails permanently or either handle is closed. With [`Mirror::once`], it returns as soon
+    /// as the target has caught up.
     ///
     /// # Errors
-    /// `InvalidArgument` if source and target are the same keys of one store, or if two keys would have the same name in the
-    /// target; `LockTimeout` if another mirror writes there and does not end; `NotEmpty` without [`Mirror::delete`];
-    /// `TooLarge` with the key that the target does not take; `Closed`; other errors of a store if they last longer than a minute.
+    /// The mirror retries transient errors, and returns one only after a minute without progress. It does not retry the
+    /// other [common errors](crate::Kvdb#errors), such as `Closed`, or any of the following:
+    ///
+    /// - `InvalidArgument`: The source and the target overlap in the same store, a key is invalid in the target, or two
+    ///   keys would have the same name there.
+    /// - `LockTimeout`: Another mirror still holds the lock after the time set by [`Mirror::wait`].
+    /// - `NotEmpty`: The run would delete or overwrite protected keys (see [`Mirror::delete`]). If the target's
+    ///   `trim_slashes` option has changed, all its keys are protected unless you set `compare` or `delete`.
+    /// - `TooLarge`: A key or its value exceeds the target's limits. The error names the key.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the mirror ends. Its position is kept, and its lock is released in the background.
+    /// Dropping the future stops the mirror. Its saved position is kept, and its lock is released in the background.
     pub async fn run(self) -> Result<MirrorProgress> {
         Run::new(self).retry_until_done().await
     }

@@ -10,7 +10,7 @@ use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, KvdbExt, Result, txn};
 /// The most keys in one of several transactions. Small steps show progress, and an interruption loses little work.
 const PART: usize = 1_000;
 
-/// A copy or a move of a key, or of a directory.
+/// Copies or moves a key or a directory within a store.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -47,7 +47,7 @@ impl fmt::Debug for OnProgress {
 pub struct TransferProgress {
     /// The number of keys in the source.
     pub keys: u64,
-    /// The number of keys that have their copy, also from an earlier run.
+    /// The number of keys that have been copied, including by an earlier run.
     pub copied: u64,
     /// The number of keys that a move has deleted from the source.
     pub deleted: u64,
@@ -57,9 +57,10 @@ pub struct TransferProgress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Transferred {
-    /// The number of keys.
+    /// The number of keys that were copied or moved.
     pub keys: u64,
-    /// Whether it was one transaction. Otherwise all keys were copied first, and readers could see a part of them.
+    /// Whether the transfer ran as a single transaction. If not, all keys were copied before any were deleted, and
+    /// readers may have seen a partial copy.
     pub is_atomic: bool,
 }
 
@@ -72,14 +73,15 @@ enum Step {
 }
 
 impl Transfer {
-    /// For one key. Sends nothing.
+    /// Prepares to transfer a single key. This does not contact the store.
     pub fn key(kv: &Handle, from: &str, to: &str) -> Self {
         let [from, to] = [from, to].map(|name| kv.info().stored_name(name).into_owned());
         let on_progress = OnProgress(Arc::new(|_| {}));
         Self { kv: kv.clone(), from, to, is_tree: false, overwrites: false, resumes: false, on_progress }
     }
 
-    /// For all keys below a directory. Other keys below `to` stay. Sends nothing.
+    /// Prepares to transfer all keys below a directory, keeping any other keys below `to`. This does not contact the
+    /// store.
     pub fn tree(kv: &Handle, from: &str, to: &str) -> Self {
         let key = Self::key(kv, from, to);
         Self { from: directory(&key.from).into_owned(), to: directory(&key.to).into_owned(), is_tree: true, ..key }
@@ -91,9 +93,11 @@ impl Transfer {
         self
     }
 
-    /// Continues an interrupted transfer of a directory: a permanent key of the target with the value of its source counts
-    /// as copied. A directory of up to 1,000 keys that fits into one transaction is still refused, unless it is the rest of
-    /// a move, in which every key has its copy. This has no effect on the transfer of a single key.
+    /// Resumes an interrupted directory transfer. This has no effect when you transfer a single key.
+    ///
+    /// A target key counts as already copied if it is permanent and has the same value as its source key. However, if
+    /// the directory has at most 1,000 keys and fits in one transaction, existing target keys still cause
+    /// `AlreadyExists`, unless you are finishing a move in which every key has already been copied.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -108,7 +112,7 @@ impl Transfer {
         self
     }
 
-    /// Sets a function that is called before each transaction, if the keys need several. It must not block.
+    /// Sets a callback that runs before each transaction if the transfer needs more than one. It must not block.
     pub fn on_progress(mut self, callback: impl Fn(&TransferProgress) + Send + Sync + 'static) -> Self {
         self.on_progress = OnProgress(Arc::new(callback));
         self
@@ -117,12 +121,18 @@ impl Transfer {
     /// Copies the keys.
     ///
     /// # Errors
-    /// Before anything is written: `NotFound` without keys, `AlreadyExists`, and `InvalidArgument` for a key with a lease, a key
-    /// that the handle cannot name because of `trim_slashes`, or directories that contain each other. `Modified` if another
-    /// writer has changed one of the keys. The message says whether a part was done.
+    /// Before writing anything, this method checks for the following errors:
+    ///
+    /// - `NotFound`: The source has no keys.
+    /// - `AlreadyExists`: A target key exists, and neither [`Transfer::overwrite`] nor [`Transfer::resume`] allows it.
+    /// - `InvalidArgument`: The source and the target overlap, or a source key has a lease or a TTL, or the handle
+    ///   cannot address a source key because of `trim_slashes`.
+    ///
+    /// Returns `Modified` if another writer changes one of the keys during the transfer. If a transfer fails partway,
+    /// the error message says how many keys were transferred. See also the [common errors](crate::Kvdb#errors).
     ///
     /// # Cancel safety
-    /// If the future is dropped, a part of the keys may be copied. No value is lost, and [`Transfer::resume`] continues.
+    /// If you drop the future, the copy may be incomplete, but no value is lost. Use [`Transfer::resume`] to finish it.
     pub async fn copy(self) -> Result<Transferred> {
         self.run(Step::Copy).await
     }
@@ -130,10 +140,11 @@ impl Transfer {
     /// Moves the keys.
     ///
     /// # Errors
-    /// As [`Transfer::copy`]. A key that was written after it was copied is not deleted.
+    /// Returns the same errors as [`Transfer::copy`]. If a source key is written after it has been copied, the move
+    /// fails with `Modified` and does not delete that key.
     ///
     /// # Cancel safety
-    /// As [`Transfer::copy`].
+    /// If you drop the future, the move may be incomplete, but no value is lost. Use [`Transfer::resume`] to finish it.
     pub async fn rename(self) -> Result<Transferred> {
         self.run(Step::Move).await
     }

@@ -38,37 +38,40 @@ pub struct MirrorPreview<'a> {
     target_info: Info,
 }
 
-/// A key of the target that a mirror would change.
+/// A change that a mirror would make to a key in the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MirrorChange {
-    /// The key, as the target names it.
+    /// The key's name in the target.
     pub key: String,
-    /// The action.
+    /// What the mirror would do to the key.
     pub action: MirrorAction,
-    /// Whether a value would be lost that somebody else wrote: after the last commit of this mirror, or at any time if it
-    /// never ran.
+    /// Whether the change would destroy another writer's value. A value counts as another writer's if it was written
+    /// after this mirror's last commit, or if the mirror has never run.
     pub foreign: bool,
 }
 
-/// An action of a mirror on a key of the target.
+/// What a mirror does to a key in the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MirrorAction {
     /// Writes a key that the target does not have.
     Create,
-    /// Writes a key that has another value in the target.
+    /// Overwrites a key that has a different value in the target.
     Overwrite,
     /// Deletes a key that the source does not have.
     Delete,
 }
 
 impl Mirror {
-    /// Compares both stores and returns the differences. It changes nothing, takes no lock and stores no position. A run that
-    /// continues from its position changes at most some of these keys, unless [`Mirror::compare`] is set.
+    /// Performs a dry run, which compares the two stores and returns the changes that the mirror would make.
+    ///
+    /// A preview does not change any keys, acquire the lock or save a position. A run that resumes from its saved
+    /// position may make only some of these changes, unless you set [`Mirror::compare`].
     ///
     /// # Errors
-    /// Fails if a store cannot be read. Returns `InvalidArgument` if no key can have the prefix, or if two keys would have the
-    /// same name in the target. Unlike a run, it does not detect that the source and the target overlap.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if either store cannot be read. Returns `InvalidArgument`
+    /// if the prefix is invalid, or if `trim_slashes` would give a key an empty or duplicate name in the target. Unlike
+    /// a run, a preview does not detect whether the source and the target overlap.
     pub fn preview(&self) -> impl Future<Output = Result<MirrorPreview<'_>>> + Send {
         MirrorPreview::new(&self.route, &self.route.from, None, self.settings.skip_leased)
     }
@@ -142,13 +145,14 @@ impl<'a> MirrorPreview<'a> {
         Ok(Some(format!("the mirror would delete {deleted} and overwrite {overwritten} {keys}, such as {named}")))
     }
 
-    /// Returns the next key that would change, or `None` if all keys were compared.
+    /// Returns the next change, or `None` once all keys have been compared.
     ///
     /// # Errors
-    /// Fails if a store cannot be listed. The next call continues after the last key that was compared.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if either store cannot be listed. You can call this
+    /// method again to continue after the last key that was compared.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no change is lost.
+    /// This method is cancel safe. If you drop the future, no change is lost.
     pub async fn next(&mut self) -> Result<Option<MirrorChange>> {
         while let Some(side) = next(&mut self.source, &mut self.target).await? {
             let Some(side) = self.leased.filter(side).and_then(|side| self.names.pair_up(side)) else { continue };

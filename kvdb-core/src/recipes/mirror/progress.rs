@@ -2,7 +2,7 @@
 
 use crate::Revision;
 
-/// The progress of one run of a mirror.
+/// The progress of a single mirror run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MirrorProgress {
@@ -16,30 +16,31 @@ pub struct MirrorProgress {
     pub copied: u64,
     /// The number of keys that were deleted from the target.
     pub deleted: u64,
-    /// The number of keys with a lease or a TTL among those that were read. Their copies are permanent, unless
-    /// [`Mirror::skip_leased`](crate::recipes::Mirror::skip_leased) leaves them out. Claims of a queue are not counted.
+    /// How many of the keys read had a lease or a TTL, not counting queue claims. These keys are copied as permanent
+    /// keys, unless you exclude them with [`Mirror::skip_leased`](crate::recipes::Mirror::skip_leased).
     pub leased: u64,
-    /// The bytes of the written keys and values.
+    /// The total size of the keys and values written, in bytes.
     pub bytes: u64,
-    /// During a copy, the revision of the source that is copied. Later, the revision up to which the target has all changes.
+    /// During a copy, the source revision being copied. Afterwards, the revision up to which the target has all
+    /// changes.
     pub revision: Revision,
 }
 
-/// A stage of a mirror.
+/// What a mirror is currently doing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MirrorStage {
-    /// It has not started.
+    /// The mirror has not started yet.
     #[default]
     Begin,
-    /// It waits until another mirror of the same target ends, or until its lock expires.
+    /// The mirror is waiting for another mirror with the same target to stop, or for that mirror's lock to expire.
     Waiting {
         /// The id of the other mirror, if it is known.
         holder: Option<String>,
     },
-    /// It compares all keys and writes the differences.
+    /// The mirror is comparing all keys and writing the differences.
     Copying(MirrorReason),
-    /// It follows the changes of the source.
+    /// The mirror is watching the source and applying its changes.
     Following,
 }
 
@@ -47,17 +48,17 @@ pub enum MirrorStage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MirrorReason {
-    /// The target has no position: this is the first run.
+    /// This is the first run, so the target has no saved position.
     First,
-    /// An earlier copy was interrupted. It continues after the last copied key.
+    /// An earlier copy was interrupted, and the mirror is resuming after the last copied key.
     Resumed,
-    /// The source no longer has the history since the position.
+    /// The source no longer has the history since the saved position.
     Compacted,
     /// The source has lost data: it was restored from a backup, emptied or replaced.
     Restored,
     /// The source keeps no history.
     NoHistory,
-    /// The position belongs to another source.
+    /// The saved position belongs to a different source.
     OtherSource,
     /// The target is empty, although keys were copied before.
     Emptied,
@@ -70,7 +71,7 @@ pub enum MirrorReason {
 }
 
 impl MirrorReason {
-    /// Returns the reason in plain words.
+    /// Returns a human-readable description of the reason.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
