@@ -1,4 +1,4 @@
-//! Options of a store: names with text values, read into the config of each backend.
+//! Options for opening a store, and helpers that backends use to parse them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,9 +18,9 @@ mod from_config;
 mod go_map;
 mod parse;
 
-/// Called when something breaks that no call can report: a lock was lost, or was held too long.
+/// A callback for failures that no method can return: a lock has been lost, or has been held for too long.
 ///
-/// It is called at most once for each event. No internal lock is held meanwhile, so it may call anything.
+/// kvdb calls it at most once per event and without holding any internal lock, so it may call back into kvdb.
 pub type FatalCallback = Arc<dyn Fn(&Error) + Send + Sync>;
 
 /// The option names of portworx/kvdb, and ours.
@@ -44,14 +44,14 @@ const ALIASES: &[(&str, &str)] = &[
 /// Options with credentials. A store without users refuses them as `Unsupported`.
 const CREDENTIALS: &[&str] = &["username", "password", "password_file", "acl_token", "acl_token_file"];
 
-/// Returns whether the value of an option is a secret: its name ends with `password` or `token`, in any case.
+/// Returns `true` if the option holds a secret, meaning that its name ends with `password` or `token` (ignoring case).
 #[must_use]
 pub fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     name.ends_with("password") || name.ends_with("token")
 }
 
-/// Returns the names of the options that a config struct reads.
+/// Returns the option names that the configuration struct `T` accepts.
 #[must_use]
 pub fn names<T: DeserializeOwned>() -> &'static [&'static str] {
     parse::fields::<T>().unwrap_or_default()
@@ -78,12 +78,15 @@ pub fn warn_of_conflict(used: &str, ignored: &str) {
 const COMMON: &[&str] =
     &["timeout", "connect_wait", "lock_ttl", "lock_wait", "lock_hold", "lock_layout", "trim_slashes", "compat"];
 
-/// Options of a store. Names are in `snake_case`; the names of portworx/kvdb work, too.
+/// Options for opening a store or adding a wrapper.
+///
+/// Each option has a name and a string value. Frequently used options have their own methods, and you can set any
+/// option with [`Options::set`]. Names are in `snake_case`, but portworx/kvdb's names are also accepted.
 ///
 /// A duration is written as `500ms`, `10s` or `2m`. A plain number means seconds.
 ///
-/// A `HashMap` or `BTreeMap` of `String`s becomes options by `.into()`, and other pairs by `.collect()`. They can also be
-/// a field of a struct that derives `Deserialize`.
+/// You can convert a `HashMap` or `BTreeMap` of `String`s with `.into()`, or collect any iterator of name-value pairs.
+/// `Options` also implements `Deserialize`, so it can be a field in your configuration struct.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -115,13 +118,13 @@ pub struct Options {
 }
 
 impl Options {
-    /// Makes options where everything has its default.
+    /// Creates an empty set of options, which leaves every setting at its default.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets an option by name. An earlier value is replaced.
+    /// Sets an option by name, replacing any previous value.
     #[must_use]
     pub fn set(mut self, name: &str, value: impl fmt::Display) -> Self {
         let alias = ALIASES.iter().find(|(theirs, _)| *theirs == name).map(|(_, ours)| *ours);
@@ -142,13 +145,19 @@ impl Options {
         self
     }
 
-    /// Sets how long each call may take. Default: 10 s. It does not limit the wait for a lock, a job or an event.
+    /// Sets the timeout for calls to the store. Defaults to 10 seconds.
+    ///
+    /// The timeout applies to each round trip or page. It does not limit backups, or how long you wait for a lock, a
+    /// job or an event.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.set("timeout", humantime::format_duration(timeout))
     }
 
-    /// Sets how long `connect` waits until the server replies. By default it returns immediately, and the first call waits.
+    /// Sets how long `connect` waits for the server to respond.
+    ///
+    /// By default, `connect` succeeds even if the server is unreachable (unless it has to log in to etcd), and your
+    /// first call waits for the server instead.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -162,9 +171,9 @@ impl Options {
         self.set("connect_wait", humantime::format_duration(wait))
     }
 
-    /// Sets how long a lock outlives a crash of its holder. Default: 16 s.
+    /// Sets the lock TTL, which determines how long a lock stays held after its holder crashes. Defaults to 16 seconds.
     ///
-    /// All settings of locks together:
+    /// This example sets all of the lock options:
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -183,25 +192,30 @@ impl Options {
         self.set("lock_ttl", humantime::format_duration(ttl))
     }
 
-    /// Sets how long to wait for a lock. Default: 300 s.
+    /// Sets how long to wait for a lock to become available. Defaults to 300 seconds.
     #[must_use]
     pub fn lock_wait(self, wait: Duration) -> Self {
         self.set("lock_wait", humantime::format_duration(wait))
     }
 
-    /// Sets how long a lock may be held before the fatal callback is called. Default: no limit.
+    /// Sets how long a lock may be held before kvdb calls the [`on_fatal`](Options::on_fatal) callback.
+    ///
+    /// By default, there is no limit. Exceeding the limit does not release the lock.
     #[must_use]
     pub fn lock_hold(self, hold: Duration) -> Self {
         self.set("lock_hold", humantime::format_duration(hold))
     }
 
-    /// Sets which other programs locks exclude, see [`LockLayout`]. Default: [`LockLayout::Kvdb`].
+    /// Sets the [`LockLayout`], which determines which other programs your locks interoperate with.
+    ///
+    /// Defaults to [`LockLayout::Kvdb`]. With `compat=portworx`, it defaults to [`LockLayout::Portworx`] if the store
+    /// supports that layout.
     #[must_use]
     pub fn lock_layout(self, layout: LockLayout) -> Self {
         self.set("lock_layout", layout)
     }
 
-    /// Sets the user name, for stores with users.
+    /// Sets the username to log in with, on stores that have user accounts.
     ///
     /// ```
     /// use kvdb::{Options, Secret};
@@ -214,16 +228,16 @@ impl Options {
         self.set("username", name)
     }
 
-    /// Sets the password of [`Options::username`].
+    /// Sets the password for [`Options::username`].
     #[must_use]
     pub fn password(self, password: &Secret) -> Self {
         self.set("password", password.reveal())
     }
 
-    /// Replaces the option `password_file` by the password in that file. `kvdb::connect` does this for apps.
+    /// Replaces the `password_file` option with the password read from that file. `kvdb::connect` does this for you.
     ///
     /// # Errors
-    /// `InvalidConfig` if the file cannot be read, or if there is a password, too.
+    /// Returns `InvalidConfig` if the file cannot be read, or if both `password` and `password_file` are set.
     pub fn read_password_file(mut self) -> Result<Self> {
         let Some(path) = self.map.remove("password_file") else { return Ok(self) };
         if self.get("password").is_some() {
@@ -233,13 +247,15 @@ impl Options {
         Ok(Self { password_file: Some(path.into()), ..self }.password(&password))
     }
 
-    /// Returns the file that [`Options::read_password_file`] has read. A backend reads it again after a refusal.
+    /// Returns the path of the file that [`Options::read_password_file`] has read, if any.
+    ///
+    /// Backends read this file again if the server rejects the password.
     #[must_use]
     pub fn password_file(&self) -> Option<&Path> {
         self.password_file.as_deref()
     }
 
-    /// Sets the callback for failures that no call can report, such as a lost lock. By default they are logged.
+    /// Sets a callback for failures that no method can return, such as a lost lock. By default, they are only logged.
     ///
     /// ```
     /// let options = kvdb::Options::new().on_fatal(|error| eprintln!("{error}"));
@@ -251,16 +267,18 @@ impl Options {
         self
     }
 
-    /// Returns the callback of [`Options::on_fatal`], if one was set.
+    /// Returns the callback set with [`Options::on_fatal`], if any.
     #[must_use]
     pub fn fatal_callback(&self) -> Option<FatalCallback> {
         self.on_fatal.clone()
     }
 
-    /// Sets a callback for outages: it is called when no call got a reply for a second, and again when the store
-    /// replies. Use it for logs and readiness checks. Calls, watches and locks are retried meanwhile, as always.
+    /// Sets a callback that is notified of outages, for logging or readiness checks.
     ///
-    /// The calls on the store wait for the callback, so it must return soon.
+    /// The callback runs when no request has been answered for a second, and again when the store responds. kvdb keeps
+    /// retrying calls, watches and locks as usual in the meantime.
+    ///
+    /// The callback must return quickly, because it blocks the call that triggered it.
     ///
     /// ```
     /// use std::sync::Arc;
@@ -282,7 +300,7 @@ impl Options {
         self
     }
 
-    /// Returns the callback of [`Options::on_outage`], if one was set.
+    /// Returns the callback set with [`Options::on_outage`], if any.
     #[must_use]
     pub fn outage_callback(&self) -> Option<OutageCallback> {
         self.on_outage.clone()
@@ -305,7 +323,7 @@ impl Options {
         self.outages.clone()
     }
 
-    /// Returns the value of an option as it was set.
+    /// Returns an option's unparsed value, or `None` if it has not been set.
     ///
     /// ```
     /// let options = kvdb::Options::new().set("timeout", "3s");
@@ -324,21 +342,25 @@ impl Options {
         self
     }
 
-    /// Removes options that a store takes, but reads outside of its config struct. Unlike with [`Options::without`], the
-    /// errors of [`Options::backend_config`] still list and suggest them. [`names`] returns those of another struct.
+    /// Removes options that a backend accepts but handles outside its configuration struct.
+    ///
+    /// Unlike with [`Options::without`], error messages from [`Options::backend_config`] still list and suggest these
+    /// options. To remove all options that belong to another struct, pass the result of [`names`].
     #[must_use]
     pub fn except(mut self, names: &[&'static str]) -> Self {
         self.read_elsewhere.extend(names);
         names.iter().copied().fold(self, Self::without)
     }
 
-    /// Reads all options except the common ones into the config of a backend or wrapper.
+    /// Parses the options into a backend's or wrapper's configuration struct, skipping those common to all stores.
     ///
-    /// An option with a name of portworx/kvdb that the config lacks is ignored, unless it has credentials or asks for TLS.
+    /// If an option was set under its portworx/kvdb name and `T` has no matching field, the option is ignored unless it
+    /// holds credentials or requests TLS.
     ///
     /// # Errors
-    /// `InvalidConfig` for a value that cannot be read, or for an unknown name; the message suggests the closest known
-    /// name. `Unsupported` for credentials that the config does not have.
+    /// Returns `InvalidConfig` if a value cannot be parsed. If `T` denies unknown fields, it also returns `Unsupported`
+    /// for credentials that `T` does not accept, and `InvalidConfig` for any other unknown option. The message suggests
+    /// a similar name if there is one.
     pub fn backend_config<T: DeserializeOwned>(&self) -> Result<T> {
         let fields = parse::fields::<T>();
         // Every store accepts `batch`, so that an app has the same options in its tests.
@@ -355,8 +377,10 @@ impl Options {
         parse::read(own.iter().map(|(name, value)| (name, *value)), &Vec::from_iter(known))
     }
 
-    /// Returns the options for a backend that makes no connection. [`Options::backend_config`] then also ignores the
-    /// credentials and TLS options that have the names of portworx/kvdb.
+    /// Returns a copy of the options for a backend that makes no network connections.
+    ///
+    /// On the copy, [`Options::backend_config`] also ignores credentials and TLS options that were set under their
+    /// portworx/kvdb names.
     #[must_use]
     pub fn for_local_use(&self) -> Self {
         Self { is_local: true, ..self.clone() }
@@ -421,7 +445,7 @@ impl Default for Common {
     }
 }
 
-/// Reads durations in configs, with `#[serde(with = ..)]`: `500ms`, `10s`, `2m`; a plain number means seconds.
+/// Deserializes durations such as `500ms`, `10s` or `2m`, for `#[serde(with = ..)]`. A plain number means seconds.
 pub mod duration {
     use std::time::Duration;
 
@@ -430,10 +454,10 @@ pub mod duration {
     /// The longest duration: a thousand years. A deadline can be computed from it without an overflow.
     const MOST: Duration = Duration::from_secs(1_000 * 365 * 24 * 3600);
 
-    /// Reads a duration. A longer one than a thousand years becomes a thousand years.
+    /// Parses a duration, capping it at a thousand years.
     ///
     /// # Errors
-    /// When the text is not a duration.
+    /// Returns an error if `text` is not a valid duration.
     pub fn parse(text: &str) -> Result<Duration, humantime::DurationError> {
         let duration = match text.trim().parse() {
             Ok(seconds) => Duration::from_secs(seconds),
@@ -442,24 +466,24 @@ pub mod duration {
         Ok(duration.min(MOST))
     }
 
-    /// Reads a duration.
+    /// Deserializes a duration from a string.
     ///
     /// # Errors
-    /// When the text is not a duration.
+    /// Returns an error if the input is not a string that contains a valid duration.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
         let text = String::deserialize(from)?;
         parse(&text)
             .map_err(|_| serde::de::Error::custom(format!("`{text}` is not a duration such as 500ms, 10s or 2m")))
     }
 
-    /// Reads optional durations; `0` means none.
+    /// Deserializes optional durations, treating zero as `None`.
     pub mod optional {
         use super::{Deserializer, Duration};
 
-        /// Reads a duration; `0` means none.
+        /// Deserializes a duration from a string, and returns `None` if it is zero.
         ///
         /// # Errors
-        /// When the text is not a duration.
+        /// Returns an error if the input is not a string that contains a valid duration.
         pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
             super::deserialize(from).map(|duration| Some(duration).filter(|duration| !duration.is_zero()))
         }

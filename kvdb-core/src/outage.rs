@@ -20,30 +20,32 @@ const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// How often a pending call is checked. A call that is cancelled earlier proves nothing about the store.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The argument of the callback of [`Options::on_outage`](crate::Options::on_outage): once `Began` and once `Over` for each outage.
+/// An event passed to the [`Options::on_outage`](crate::Options::on_outage) callback.
+///
+/// Each outage produces one `Began` event, followed by one `Over` event when it ends.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Outage<'a> {
-    /// No call got a reply for a second or more.
+    /// Requests to the store have gone unanswered for at least a second.
     #[non_exhaustive]
     Began {
-        /// How long the store has been out of reach.
+        /// How long the store has been unreachable.
         lasted: Duration,
-        /// How much longer a call is retried that started with the outage. Watches, and the keep-alives of locks, are
-        /// retried longer.
+        /// How much longer kvdb will retry a call that started when the outage began. Watches and lock keep-alives are
+        /// retried for longer.
         left: Duration,
         /// Why the last call failed.
         error: &'a Error,
     },
-    /// The store replies again.
+    /// The store is responding again.
     #[non_exhaustive]
     Over {
-        /// How long it was out of reach.
+        /// How long the store was unreachable.
         lasted: Duration,
     },
 }
 
-/// Writes the outage for logs.
+/// Formats the event as a log message.
 impl fmt::Display for Outage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -53,7 +55,7 @@ impl fmt::Display for Outage<'_> {
     }
 }
 
-/// The type of the callback of [`Options::on_outage`](crate::Options::on_outage).
+/// A callback that is notified of outages. See [`Options::on_outage`](crate::Options::on_outage).
 pub type OutageCallback = Arc<dyn Fn(&Outage<'_>) + Send + Sync>;
 
 /// The outage detection of one handle.

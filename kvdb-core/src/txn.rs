@@ -1,5 +1,7 @@
-//! Conditions and operations of a transaction, for [`KvdbExt::txn`](crate::KvdbExt::txn).
-//! To read and then write, use [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction).
+//! Conditions and operations for building a transaction with [`KvdbExt::txn`](crate::KvdbExt::txn).
+//!
+//! If your writes depend on values that you read first, use
+//! [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction) instead.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -17,7 +19,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Conditions on other things than the value, with all comparisons:
+//! Conditions can also test a key's existence, revisions, version or lease:
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -49,7 +51,7 @@ use bytes::Bytes;
 pub use crate::types::{Comparison, Span};
 use crate::{Compare, IntoValue, LeaseId, Revision, TxnOp};
 
-/// The first half of a condition. Complete it with a comparison: `value("a").eq("1")`.
+/// The left-hand side of a condition. Complete it with a comparison, as in `value("a").eq("1")`.
 #[derive(Clone, Debug)]
 #[must_use = "call eq, ne, lt or gt to complete the condition"]
 pub struct Subject<T> {
@@ -66,25 +68,25 @@ impl<T> Subject<T> {
 macro_rules! comparisons {
     ($($wanted:ty, [$($bounds:tt)*], $convert:expr;)*) => {$(
         impl Subject<$wanted> {
-            /// `=`
+            /// Returns a condition that holds if the subject equals `wanted`.
             #[must_use]
             pub fn eq(self, wanted: impl $($bounds)*) -> Compare {
                 self.is(Comparison::Equal, $convert(wanted))
             }
 
-            /// `!=`
+            /// Returns a condition that holds if the subject does not equal `wanted`.
             #[must_use]
             pub fn ne(self, wanted: impl $($bounds)*) -> Compare {
                 self.is(Comparison::NotEqual, $convert(wanted))
             }
 
-            /// `<`
+            /// Returns a condition that holds if the subject is less than `wanted`.
             #[must_use]
             pub fn lt(self, wanted: impl $($bounds)*) -> Compare {
                 self.is(Comparison::Less, $convert(wanted))
             }
 
-            /// `>`
+            /// Returns a condition that holds if the subject is greater than `wanted`.
             #[must_use]
             pub fn gt(self, wanted: impl $($bounds)*) -> Compare {
                 self.is(Comparison::Greater, $convert(wanted))
@@ -98,57 +100,61 @@ comparisons! {
     u64, [Into<u64>], Into::into;
 }
 
-/// Compares the value of a key, by its bytes. Does not hold if the key does not exist.
+/// Compares a key's value byte by byte. The condition never holds if the key does not exist.
 pub fn value(key: impl Into<String>) -> Subject<Bytes> {
     Subject { key: key.into(), make: Compare::Value }
 }
 
-/// Compares the revision at which a key was created. 0 if the key does not exist.
+/// Compares the revision at which a key was created, which is 0 if the key does not exist.
 pub fn created(key: impl Into<String>) -> Subject<Revision> {
     Subject { key: key.into(), make: Compare::Created }
 }
 
-/// Compares the revision of the last write to a key. 0 if the key does not exist.
+/// Compares the revision at which a key was last written, which is 0 if the key does not exist.
 pub fn modified(key: impl Into<String>) -> Subject<Revision> {
     Subject { key: key.into(), make: Compare::Modified }
 }
 
-/// Compares the number of writes since a key was created (KEY_VERSION). 0 if the key does not exist.
+/// Compares the number of writes since a key was created, which is 0 if the key does not exist.
+///
+/// Requires the [`KEY_VERSION`](crate::Capabilities::KEY_VERSION) capability.
 pub fn version(key: impl Into<String>) -> Subject<u64> {
     Subject { key: key.into(), make: Compare::Version }
 }
 
-/// Holds if the key exists.
+/// Returns a condition that holds if the key exists.
 #[must_use]
 pub fn present(key: impl Into<String>) -> Compare {
     Compare::Exists(key.into(), true)
 }
 
-/// Holds if the key does not exist.
+/// Returns a condition that holds if the key does not exist.
 #[must_use]
 pub fn absent(key: impl Into<String>) -> Compare {
     Compare::Exists(key.into(), false)
 }
 
-/// Holds if the key is attached to this lease.
+/// Returns a condition that holds if the key is attached to `lease`.
 #[must_use]
 pub fn attached(key: impl Into<String>, lease: &LeaseId) -> Compare {
     Compare::Lease(key.into(), Comparison::Equal, Some(lease.clone()))
 }
 
-/// Holds if no key below a directory was written after this revision (NATIVE_TXN). Deletions do not count.
+/// Returns a condition that holds if no key below `directory` has been written after `revision`.
+///
+/// Deletions do not count as writes. Requires the [`NATIVE_TXN`](crate::Capabilities::NATIVE_TXN) capability.
 #[must_use]
 pub fn unwritten_since(directory: impl Into<String>, revision: impl Into<Revision>) -> Compare {
     Compare::UnwrittenSince(directory.into(), revision.into())
 }
 
-/// Writes a key. Add [`TxnOp::ttl`] or [`TxnOp::lease`] if it is to expire.
+/// Writes a key. To make the key expire, add [`TxnOp::ttl`] or [`TxnOp::lease`].
 #[must_use]
 pub fn put(key: impl Into<String>, value: impl IntoValue) -> TxnOp {
     TxnOp::Put { key: key.into(), value: value.into_value(), ttl: None, lease: None }
 }
 
-/// Deletes a key. It is Ok if it does not exist.
+/// Deletes a key. Does nothing if the key does not exist.
 #[must_use]
 pub fn delete(key: impl Into<String>) -> TxnOp {
     TxnOp::Delete { key: key.into() }
@@ -160,13 +166,15 @@ pub fn get(key: impl Into<String>) -> TxnOp {
     TxnOp::Get { key: key.into() }
 }
 
-/// Reads all keys of a span (NATIVE_TXN).
+/// Reads all keys in a span. Requires the [`NATIVE_TXN`](crate::Capabilities::NATIVE_TXN) capability.
 #[must_use]
 pub const fn list(span: Span) -> TxnOp {
     TxnOp::List(span)
 }
 
-/// Deletes all keys of a span (NATIVE_TXN). On etcd, two overlapping spans in one branch are `InvalidArgument`.
+/// Deletes all keys in a span. Requires the [`NATIVE_TXN`](crate::Capabilities::NATIVE_TXN) capability.
+///
+/// On etcd, the transaction fails with `InvalidArgument` if one branch deletes two overlapping spans.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -1,4 +1,4 @@
-//! The API without async: every call blocks its thread until it has the result.
+//! A synchronous API, in which every call blocks the current thread until it completes.
 //!
 //! ```
 //! let kv = kvdb::blocking::connect("mem:")?;
@@ -9,12 +9,12 @@
 //! # Ok::<(), kvdb::Error>(())
 //! ```
 //!
-//! A store has a small runtime of its own. So it works on any thread, in `spawn_blocking`, and inside of async code. There it
-//! blocks a worker thread, so use the async API instead.
+//! Each [`Store`] has its own runtime with two worker threads, so you can use it from any thread, including in
+//! `spawn_blocking`. It also works in async code, but blocks the executor's thread, so prefer the async API there.
 //!
-//! Every call has the same timeout as in the async API; a lock has the wait that you pass. Callbacks (of watches and
-//! `on_fatal`) run on the two threads of the store. A call of [`Store`] inside of a callback blocks one of them, so do such
-//! work on your own thread.
+//! Calls have the same timeouts as in the async API, and [`Store::lock`] waits for as long as you specify. Watch and
+//! `on_fatal` callbacks run on the store's runtime. Calling a [`Store`] method from a callback blocks one of that
+//! runtime's threads, so hand such work to your own thread.
 
 use std::fmt;
 use std::future::Future;
@@ -32,10 +32,10 @@ use crate::StoreConfig;
 /// Two threads: one can continue while the other one waits in a callback.
 const WORKERS: usize = 2;
 
-/// An open store. A clone is cheap and is the same handle. The runtime ends with the last clone.
+/// A blocking handle to an open store. Clones are cheap and share the same handle.
 ///
-/// Dropping the last clone releases its locks, and waits up to 5 s for the store. Other leases stay until their TTL is over;
-/// [`Store::close`] ends them, too.
+/// Dropping the last clone releases the handle's locks, waiting up to 5 seconds for the store, and then shuts down the
+/// runtime. Other leases remain until their TTL expires. Call [`Store::close`] to revoke them as well.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -132,7 +132,7 @@ fn no_threads(source: std::io::Error) -> Error {
     Error::new(ErrorKind::Unavailable, "cannot start threads for the store").with_source(source)
 }
 
-/// Opens a store by name. See [`crate::new`] for the arguments.
+/// Opens a store by backend name. See [`crate::new`] for the arguments.
 ///
 /// ```
 /// let kv = kvdb::blocking::new("mem", "app", &[], kvdb::Options::new())?;
@@ -140,7 +140,7 @@ fn no_threads(source: std::io::Error) -> Error {
 /// ```
 ///
 /// # Errors
-/// As [`crate::new`].
+/// Fails for the same reasons as [`crate::new`], or with `Unavailable` if the runtime cannot be started.
 pub fn new(name: &str, domain: &str, endpoints: &[&str], options: Options) -> Result<Store> {
     let (name, domain) = (name.to_owned(), domain.to_owned());
     let endpoints: Vec<String> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
@@ -155,16 +155,16 @@ pub fn new(name: &str, domain: &str, endpoints: &[&str], options: Options) -> Re
 /// ```
 ///
 /// # Errors
-/// As [`crate::connect`].
+/// Fails for the same reasons as [`crate::connect`], or with `Unavailable` if the runtime cannot be started.
 pub fn connect(uri: &str) -> Result<Store> {
     let uri = uri.to_owned();
     start(async move { crate::connect(&uri).await })
 }
 
-/// Opens the store of an app's configuration. See [`StoreConfig`].
+/// Opens the store that a [`StoreConfig`] describes.
 ///
 /// # Errors
-/// As [`StoreConfig::open`].
+/// Fails for the same reasons as [`StoreConfig::open`], or with `Unavailable` if the runtime cannot be started.
 pub fn open(config: &StoreConfig) -> Result<Store> {
     let config = config.clone();
     start(async move { config.open().await })
@@ -177,11 +177,11 @@ fn start(opening: impl Future<Output = Result<Handle>> + Send + 'static) -> Resu
 }
 
 impl Store {
-    /// Runs any call of the async API and waits for its result.
+    /// Runs a future that uses the async API, and blocks until it completes.
     ///
-    /// The future runs on its own thread, so it can block or call this `Store` without delaying the renewal of leases. kvdb
-    /// cannot cancel work while it blocks, even if its lock has been lost, so fence its writes. Tasks that it spawns and the
-    /// `decode` function of a watch run on the store's two threads, and must not block.
+    /// The future runs on its own thread, so it can block or call this `Store` without delaying lease renewal. kvdb
+    /// cannot cancel code that is blocking, even if its lock has been lost, so fence your writes. Spawned tasks and a
+    /// watch's `decode` function run on the store's two worker threads, and must not block.
     ///
     /// ```
     /// # let kv = kvdb::blocking::connect("mem:")?;
@@ -191,7 +191,8 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// Returns the future's error. If the future panics, returns `Internal` with the panic's message.
+    /// Returns the future's error. If the future panics, returns `Internal` with the panic's message. Returns
+    /// `Unavailable` if the thread cannot be started.
     pub fn wait<T, F, R>(&self, call: F) -> Result<T>
     where
         T: Send + 'static,
@@ -210,7 +211,7 @@ impl Store {
         self.runtime.threads.wait(call(self.handle.clone()))
     }
 
-    /// Returns the async handle, for its wrappers, callbacks and settings.
+    /// Returns the underlying async handle, which you can use to configure wrappers, callbacks and settings.
     #[must_use]
     pub fn handle(&self) -> &Handle {
         &self.handle
@@ -226,16 +227,16 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// The errors of a read.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the read fails.
     pub fn get(&self, key: &str) -> Result<Option<KvPair>> {
         let key = key.to_owned();
         self.call(|kv| async move { kv.get(&key).await })
     }
 
-    /// Writes a key.
+    /// Writes a key and returns the resulting key-value pair.
     ///
     /// # Errors
-    /// The errors of a write.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the write fails.
     pub fn put(&self, key: &str, value: impl IntoValue) -> Result<KvPair> {
         let (key, value) = (key.to_owned(), value.into_value());
         self.call(|kv| async move { kv.put(&key, value).await })
@@ -244,16 +245,18 @@ impl Store {
     /// Deletes a key and returns the deleted pair.
     ///
     /// # Errors
-    /// `NotFound` if the key does not exist; those of a write.
+    /// Returns `NotFound` if the key does not exist. In ZooKeeper's plain layout, returns `NotEmpty` if the key has
+    /// keys below it. See also the [common errors](crate::Kvdb#errors).
     pub fn delete(&self, key: &str) -> Result<KvPair> {
         let key = key.to_owned();
         self.call(|kv| async move { kv.delete(&key).await })
     }
 
-    /// Deletes all keys below a prefix and returns their number.
+    /// Deletes all keys below a prefix and returns how many were deleted.
     ///
     /// # Errors
-    /// The errors of a write.
+    /// Fails for the same reasons as [`KvdbExt::delete_tree`]. A large directory is deleted in several writes, so an
+    /// error can leave it partially deleted.
     pub fn delete_tree(&self, prefix: &str) -> Result<u64> {
         let prefix = prefix.to_owned();
         self.call(|kv| async move { kv.delete_tree(&prefix).await })
@@ -270,22 +273,22 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails for the same reasons as [`KvdbExt::list`].
     pub fn list(&self, prefix: &str) -> Result<Vec<KvPair>> {
         let prefix = prefix.to_owned();
         self.call(|kv| async move { kv.list(&prefix).await })
     }
 
-    /// Lists the names of the first level below a prefix, sorted.
+    /// Lists the names of a prefix's immediate children, in sorted order.
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails for the same reasons as [`KvdbExt::keys`].
     pub fn keys(&self, prefix: &str) -> Result<Vec<String>> {
         let prefix = prefix.to_owned();
         self.call(|kv| async move { kv.keys(&prefix).await })
     }
 
-    /// Takes a snapshot of these directories. Read it with [`Store::wait`].
+    /// Takes a snapshot of the given directories. The snapshot's methods are async, so call them in [`Store::wait`].
     ///
     /// ```
     /// # let kv = kvdb::blocking::connect("mem:")?;
@@ -296,7 +299,7 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// The errors of a list.
+    /// Fails for the same reasons as [`KvdbExt::snapshot`].
     pub fn snapshot(&self, prefixes: &[&str]) -> Result<Snapshot> {
         let prefixes: Vec<String> = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
         self.call(|kv| async move {
@@ -305,8 +308,10 @@ impl Store {
         })
     }
 
-    /// Takes a lock. Waits at most `wait`. If the result is dropped, the lock is released in the background, at the latest
-    /// when the last [`Store`] is dropped.
+    /// Acquires a lock, waiting up to `wait` for it to become available.
+    ///
+    /// If you drop the returned [`Lock`], it is released in the background, at the latest when the last clone of this
+    /// [`Store`] is dropped.
     ///
     /// ```
     /// # let kv = kvdb::blocking::connect("mem:")?;
@@ -316,14 +321,15 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// `LockTimeout` with the id of the holder; those of a write.
+    /// Returns `LockTimeout` if the lock does not become available within `wait`. The error includes the holder's ID,
+    /// if known. See [`KvdbExt::lock`] for the other errors.
     pub fn lock(&self, name: &str, wait: Duration) -> Result<Lock> {
         let name = name.to_owned();
         let guard = self.call(|kv| async move { kv.lock(&name).wait(wait).await })?;
         Ok(Lock { guard: Arc::new(guard), store: self.clone() })
     }
 
-    /// Watches all keys below a prefix from now on. Returns an iterator that blocks until the next event.
+    /// Watches for future changes to keys below a prefix. Returns an iterator that blocks until the next event.
     ///
     /// ```
     /// # let kv = kvdb::blocking::connect("mem:")?;
@@ -334,7 +340,7 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// The errors of a watch.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the watch cannot be started.
     pub fn watch_tree(&self, prefix: &str) -> Result<Watch> {
         let prefix = prefix.to_owned();
         let watch =
@@ -342,10 +348,11 @@ impl Store {
         Ok(Watch { watch: Arc::new(tokio::sync::Mutex::new(watch)), store: self.clone() })
     }
 
-    /// Closes the handle: releases its leases and locks and ends its watches. Later calls return `Closed`.
+    /// Closes the handle, which revokes its leases, releases its locks and ends its watches.
     ///
     /// # Errors
-    /// The errors of ending the leases.
+    /// Returns `Closed` if the handle has already been closed, as do other calls on a closed handle. If a lease cannot
+    /// be revoked, returns one of the [common errors](crate::Kvdb#errors), but the handle is still closed.
     pub fn close(&self) -> Result<()> {
         self.call(|kv| async move { kv.close().await })
     }
@@ -357,7 +364,7 @@ impl fmt::Debug for Store {
     }
 }
 
-/// A held lock.
+/// A lock acquired with [`Store::lock`]. Dropping it releases the lock.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -376,7 +383,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Returns the guard, with the fencing token and the fence.
+    /// Returns the underlying guard, which provides the fence and the fencing token.
     pub fn guard(&self) -> &LockGuard {
         &self.guard
     }
@@ -384,7 +391,8 @@ impl Lock {
     /// Releases the lock.
     ///
     /// # Errors
-    /// If the store cannot be reached. The lock is then released when it is back, or ends with its lease.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the release fails. kvdb then releases the lock in the
+    /// background once the store is reachable, unless the lock's lease expires first.
     #[doc(alias = "unlock")]
     pub fn release(&self) -> Result<()> {
         let guard = Arc::clone(&self.guard);
@@ -392,7 +400,7 @@ impl Lock {
     }
 }
 
-/// The changes below a prefix. The iterator ends with the error that ended the watch.
+/// A blocking iterator over the changes below a prefix. If the watch fails, the error is the last item.
 #[derive(Debug)]
 pub struct Watch {
     watch: Arc<tokio::sync::Mutex<kvdb_core::Watch>>,

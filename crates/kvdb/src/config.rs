@@ -9,9 +9,10 @@ use serde::{Deserialize, Deserializer};
 
 use crate::StoreUri;
 
-/// The arguments of [`new`](crate::new), or a URI, as owned values. `Debug` hides passwords and tokens.
+/// The settings for opening a store, in a form that you can embed in your application's configuration.
 ///
-/// It is read from a URI alone, or from a table with these fields. An unknown field is an error.
+/// It holds either a URI or the arguments to [`new`](crate::new). You can deserialize it from a URI string or from a
+/// table with the fields below. Unknown fields are rejected. The `Debug` output hides passwords and tokens.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -30,20 +31,21 @@ use crate::StoreUri;
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct StoreConfig {
-    /// The URI, as for [`connect`](crate::connect). It replaces `name` and `endpoints`, and its options win over `options`.
+    /// A URI for [`connect`](crate::connect), to use instead of `name` and `endpoints`. Its options override `options`.
     pub uri: Option<String>,
-    /// The kind of store, such as `etcdv3`.
+    /// The backend name, such as `etcdv3`.
     pub name: String,
-    /// The prefix of all keys.
+    /// The prefix under which all keys are stored.
     pub domain: String,
-    /// Addresses, or the path of a file. In a configuration they are a list, or one text with commas between them.
+    /// The server addresses, or a file path. This field deserializes from a list or a comma-separated string.
     pub endpoints: Vec<String>,
-    /// The options of the store. Add callbacks here before [`StoreConfig::open`].
+    /// The store's options. Add any callbacks here before you call [`StoreConfig::open`].
     pub options: Options,
 }
 
 impl StoreConfig {
-    /// Takes the arguments of [`new`](crate::new) as an app has them, such as a `Vec<String>` and a `HashMap`.
+    /// Creates a configuration from the same arguments as [`new`](crate::new), but also accepts owned types such as
+    /// `Vec<String>` and `HashMap`.
     pub fn new(
         name: impl Into<String>,
         domain: impl Into<String>,
@@ -57,11 +59,15 @@ impl StoreConfig {
     /// Opens the store.
     ///
     /// # Errors
-    /// As [`connect`](crate::connect). `InvalidConfig` without `uri` and `name`, with both, or if `uri` and `domain` name
-    /// different domains. A `domain` among the `options` is not compared: the one of `uri` or `domain` wins.
+    /// Returns `InvalidConfig` if neither `uri` nor `name` is set, if `uri` is combined with `name` or `endpoints`, or
+    /// if `uri` and `domain` specify different domains. It can also fail for the same reasons as
+    /// [`connect`](crate::connect).
+    ///
+    /// A `domain` entry in `options` is accepted only together with `uri`. It never causes a conflict, because the
+    /// URI's domain and the `domain` field both override it.
     ///
     /// # Cancel safety
-    /// As [`new`](crate::new).
+    /// This method is cancel safe. If you drop the future, no connection or file is left open.
     pub async fn open(&self) -> Result<Handle> {
         let invalid = |message| Err(Error::new(ErrorKind::InvalidConfig, message).with_operation(Operation::Connect));
         let Some(uri) = &self.uri else {
@@ -84,7 +90,7 @@ impl StoreConfig {
     }
 }
 
-/// Takes a URI, for example from the command line.
+/// Parses a store URI, such as one given on the command line.
 impl std::str::FromStr for StoreConfig {
     type Err = Error;
 

@@ -6,14 +6,19 @@ use kvdb_core::{Error, ErrorKind, Handle, Operation, Options, Result};
 use crate::uri::StoreUri;
 use crate::{linked, password};
 
-/// Opens a store by name. All keys of the handle are below `domain`. When it waits for the server: see [`connect`].
+/// Opens a store by backend name and returns a handle to it.
+///
+/// All keys that the handle reads or writes are stored under the prefix `domain`. This function usually succeeds even
+/// if the server is unreachable. See [`connect`] for details.
 ///
 /// For a `Vec<String>` of endpoints, a map of options or a configuration file, use [`StoreConfig`](crate::StoreConfig).
 ///
-/// [`crate::backends`] returns the known names; those of portworx/kvdb work, too. Without endpoints, the default of the store
-/// is used: localhost, or a private store in memory. A user without a password gets the one in the file `password_file`, or
-/// in the environment variable `KVDB_PASSWORD`. With the option `read_env=true`, the environment variables of the store's own tools, such as
-/// `PGPASSWORD`, fill the options that are not set.
+/// `name` is one of the [`backends`](crate::backends), or its equivalent in portworx/kvdb. If `endpoints` is empty, the
+/// backend uses its default, such as localhost or a private in-memory store.
+///
+/// If you set a username but no password, kvdb reads the password from the file named by the `password_file` option, or
+/// else from the `KVDB_PASSWORD` environment variable. With `read_env=true`, unset options are taken from the
+/// environment variables that the store's own tools use, such as `PGPASSWORD`.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -24,41 +29,53 @@ use crate::{linked, password};
 /// # Ok(()) }
 /// ```
 ///
-/// Call it inside of a tokio runtime with a timer. The handle works as long as this runtime exists; its calls may be awaited
-/// anywhere. Later calls return `Closed`. A current-thread runtime runs only inside of its `block_on`: while it is idle, calls
-/// return `Timeout`. So open a `static` handle in a multi-thread runtime that is never dropped.
+/// Call this function inside a tokio runtime that has its timer enabled. You can await the handle's methods anywhere,
+/// but they depend on that runtime and return `Closed` once it has shut down. A current-thread runtime makes progress
+/// only inside `block_on`, so calls return `Timeout` while it is idle. To keep a handle in a `static`, open it in a
+/// multi-thread runtime that is never dropped.
 ///
 /// # Errors
-/// `UnknownBackend` with the known names and the missing cargo feature; `InvalidConfig` for wrong options, before anything is
-/// opened; errors of the store itself.
+/// - `UnknownBackend`: No backend has this name. The message lists the known names and any missing Cargo feature.
+/// - `InvalidConfig`: An option or endpoint is invalid, the password file is unreadable, or there is no tokio runtime.
+///   Options are parsed before the store is opened.
+/// - `InvalidArgument`: `domain` is not a valid key prefix.
+/// - `Unsupported`: The store does not support the kind of credentials or the lock layout that you have set.
+/// - `AlreadyOpen`: The store is a file that is already open and cannot be shared.
+///
+/// Opening a file or contacting a server can also fail with one of the [common errors](crate::Kvdb#errors).
 ///
 /// # Cancel safety
-/// If the future is dropped, nothing stays open.
+/// This function is cancel safe. If you drop the future, no connection or file is left open.
 pub async fn new(name: &str, domain: &str, endpoints: &[&str], options: Options) -> Result<Handle> {
     let endpoints = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
     open(name, domain, endpoints, options).await
 }
 
-/// Opens a store by its URI. Without a user, it does not wait for the server: the first call does.
+/// Opens a store by URI and returns a handle to it.
 ///
-/// Import `kvdb::prelude::*`, too: most calls of the handle are methods of traits.
+/// Most of the handle's methods come from traits, so import `kvdb::prelude::*` to use them.
 ///
-/// With a user, etcd must reply within the option `timeout`; otherwise this call fails. To wait for any store here, set the
-/// option `connect_wait`.
+/// By default, this function succeeds even if the server is unreachable, so a wrong host or password may go unnoticed
+/// until your first call. To wait for a response here, set the [`connect_wait`](Options::connect_wait) option.
 ///
-/// | URI | store |
+/// Some backends contact the server even without that option. If you give etcd a username, this function logs in, and
+/// fails unless etcd responds within the `timeout` option. On Consul and ZooKeeper, it tries to read the server's TTL
+/// limits, so an unresponsive server delays it.
+///
+/// | URI | Store |
 /// |---|---|
-/// | `mem:` | in memory, only for this handle |
-/// | `mem:name` | in memory, shared by all handles of this process with this name |
-/// | `redb:app.redb`, `redb:///var/lib/app.redb?domain=myapp` | a file |
-/// | `redb:app.redb?shared=true` | a file that the processes of this machine share |
-/// | `etcd://h1,h2:2379/myapp?username=me` | a cluster, with the domain `myapp` |
-/// | `etcd+https://h1/myapp?ca_file=/etc/etcd/ca.pem` | the same with TLS |
-/// | `postgres://me@h1/mydb?domain=myapp` | the database `mydb`, with the domain `myapp` |
-/// | `redis://h1/2?domain=myapp`, `rediss://h1`, `unix:///run/redis.sock` | Redis or Valkey: the database 2; with TLS; by a socket |
+/// | `mem:` | An in-memory store that is private to this handle |
+/// | `mem:name` | An in-memory store shared by all handles in this process that use the same name |
+/// | `redb:app.redb`, `redb:///var/lib/app.redb?domain=myapp` | A file |
+/// | `redb:app.redb?shared=true` | A file shared between processes on this machine |
+/// | `etcd://h1,h2:2379/myapp?username=me` | An etcd cluster, with the domain `myapp` |
+/// | `etcd+https://h1/myapp?ca_file=/etc/etcd/ca.pem` | An etcd cluster over TLS |
+/// | `postgres://me@h1/mydb?domain=myapp` | The PostgreSQL database `mydb`, with the domain `myapp` |
+/// | `redis://h1/2?domain=myapp` | Database 2 on a Redis or Valkey server |
+/// | `rediss://h1`, `unix:///run/redis.sock` | Redis or Valkey over TLS or a Unix socket |
 ///
-/// The URI contains the options and the domain. Consul (`consul://`) and ZooKeeper (`zk://`) have the same form as etcd.
-/// [`StoreUri`] has the rules.
+/// A URI can include options and a domain, which is the prefix for all of the handle's keys. Consul (`consul://`) and
+/// ZooKeeper (`zk://`) URIs have the same form as etcd's. See [`StoreUri::parse`] for the full syntax.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -67,17 +84,19 @@ pub async fn new(name: &str, domain: &str, endpoints: &[&str], options: Options)
 /// ```
 ///
 /// # Errors
-/// The errors of [`new`]; `InvalidConfig` for an invalid URI.
+/// Returns `InvalidConfig` if the URI is malformed. It can also fail for the same reasons as [`new`].
 ///
 /// # Cancel safety
-/// As [`new`].
+/// This function is cancel safe. If you drop the future, no connection or file is left open.
 #[doc(alias = "open")]
 pub async fn connect(uri: &str) -> Result<Handle> {
     connect_with(uri, Options::new()).await
 }
 
-/// Opens a store by its URI, with more options. The URI wins if both have an option, so an app can set its defaults here. The
-/// option `domain` sets the domain.
+/// Opens a store by URI, with additional options.
+///
+/// Options in the URI take precedence, so you can pass your application's defaults in `options`. To set the domain, use
+/// the `domain` option.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -88,10 +107,10 @@ pub async fn connect(uri: &str) -> Result<Handle> {
 /// ```
 ///
 /// # Errors
-/// The errors of [`connect`].
+/// Fails for the same reasons as [`connect`].
 ///
 /// # Cancel safety
-/// As [`new`].
+/// This function is cancel safe. If you drop the future, no connection or file is left open.
 pub async fn connect_with(uri: &str, options: Options) -> Result<Handle> {
     let (parsed, options) = read(uri, options).map_err(|error| error.with_operation(Operation::Connect))?;
     let factory = parsed.conventions().factory;
@@ -136,13 +155,13 @@ fn named(error: Error, factory: &BackendFactory) -> Error {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Version {
-    /// The name of the API in portworx/kvdb, such as `etcdv3`.
+    /// The name that portworx/kvdb uses for the store's API, such as `etcdv3`.
     pub api: &'static str,
     /// The version of the server.
     pub server: String,
 }
 
-/// Returns the version of the store behind the first endpoint of a URI. Opens no handle.
+/// Returns the version of the store at a URI's first endpoint, without opening a handle.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -151,17 +170,19 @@ pub struct Version {
 /// ```
 ///
 /// # Errors
-/// The errors of [`connect`].
+/// Returns `InvalidConfig` if the URI is malformed. It can also fail for the same reasons as [`version`].
 ///
 /// # Cancel safety
-/// If the future is dropped, nothing is left.
+/// This function is cancel safe. If you drop the future, no connection is left open.
 pub async fn version_at(uri: &str, options: Options) -> Result<Version> {
     let (uri, options) = read(uri, options).map_err(|error| error.with_operation(Operation::Connect))?;
     let endpoint = uri.endpoints().into_iter().next().unwrap_or_default();
     version(uri.conventions().factory.name, &endpoint, options.except(&["domain"])).await
 }
 
-/// Returns the version of the store behind one endpoint. Opens no handle. The name `etcd-kv` of portworx/kvdb asks etcd, too.
+/// Returns the version of the store at the endpoint `url`, without opening a handle.
+///
+/// `name` is a backend name, as for [`new`]. This function also accepts portworx/kvdb's `etcd-kv` for etcd.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -171,10 +192,11 @@ pub async fn version_at(uri: &str, options: Options) -> Result<Version> {
 /// ```
 ///
 /// # Errors
-/// The errors of [`new`].
+/// Returns `UnknownBackend` if no backend has this name, or `InvalidConfig` if the password file is unreadable. It can
+/// also fail for the same reasons as [`Handle::version_of`], for example if the server is unreachable.
 ///
 /// # Cancel safety
-/// If the future is dropped, nothing is left.
+/// This function is cancel safe. If you drop the future, no connection is left open.
 pub async fn version(name: &str, url: &str, options: Options) -> Result<Version> {
     let name = if name == linked::ETCD_V2 { "etcdv3" } else { name };
     let factory = linked::find(name).map_err(|error| error.with_operation(Operation::Connect))?;

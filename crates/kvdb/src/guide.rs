@@ -1,4 +1,4 @@
-//! How to do things with kvdb, page by page. The tests run its examples.
+//! The kvdb user guide, with one page per topic. Its examples run as part of the test suite.
 
 // Only rustdoc reads the pages, so that the library builds in a checkout without symbolic links.
 #![allow(missing_docs)]

@@ -6,7 +6,7 @@ use kvdb_core::Handle;
 
 static INSTANCE: RwLock<Option<Handle>> = RwLock::new(None);
 
-/// Sets the handle that [`instance`] returns. An earlier one is not closed.
+/// Sets the process-wide handle that [`instance`] returns. Any previous handle is replaced but not closed.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -21,7 +21,7 @@ pub fn set_instance(handle: Handle) {
     *INSTANCE.write().unwrap_or_else(PoisonError::into_inner) = Some(handle);
 }
 
-/// Returns the handle of the last [`set_instance`].
+/// Returns the process-wide handle, or `None` if [`set_instance`] has not been called.
 #[must_use]
 pub fn instance() -> Option<Handle> {
     INSTANCE.read().unwrap_or_else(PoisonError::into_inner).clone()

@@ -61,8 +61,10 @@ static WRAPPERS: &[&WrapperFactory] = &[
     &kvdb_tracing::FACTORY,
 ];
 
-/// Returns the wrappers that [`Handle::add_wrapper`](kvdb_core::Handle::add_wrapper) can add, sorted by name: those of the
-/// cargo features `log`, `metrics`, `no-quorum` and `tracing`, and those registered at run time.
+/// Returns the wrappers that [`Handle::add_wrapper`](kvdb_core::Handle::add_wrapper) can add, sorted by name.
+///
+/// The list includes wrappers enabled by the Cargo features `log`, `metrics`, `no-quorum` and `tracing`, as well as any
+/// registered at run time.
 ///
 /// ```
 /// for wrapper in kvdb::wrappers() {
@@ -81,8 +83,9 @@ pub(crate) fn register_wrappers() -> Result<()> {
     WRAPPERS.iter().try_for_each(|factory| register_wrapper(factory))
 }
 
-/// Returns the backends that [`crate::new`] and [`crate::connect`] can open, sorted by name: those of the cargo features
-/// for stores, and those registered at run time.
+/// Returns the backends that [`crate::new`] and [`crate::connect`] can open, sorted by name.
+///
+/// The list includes backends enabled by Cargo features, as well as any registered at run time.
 ///
 /// ```
 /// assert!(kvdb::backends().iter().any(|backend| backend.name == "mem"));
@@ -92,7 +95,7 @@ pub fn backends() -> Vec<&'static BackendFactory> {
     registry::factories(&linked())
 }
 
-/// Returns how a backend's URIs and environment are read, and its help.
+/// Returns a backend's help text and its rules for interpreting URIs and environment variables.
 #[must_use]
 pub fn conventions(backend: &'static BackendFactory) -> Conventions {
     Conventions::find(backend, &linked_conventions().copied().collect::<Vec<_>>())

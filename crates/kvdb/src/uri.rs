@@ -10,7 +10,7 @@ use kvdb_core::{Error, ErrorKind, Options, Result};
 
 use crate::{linked, uri_hints};
 
-/// The parts of a store's URI. `Debug` and `Display` leave out its options, which may have secrets.
+/// A parsed store URI. Its `Debug` and `Display` output omits the options, because they may contain secrets.
 ///
 /// ```
 /// let uri = kvdb::StoreUri::parse("MEM:cache?domain=app\n")?;
@@ -33,15 +33,18 @@ pub struct StoreUri {
 }
 
 impl StoreUri {
-    /// Reads `scheme:endpoint`, `scheme:///path` or `scheme[+transport]://[user@]host[,host..]/path`, each with
-    /// `?option=value&..`. The [conventions](crate::conventions) of the store decide what the path means, and can add
-    /// schemes such as `rediss://host` and `unix://[user@]/path`.
+    /// Parses a store URI.
     ///
-    /// The scheme may have any case. Blanks and line breaks around the URI are ignored. Percent-encoded bytes are decoded
+    /// The accepted forms are `scheme:endpoint`, `scheme:///path` and `scheme[+transport]://[user@]host[,host..]/path`,
+    /// each optionally followed by `?option=value&..`. The backend's [conventions](crate::conventions) determine what
+    /// the path means, and can add schemes such as `rediss://host` and `unix://[user@]/path`.
+    ///
+    /// The scheme is case-insensitive, and whitespace around the URI is ignored. Percent-encoded bytes are decoded
     /// everywhere except in the scheme and the hosts.
     ///
     /// # Errors
-    /// `UnknownBackend`, or `InvalidConfig` with an explanation. It never shows a password.
+    /// Returns `UnknownBackend` if no backend handles the scheme, or `InvalidConfig` if the URI is malformed or repeats
+    /// an option. The message explains the problem and never includes a password.
     pub fn parse(text: &str) -> Result<Self> {
         let text = text.trim_start_matches('\u{feff}').trim();
         Self::read(text).map_err(|error| uri_hints::explain(text, error))
@@ -188,7 +191,7 @@ impl StoreUri {
         Ok(())
     }
 
-    /// Returns the conventions of the store, with its factory.
+    /// Returns the backend's conventions, which include its factory.
     #[must_use]
     pub const fn conventions(&self) -> &Conventions {
         &self.conventions
@@ -200,7 +203,9 @@ impl StoreUri {
         self.conventions.path == UriPath::File
     }
 
-    /// Returns the hosts with their transport, or the path or name. No endpoint means the default one.
+    /// Returns the hosts, each prefixed with the transport if there is one, or else the store's path or name.
+    ///
+    /// An empty list means that the backend uses its default endpoint.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         let transport = self.transport.as_ref().map(|transport| format!("{transport}://")).unwrap_or_default();
@@ -208,19 +213,19 @@ impl StoreUri {
         hosts.chain((!self.name.is_empty()).then(|| self.name.clone())).collect()
     }
 
-    /// Returns the store as a message names it: `etcd 10.0.0.1:2379`, `redb app.redb`.
+    /// Returns a short description of the store for use in messages, such as `etcd 10.0.0.1:2379` or `redb app.redb`.
     #[must_use]
     pub fn describe(&self) -> String {
         format!("{} {}{}", self.scheme, self.hosts.join(","), self.name).trim_end().to_owned()
     }
 
-    /// Returns an option. The user, the password and the path after the hosts are options, too.
+    /// Returns an option's value. The username, the password and the path after the hosts also count as options.
     #[must_use]
     pub fn option(&self, name: &str) -> Option<&str> {
         self.options.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Sets an option. An earlier value is replaced.
+    /// Sets an option, replacing any previous value.
     #[must_use]
     pub fn set(self, name: &str, value: &str) -> Self {
         let mut uri = self.without(name);
@@ -242,7 +247,9 @@ impl StoreUri {
         self
     }
 
-    /// Makes the paths of the store and of its options absolute, for a process in another directory.
+    /// Makes file paths absolute, so that a process with a different working directory can use the URI.
+    ///
+    /// This applies to the store's own path and to file options whose file exists.
     #[must_use]
     pub fn with_absolute_paths(mut self) -> Self {
         let absolute = |path: &mut String| {
@@ -265,7 +272,7 @@ impl StoreUri {
         self
     }
 
-    /// Returns the whole URI, with its secrets.
+    /// Returns the complete URI, including any passwords and tokens.
     #[must_use]
     pub fn reveal(&self) -> String {
         let in_path = |name: &str| !self.hosts.is_empty() && name == self.path_option();
@@ -280,7 +287,7 @@ impl StoreUri {
     }
 }
 
-/// Shows the URI up to its path. Leaves out the user, and a path that may have a password.
+/// Formats the URI without its credentials or query string. The path is also omitted if it might contain a password.
 impl fmt::Display for StoreUri {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.scheme)?;

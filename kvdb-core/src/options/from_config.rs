@@ -20,7 +20,7 @@ impl From<BTreeMap<String, String>> for Options {
     }
 }
 
-/// Reads a map. A value is a text, a number or a boolean; `null` leaves the option at its default.
+/// Deserializes a map whose values are strings, numbers or booleans. A `null` value leaves the option at its default.
 impl<'de> Deserialize<'de> for Options {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let map = BTreeMap::<String, Option<Scalar>>::deserialize(from)?;

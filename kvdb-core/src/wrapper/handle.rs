@@ -13,11 +13,13 @@ use crate::registry::BackendFactory;
 use crate::types::{Mutex, present_runtime};
 use crate::{Backend, Error, FatalCallback, GetOptions, Kvdb, Options, Result};
 
-/// An open store. `kvdb::connect` and `kvdb::new` return it.
+/// A handle to an open store, returned by `kvdb::connect` and `kvdb::new`.
 ///
-/// A clone is cheap and is the same handle: if a wrapper is added to one clone, all clones have it. If the last clone is
-/// dropped without [`Kvdb::close`], its locks are released in the background, and its leases end when their time to live is
-/// over.
+/// Most operations are methods of [`KvdbExt`](crate::KvdbExt). Clones are cheap and share the same state, so a wrapper
+/// that you add to one clone applies to all of them.
+///
+/// If you drop the last clone without calling [`Kvdb::close`], the handle's locks are released in the background, and
+/// its leases remain until their time to live (TTL) expires.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -65,7 +67,7 @@ impl Stack {
     }
 }
 
-/// Shows the store, the domain and the wrappers, so that a log distinguishes two handles.
+/// Shows the backend, domain and wrappers, so that you can tell handles apart in logs.
 impl fmt::Debug for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let info = self.inner.base.info();
@@ -78,13 +80,15 @@ impl fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// Opens a store with the given backend. Apps use `kvdb::connect` or `kvdb::new`.
+    /// Opens a store with the given backend. Applications normally use `kvdb::connect` or `kvdb::new` instead.
     ///
     /// # Errors
-    /// The errors of the backend for its options and endpoints, and those of [`Handle::open`].
+    /// Fails for the same reasons as [`Handle::open`], or if the backend rejects its options or endpoints. Returns
+    /// `AlreadyOpen` if the store is a file that is already open and cannot be shared. See also the
+    /// [common errors](crate::Kvdb#errors).
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing stays open.
+    /// This function is cancel safe. If you drop the future, no connection or file is left open.
     pub async fn connect(
         factory: &BackendFactory,
         endpoints: Vec<String>,
@@ -109,13 +113,14 @@ impl Handle {
         Ok(kv)
     }
 
-    /// Returns the version of the store behind one endpoint. Apps use `kvdb::version`.
+    /// Returns the version of the store at `endpoint`. Applications normally use `kvdb::version` instead.
     ///
     /// # Errors
-    /// `InvalidConfig` outside of a tokio runtime; those of the backend.
+    /// Returns `InvalidConfig` if there is no tokio runtime, or if the backend rejects the endpoint or an option.
+    /// Returns one of the [common errors](crate::Kvdb#errors) if the request to the server fails.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing is left.
+    /// This function is cancel safe. If you drop the future, no connection is left open.
     pub async fn version_of(factory: &BackendFactory, endpoint: &str, options: Options) -> Result<String> {
         // Without a runtime, a client of a network store would panic.
         present_runtime()?;
@@ -123,11 +128,11 @@ impl Handle {
         version.map_err(|error| error.with_password_hint(options.password_file()))
     }
 
-    /// Makes a handle of a connected backend. `name` is the name of the backend, for messages.
+    /// Creates a handle from a backend that is already connected. `name` identifies the backend in messages.
     ///
     /// # Errors
-    /// `InvalidConfig` for wrong options, or outside of a tokio runtime; `InvalidArgument` for a domain that cannot be
-    /// part of a key.
+    /// Returns `InvalidConfig` if a common option is invalid or there is no tokio runtime, `InvalidArgument` if
+    /// `domain` is not a valid key prefix, or `Unsupported` if the store does not support the requested lock layout.
     pub fn open(name: &'static str, backend: Arc<dyn Backend>, domain: &str, options: &Options) -> Result<Self> {
         Self::observed(name, backend, options.detect_outages(name), domain, options)
     }
@@ -153,7 +158,7 @@ impl Handle {
         self.inner.outages.is_ongoing()
     }
 
-    /// Returns the handle that is behind a `dyn Kvdb`, for the recipes. `None` for anything else, such as a snapshot.
+    /// Downcasts a `dyn Kvdb` to a handle, which recipes require. Returns `None` for other types, such as a snapshot.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -168,8 +173,9 @@ impl Handle {
         (kv as &dyn std::any::Any).downcast_ref()
     }
 
-    /// Adds a wrapper by name, with its options. It applies to the next call of every clone of this handle. Held locks
-    /// and open watches stay.
+    /// Adds a registered wrapper by name, and configures it with `options`.
+    ///
+    /// The wrapper applies to subsequent calls on every clone of this handle. Held locks and open watches are kept.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -181,17 +187,19 @@ impl Handle {
     /// ```
     ///
     /// # Errors
-    /// `UnknownWrapper` with the known names; `InvalidArgument` if the handle has it already; errors of its options.
+    /// Returns `UnknownWrapper`, which lists the known names, if no wrapper is registered as `name`. Returns
+    /// `InvalidArgument` if the handle already has this wrapper. If the wrapper rejects `options`, this method returns
+    /// the wrapper's error, which is usually `InvalidConfig`.
     pub fn add_wrapper(&self, name: &str, options: &Options) -> Result<()> {
         let factory = find(name)?;
         let wrapper = (factory.make)(options, &self.base())?;
         self.wrap(wrapper)
     }
 
-    /// Adds any wrapper, such as one of your own.
+    /// Adds a wrapper that you have constructed yourself. The wrapper does not have to be registered.
     ///
     /// # Errors
-    /// `InvalidArgument` if the handle has a wrapper with this name already.
+    /// Returns `InvalidArgument` if the handle already has a wrapper with the same name.
     pub fn wrap(&self, wrapper: Arc<dyn Wrapper>) -> Result<()> {
         let _changing = self.inner.changing.lock();
         let mut wrappers = self.top().wrappers.clone();
@@ -203,11 +211,13 @@ impl Handle {
         Ok(())
     }
 
-    /// Removes a wrapper. The next call of every clone runs without it, and calls that it delays continue. It is Ok if
-    /// the handle does not have it.
+    /// Removes a wrapper from this handle and all its clones.
+    ///
+    /// Subsequent calls run without the wrapper, and any calls that it is delaying resume. If the wrapper is registered
+    /// but the handle is not using it, this method does nothing.
     ///
     /// # Errors
-    /// `UnknownWrapper` if there is no wrapper with this name.
+    /// Returns `UnknownWrapper` if `name` is neither one of the handle's wrappers nor a registered wrapper.
     pub fn remove_wrapper(&self, name: &str) -> Result<()> {
         let _changing = self.inner.changing.lock();
         let mut wrappers = self.top().wrappers.clone();
@@ -226,7 +236,7 @@ impl Handle {
         Ok(())
     }
 
-    /// Returns the store without wrappers.
+    /// Returns the underlying store, which lets you make calls that bypass all wrappers.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -241,7 +251,7 @@ impl Handle {
         Arc::clone(&self.inner.base) as Arc<dyn Kvdb>
     }
 
-    /// Sets the callback for failures that no call can report, see [`Options::on_fatal`].
+    /// Sets the callback for failures that no method can return, such as a lost lock. See [`Options::on_fatal`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -266,7 +276,7 @@ impl Handle {
     /// Sets how long a lock may be held before the fatal callback is called. `None` or zero means no limit. Locks that
     /// are already held keep their limit.
     ///
-    /// All settings of locks that can change while the handle is open:
+    /// This example shows both lock settings that you can change on an open handle:
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -283,7 +293,7 @@ impl Handle {
         self.inner.base.lock_settings().hold = hold.into().filter(|hold| !hold.is_zero());
     }
 
-    /// Returns how long a lock outlives a crash of its holder by default.
+    /// Returns the default lock TTL, which determines how long a lock stays held after its holder crashes.
     #[must_use]
     pub fn lock_ttl(&self) -> Duration {
         self.inner.base.lock_ttl()
@@ -300,7 +310,7 @@ impl Handle {
         self.inner.base.lock_settings().wait = wait;
     }
 
-    /// Returns the engine below all wrappers, for authors of recipes.
+    /// Returns the underlying engine, which bypasses all wrappers. Use it to write your own recipes.
     #[must_use]
     pub fn engine(&self) -> &Engine {
         &self.inner.base

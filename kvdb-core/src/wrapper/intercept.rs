@@ -8,49 +8,52 @@ use std::sync::Arc;
 use super::{Attachment, Intercepted};
 use crate::{AdminRequest, Error, Kvdb, Operation, Result, Revision};
 
-/// A layer around a store that can be added and removed while calls run.
+/// A layer around a store that can be added or removed while calls are in progress.
 ///
-/// After each change, [`Handle`](crate::Handle) puts all its wrappers around the store again. Running calls finish with
-/// the old ones. Most wrappers implement [`Interceptor`], which includes this trait.
+/// Whenever a wrapper is added or removed, the [`Handle`](crate::Handle) rebuilds its stack of wrappers. Calls in
+/// progress finish on the old stack. Most wrappers implement [`Interceptor`], which provides this trait automatically.
 pub trait Wrapper: fmt::Debug + Send + Sync + 'static {
-    /// Returns its name. A handle has at most one wrapper with the same name.
+    /// Returns the wrapper's name, which must be unique among a handle's wrappers.
     fn name(&self) -> &'static str;
 
-    /// Returns its place among other wrappers, independent of the order in which they are added.
+    /// Returns the wrapper's position in the stack, which takes precedence over the order in which wrappers are added.
     fn placement(&self) -> Placement;
 
-    /// Returns the store with this wrapper around it.
+    /// Wraps `inner` and returns the wrapped store.
     fn wrap(self: Arc<Self>, inner: Arc<dyn Kvdb>) -> Arc<dyn Kvdb>;
 
-    /// Called after it was removed. Calls that it delays must continue.
+    /// Called after the wrapper has been removed. The wrapper must resume any calls that it is delaying.
     fn removed(&self) {}
 }
 
-/// The place of a wrapper. The first one is the nearest to the store. Within one place, the order of adding counts.
+/// A wrapper's position in a handle's stack of wrappers.
+///
+/// The variants are listed from innermost (closest to the store) to outermost. If two wrappers have the same placement,
+/// the one that was added first is closer to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Placement {
-    /// Changes what is stored.
+    /// For wrappers that change the stored data.
     Transform,
-    /// Repeats or repairs calls that would fail.
+    /// For wrappers that retry or repair calls that would otherwise fail.
     Resilience,
-    /// Refuses calls.
+    /// For wrappers that reject calls.
     Guard,
-    /// Observes calls as the app makes them.
+    /// For wrappers that observe calls as the application makes them.
     Observe,
 }
 
-/// A call before it runs. It never contains a value.
+/// A description of an intercepted call. It never includes the values being written.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Call<'a> {
     /// The operation.
     pub operation: Operation,
-    /// The key, prefix or lock name. Empty if there is none.
+    /// The key, prefix or lock name, or an empty string if the call has none.
     pub key: &'a str,
-    /// The size of the sent values in bytes.
+    /// The total size of the values being sent, in bytes.
     pub sent: usize,
-    /// The request of an `Admin` call.
+    /// The request, if this is an administrative call.
     pub admin: Option<&'a AdminRequest>,
 }
 
@@ -60,27 +63,27 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The result of a call.
+/// The outcome of a call, as passed to [`Interceptor::after`].
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct End<'a> {
-    /// The error, if it failed.
+    /// The error, if the call failed.
     pub error: Option<&'a Error>,
     /// The revision of the result, if it has one.
     pub revision: Option<Revision>,
     /// The size of the received values in bytes, if it is known when the call returns.
     pub received: usize,
-    /// How often the call was repeated, because the store was unreachable or others wrote at the same time.
+    /// How many times the call was retried because the store was unreachable or because of concurrent writes.
     pub retries: u64,
 }
 
-/// The decision about a call.
+/// An interceptor's decision to run, reject or delay a call. Returned by [`Interceptor::before`].
 pub enum Before<'a, N> {
-    /// Runs the call.
+    /// Runs the call, and then passes the enclosed note to [`Interceptor::after`].
     Go(N),
-    /// Returns this error instead.
+    /// Fails the call with this error, without running it.
     Refuse(Error),
-    /// Delays the call until this future returns. If it returns an error, the call fails with it.
+    /// Delays the call until this future completes. If the future returns an error, the call fails with that error.
     Wait(Pin<Box<dyn Future<Output = Result<N>> + Send + 'a>>),
 }
 
@@ -96,7 +99,7 @@ impl<N: fmt::Debug> fmt::Debug for Before<'_, N> {
 
 /// A wrapper that runs code before and after every call.
 ///
-/// The refresh of locks, their keep-alives, and the resumption of watches run below all wrappers, so it does not see them.
+/// Interceptors do not see lock refreshes, lock keep-alives or watch resumption, which bypass all wrappers.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -120,33 +123,36 @@ impl<N: fmt::Debug> fmt::Debug for Before<'_, N> {
 /// # Ok(()) }
 /// ```
 pub trait Interceptor: fmt::Debug + Send + Sync + 'static {
-    /// Data that is kept from `before` to `after`, such as the start time.
+    /// Per-call state that is passed from `before` to `after`, such as the start time.
     type Note: Send;
 
-    /// Returns its name.
+    /// Returns the wrapper's name, which must be unique among a handle's wrappers.
     fn name(&self) -> &'static str;
 
-    /// Returns its place among other wrappers.
+    /// Returns the wrapper's position in the handle's stack of wrappers.
     fn placement(&self) -> Placement;
 
-    /// Decides about a call before it runs.
+    /// Called before each call to decide whether to run, reject or delay it.
     fn before<'a>(&'a self, call: &Call<'_>) -> Before<'a, Self::Note>;
 
-    /// Returns the span in which the call runs, for traces. By default it runs in that of the caller.
+    /// Returns the tracing span to run the call in. By default, the call runs in the caller's span.
     fn span(&self, _note: &Self::Note) -> tracing::Span {
         tracing::Span::none()
     }
 
-    /// Called when a watch was opened or a lock was taken. The result is dropped together with the watch, or when the
-    /// lock is released or lost. So it can count open watches and held locks.
+    /// Called when a watch has been opened or a lock has been acquired.
+    ///
+    /// The returned attachment is dropped when the watch is dropped, or when the lock is released or lost. You can use
+    /// it to count open watches and held locks.
     fn opened(&self, _call: &Call<'_>) -> Option<Attachment> {
         None
     }
 
-    /// Called when a call has ended. Not called if its future was dropped.
+    /// Called when a call has completed. It is not called if this interceptor rejected the call, or if the call's
+    /// future was dropped.
     fn after(&self, note: Self::Note, call: &Call<'_>, end: &End<'_>);
 
-    /// Called after it was removed. Calls that it delays must continue.
+    /// Called after the wrapper has been removed. The wrapper must resume any calls that it is delaying.
     fn removed(&self) {}
 }
 

@@ -17,7 +17,7 @@ use crate::{
     PutOptions, Result, Revision, Snapshot, SnapshotOptions, Target, Txn, TxnOp, TxnReply, Watch, WatchOptions,
 };
 
-/// A store with an interceptor around it.
+/// A store that passes its calls through an [`Interceptor`].
 #[derive(Debug)]
 pub struct Intercepted<I> {
     interceptor: Arc<I>,
@@ -25,7 +25,7 @@ pub struct Intercepted<I> {
 }
 
 impl<I: Interceptor> Intercepted<I> {
-    /// Puts the interceptor around the store.
+    /// Wraps the store `inner` in `interceptor`.
     #[must_use]
     pub fn new(interceptor: Arc<I>, inner: Arc<dyn Kvdb>) -> Self {
         Self { interceptor, inner }

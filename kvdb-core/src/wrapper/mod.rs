@@ -1,4 +1,6 @@
-//! The API for authors of wrappers: the trait [`Interceptor`], the calls that it sees, and the registry.
+//! Support for writing wrappers, which add behavior such as logging or metrics to a handle's calls.
+//!
+//! Most wrappers implement [`Interceptor`]. Use [`register_wrapper`] to make a wrapper available by name.
 
 mod handle;
 mod intercept;
@@ -10,6 +12,6 @@ pub use crate::types::Attachment;
 pub use handle::Handle;
 pub use intercept::{Before, Call, End, Interceptor, Placement, Wrapper};
 pub use intercepted::Intercepted;
-/// Its macro `submit!` registers a wrapper; see [`WrapperRegistration`].
+/// Provides the `submit!` macro, which registers a wrapper. See [`WrapperRegistration`].
 pub use inventory;
 pub use registry::{MakeWrapper, WrapperFactory, WrapperRegistration, register_wrapper, wrapper_factories};

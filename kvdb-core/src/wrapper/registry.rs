@@ -6,19 +6,23 @@ use std::sync::{Arc, PoisonError, RwLock};
 use super::Wrapper;
 use crate::{Error, ErrorKind, Kvdb, Options, Result};
 
-/// Makes a wrapper from its options. The second argument is the store without wrappers, for probes.
+/// A function that creates a wrapper from its options.
+///
+/// The second argument is the underlying store, which the wrapper can use to send probes that bypass all wrappers.
 pub type MakeWrapper = fn(&Options, &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>>;
 
-/// Makes the wrappers of one kind. Each wrapper crate has one as `pub static FACTORY` and submits it with
+/// A named constructor for one kind of wrapper.
+///
+/// Each wrapper crate defines a `pub static FACTORY` and registers it with
 /// `inventory::submit! { WrapperRegistration(&FACTORY) }`.
 pub struct WrapperFactory {
-    /// The name apps use.
+    /// The name that applications pass to [`Handle::add_wrapper`](crate::Handle::add_wrapper).
     pub name: &'static str,
-    /// Other names for it, including those of portworx/kvdb.
+    /// Alternative names for the wrapper, including those used by portworx/kvdb.
     pub aliases: &'static [&'static str],
-    /// The crate and its version.
+    /// The name and version of the crate that provides the wrapper.
     pub package: &'static str,
-    /// Makes a wrapper.
+    /// The function that creates the wrapper.
     pub make: MakeWrapper,
 }
 
@@ -28,7 +32,7 @@ impl fmt::Debug for WrapperFactory {
     }
 }
 
-/// A wrapper crate submits this to `inventory`.
+/// The entry that a wrapper crate passes to `inventory::submit!` to register its factory.
 #[derive(Debug)]
 pub struct WrapperRegistration(pub &'static WrapperFactory);
 
@@ -36,9 +40,9 @@ inventory::collect!(WrapperRegistration);
 
 static REGISTERED: RwLock<Vec<&'static WrapperFactory>> = RwLock::new(Vec::new());
 
-/// Registers a wrapper at run time. It is Ok to register the same factory twice.
+/// Registers a wrapper at run time, so that it can be added by name. Registering the same factory again has no effect.
 ///
-/// With the wrapper `Print` of the example of [`Interceptor`](super::Interceptor):
+/// This example registers the `Print` wrapper from the [`Interceptor`](super::Interceptor) example:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -67,7 +71,7 @@ static REGISTERED: RwLock<Vec<&'static WrapperFactory>> = RwLock::new(Vec::new()
 /// ```
 ///
 /// # Errors
-/// `InvalidConfig` if another factory has the same name.
+/// Returns `InvalidConfig` if a different factory is already registered under the same name.
 pub fn register_wrapper(factory: &'static WrapperFactory) -> Result<()> {
     let mut registered = REGISTERED.write().unwrap_or_else(PoisonError::into_inner);
     let known = with_linked(&registered);

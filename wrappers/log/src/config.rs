@@ -2,14 +2,15 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-/// The options of the log wrapper.
+/// Options for the `log` wrapper.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct LogConfig {
-    /// A file to which lines are appended as JSON. Only its owner can read it (mode 0600). `/dev/stderr` means the stderr of
-    /// this process. In portworx/kvdb the option is `LogPathOption`.
+    /// The file to append JSON lines to. On Unix, only its owner can read it (mode 0600). Use `/dev/stderr` to write to
+    /// the process's standard error. portworx/kvdb calls this option `LogPathOption`.
     ///
-    /// If the file is renamed or removed, as by logrotate, the wrapper reopens the path within a second.
+    /// If the file is renamed or removed, for example by logrotate, the wrapper reopens the path. It checks for this
+    /// before writing a line, at most once per second.
     pub log_path: Option<PathBuf>,
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::LogConfig;
 use crate::file::{self, Sink};
 
-/// Registers this wrapper.
+/// The factory that makes this wrapper available under the name `log`.
 pub static FACTORY: WrapperFactory = WrapperFactory {
     name: "log",
     aliases: &["Wrapper_Log", "logging"],
@@ -22,17 +22,17 @@ fn make(options: &Options, _base: &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>> {
     Ok(Arc::new(Log::new(&options.backend_config()?)?))
 }
 
-/// Writes a line after each call.
+/// A wrapper that logs a line after each call.
 #[derive(Debug)]
 pub struct Log {
     file: Option<Sink>,
 }
 
 impl Log {
-    /// Makes a log that writes to `tracing` and, if the config has a path, to a file.
+    /// Creates a wrapper that logs to `tracing`, and also to a file if `config.log_path` is set.
     ///
     /// # Errors
-    /// `InvalidConfig` with the path if the file cannot be opened.
+    /// Returns `InvalidConfig` if the file cannot be opened or made private. The message includes the path.
     pub fn new(config: &LogConfig) -> Result<Self> {
         Ok(Self { file: config.log_path.as_deref().map(file::open).transpose()? })
     }

@@ -1,10 +1,11 @@
 //! An internal crate of kvdb: apps depend on `kvdb-client` instead.
 //!
-//! Logs one structured line for each call: operation, key or prefix, result, error kind, revision, sizes and duration. It
-//! never contains a value or a secret.
+//! This wrapper logs one structured line per call, with the operation, key or prefix, outcome, error kind, revision,
+//! sizes and duration. It never logs values or secrets.
 //!
-//! Lines are written to `tracing` (target `kvdb::log`, level info) and, with the option `log_path`, as JSON to a file. Add it
-//! with `kv.add_wrapper("log", &Options::new().set("log_path", "calls.log"))`.
+//! Lines are sent to `tracing` at the info level, with the target `kvdb::log`. If you set the `log_path` option, they
+//! are also written to that file as JSON. Enable the wrapper with
+//! `kv.add_wrapper("log", &Options::new().set("log_path", "calls.log"))`.
 
 mod config;
 mod file;

@@ -1,11 +1,11 @@
 //! An internal crate of kvdb: apps depend on `kvdb-client` instead.
 //!
-//! Counts calls and measures their time with the [`metrics`] facade, for Prometheus and other systems.
+//! This wrapper reports call counts and latencies through the [`metrics`] facade, for Prometheus and other systems.
 //!
-//! Switch it on with `kv.add_wrapper("metrics", &Options::new())`, after the program has installed its recorder. The recorder
-//! must be made for `metrics` 0.25, as that of `metrics-exporter-prometheus` 0.19 is.
+//! Install your recorder first, then enable the wrapper with `kv.add_wrapper("metrics", &Options::new())`. The recorder
+//! must be compatible with `metrics` 0.25, like the one in `metrics-exporter-prometheus` 0.19.
 //!
-//! The page `kvdb::guide::monitoring` lists the metrics.
+//! See `kvdb::guide::monitoring` for the list of metrics.
 
 mod descriptions;
 mod recipes;
@@ -24,7 +24,7 @@ use serde::Deserialize;
 
 use crate::recipes::RecipeMetrics;
 
-/// Registers this wrapper.
+/// The factory that makes this wrapper available under the name `metrics`.
 pub static FACTORY: WrapperFactory = WrapperFactory {
     name: "metrics",
     aliases: &[],

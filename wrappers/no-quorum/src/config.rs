@@ -1,22 +1,24 @@
 use std::time::Duration;
 
-/// The options of the no-quorum wrapper.
+/// Options for the `no-quorum` wrapper.
 #[derive(Clone, Debug, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NoQuorumConfig {
-    /// Refuses calls only while the store is unreachable. Otherwise it refuses them until it is removed.
+    /// Whether to reject calls only while the store is unreachable or has no quorum. If this is `false`, the wrapper
+    /// rejects calls until you remove it.
     pub auto: bool,
-    /// How long a store must be unreachable before `auto` refuses calls.
+    /// In `auto` mode, how long the store must be unreachable before calls are rejected.
     #[serde(with = "kvdb_core::options::duration")]
     pub unreachable: Duration,
-    /// How often `auto` checks whether the store is back.
+    /// In `auto` mode, how often to check whether the store has recovered.
     #[serde(with = "kvdb_core::options::duration")]
     pub probe: Duration,
 }
 
 impl Default for NoQuorumConfig {
-    /// A usual election takes less than 5 s. One probe a second costs nothing.
+    /// Disables `auto`, and sets `probe` to 1 second, because probes are cheap. Sets `unreachable` to 5 seconds, which
+    /// is longer than a typical leader election.
     fn default() -> Self {
         Self { auto: false, unreachable: Duration::from_secs(5), probe: Duration::from_secs(1) }
     }

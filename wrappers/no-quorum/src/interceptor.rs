@@ -7,7 +7,7 @@ use kvdb_core::{Error, ErrorKind, Kvdb, KvdbExt, Result};
 use std::{any::Any, sync::Arc, sync::Weak, time::Duration};
 use tokio::{runtime::Handle, sync::watch, task::AbortHandle, time::Instant};
 
-/// Registers this wrapper.
+/// The factory that makes this wrapper available under the name `no-quorum`.
 pub static FACTORY: WrapperFactory = WrapperFactory {
     name: "no-quorum",
     aliases: &["Wrapper_NoQuorum"],
@@ -26,7 +26,7 @@ enum State {
     Removed,
 }
 
-/// Refuses calls while the store has no quorum.
+/// A wrapper that rejects calls while the store has no quorum.
 #[derive(Debug)]
 pub struct NoQuorum {
     state: watch::Sender<State>,
@@ -41,12 +41,13 @@ impl Drop for NoQuorum {
 }
 
 impl NoQuorum {
-    /// Makes a wrapper that refuses calls immediately, or with `auto` when the store is lost. `base` is the store for the probes
-    /// of `auto`.
+    /// Creates the wrapper, which starts rejecting calls immediately unless `config.auto` is set.
+    ///
+    /// In `auto` mode, it rejects calls only during an outage, and probes `base` on the handle's runtime. If `base` is
+    /// your own implementation of `Kvdb`, the probes run on the caller's runtime instead.
     ///
     /// # Errors
-    /// The probes run in the handle's runtime. If `base` is your own implementation of `Kvdb`, they need the caller's runtime,
-    /// and `auto` is `InvalidConfig` outside one.
+    /// Returns `InvalidConfig` if the probes need the caller's runtime and you call this outside a tokio runtime.
     pub fn new(config: &NoQuorumConfig, base: &Arc<dyn Kvdb>) -> Result<Self> {
         let engine = kvdb_core::Handle::of(&**base).map(kvdb_core::Handle::engine);
         let engine = engine.or_else(|| (&**base as &dyn Any).downcast_ref::<Engine>());

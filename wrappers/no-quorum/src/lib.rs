@@ -1,10 +1,13 @@
 //! An internal crate of kvdb: apps depend on `kvdb-client` instead.
 //!
-//! Refuses calls immediately while the store has no quorum, so that they do not wait for their timeout.
+//! This wrapper makes calls fail immediately with `NoQuorum` while the store has no quorum, instead of timing out.
 //!
-//! By default it refuses calls until it is removed. With `auto=true` it starts when a call fails because of a lost quorum, or
-//! when the store has been unreachable for `unreachable` (default 5 s). It stops when a probe succeeds; there is one every
-//! `probe` (default 1 s). Add it with `kv.add_wrapper("no-quorum", &Options::new().set("auto", true))`.
+//! By default, it rejects calls from the moment you add it until you remove it. With `auto=true`, it starts rejecting
+//! calls when one fails because quorum was lost, or when the store has been unreachable for the duration set by
+//! `unreachable` (5 seconds by default). It then probes the store at the `probe` interval (1 second by default), and
+//! lets calls through again once a probe succeeds.
+//!
+//! Enable the wrapper with `kv.add_wrapper("no-quorum", &Options::new().set("auto", true))`.
 
 mod config;
 mod interceptor;

@@ -1,18 +1,18 @@
 //! An internal crate of kvdb: apps depend on `kvdb-client` instead.
 //!
-//! Opens a `tracing` span for each call. With `tracing-opentelemetry`, calls appear in your traces as those of a client.
+//! This wrapper opens a `tracing` span for each call. With `tracing-opentelemetry`, these appear as client spans.
 //!
-//! Switch it on with `kv.add_wrapper("tracing", &Options::new())`. The span is named `kvdb`, has the level info, and is the
-//! parent of everything that is logged during the call. It never contains a value or a secret.
+//! Enable it with `kv.add_wrapper("tracing", &Options::new())`. Each span is named `kvdb`, has the info level, and is
+//! the parent of everything logged during the call. Spans never contain values or secrets.
 //!
-//! | field | |
+//! | Field | Description |
 //! |---|---|
-//! | `kvdb.store` | the name of the store, such as `etcdv3` |
-//! | `kvdb.operation` | such as `put` |
-//! | `kvdb.key` | the key, the prefix or the name of the lock |
-//! | `kvdb.attempts` | how often the call was tried, if it was more than once |
-//! | `error.type` | the kind of the error in words, such as `key not found`, if the call failed |
-//! | `otel.name`, `otel.kind`, `otel.status_code` | what `tracing-opentelemetry` reads |
+//! | `kvdb.store` | The backend name, such as `etcdv3` |
+//! | `kvdb.operation` | The operation, such as `put` |
+//! | `kvdb.key` | The key, prefix or lock name |
+//! | `kvdb.attempts` | The number of attempts, if the call was retried |
+//! | `error.type` | A description of the error kind, such as `key not found`, if the call failed |
+//! | `otel.name`, `otel.kind`, `otel.status_code` | Metadata for `tracing-opentelemetry` |
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use serde::Deserialize;
 use tracing::field::Empty;
 use tracing::{Span, info_span};
 
-/// Registers this wrapper.
+/// The factory that makes this wrapper available under the name `tracing`.
 pub static FACTORY: WrapperFactory = WrapperFactory {
     name: "tracing",
     aliases: &[],
