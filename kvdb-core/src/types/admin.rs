@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::LockState;
 use crate::{Capabilities, Error, Operation, Result, Revision, Secret};
 
-/// What a user may do in a subtree. The numbers are those of portworx/kvdb.
+/// A user's level of access to a subtree. The numbers in parentheses match those in portworx/kvdb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum PermissionType {
@@ -30,10 +30,10 @@ impl PermissionType {
         }
     }
 
-    /// Returns the permission with this number in portworx/kvdb.
+    /// Converts a portworx/kvdb permission number.
     ///
     /// # Errors
-    /// `InvalidArgument` for any other number.
+    /// Returns `InvalidArgument` if `number` is not 0, 1 or 2.
     pub fn from_number(number: u32) -> Result<Self> {
         match number {
             0 => Ok(Self::Read),
@@ -45,9 +45,10 @@ impl PermissionType {
     }
 }
 
-/// A request to administer the store, for [`KvdbExt::admin`](crate::KvdbExt::admin).
+/// An administrative request, which you send with [`KvdbExt::admin`](crate::KvdbExt::admin). Most requests require the
+/// store to have certain [`Capabilities`].
 ///
-/// A user of etcd who can read one directory:
+/// To create an etcd user who can read a single directory:
 ///
 /// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -66,7 +67,7 @@ impl PermissionType {
 /// # Ok(()) }
 /// ```
 ///
-/// A new member of a cluster, which replaces an old one:
+/// To replace a cluster member with a new one:
 ///
 /// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -98,135 +99,140 @@ impl PermissionType {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AdminRequest {
-    /// Adds a user, and a role of the same name (USERS).
+    /// Adds a user and a role with the same name. Requires `USERS`.
     AddUser {
-        /// The name.
+        /// The user's name.
         name: String,
         /// The password.
         password: Secret,
     },
-    /// Removes a user and the role of the same name (USERS).
+    /// Removes a user and the role with the same name. Requires `USERS`.
     RemoveUser {
-        /// The name.
+        /// The user's name.
         name: String,
     },
-    /// Grants a user access to a whole subtree of the domain, its locks included (USERS).
+    /// Grants a user access to a subtree of the domain, including its locks. Requires `USERS`.
     GrantUserAccess {
-        /// The user.
+        /// The user's name.
         name: String,
         /// The permission.
         permission: PermissionType,
-        /// The directory, or `""` for the whole domain. It covers the keys below it, but not the key with the same name.
-        /// `a/*` means the same as `a`, and `*` the same as `""`. A backend gets one request for each place that belongs
-        /// to the subtree; there it is the prefix of the complete keys, which ends with a slash, or `""` for all keys.
+        /// The directory, or `""` for the whole domain. The grant covers the keys below the directory, but not the key
+        /// with the same name. `a/*` is equivalent to `a`, and `*` is equivalent to `""`.
+        ///
+        /// A backend receives one request for each key prefix that belongs to the subtree. In those requests, this
+        /// field is an absolute prefix that ends with a slash, or `""` for all keys.
         subtree: String,
     },
-    /// Revokes a grant (USERS). It is Ok if there is none.
+    /// Revokes a user's access to a subtree. Succeeds even if there is no such grant. Requires `USERS`.
     RevokeUserAccess {
-        /// The user.
+        /// The user's name.
         name: String,
         /// The directory, as it was granted.
         subtree: String,
     },
-    /// Lists the users with the subtrees of the domain that they can read or write (USERS).
+    /// Lists the users, along with the subtrees of the domain that each can read or write. Requires `USERS`.
     ListUsers,
-    /// Adds a voting member that will be started next (MEMBERS). Returns the peer URLs of all members.
+    /// Adds a voting member, which you start afterwards. Returns all members' peer URLs. Requires `MEMBERS`.
     AddMember {
-        /// The host where other members reach it.
+        /// The host at which peers can reach the new member.
         host: String,
-        /// The port where other members reach it.
+        /// The port at which peers can reach the new member.
         port: u16,
-        /// The name that it will start with.
+        /// The name that the new member will be started with.
         name: String,
     },
-    /// Adds a member that does not vote until it is promoted (MEMBERS). Returns the peer URLs of all members.
+    /// Adds a member that does not vote until it is promoted. Returns all members' peer URLs. Requires `MEMBERS`.
     AddLearner {
-        /// The host where other members reach it.
+        /// The host at which peers can reach the new member.
         host: String,
-        /// The port where other members reach it.
+        /// The port at which peers can reach the new member.
         port: u16,
-        /// The name that it will start with.
+        /// The name that the new member will be started with.
         name: String,
     },
-    /// Makes a learner a voting member (MEMBERS). It is Ok if it votes already.
+    /// Promotes a learner to a voting member. Succeeds even if it is already a voting member. Requires `MEMBERS`.
     PromoteMember {
-        /// The learner.
+        /// The learner's id.
         id: u64,
     },
-    /// Changes the address where other members reach a member (MEMBERS). Returns the peer URLs of all members.
+    /// Changes a member's peer address. Returns all members' peer URLs. Requires `MEMBERS`.
     UpdateMember {
         /// The new host.
         host: String,
         /// The new port.
         port: u16,
-        /// The member.
+        /// The member's name.
         name: String,
     },
-    /// Removes the member with this name, or a member that never started and was added with this host (MEMBERS). It is Ok
-    /// if there is none.
+    /// Removes a member, identified by its name, or by its host if it has never started. Succeeds even if there is no
+    /// such member. Requires `MEMBERS`.
     RemoveMember {
-        /// The name.
+        /// The member's name.
         name: String,
-        /// The host, or host and port, where other members reach it. It must match completely.
+        /// The host, or host and port, of the member's peer address. It must match exactly.
         host: String,
     },
-    /// Removes the member with this id (MEMBERS). It is Ok if there is none.
+    /// Removes the member with the given id. Succeeds even if there is no such member. Requires `MEMBERS`.
     RemoveMemberById {
-        /// The member.
+        /// The member's id.
         id: u64,
     },
-    /// Lists the members with their health (MEMBERS).
+    /// Lists the cluster's members and their health. Requires `MEMBERS`.
     ListMembers {
-        /// How long a member may take to reply before it counts as unhealthy. `None`: a quarter of the call's timeout. A
-        /// backend always gets a value.
+        /// How long to wait for a member's response before reporting it as unhealthy. Defaults to a quarter of the
+        /// call's timeout. The engine fills in the default, so a backend never receives `None`.
         within: Option<Duration>,
     },
-    /// Returns the endpoints that this handle uses (MEMBERS).
+    /// Returns the endpoints that this handle uses. Requires `MEMBERS`.
     Endpoints,
-    /// Sets the endpoints that this handle uses (MEMBERS).
+    /// Sets the endpoints that this handle uses. Requires `MEMBERS`.
     SetEndpoints(Vec<String>),
-    /// Defragments the database file of one endpoint (MEMBERS).
+    /// Defragments one endpoint's database file. Requires `MEMBERS`.
     Defragment {
         /// The endpoint.
         endpoint: String,
-        /// How long it may take, instead of the call's timeout. Zero means [`AdminRequest::DEFRAGMENT_TIMEOUT`].
+        /// The timeout to use instead of the call's timeout. Zero selects [`AdminRequest::DEFRAGMENT_TIMEOUT`].
         timeout: Duration,
     },
-    /// Writes a copy of the store at one revision to a new file (BACKUP).
+    /// Writes a copy of the store, as of a single revision, to a new file. Requires `BACKUP`.
     Backup {
-        /// The file. It must not exist.
+        /// The file to create. It must not already exist.
         path: PathBuf,
     },
-    /// Lists locks, on every store. [`LockInspector`](crate::recipes::LockInspector) sends it; no backend gets it.
+    /// Lists locks on behalf of [`LockInspector`](crate::recipes::LockInspector). The engine handles this request
+    /// instead of passing it to the backend, so it works on every store.
     #[non_exhaustive]
     ListLocks {
-        /// The lock, or `None` for all of the domain.
+        /// The lock's name, or `None` to list all locks in the domain.
         name: Option<String>,
         /// Whether `name` is a set of shards, whose locks are listed.
         #[doc(hidden)]
         is_set: bool,
     },
-    /// Removes the holder of a lock, on every store. [`LockInspector`](crate::recipes::LockInspector) sends it; no backend
-    /// gets it.
+    /// Removes a lock's holder on behalf of [`LockInspector`](crate::recipes::LockInspector). The engine handles this
+    /// request instead of passing it to the backend, so it works on every store.
     #[non_exhaustive]
     BreakLock {
-        /// The lock.
+        /// The lock's name.
         name: String,
         /// The fencing token of the holder.
         token: Revision,
     },
-    /// Leaves a shared file to other processes (BACKUP and SHARED); see [`KvdbExt::hand_over`](crate::KvdbExt::hand_over).
+    /// Hands a shared file over to the other processes using it. Requires `BACKUP` and `SHARED`. See
+    /// [`KvdbExt::hand_over`](crate::KvdbExt::hand_over).
     HandOver,
-    /// Lists the domains inside of the handle's domain that have locks, on every store.
-    /// [`LockInspector`](crate::recipes::LockInspector) sends it; no backend gets it.
+    /// Lists the domains that are nested inside the handle's domain and contain locks, on behalf of
+    /// [`LockInspector`](crate::recipes::LockInspector). The engine handles this request instead of passing it to the
+    /// backend, so it works on every store.
     ListLockDomains,
 }
 
 impl AdminRequest {
-    /// How long a defragmentation may take by default.
+    /// The default timeout for defragmentation.
     pub const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// Returns the capability that the store needs for it.
+    /// Returns the capabilities that this request requires.
     #[must_use]
     pub const fn needs(&self) -> Capabilities {
         match self {
@@ -272,60 +278,60 @@ impl AdminRequest {
 pub enum AdminReply {
     /// The request was carried out.
     Done,
-    /// The peer URLs of all members by name. A new member must be started with them.
+    /// All members' peer URLs, keyed by member name. A new member must be started with these URLs.
     PeerUrls(BTreeMap<String, Vec<String>>),
-    /// The members by id.
+    /// The cluster's members, keyed by id.
     Members(BTreeMap<u64, MemberInfo>),
     /// The endpoints.
     Endpoints(Vec<String>),
-    /// The users by name, each with its grants.
+    /// Each user's grants, keyed by user name.
     Users(BTreeMap<String, Vec<UserGrant>>),
-    /// The locks that were listed, or the lock that was broken as it was before.
+    /// The locks that were listed. For `BreakLock`, this contains the lock's state before it was broken.
     Locks(Vec<LockState>),
     /// The full names of the domains that have locks, sorted.
     LockDomains(Vec<String>),
 }
 
-/// What a user can do in a subtree, as [`AdminRequest::GrantUserAccess`] granted it.
+/// A user's access to a subtree, as granted by [`AdminRequest::GrantUserAccess`].
 ///
-/// Permissions for single keys or other ranges, which only other programs grant, are not listed.
+/// Other programs can also grant permissions on single keys or arbitrary ranges. kvdb does not list those.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserGrant {
     /// The permission.
     pub permission: PermissionType,
-    /// The directory, or `""` for the whole domain. A backend returns the prefix of the complete keys.
+    /// The directory, or `""` for the whole domain. A backend returns the absolute key prefix instead.
     pub subtree: String,
 }
 
-/// One member of a cluster.
+/// The identity and health of a cluster member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberInfo {
-    /// Its id, as text.
+    /// The member's id, as a string.
     pub id: String,
-    /// Its name. Empty until it has started.
+    /// The member's name, which is empty until the member has started.
     pub name: String,
-    /// Where other members reach it.
+    /// The URLs at which peers can reach the member.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
+    /// The URLs at which clients can reach the member.
     pub client_urls: Vec<String>,
-    /// Whether it is the leader.
+    /// Whether the member is the leader.
     pub leader: bool,
-    /// The size of its database in bytes.
+    /// The size of the member's database in bytes.
     pub db_size: i64,
-    /// Whether it replied in time, knows a leader and has no alarm.
+    /// Whether the member responded in time, has a leader and reports no alarms.
     pub healthy: bool,
-    /// Whether it has ever started.
+    /// Whether the member has ever started.
     pub started: bool,
-    /// Whether it does not vote yet.
+    /// Whether the member is a learner, which cannot vote until it is promoted.
     pub learner: bool,
-    /// The version of its server. Empty if it did not reply.
+    /// The member's server version, or an empty string if it did not respond.
     pub version: String,
-    /// The revision that it has applied. Zero if it did not reply or the store does not return it.
+    /// The latest revision that the member has applied, or zero if it did not respond or the store does not report one.
     pub revision: Revision,
-    /// How long it took to reply, including the connection. `None` if it did not reply.
+    /// The member's response time, including the time to connect, or `None` if it did not respond.
     pub latency: Option<Duration>,
-    /// The alarms that it reports, such as `NOSPACE` on etcd.
+    /// The alarms that the member reports, such as `NOSPACE` on etcd.
     pub alarms: Vec<String>,
 }
 

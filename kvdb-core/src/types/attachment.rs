@@ -1,4 +1,4 @@
 use std::any::Any;
 
-/// What a wrapper attaches to a watch or a lock, see [`Interceptor::opened`](crate::wrapper::Interceptor::opened).
+/// Data that a wrapper attaches to a watch or lock. See [`Interceptor::opened`](crate::wrapper::Interceptor::opened).
 pub type Attachment = Box<dyn Any + Send + Sync>;

@@ -6,39 +6,39 @@ use bytes::Bytes;
 
 use super::{Consistency, Key, KeyRange, LeaseId, Revision};
 
-/// How to read.
+/// Options for reading from a backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Read {
-    /// Reads at this past revision (REVISION_READS). `None`: now.
+    /// The past revision to read at, which requires the `REVISION_READS` capability. `None` reads the current state.
     pub at: Option<Revision>,
     /// How fresh the result must be.
     pub consistency: Consistency,
 }
 
-/// How to list.
+/// Options for listing a range of keys in a backend.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Scan {
-    /// The revision, and how fresh the result must be.
+    /// The revision and consistency level to read at.
     pub read: Read,
-    /// Returns names only, no entries.
+    /// Whether to return only key names instead of full entries.
     pub keys_only: bool,
-    /// Returns parent nodes, too: names that exist only because other keys are below them. Needed to delete a whole
-    /// directory on stores whose keys are nodes of a tree.
+    /// Whether to include parent nodes, which exist only because there are other keys below them. This is needed to
+    /// delete a whole directory on stores that organize their keys as a tree.
     pub parents: bool,
-    /// Returns the number of keys only: one page with `count` and nothing else.
+    /// Whether to return only the number of keys, as a single page with `count` set.
     pub count_only: bool,
-    /// Sets `count` in every page to the size of the whole range, independent of `limit`.
+    /// Whether to set `count` on every page to the number of keys in the whole range, regardless of `limit`.
     pub total: bool,
-    /// Lists from the last key to the first.
+    /// Whether to list keys in descending order.
     pub reverse: bool,
-    /// The most entries of all pages together.
+    /// The maximum number of entries across all pages.
     pub limit: Option<usize>,
-    /// The approximate size of a page in bytes of keys and values. A page has at least one entry.
+    /// The approximate page size in bytes, counting keys and values. A page holds at least one entry, however large.
     pub page_bytes: usize,
-    /// A hint that a backend may ignore: the caller needs only this many keys, the ones that were created last at or before
-    /// this revision. A backend that follows it returns exactly those, in key order. It is not serialized.
+    /// A hint, `(n, revision)`, that the caller only needs the last `n` keys created at or before `revision`. A backend
+    /// must either ignore the hint or return exactly those keys, in key order. This field is not serialized.
     #[serde(skip)]
     pub newest: Option<(usize, Revision)>,
 }
@@ -70,20 +70,21 @@ pub struct Entry {
     pub created: Revision,
     /// The revision of the last write.
     pub modified: Revision,
-    /// 1 for a new key, and 1 more after each write. `None` if the store does not count.
+    /// The key's version, which starts at 1 and increases by 1 with each write. This is `None` if the store does not
+    /// track versions.
     pub version: Option<u64>,
-    /// The lease it is attached to.
+    /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,
-    /// The granted time to live of that lease, if it costs nothing to return it.
+    /// The lease's granted time to live, if the backend can report it at no extra cost.
     pub ttl: Option<Duration>,
 }
 
-/// The result of a read of one key.
+/// The result of reading a single key from a backend.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Fetched {
     /// The entry, if the key is present.
     pub entry: Option<Entry>,
-    /// A revision: the result contains every write to this key at or below it.
+    /// The result reflects every write to the key up to and including this revision.
     pub revision: Revision,
 }
 
@@ -96,23 +97,23 @@ pub struct Page {
     pub names: Vec<Key>,
     /// The number of keys in the whole range, if it was requested.
     pub count: Option<u64>,
-    /// The revision that all pages of the list show.
+    /// The revision that all pages of the listing reflect.
     pub revision: Revision,
 }
 
-/// A condition of a batch.
+/// A condition that must hold for a [`Batch`] to be committed.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Guard {
     /// The key does not exist.
     Absent(Key),
     /// The key exists.
     Present(Key),
-    /// The key exists, and its last write has this revision.
+    /// The key exists and was last written at the given revision.
     Unchanged(Key, Revision),
 }
 
 impl Guard {
-    /// Returns the key of the condition.
+    /// Returns the key that the condition applies to.
     #[must_use]
     pub fn key(&self) -> &Key {
         match self {
@@ -121,10 +122,10 @@ impl Guard {
     }
 }
 
-/// A write of a batch. A batch writes each key at most once, ranges included.
+/// A write in a [`Batch`]. A batch may write each key at most once, including the keys in a deleted range.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Op {
-    /// Writes a key, and attaches it to `lease` or to none.
+    /// Writes a key and optionally attaches it to a lease.
     Put {
         /// The key.
         key: Key,
@@ -132,38 +133,39 @@ pub enum Op {
         value: Bytes,
         /// The lease to attach the key to. `None` detaches it.
         lease: Option<LeaseId>,
-        /// Returns the entry before the write, too.
+        /// Whether to also return the entry as it was before the write.
         previous: bool,
     },
-    /// Deletes a key. It is Ok if the key does not exist.
+    /// Deletes a key. Succeeds even if the key does not exist.
     Delete {
         /// The key.
         key: Key,
-        /// Returns the entry before the deletion, too.
+        /// Whether to also return the deleted entry.
         previous: bool,
     },
-    /// Deletes all keys of a range (DELETE_RANGE).
+    /// Deletes all keys in a range. Requires the `DELETE_RANGE` capability.
     DeleteRange {
         /// The range.
         range: KeyRange,
     },
 }
 
-/// Conditions and writes that are committed together or not at all. Without writes it only checks the conditions.
+/// A set of writes that a backend commits atomically if all conditions hold. A batch with no writes only checks its
+/// conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Batch {
-    /// The conditions. All must hold.
+    /// The conditions, all of which must hold.
     pub guards: Vec<Guard>,
-    /// The writes. All get the same revision.
+    /// The writes, all of which are committed at the same revision.
     pub ops: Vec<Op>,
 }
 
-/// The result of a commit.
+/// The result of committing a [`Batch`].
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Outcome {
     /// All conditions held.
     Committed {
-        /// The revision of the batch. If it changed nothing, the current revision of the store.
+        /// The revision at which the batch was committed, or the store's current revision if nothing changed.
         revision: Revision,
         /// One result for each write, in the same order.
         results: Vec<OpResult>,
@@ -177,7 +179,7 @@ pub enum Outcome {
 pub enum OpResult {
     /// Result of a put.
     Put {
-        /// The entry as this write left it.
+        /// The entry as it was immediately after the write.
         entry: Entry,
         /// The entry before the write, if it was requested.
         previous: Option<Entry>,
@@ -186,7 +188,7 @@ pub enum OpResult {
     Deleted {
         /// The number of deleted keys.
         removed: u64,
-        /// The deleted entry, if it was requested and one key was to be deleted.
+        /// The deleted entry, if it was requested. This is only set for single-key deletions.
         previous: Option<Entry>,
     },
 }

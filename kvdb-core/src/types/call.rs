@@ -10,17 +10,17 @@ use super::{
 };
 use super::{Compat, Slashes, Turns};
 
-/// Which store a handle talks to.
+/// Information about the store that a handle is connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Info {
     /// The name of the backend, such as `etcdv3`.
     pub backend: &'static str,
-    /// The prefix of all keys of this handle. Open a store with it to see the same keys.
+    /// The prefix that this handle adds to every key. Open the store with the same domain to see the same keys.
     pub domain: String,
-    /// More about the store, such as a file's path, store id and epoch.
+    /// Backend-specific details, such as a file's path, store id and epoch.
     pub details: Vec<(&'static str, String)>,
-    /// The names of the active wrappers. The first one is the nearest to the store.
+    /// The names of the active wrappers, starting with the one closest to the store.
     pub wrappers: Vec<&'static str>,
     pub(crate) slashes: Slashes,
     pub(crate) compat: Compat,
@@ -37,8 +37,8 @@ impl Info {
         Self { backend, domain, details, wrappers: Vec::new(), slashes: Slashes::Keep, compat: Compat::None, turns }
     }
 
-    /// Returns the name under which the handle stores and lists a key. It differs from `name` only with the option
-    /// `trim_slashes` ([contract 1.8](crate::contract#1.8)).
+    /// Returns the name under which the handle stores and lists a key. This only differs from `name` if the
+    /// `trim_slashes` option is set ([contract 1.8](crate::contract#1.8)).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -53,68 +53,68 @@ impl Info {
     }
 }
 
-/// Options of any call.
+/// General options for a call to the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CallOptions {
-    /// How long the call may take. `None`: the handle's timeout.
+    /// The timeout for this call. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
 }
 
-/// Options of a read.
+/// Options for reading a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GetOptions {
-    /// Reads at this past revision (REVISION_READS).
+    /// The past revision to read at, if any. Requires the `REVISION_READS` capability.
     pub at: Option<Revision>,
     /// How fresh the result must be.
     pub consistency: Consistency,
-    /// How long the call may take. `None`: the handle's timeout.
+    /// The timeout for this call. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
 }
 
-/// Options of a list.
+/// Options for listing keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListOptions {
-    /// Lists at this past revision (REVISION_READS).
+    /// The past revision to read at, if any. Requires the `REVISION_READS` capability.
     pub at: Option<Revision>,
     /// How fresh the result must be.
     pub consistency: Consistency,
-    /// Returns names only: pages have `names` instead of `pairs`.
+    /// Whether to return only key names. If set, pages contain `names` instead of `pairs`.
     pub keys_only: bool,
-    /// Returns the number of keys only: one page with `count`.
+    /// Whether to return only the number of keys, as a single page with `count` set.
     pub count_only: bool,
-    /// Lists from the last key to the first.
+    /// Whether to list keys in descending order.
     pub reverse: bool,
-    /// The most keys to return.
+    /// The maximum number of keys to return.
     pub limit: Option<usize>,
-    /// How long each page may take. `None`: the handle's timeout.
+    /// The timeout for each page. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
     /// Whether the bounds are names that a list has returned, which `trim_slashes` must not change.
     pub(crate) has_listed_bounds: bool,
 }
 
-/// Options of a write.
+/// Options for writing a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutOptions {
-    /// Conditions that are checked in the same atomic step.
+    /// Preconditions that are checked atomically with the write.
     pub when: Precondition,
-    /// Deletes the key after this time. Cannot be combined with `lease`.
+    /// The time to live, after which the key is deleted. Cannot be combined with `lease`.
     pub ttl: Option<Duration>,
     /// Attaches the key to this lease.
     pub lease: Option<LeaseId>,
-    /// Returns the pair before the write, too, in [`KvPair::previous`].
+    /// Whether to also return the pair as it was before the write, in [`KvPair::previous`].
     pub previous: bool,
-    /// Fails with `LockLost` if this lock is no longer held.
+    /// A lock that must still be held. If it has been lost, the call fails with `LockLost`.
     pub fence: Option<Fence>,
-    /// How long the call may take. `None`: the handle's timeout.
+    /// The timeout for this call. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
 }
 
 impl PutOptions {
-    /// Returns the operation that logs and errors name for a write with these options.
+    /// Returns the operation that appears in logs and errors for a write with these options.
     #[must_use]
     pub fn operation(&self) -> Operation {
         match self.when.exists {
@@ -126,15 +126,15 @@ impl PutOptions {
     }
 }
 
-/// Options of a deletion.
+/// Options for deleting keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeleteOptions {
-    /// Conditions that are checked in the same atomic step. For a single key only.
+    /// Preconditions that are checked atomically with the deletion. They are only supported for a single key.
     pub when: Precondition,
-    /// Fails with `LockLost` if this lock is no longer held.
+    /// A lock that must still be held. If it has been lost, the call fails with `LockLost`.
     pub fence: Option<Fence>,
-    /// How long the call may take. `None`: the handle's timeout.
+    /// The timeout for this call, or for each page and batch when deleting a range. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
 }
 
@@ -156,21 +156,24 @@ pub struct Deleted {
     pub removed: u64,
     /// The revision of the last deletion.
     pub revision: Revision,
-    /// For a single key, the deleted pair: its old value and created revision, and the revision of the deletion.
+    /// The deleted pair, if you deleted a single key. It contains the old value and creation revision, and its
+    /// `modified_index` is the revision of the deletion.
     pub pair: Option<KvPair>,
 }
 
-/// Options of a snapshot.
+/// Options for taking a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SnapshotOptions {
-    /// Shows all keys at one revision. If `false`, the snapshot may be cheaper and may show several revisions.
+    /// Whether all keys must reflect the same revision. If `false`, the snapshot may be cheaper but may mix revisions.
     pub consistent: bool,
-    /// Also shows the keys that have the names of the directories. A name that ends with a slash means the directory alone.
+    /// Whether to include the key that has the same name as each directory, such as the key `a` for the directory `a`.
+    /// A name that ends with a slash always selects only the directory.
     pub with_keys: bool,
-    /// Takes each prefix as the beginning of a text, like [`Target::TextPrefix`](crate::Target::TextPrefix).
+    /// Whether to treat each prefix as a plain string prefix rather than a directory, like
+    /// [`Target::TextPrefix`](crate::Target::TextPrefix).
     pub text_prefixes: bool,
-    /// How long each page may take. `None`: the handle's timeout.
+    /// The timeout for each page. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
 }
 
@@ -180,29 +183,34 @@ impl Default for SnapshotOptions {
     }
 }
 
-/// Options of a lock.
+/// Options for acquiring a lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockOptions {
-    /// The id that others see while the lock is held. `None`: a random one.
+    /// The holder id that other clients see while the lock is held. Defaults to a random id.
     pub id: Option<String>,
-    /// How long to wait for the lock. Zero tries once. `None`: the handle's setting (300 s).
+    /// How long to wait for the lock. If zero, kvdb tries only once. `None` uses the handle's setting, which defaults
+    /// to 300 seconds.
     pub wait: Option<Duration>,
-    /// How long the lock outlives a crash of its holder. `None`: the handle's setting (16 s).
+    /// How long the lock remains held if its holder crashes. `None` uses the handle's setting, which defaults to 16
+    /// seconds.
     pub ttl: Option<Duration>,
-    /// How long the lock may be held before the fatal callback is called. `None`: the handle's setting (no limit).
+    /// How long the lock may be held before kvdb calls the fatal callback. `None` uses the handle's setting, which
+    /// defaults to no limit.
     pub hold: Option<Duration>,
-    /// How long each round trip may take. `None`: the handle's timeout.
+    /// The timeout for each round trip. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
     /// Whether others may hold the lock at the same time.
     pub mode: LockMode,
-    /// Which other programs the lock excludes. `None`: the handle's setting.
+    /// How the lock is stored, which determines the other programs it excludes. Defaults to the handle's setting.
     pub layout: Option<LockLayout>,
-    /// A value that others see beside the id, see [`LockHolder::value`](crate::LockHolder::value). It is deleted with the lock.
+    /// A value to publish alongside the id, which other clients see as [`LockHolder::value`](crate::LockHolder::value).
+    /// It is deleted together with the lock.
     pub value: Bytes,
-    /// Cancels the wait. For recipes.
+    /// A signal that cancels the wait for the lock. This is intended for recipes.
     pub cancellation: Cancellation,
-    /// Passes the lock on without a lock delay. For recipes in which two holders do no harm.
+    /// Whether the lock passes to the next waiter without a lock delay. This is intended for recipes that can tolerate
+    /// two holders at the same time.
     pub skips_delay: bool,
     pub(crate) purpose: super::LockPurpose,
     /// A wait that ends in a recovery delay returns `Recovering` instead of `LockTimeout`.

@@ -3,7 +3,7 @@ use std::fmt;
 use bitflags::bitflags;
 
 bitflags! {
-    /// What a store can do. A call that needs a missing capability returns `Unsupported`.
+    /// The set of features that a store supports. A call fails with `Unsupported` if it requires a missing capability.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -13,25 +13,26 @@ bitflags! {
     /// ```
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
     pub struct Capabilities: u32 {
-        /// A watch delivers every write as one event, in revision order. In portworx/kvdb it has the number 1, too.
+        /// Watches deliver every write as a separate event, in revision order. This flag's value is 1, as in
+        /// portworx/kvdb.
         const ORDERED_UPDATES = 1;
         /// Leases can be granted, kept alive and revoked.
         const LEASES = 1 << 2;
-        /// A lease can be used by other handles, with its id.
+        /// A lease can be used by any handle that knows its id.
         const SHARED_LEASES = 1 << 3;
-        /// A single key can expire: a put takes a TTL.
+        /// A put can set a time to live (TTL) on an individual key.
         const TTL = 1 << 4;
         /// A watch can start at a past revision.
         const WATCH_RESUME = 1 << 5;
         /// Keys can be read at a past revision.
         const REVISION_READS = 1 << 6;
-        /// A list shows all keys at one revision.
+        /// All keys in a listing reflect the same revision.
         const ATOMIC_LIST = 1 << 7;
-        /// A read without options returns the newest state.
+        /// Reads return the latest state by default.
         const LINEARIZABLE_READS = 1 << 8;
         /// A whole range can be deleted in one step.
         const DELETE_RANGE = 1 << 9;
-        /// The store evaluates conditions and branches of a transaction itself.
+        /// The store evaluates a transaction's conditions and branches itself.
         const NATIVE_TXN = 1 << 10;
         /// History can be compacted.
         const COMPACT = 1 << 11;
@@ -43,9 +44,9 @@ bitflags! {
         const KEY_VERSION = 1 << 14;
         /// Several processes can use the store at the same time.
         const SHARED = 1 << 15;
-        /// Data is still there after this process has ended.
+        /// Data persists after this process exits.
         const DURABLE = 1 << 16;
-        /// The remaining time and the keys of a lease can be read.
+        /// A lease's remaining time and attached keys can be queried.
         const LEASE_INFO = 1 << 17;
         /// Locks can be shared with etcd's own clients ([`crate::LockLayout::Etcd`]).
         const ETCD_LOCKS = 1 << 18;
@@ -56,7 +57,7 @@ bitflags! {
     }
 }
 
-/// Writes the names, separated by ` | `.
+/// Formats the set as capability names separated by ` | `.
 impl fmt::Display for Capabilities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         bitflags::parser::to_writer(self, f)

@@ -58,7 +58,9 @@ impl GoStore {
     }
 }
 
-/// A Go error name for an [`ErrorKind`] with details. It equals the kind with any details.
+/// A portworx/kvdb error name that you can compare with an [`Error`].
+///
+/// If the name corresponds to an [`ErrorKind`] that has fields, it matches that kind regardless of the fields' values.
 ///
 /// ```
 /// use kvdb::portworx::*;
@@ -77,7 +79,7 @@ pub enum DetailedError {
     WatchRevisionCompacted,
     /// [`ErrEmptyValue`](crate::portworx::ErrEmptyValue).
     EmptyValue,
-    /// There is no such permission.
+    /// The permission type is not recognized.
     UnknownPermission,
     /// [`ErrIllegalSelect`](crate::portworx::ErrIllegalSelect).
     IllegalSelect,
@@ -85,9 +87,9 @@ pub enum DetailedError {
     AuthNotSupported,
     /// [`ErrSnapWithInterfaceNotSupported`](crate::portworx::ErrSnapWithInterfaceNotSupported).
     SnapWithInterfaceNotSupported,
-    /// There is a user name without a password.
+    /// A user name was given without a password.
     NoPassword,
-    /// One half of a certificate pair is missing.
+    /// A certificate was given without its private key, or a private key without its certificate.
     NoCertificate,
 }
 

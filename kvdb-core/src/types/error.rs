@@ -8,12 +8,14 @@ use std::time::Duration;
 use super::key_text::{escape, short};
 use super::{Capabilities, DetailedError, Operation, Revision};
 
-/// The result of every call that can fail.
+/// A `Result` whose error type defaults to kvdb's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call failed: the kind of failure, whether a retry may help, the operation, the key, the store and the cause.
+/// The error type for kvdb operations.
 ///
-/// It contains no value and no secret. It is as large as one pointer.
+/// Use [`Error::kind`] to find out what went wrong, and [`Error::retry`] to decide whether to try again. An error also
+/// records the operation, key, backend and underlying cause where they are known. It never contains stored values or
+/// secrets, and it is the size of a single pointer.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -26,7 +28,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// # Ok(()) }
 /// ```
 ///
-/// Most apps ask only what to do next:
+/// Most applications only need helpers such as [`Error::is_not_found`] and [`Error::is_transient`]:
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -51,7 +53,7 @@ struct Inner {
     source: Option<Box<dyn StdError + Send + Sync>>,
 }
 
-/// Whether the same call may be repeated.
+/// Indicates whether a failed call can be retried. Returned by [`Error::retry`].
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -66,121 +68,133 @@ struct Inner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Retry {
-    /// The same call fails again unless something else changes first.
+    /// The call will fail again unless something else changes first.
     Never,
-    /// Nothing was written. The same call may be repeated.
+    /// Nothing was written, so it is safe to retry the call.
     Safe,
-    /// The write was sent, but no reply came: it may have been applied or not. Read before writing again.
+    /// The write was sent but not confirmed, so it may or may not have been applied. Read the key before writing it
+    /// again.
     Ambiguous,
 }
 
-/// The kind of a failure. An [`Error`] can be compared with it: `error == ErrorKind::NotFound`.
+/// The category of an [`Error`].
+///
+/// You can compare an error directly with a kind, as in `error == ErrorKind::NotFound`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
     /// The key does not exist.
     NotFound,
-    /// The key exists already.
+    /// The key, or the user or cluster member that you tried to add, already exists.
     AlreadyExists,
-    /// The key was written after the given revision.
+    /// The key's revision does not match the expected revision. [`TxnReply::or_err`](crate::TxnReply::or_err) also
+    /// returns this kind if any of a transaction's conditions failed.
     Modified,
-    /// The key has another value than the given one.
+    /// The key's value does not match the expected value.
     ValueMismatch,
-    /// The store lacks this capability.
+    /// The call requires the given capability, which the store lacks.
     Unsupported(Capabilities),
-    /// This program contains no backend with this name.
+    /// No backend with the requested name is linked into this program.
     UnknownBackend,
-    /// This program contains no wrapper with this name.
+    /// No wrapper with the requested name is linked into this program.
     UnknownWrapper,
     /// A value could not be encoded or decoded.
     Serialization,
-    /// An argument of the call is wrong.
+    /// An argument is invalid.
     InvalidArgument,
-    /// An option or endpoint is wrong, or the server's settings are unsuitable, such as an eviction policy on Redis.
+    /// An option or endpoint is invalid, or a server setting is unsuitable, such as the eviction policy on Redis.
     InvalidConfig,
-    /// The store does not grant this TTL.
+    /// The store cannot grant the requested time to live (TTL).
     TtlNotSupported {
-        /// The shortest TTL that it grants.
+        /// The shortest TTL that the store supports.
         min: Duration,
-        /// The longest TTL that it grants, if there is a limit.
+        /// The longest TTL that the store supports, if there is a limit.
         max: Option<Duration>,
     },
-    /// The guard belongs to another store or handle, or others use this lock in another mode.
+    /// The lock guard belongs to another store or handle, the lock is already in use in an incompatible mode, or the
+    /// lock's queue contains a record that kvdb cannot decode.
     InvalidLock,
-    /// The lock is busy: somebody else held it at a `try_lock`, or until the wait was over. See [`Error::is_lock_busy`].
+    /// The lock was busy when you called `try_lock`, or the wait for the lock timed out or was cancelled. See
+    /// [`Error::is_lock_busy`].
     LockTimeout {
-        /// The id of the holder.
+        /// The current holder's id, if known.
         holder: Option<String>,
     },
-    /// This guard no longer holds the lock.
+    /// The lock that the guard or fence refers to is no longer held.
     LockLost,
-    /// The lock was held longer than allowed.
+    /// A lock has been held for longer than its `hold` limit. kvdb passes this error to the fatal callback, but does
+    /// not release the lock.
     LockHoldTimeout,
-    /// The same `LockManager`, or the same handle of hmetcd, holds the lock or waits for it. A busy lock is `LockTimeout`.
+    /// This `LockManager` or hmetcd handle is already holding or waiting for the lock. If the lock has a different
+    /// holder, the error is `LockTimeout` instead.
     LockHeld,
-    /// The store cannot be reached: no server listens there, or the connection broke.
+    /// The store cannot be reached, for example because no server is listening or the connection was lost.
     Unavailable,
     /// The store's cluster has lost its quorum.
     NoQuorum,
     /// The watch was stopped.
     WatchStopped,
-    /// The history that the call needs was compacted.
+    /// The requested history has been discarded by compaction.
     Compacted {
         /// The oldest revision that can still be read.
         oldest: Revision,
     },
-    /// The store has not reached this revision yet.
+    /// The store has not reached the requested revision yet.
     FutureRevision {
         /// The current revision of the store.
         current: Revision,
     },
-    /// The cluster has no member with this name or id.
+    /// The cluster has no member with the given name or id.
     MemberNotFound,
-    /// The directory contains keys.
+    /// The operation requires an empty directory, but the directory contains keys.
     NotEmpty,
     /// The store does not exist, and `create=false` forbids creating it.
     StoreNotFound,
-    /// The file of the store was moved, replaced or removed while it was open. It is not read or written any more.
+    /// The store's file was moved, replaced or removed while it was open. kvdb no longer reads or writes the file.
     StoreGone,
     /// The stored data is corrupt, or another program wrote it.
     Corrupt,
-    /// The disk is full.
+    /// The store has run out of disk space, or has reached its quota or memory limit.
     StorageFull,
     /// Another handle or process has the file open.
     AlreadyOpen,
-    /// Something is larger than the store takes. Nothing was sent.
+    /// A key, value, request or response exceeds a size limit.
+    ///
+    /// kvdb checks the store's [limits](crate::Limits) before sending a request, but the server can also reject it. If
+    /// the response was too large, the store has already processed the request, so check [`Error::retry`].
     TooLarge {
-        /// The limit, in the unit that the message names.
+        /// The limit that was exceeded. The error message gives the unit.
         limit: usize,
     },
-    /// The store does not accept the credentials.
+    /// The store rejected the credentials.
     Unauthenticated,
-    /// The user may not do this.
+    /// The user does not have permission to perform the operation.
     PermissionDenied,
     /// The lease does not exist or has expired.
     LeaseNotFound,
-    /// Others kept writing the same keys until the timeout.
+    /// Concurrent writers kept the call from completing, for example by changing the same keys until it timed out.
     Contention,
-    /// The store did not reply in time, or the awaited condition was not met in time.
+    /// The store did not respond in time, or the condition that you were waiting for was not met in time.
     Timeout,
-    /// A snapshot cannot be written.
+    /// You tried to write to a snapshot, or to a file that was opened with the `copy` option.
     ReadOnly,
-    /// The handle was closed.
+    /// The handle or recipe has been closed, or the runtime that opened the store has shut down.
     Closed,
-    /// A bug in this library, or a failure inside a callback.
+    /// There is a bug in kvdb, or a callback failed.
     Internal,
-    /// An error name of portworx/kvdb that is narrower than a kind. Compare the [`Error`] itself with it: no call fails
-    /// with this kind.
+    /// A portworx/kvdb error name that is more specific than the other kinds.
+    ///
+    /// No call returns this kind, so compare it with the [`Error`] itself rather than with [`Error::kind`].
     Detailed(DetailedError),
-    /// The store may have lost writes, and grants no lock or claim until earlier holders have stopped.
+    /// The store may have lost writes, so it will not grant locks or claims until earlier holders have stopped.
     Recovering {
-        /// How much longer that lasts.
+        /// The time remaining in the recovery delay.
         left: Duration,
     },
 }
 
 impl ErrorKind {
-    /// Returns the kind in plain words, for example as the label of a metric.
+    /// Returns a short description of this kind, suitable for use as a metric label.
     ///
     /// ```
     /// assert_eq!(kvdb::ErrorKind::NotFound.describe(), "key not found");
@@ -232,7 +246,9 @@ impl ErrorKind {
 }
 
 impl Error {
-    /// Makes an error. `message` explains the problem and the next step, without values or secrets.
+    /// Creates an error of the given kind.
+    ///
+    /// `message` should explain the problem and what to do next. It must not contain stored values or secrets.
     #[must_use]
     pub fn new(kind: ErrorKind, message: impl Into<Cow<'static, str>>) -> Self {
         let retry = match kind {
@@ -253,13 +269,13 @@ impl Error {
         }))
     }
 
-    /// Makes an `Unsupported` error that explains what the store cannot do, and what to do instead.
+    /// Creates an `Unsupported` error that explains what the store cannot do and suggests an alternative, if any.
     #[must_use]
     pub fn unsupported(capability: Capabilities) -> Self {
         Self::new(ErrorKind::Unsupported(capability), capability.missing_message())
     }
 
-    /// Makes an `InvalidArgument` error.
+    /// Creates an `InvalidArgument` error.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -277,14 +293,14 @@ impl Error {
         Self::new(ErrorKind::InvalidArgument, message)
     }
 
-    /// Sets whether the call may be repeated.
+    /// Sets whether the failed call can be retried.
     #[must_use]
     pub fn with_retry(mut self, retry: Retry) -> Self {
         self.0.retry = retry;
         self
     }
 
-    /// Sets the error name of portworx/kvdb that this error equals, beside its kind.
+    /// Attaches a portworx/kvdb error name. The error then compares equal to both that name and its own kind.
     #[must_use]
     pub fn with_detail(mut self, detail: DetailedError) -> Self {
         self.0.detail = Some(detail);
@@ -295,50 +311,51 @@ impl Error {
         self.0.detail
     }
 
-    /// Sets the operation, unless there is one already.
+    /// Sets the operation, unless it is already set.
     #[must_use]
     pub fn with_operation(mut self, operation: Operation) -> Self {
         self.0.operation.get_or_insert(operation);
         self
     }
 
-    /// Sets the key, unless there is one already.
+    /// Sets the key, unless it is already set.
     #[must_use]
     pub fn with_key(mut self, key: impl Into<String>) -> Self {
         self.0.key.get_or_insert_with(|| key.into());
         self
     }
 
-    /// Sets the backend, unless there is one already.
+    /// Sets the backend name, unless it is already set.
     #[must_use]
     pub fn with_backend(mut self, backend: &'static str) -> Self {
         self.0.backend.get_or_insert(backend);
         self
     }
 
-    /// Sets the error that caused this one, with the details that few people need.
+    /// Sets the underlying cause of this error. Use it for details that most users do not need.
     ///
-    /// People print an error with all its causes, so the message must not contain the text of the source. If everybody needs
-    /// the cause, such as "Connection refused", put its text into the message and set no source.
+    /// Errors are often printed with their whole chain of causes, so the message must not repeat the source's text. If
+    /// every user needs to see the cause, such as "Connection refused", include it in the message instead.
     #[must_use]
     pub fn with_source(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         self.0.source = Some(source.into());
         self
     }
 
-    /// Returns what went wrong.
+    /// Returns the category of this error.
     #[must_use]
     pub fn kind(&self) -> &ErrorKind {
         &self.0.kind
     }
 
-    /// Returns whether the key does not exist.
+    /// Returns `true` if the kind is [`ErrorKind::NotFound`].
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         self.0.kind == ErrorKind::NotFound
     }
 
-    /// Returns whether a condition did not hold, because somebody else had created or changed the key.
+    /// Returns `true` if a condition failed because another writer had created or changed the key. This covers the
+    /// kinds `AlreadyExists`, `Modified` and `ValueMismatch`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -353,7 +370,7 @@ impl Error {
         matches!(self.0.kind, ErrorKind::AlreadyExists | ErrorKind::Modified | ErrorKind::ValueMismatch)
     }
 
-    /// Returns whether a lock or permit was not free in time: the kind is `LockTimeout`.
+    /// Returns `true` if a lock or semaphore permit could not be acquired in time ([`ErrorKind::LockTimeout`]).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -367,10 +384,13 @@ impl Error {
         matches!(self.0.kind, ErrorKind::LockTimeout { .. })
     }
 
-    /// Returns whether the call may succeed later without any change: the store was unreachable, had no quorum, was too
-    /// slow or in its recovery delay. Reads may then be repeated. Repeat a write only if [`Error::retry`] is `Safe`.
+    /// Returns `true` if the failure is temporary, so the same call may succeed later.
     ///
-    /// A file whose disk has failed is `Unavailable`, too, but that is not transient: the file has to be opened again.
+    /// This covers the kinds `Unavailable`, `NoQuorum`, `Timeout`, `Contention` and `Recovering`. You can always retry
+    /// a read after a transient error, but only retry a write if [`Error::retry`] returns [`Retry::Safe`].
+    ///
+    /// An `Unavailable` error is not transient if it is marked [`Retry::Never`]. For example, after a disk failure you
+    /// have to reopen a file store.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self.0.kind {
@@ -380,7 +400,7 @@ impl Error {
         }
     }
 
-    /// Returns whether the same call may be repeated.
+    /// Returns whether the failed call can be retried.
     #[must_use]
     pub fn retry(&self) -> Retry {
         self.0.retry
@@ -392,7 +412,7 @@ impl Error {
         self.0.operation
     }
 
-    /// Returns the key of the call, relative to the domain.
+    /// Returns the key that the error relates to, if any. The key is relative to the handle's domain.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         self.0.key.as_deref()
@@ -404,7 +424,8 @@ impl Error {
         self.0.backend
     }
 
-    /// Returns the explanation and the next step, without the operation, key and store that `Display` adds.
+    /// Returns the message that explains the problem and what to do next. Unlike the `Display` output, it is not
+    /// prefixed with the operation, key, backend and kind.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.0.message
@@ -457,7 +478,8 @@ fn shown(key: &str) -> String {
     escape(&short(key)).into_owned()
 }
 
-/// Writes `put config/a on redb: key not found: message`. A long key is cut; [`Error::key`] returns all of it.
+/// Formats the error as `put config/a on redb: key not found: message`. Long keys are truncated, but [`Error::key`]
+/// returns the full key.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let inner = &self.0;

@@ -9,8 +9,8 @@ use crate::{Error, Result};
 /// Proof that a lock is held ([contract 8.6](crate::contract#8.6)). A write with a fence fails with `LockLost` if the lock
 /// is no longer held.
 ///
-/// You can give a call several fences, and it succeeds only if all of their locks are held. A wrapper sees them as one
-/// `Fence` in the options of the call.
+/// If you pass several fences to a call, it succeeds only if all of their locks are held. Wrappers see them combined
+/// into a single `Fence` in the call's options.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -38,8 +38,8 @@ impl Fence {
         Self { key, written, token, further: Vec::new() }
     }
 
-    /// Returns the fencing token. Every later holder of the lock has a greater one. If a call has several fences, this is
-    /// the token of the first.
+    /// Returns the fencing token. Every later holder of the lock has a greater token. If this value combines several
+    /// fences, the first fence's token is returned.
     #[must_use]
     pub const fn token(&self) -> Revision {
         self.token
@@ -91,9 +91,9 @@ fn not_a_fence() -> Error {
     Error::invalid("this text is not a fence; pass on what the holder of the lock wrote, unchanged")
 }
 
-/// Writes the fence as text for another process, which parses it and uses it on the same store.
+/// Formats the fence as a string that another process can parse and use on the same store.
 ///
-/// Several fences are written as a JSON array of their texts, which 0.1.4 and earlier reject.
+/// Combined fences are formatted as a JSON array of strings, which kvdb 0.1.4 and earlier reject.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -126,7 +126,7 @@ impl FromStr for Fence {
     }
 }
 
-/// Allows `fenced_by(&fence)`, for several writes.
+/// Allows `fenced_by(&fence)`, so that you can reuse a fence for several writes.
 impl From<&Self> for Fence {
     fn from(fence: &Self) -> Self {
         fence.clone()

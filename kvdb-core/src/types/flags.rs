@@ -5,16 +5,16 @@ use super::{KvPair, Revision};
 use crate::{Error, Result};
 
 bitflags! {
-    /// Flags of `compare_and_set` and `compare_and_delete`. The numbers are those of portworx/kvdb.
+    /// Flags that select what `compare_and_set` and `compare_and_delete` check. The values match portworx/kvdb.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
     pub struct KvFlags: u64 {
         /// The key must exist.
         const PREV_EXISTS = 1;
-        /// The key must have the same created revision as the pair.
+        /// The key's `created_index` must match that of the given pair.
         const CREATED_INDEX = 2;
-        /// The key must have the same modified revision as the pair. 0 means that the key must not exist.
+        /// The key's `modified_index` must match that of the given pair. An index of 0 means the key must not exist.
         const MODIFIED_INDEX = 4;
-        /// Not a condition: write with the TTL of the pair.
+        /// Writes the key with the given pair's TTL. This flag does not add a condition.
         const TTL = 8;
     }
 }
@@ -23,43 +23,45 @@ bitflags! {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// Contains every write that was acknowledged before the read began.
+    /// The result reflects every write that was acknowledged before the read began. This is only guaranteed if the
+    /// store has the `LINEARIZABLE_READS` capability.
     #[default]
     Linearizable,
-    /// May be older. The cheapest read.
+    /// The result may be out of date. This is the cheapest kind of read.
     Stale,
-    /// Linearizable also on a store without LINEARIZABLE_READS. Some stores need an extra write for it.
+    /// The read is linearizable even if the store lacks `LINEARIZABLE_READS`. On some stores, this costs an extra
+    /// write.
     Strict,
 }
 
-/// Conditions on one key. All are checked in the same atomic step as the write ([contract 3.10](crate::contract#3.10)).
+/// Conditions on a single key, which are checked atomically with the write ([contract 3.10](crate::contract#3.10)).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Precondition {
     /// The key must exist (`true`) or must not exist (`false`).
     pub exists: Option<bool>,
-    /// The key must exist and have this created revision.
+    /// The key must exist and have been created at this revision.
     pub created: Option<Revision>,
-    /// The key must exist and have this modified revision.
+    /// The key must exist and have last been written at this revision.
     pub modified: Option<Revision>,
     /// The key must exist and have this value.
     pub value: Option<Bytes>,
 }
 
 impl Precondition {
-    /// No condition.
+    /// Creates an empty precondition, which always holds.
     #[must_use]
     pub const fn none() -> Self {
         Self { exists: None, created: None, modified: None, value: None }
     }
 
-    /// The key must not exist.
+    /// Creates a precondition that holds if the key does not exist.
     #[must_use]
     pub const fn absent() -> Self {
         Self { exists: Some(false), created: None, modified: None, value: None }
     }
 
-    /// The key must exist.
+    /// Creates a precondition that holds if the key exists.
     #[must_use]
     pub const fn present() -> Self {
         Self { exists: Some(true), created: None, modified: None, value: None }
@@ -77,11 +79,12 @@ impl Precondition {
         self.exists.is_some() && self.created.is_none() && self.modified.is_none() && self.value.is_none()
     }
 
-    /// Returns the conditions of `compare_and_set(pair, flags, previous)`. A modified revision of 0 means that the key must
-    /// not exist.
+    /// Builds the precondition for `compare_and_set(pair, flags, previous)`. If `MODIFIED_INDEX` is set and the pair's
+    /// `modified_index` is 0, the key must not exist.
     ///
     /// # Errors
-    /// `InvalidArgument` if no flag (except TTL) and no previous value is given.
+    /// Returns `InvalidArgument` if `previous` is `None` and no flag other than `TTL` is set. It also returns this
+    /// error if you combine `MODIFIED_INDEX` at revision 0 with any other condition.
     pub fn from_flags(pair: &KvPair, flags: KvFlags, previous: Option<Bytes>) -> Result<Self> {
         let mut when = Self { value: previous, ..Self::default() };
         if flags.contains(KvFlags::PREV_EXISTS) {

@@ -6,15 +6,15 @@ use bytes::Bytes;
 
 use crate::key_text;
 
-/// A complete key as a backend stores it: opaque bytes, including the domain.
+/// An absolute key, as stored by a backend. It consists of opaque bytes and includes the domain.
 ///
-/// The engine checks the rules for keys ([contract 1.2](crate::contract#1.2), [1.6](crate::contract#1.6)). A
-/// backend only compares, stores and returns bytes. A clone shares the bytes.
+/// The engine validates keys ([contract 1.2](crate::contract#1.2), [1.6](crate::contract#1.6)), so a backend only needs
+/// to compare, store and return them. Cloning a key does not copy its bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Key(Bytes);
 
 impl Key {
-    /// Makes a key of any bytes.
+    /// Creates a key from arbitrary bytes.
     #[must_use]
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         Self(bytes.into())
@@ -32,7 +32,7 @@ impl Key {
         &self.0
     }
 
-    /// Returns the shared buffer behind the key.
+    /// Consumes the key and returns its underlying buffer.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.0
@@ -75,7 +75,7 @@ impl From<String> for Key {
     }
 }
 
-/// Writes the key as text, see [`key_text`].
+/// Formats the key as text, as described in [`key_text`].
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&key_text::from_bytes(&self.0))
@@ -88,12 +88,12 @@ impl fmt::Debug for Key {
     }
 }
 
-/// A range of complete keys, in the order of their bytes.
+/// A range of absolute keys, in byte order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct KeyRange {
-    /// The first key, or the bound before it.
+    /// The lower bound.
     pub start: Bound<Key>,
-    /// The last key, or the bound after it.
+    /// The upper bound.
     pub end: Bound<Key>,
 }
 
@@ -104,7 +104,7 @@ impl KeyRange {
         Self { start: Bound::Unbounded, end: Bound::Unbounded }
     }
 
-    /// Returns the range of one key.
+    /// Returns a range that contains only `key`.
     #[must_use]
     pub fn single(key: Key) -> Self {
         Self { start: Bound::Included(key.clone()), end: Bound::Included(key) }
@@ -119,7 +119,7 @@ impl KeyRange {
         Self { start: Bound::Included(Key::copy_from(prefix)), end: prefix_end(prefix) }
     }
 
-    /// Returns the key of a range made by [`KeyRange::single`].
+    /// Returns the key if this range has the form that [`KeyRange::single`] creates, or `None` otherwise.
     #[must_use]
     pub fn as_single(&self) -> Option<&Key> {
         match (&self.start, &self.end) {
@@ -128,7 +128,7 @@ impl KeyRange {
         }
     }
 
-    /// Returns the prefix of a range made by [`KeyRange::prefix`].
+    /// Returns the prefix if this range has the form that [`KeyRange::prefix`] creates for a non-empty prefix.
     #[must_use]
     pub fn as_prefix(&self) -> Option<&Key> {
         match &self.start {
@@ -161,7 +161,8 @@ impl KeyRange {
         }
     }
 
-    /// Returns whether no key can be in the range. The ordered maps of the standard library panic for such bounds.
+    /// Returns `true` if the bounds leave no room for a key. Check this before calling `BTreeMap::range`, which can
+    /// panic on such bounds.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         match (&self.start, &self.end) {
@@ -172,7 +173,7 @@ impl KeyRange {
         }
     }
 
-    /// Returns the part of this range after `key`, or before it if `reverse`.
+    /// Returns the part of this range after `key`, or the part before `key` if `reverse` is `true`.
     #[must_use]
     pub fn beyond(&self, key: Key, reverse: bool) -> Self {
         let mut rest = self.clone();
@@ -184,7 +185,7 @@ impl KeyRange {
         rest
     }
 
-    /// Returns this range without the keys that begin with `prefix`: at most two ranges, in order.
+    /// Returns the parts of this range whose keys do not begin with `prefix`. There are at most two, in key order.
     #[must_use]
     pub fn without_prefix(&self, prefix: &[u8]) -> Vec<Self> {
         let hole_start = Key::copy_from(prefix);

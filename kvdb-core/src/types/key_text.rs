@@ -1,12 +1,12 @@
-//! Keys as text: how a key whose bytes are not UTF-8 is a `String`, and how any key is shown on one line.
+//! Functions for representing arbitrary keys as strings, and for printing them on a single line.
 //!
-//! A store's key is bytes, and [`KvPair::key`](crate::KvPair::key) is a `String`. For nearly every key both are the same.
-//! Other programs may have written keys that are not UTF-8. In their text, each byte that is not part of valid UTF-8 is
-//! one private character: `U+10EE00` plus the byte. Such a `String` can be passed to every call
-//! that takes a key, and means exactly the stored key.
+//! Stores treat keys as bytes, whereas [`KvPair::key`](crate::KvPair::key) is a `String`. The two are almost always
+//! identical, but other programs may have written keys that are not valid UTF-8. kvdb represents each invalid byte as
+//! the private-use character `U+10EE00` plus the byte's value. You can pass the resulting string to any call that takes
+//! a key, and it refers to exactly the stored key.
 //!
-//! Do not print such a key as it is, nor one with control characters: [`escape`] shows every key as readable text, and
-//! [`unescape`] reads that text. The command `kvdb` prints and reads keys in the same way.
+//! Do not print a key directly if it may contain invalid bytes or control characters. Use [`escape`] to make it
+//! readable, and [`unescape`] to convert it back. The `kvdb` CLI prints and parses keys in the same way.
 //!
 //! ```
 //! use kvdb_core::key_text;
@@ -33,10 +33,10 @@ const FIRST: u32 = 0x10_ee00;
 /// The first byte in UTF-8 of every character that can stand for a byte.
 pub(crate) const LEAD: u8 = 0xf4;
 
-/// Returns a stored key as text: UTF-8 as it is, one private character for each other byte.
+/// Converts a stored key to a string, replacing each byte that is not valid UTF-8 with a private-use character.
 ///
-/// A key that really holds one of these private characters has its four bytes represented in the same way, so that two
-/// keys never have the same text.
+/// If the key already contains one of these private-use characters, each of that character's four bytes is replaced in
+/// the same way, so different keys never produce the same string.
 #[must_use]
 pub fn from_bytes(key: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(key)
@@ -58,11 +58,11 @@ pub fn from_bytes(key: &[u8]) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
-/// Returns the bytes that a store keeps for a key.
+/// Converts a key to the bytes that the store uses. This is the inverse of [`from_bytes`].
 ///
 /// # Errors
-/// `InvalidArgument` for text that [`from_bytes`] never returns: private characters for bytes that are valid UTF-8
-/// together.
+/// Returns `InvalidArgument` if [`from_bytes`] could not have produced `key`. This happens if its private-use
+/// characters represent bytes that together form valid UTF-8.
 pub fn to_bytes(key: &str) -> Result<Cow<'_, [u8]>> {
     if !key.as_bytes().contains(&LEAD) {
         return Ok(Cow::Borrowed(key.as_bytes()));
@@ -76,7 +76,7 @@ pub fn to_bytes(key: &str) -> Result<Cow<'_, [u8]>> {
     Ok(Cow::Owned(bytes))
 }
 
-/// Cuts a long key for a message, so that the rest of the message can still be read.
+/// Truncates a long key so that a message containing it remains readable.
 ///
 /// ```
 /// use kvdb_core::key_text;
@@ -94,7 +94,7 @@ pub fn short(key: &str) -> Cow<'_, str> {
     Cow::Owned(format!("{start}… ({} bytes)", key.len()))
 }
 
-/// Returns a key as readable text on one line.
+/// Escapes a key so that it can be printed on a single line.
 ///
 /// Control characters and bytes that are not UTF-8 become `\xNN`, with two hexadecimal digits for each byte. A backslash
 /// that would otherwise begin such a sequence becomes `\x5c`. Everything else stays as it is.
@@ -126,9 +126,10 @@ pub fn escape(key: &str) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
-/// Returns a text for a screen: characters that are invisible or change the direction of text become `\xNN`, byte by byte.
+/// Escapes characters that are invisible or change the text direction, replacing each of their bytes with `\xNN`.
 ///
-/// Apply it to the result of [`escape`], or to a line that contains such results. [`unescape`] still returns the key.
+/// Apply this to the output of [`escape`], or to a line containing escaped keys, before showing it on screen.
+/// [`unescape`] can still recover the original key.
 ///
 /// ```
 /// use kvdb_core::key_text::{escape, unescape, visible};
@@ -161,9 +162,9 @@ const fn is_invisible(char: char) -> bool {
         | '\u{1d173}'..='\u{1d17a}' | '\u{e0000}'..='\u{e0fff}')
 }
 
-/// Returns the key that [`escape`] shows as `text`.
+/// Converts escaped text back to a key. This is the inverse of [`escape`].
 ///
-/// Each `\xNN` is a byte; every other backslash is a backslash.
+/// Each `\xNN` sequence is decoded as one byte. All other backslashes are left unchanged.
 #[must_use]
 pub fn unescape(text: &str) -> Cow<'_, str> {
     if !text.contains("\\x") && !text.as_bytes().contains(&LEAD) {

@@ -3,18 +3,18 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The id of a lease: a 64-bit number, on Consul a text.
+/// Identifies a [`Lease`]. The id is a string on Consul and a 64-bit integer on the other stores.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum LeaseId {
-    /// A number (memory, redb, etcd, ZooKeeper).
+    /// A numeric id, as used by the in-memory store, redb, etcd, ZooKeeper, Redis and PostgreSQL.
     Number(i64),
-    /// A text (Consul).
+    /// A string id, as used by Consul.
     Text(Arc<str>),
 }
 
 impl LeaseId {
-    /// Returns the number, if the id is one.
+    /// Returns the numeric id, or `None` if the id is a string.
     #[must_use]
     pub const fn number(&self) -> Option<i64> {
         match self {
@@ -30,7 +30,7 @@ impl From<i64> for LeaseId {
     }
 }
 
-/// Writes a number in hexadecimal, as the tools of etcd do.
+/// Formats numeric ids in hexadecimal, as etcd's tools do. String ids are written unchanged.
 impl fmt::Display for LeaseId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -40,7 +40,7 @@ impl fmt::Display for LeaseId {
     }
 }
 
-/// Reads the output of `Display`: up to 16 hexadecimal digits are a number, anything else is text.
+/// Parses the output of `Display`. Up to 16 hexadecimal digits yield a numeric id, and anything else a string id.
 impl std::str::FromStr for LeaseId {
     type Err = std::convert::Infallible;
 
@@ -52,10 +52,13 @@ impl std::str::FromStr for LeaseId {
     }
 }
 
-/// A granted lease: keys that are attached to it are deleted when it ends.
+/// A lease granted by the store. When it expires or is revoked, all keys attached to it are deleted.
 ///
-/// It ends after its time to live unless [`KvdbExt::keep_alive`](crate::KvdbExt::keep_alive) is called. Pass a lease
-/// wherever a lease id is expected.
+/// Use a lease for keys that should disappear if your process dies. The lease expires after its time to live (TTL)
+/// unless you renew it with [`KvdbExt::keep_alive`](crate::KvdbExt::keep_alive). Dropping this value does not revoke
+/// the lease.
+///
+/// `Lease` dereferences to [`LeaseId`], so you can pass `&lease` wherever a `&LeaseId` is expected.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -69,14 +72,14 @@ impl std::str::FromStr for LeaseId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Lease {
-    /// Its id.
+    /// The lease's id.
     pub id: LeaseId,
-    /// The granted time to live.
+    /// The time to live that the store granted.
     pub ttl: Duration,
 }
 
 impl Lease {
-    /// Makes a lease of the values that the store granted.
+    /// Creates a `Lease` from an id and TTL that the store has already granted. Does not contact the store.
     #[must_use]
     pub const fn new(id: LeaseId, ttl: Duration) -> Self {
         Self { id, ttl }
@@ -96,11 +99,12 @@ impl Deref for Lease {
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct LeaseInfo {
-    /// The granted time to live.
+    /// The time to live that the store granted.
     pub granted: Duration,
     /// The remaining time to live.
     pub remaining: Duration,
-    /// The attached keys, sorted. A backend returns complete keys, a `Kvdb` keys relative to its domain.
+    /// The keys attached to the lease, in sorted order. A `Kvdb` returns them relative to its domain, whereas a backend
+    /// returns absolute keys.
     pub keys: Vec<String>,
 }
 

@@ -1,33 +1,35 @@
 use std::time::Duration;
 
-/// The limits of a store. Larger requests are refused before anything is sent.
+/// A store's limits on request size and time to live (TTL). kvdb rejects oversized requests before sending them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The longest key in bytes, including the domain.
+    /// The maximum key length in bytes, including the domain.
     pub key_bytes: usize,
-    /// The longest value in bytes.
+    /// The maximum value size in bytes.
     pub value_bytes: usize,
-    /// The most conditions and writes of one transaction.
+    /// The maximum combined number of conditions and operations in a transaction.
     pub batch_ops: usize,
-    /// The most bytes of one transaction: all its keys and values.
+    /// The maximum total size of a transaction's keys and values, in bytes.
     pub batch_bytes: usize,
-    /// The most leases of one transaction.
+    /// The maximum number of leases that a transaction can attach keys to.
     pub leases_per_batch: usize,
-    /// Whether `ttl_min` and `ttl_max` come from the store. `false` if its servers were not asked yet, for example because
-    /// they could not be reached. Then both are a guess, and the store itself refuses a wrong TTL.
+    /// Whether `ttl_min` and `ttl_max` were reported by the store. This is `false` if kvdb has not queried the servers
+    /// yet, for example because they were unreachable. In that case, both bounds are estimates, and the store itself
+    /// rejects an unsupported TTL.
     pub ttl_known: bool,
     /// The shortest TTL.
     pub ttl_min: Duration,
     /// The longest TTL, if there is a limit.
     pub ttl_max: Option<Duration>,
-    /// A TTL is rounded up to a multiple of this.
+    /// TTLs are rounded up to a multiple of this duration.
     pub ttl_granularity: Duration,
-    /// How long after its TTL a key may still be visible.
+    /// How long a key may remain visible after its TTL has elapsed.
     pub ttl_slack: Duration,
 }
 
 impl Limits {
-    /// Returns the TTL nearest to `wanted` that the store grants: for apps that run on several stores.
+    /// Clamps `wanted` to the range of TTLs that the store supports. Use this if your application runs on several kinds
+    /// of store.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

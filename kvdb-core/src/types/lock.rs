@@ -8,18 +8,20 @@ use serde::{Deserialize, Serialize};
 use super::Revision;
 use crate::{Capabilities, Error, ErrorKind, Result};
 
-/// Whether several can hold a lock at the same time. Everyone who uses a lock name must use the same kind:
-/// `Exclusive` and `Shared` work together, `Permits` only with the same number.
+/// Controls how many holders a lock can have at the same time.
+///
+/// All users of a lock name must use compatible modes. `Exclusive` and `Shared` are compatible with each other, whereas
+/// `Permits` is only compatible with the same number of permits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum LockMode {
-    /// One holder at a time: waits for all earlier waiters and holders. A writer, or a plain lock.
+    /// Allows one holder at a time, like a mutex or write lock. Waits for all earlier holders and waiters.
     #[default]
     Exclusive,
-    /// Many holders at a time: waits only for earlier `Exclusive` ones. A reader.
+    /// Allows many holders at a time, like a read lock. Waits only for earlier `Exclusive` holders and waiters.
     Shared,
-    /// At most this many holders at a time. A semaphore.
+    /// Allows up to the given number of holders at a time, like a semaphore.
     Permits(NonZeroU32),
 }
 
@@ -47,10 +49,10 @@ impl LockMode {
     }
 }
 
-/// How locks are stored. It decides which other programs a lock excludes: all of them need the same layout.
+/// The format in which locks are stored. Programs must use the same layout to exclude each other.
 ///
-/// Set it for all locks of a handle with the option `lock_layout`, or for one lock with
-/// [`layout`](crate::builders::Lock::layout).
+/// Use the `lock_layout` option to set the layout for all of a handle's locks, or
+/// [`layout`](crate::builders::Lock::layout) to set it for a single lock.
 ///
 /// ```
 /// use kvdb::prelude::*;
@@ -67,19 +69,22 @@ impl LockMode {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum LockLayout {
-    /// The layout of kvdb, on every store. A lock name is never a data key.
+    /// kvdb's own layout, which works on every store. Lock names never collide with data keys.
     #[default]
     Kvdb,
-    /// The layout of etcd's own clients, on etcd: `etcdctl lock`, `etcdctl elect`, and `Mutex` and `Election` of the Go
-    /// package `concurrency`. The lock consists of the keys below `<domain>/<name>/`. They are visible as data, and a data
-    /// key there blocks the lock, as it does for the other clients.
+    /// The layout used by `etcdctl lock`, `etcdctl elect`, and the `Mutex` and `Election` types in etcd's Go
+    /// `concurrency` package. It is only available on etcd.
+    ///
+    /// The lock consists of the keys under `<domain>/<name>/`, which are visible as ordinary data. Any data key under
+    /// that prefix blocks the lock, just as it does for etcd's own clients.
     Etcd,
-    /// The layout of kvdb, plus the key that the Go library portworx/kvdb uses for its lock. On etcd and Consul.
+    /// kvdb's own layout, plus the lock key that the Go library portworx/kvdb uses. It is only available on etcd and
+    /// Consul.
     Portworx,
 }
 
 impl LockLayout {
-    /// Returns the value of the option `lock_layout` for it.
+    /// Returns this layout's name, as used in the `lock_layout` option.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -135,27 +140,28 @@ impl LockPurpose {
     }
 }
 
-/// A lock, election or semaphore that somebody holds or waits for, or that a lock delay keeps closed.
+/// The state of a lock, election or semaphore that has holders or waiters, or is blocked by a lock delay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockState {
-    /// Its name.
+    /// The lock's name.
     pub name: String,
-    /// The holders. The list is empty while the first waiter waits for Consul's lock delay.
+    /// The current holders. This is empty while the first waiter is waiting for Consul's lock delay to end.
     pub holders: Vec<LockHolder>,
-    /// The waiters, in queue order. A waiter keeps its token when it gets the lock.
+    /// The waiters, in queue order. A waiter keeps its fencing token when it acquires the lock.
     pub waiters: Vec<LockHolder>,
-    /// Former holders and waiters whose lease has ended. They keep their places until Consul's lock delay is over, for at
-    /// most 60 s. Their values are gone, and they cannot be broken.
+    /// Former holders and waiters whose leases have ended. They keep their queue positions until Consul's lock delay is
+    /// over, which takes at most 60 seconds. Their values are no longer available, and breaking the lock does not
+    /// remove these entries.
     pub delayed: Vec<LockHolder>,
 }
 
 impl LockState {
-    /// Returns `semaphore`, `shared`, `election`, `lock`, `worker` for the idle workers of a queue, or `shard` for the locks
-    /// of [`Shards`](crate::recipes::Shards).
+    /// Returns what the lock is used for: `semaphore`, `shared`, `election`, `lock`, `worker` (a queue's idle workers)
+    /// or `shard` (a lock that belongs to [`Shards`](crate::recipes::Shards)).
     ///
-    /// Older versions and the layout `etcd` do not store the kind. There, a lock whose holder has a value is an `election`,
-    /// and idle workers are a `lock`.
+    /// Older versions of kvdb and the `etcd` layout do not store the kind. In those cases, a lock is reported as
+    /// `election` if its holder has a value, and idle workers are reported as `lock`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self.holders.first().or(self.waiters.first()).or(self.delayed.first()) {
@@ -169,19 +175,23 @@ impl LockState {
     }
 }
 
-/// The holder of a lock. If there are several, the one that came first.
+/// Information about a lock's holder or waiter.
+///
+/// If a lock has several holders, methods that return a single holder return the earliest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockHolder {
-    /// The id that the holder chose. For another program without an id, its lease, such as `lease 694d81417ab3f30a`.
+    /// The id that the holder chose. If the holder is another program that stores no id, this names its lease instead,
+    /// as in `lease 694d81417ab3f30a`.
     pub id: String,
-    /// When the holder asked for the lock, by the holder's clock. `None` for other programs, which do not store it.
+    /// When the holder requested the lock, according to its own clock. This is `None` for other programs, which do not
+    /// store the time.
     pub since: Option<SystemTime>,
-    /// Its fencing token.
+    /// The holder's fencing token.
     pub token: Revision,
-    /// How it took the lock.
+    /// The mode in which the holder requested the lock.
     pub mode: LockMode,
-    /// A value that the holder shows to others, see [`builders::Lock::value`](crate::builders::Lock::value).
+    /// The value that the holder published with [`builders::Lock::value`](crate::builders::Lock::value).
     pub value: Bytes,
     pub(crate) purpose: LockPurpose,
 }

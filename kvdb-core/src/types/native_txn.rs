@@ -4,32 +4,36 @@ use bytes::Bytes;
 
 use super::{Comparison, Entry, Guard, Key, KeyRange, LeaseId, Op, OpResult, Page, Revision, Scan};
 
-/// A transaction that the store evaluates itself, in one step. Branches may contain transactions. Operations run in order
-/// and see earlier writes. One run writes each key at most once.
+/// A transaction that the store itself evaluates in one atomic step.
+///
+/// Operations run in order and see the transaction's earlier writes. Branches may contain nested transactions. Each
+/// execution may write a key at most once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NativeTxn {
     /// The conditions.
     pub compares: Vec<NativeCompare>,
-    /// The operations if all conditions hold.
+    /// The operations to run if all conditions hold.
     pub then: Vec<NativeOp>,
-    /// The operations if a condition does not hold.
+    /// The operations to run if any condition fails.
     pub otherwise: Vec<NativeOp>,
 }
 
-/// A condition on every key of a range. An empty range compares like a key with revision and version 0 and without a
-/// lease; a condition on its value does not hold.
+/// A condition that must hold for every key in a range.
+///
+/// If the range contains no keys, it is treated as a key with revision 0, version 0 and no lease, and any comparison of
+/// its value fails.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NativeCompare {
-    /// The keys.
+    /// The keys to check.
     pub range: KeyRange,
-    /// How the found data is compared with that of the subject.
+    /// The comparison operator. The stored data is its left operand, and `subject` is its right operand.
     pub comparison: Comparison,
-    /// The data to compare.
+    /// The property to check, and the value to compare it with.
     pub subject: NativeSubject,
 }
 
 impl NativeCompare {
-    /// Whether the condition holds for one key of the range. `None`: the range has no keys.
+    /// Returns whether the condition holds for one entry in the range. Pass `None` if the range contains no keys.
     #[must_use]
     pub fn holds(&self, entry: Option<&Entry>) -> bool {
         let revision = |of: fn(&Entry) -> Revision| entry.map_or(Revision::ZERO, of);
@@ -70,12 +74,12 @@ impl From<&Guard> for NativeCompare {
     }
 }
 
-/// The data that a condition compares, and the value to compare it with.
+/// The property of a key that a [`NativeCompare`] checks, and the value to compare it with.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum NativeSubject {
     /// The value.
     Value(Bytes),
-    /// The created revision.
+    /// The revision at which the key was created.
     Created(Revision),
     /// The revision of the last write.
     Modified(Revision),
@@ -85,21 +89,21 @@ pub enum NativeSubject {
     Lease(Option<LeaseId>),
 }
 
-/// One operation of a branch.
+/// An operation in a branch of a [`NativeTxn`].
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum NativeOp {
-    /// Writes as a batch does.
+    /// Performs a write, with the same behaviour as in a batch.
     Write(Op),
-    /// Writes a key and keeps its value or its lease. If the key does not exist, the result is `NotFound` and nothing is
-    /// written.
+    /// Writes a key while keeping its current value or lease. If the key does not exist, the operation fails with
+    /// `NotFound` and nothing is written.
     PutKeeping {
         /// The key.
         key: Key,
         /// The value. `None` keeps the current one.
         value: Option<Bytes>,
-        /// The change of the lease.
+        /// Whether to keep or replace the key's lease.
         lease: LeaseChange,
-        /// Returns the entry before the write, too.
+        /// Whether to also return the entry as it was before the write.
         previous: bool,
     },
     /// Reads a key.
@@ -107,11 +111,11 @@ pub enum NativeOp {
         /// The key.
         key: Key,
     },
-    /// Reads a range, in one page.
+    /// Reads a range and returns it as a single page.
     List {
         /// The range.
         range: KeyRange,
-        /// How to list. Pages do not apply.
+        /// The listing options. The page size is ignored.
         scan: Scan,
     },
     /// Runs a nested transaction.
@@ -121,7 +125,7 @@ pub enum NativeOp {
 /// What a [`NativeOp::PutKeeping`] does to the key's lease.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum LeaseChange {
-    /// Attaches the key to this lease, or to none.
+    /// Attaches the key to the given lease. `None` detaches the key from its current lease.
     Set(Option<LeaseId>),
     /// Keeps the lease.
     Keep,
@@ -130,9 +134,9 @@ pub enum LeaseChange {
 /// The result of a native transaction.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NativeReply {
-    /// `true` if the branch `then` ran.
+    /// `true` if the `then` branch ran.
     pub succeeded: bool,
-    /// The revision of the writes. Without writes, the current revision of the store.
+    /// The revision at which the writes were committed, or the store's current revision if there were none.
     pub revision: Revision,
     /// One result for each operation of the branch that ran.
     pub results: Vec<NativeResult>,

@@ -1,6 +1,6 @@
 use std::fmt;
 
-/// The operation of a call, as errors and logs name it.
+/// The type of operation that a call performs, as reported in errors and logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Operation {
@@ -10,27 +10,27 @@ pub enum Operation {
     Get,
     /// Listing keys.
     List,
-    /// Writing a key without a condition.
+    /// Writing a key unconditionally.
     Put,
     /// Writing a key that must not exist.
     Create,
     /// Writing a key that must exist.
     Update,
-    /// Writing a key under conditions.
+    /// Writing a key if its preconditions hold.
     CompareAndSet,
-    /// Deleting a key without a condition.
+    /// Deleting a key unconditionally.
     Delete,
-    /// Deleting a key under conditions.
+    /// Deleting a key if its preconditions hold.
     CompareAndDelete,
     /// Deleting a directory or range.
     DeleteTree,
-    /// A transaction.
+    /// Running a transaction.
     Txn,
     /// Taking a snapshot.
     Snapshot,
     /// Watching keys.
     Watch,
-    /// Taking a lock.
+    /// Acquiring a lock.
     Lock,
     /// Releasing a lock.
     Unlock,

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use super::{LeaseId, Revision};
 use crate::{Error, ErrorKind, Result};
 
-/// What happened to a pair. The numbers are those of portworx/kvdb.
+/// The action that produced a [`KvPair`]. The numbers in parentheses match those in portworx/kvdb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum KvAction {
@@ -20,7 +20,7 @@ pub enum KvAction {
     Delete,
     /// The key was deleted because its lease expired (16).
     Expire,
-    /// Unknown (32).
+    /// The action is unknown (32).
     Unknown,
 }
 
@@ -38,7 +38,7 @@ impl KvAction {
         }
     }
 
-    /// Returns the action with this number in portworx/kvdb. Other numbers return [`KvAction::Unknown`].
+    /// Converts a portworx/kvdb action number. Returns [`KvAction::Unknown`] if the number is not recognized.
     #[must_use]
     pub const fn from_number(number: u32) -> Self {
         match number {
@@ -52,7 +52,7 @@ impl KvAction {
     }
 }
 
-/// A key with its value and its revisions ([contract 2.2](crate::contract#2.2)).
+/// A key, its value and its metadata, as returned by reads, writes and watches ([contract 2.2](crate::contract#2.2)).
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -66,30 +66,35 @@ impl KvAction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KvPair {
-    /// The key, relative to the domain of the handle.
+    /// The key, relative to the handle's domain (its key prefix).
     pub key: String,
-    /// The value. A clone shares the bytes.
+    /// The value. Cloning it does not copy the bytes.
     pub value: Bytes,
     /// What happened to the key.
     pub action: KvAction,
-    /// The granted time to live. A read returns it only where it costs nothing.
+    /// The time to live (TTL) that the store granted.
+    ///
+    /// Reads only report the TTL if it is available at no extra cost, so a key may expire even if this is `None`.
     pub ttl: Option<Duration>,
-    /// The lease the key is attached to.
+    /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,
     /// The revision at which the key was created. It changes when the key is deleted and created again.
     pub created_index: Revision,
-    /// The revision of the last write. For a deleted pair, the revision of the deletion.
+    /// The revision at which the key was last written. For a deleted pair, this is the revision of the deletion.
     pub modified_index: Revision,
-    /// 1 for a new key, and 1 more after each write. `None` if the store does not count (KEY_VERSION).
+    /// The key's version, which starts at 1 and increases by 1 with each write. This is `None` if the store lacks the
+    /// `KEY_VERSION` capability.
     pub version: Option<u64>,
-    /// A revision R: the result contains every write to the requested keys at or below R.
+    /// The revision as of which this result is current. The result reflects every write to the requested keys up to and
+    /// including this revision.
     pub kvdb_index: Revision,
-    /// The pair before this write or deletion, if it was requested.
+    /// The pair as it was before this write or deletion, if you requested it and the key existed.
     pub previous: Option<Box<KvPair>>,
 }
 
 impl KvPair {
-    /// Makes a pair with a key and a value. Everything else is unknown.
+    /// Creates a pair from a key and a value. Its action is `Unknown`, its revisions are zero, and its optional fields
+    /// are `None`.
     #[must_use]
     pub fn new(key: impl Into<String>, value: impl Into<Bytes>) -> Self {
         Self {
@@ -106,10 +111,11 @@ impl KvPair {
         }
     }
 
-    /// Decodes the value as JSON. Skips a byte order mark of UTF-8, which editors on Windows write.
+    /// Decodes the value as JSON, ignoring the UTF-8 byte order mark that some Windows editors add.
     ///
     /// # Errors
-    /// `Serialization` with the key. The message names the field and the expected type, but no part of the value.
+    /// Returns [`ErrorKind::Serialization`] if the value is not valid JSON or does not match `T`. The error identifies
+    /// the key, the field and the expected type. It can quote field names and map keys, but not their values.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -122,7 +128,7 @@ impl KvPair {
         from_json(&self.value, &self.key)
     }
 
-    /// Returns the value as text, if it is UTF-8.
+    /// Returns the value as a string, or `None` if it is not valid UTF-8.
     #[must_use]
     pub fn text(&self) -> Option<&str> {
         std::str::from_utf8(&self.value).ok()
@@ -144,7 +150,7 @@ pub(crate) fn from_json<T: DeserializeOwned>(value: &[u8], key: &str) -> Result<
 macro_rules! reads_value {
     ($type:ty, $value:ident, $name:ident) => {
         impl $type {
-            /// Returns the value as text, if it is UTF-8.
+            /// Returns the value as a string, or `None` if it is not valid UTF-8.
             #[must_use]
             pub fn text(&self) -> Option<&str> {
                 std::str::from_utf8(&self.$value).ok()
@@ -153,7 +159,8 @@ macro_rules! reads_value {
             /// Decodes the value as JSON.
             ///
             /// # Errors
-            /// `Serialization`, as [`KvPair::json`](crate::KvPair::json).
+            /// Returns a `Serialization` error if the value is not valid JSON or does not match `T`. See
+            /// [`KvPair::json`](crate::KvPair::json) for details.
             pub fn json<T: serde::de::DeserializeOwned>(&self) -> crate::Result<T> {
                 crate::types::from_json(&self.$value, &self.$name)
             }

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 
-/// The number of a write. It counts for the whole store, rises with every write and survives restarts.
+/// A store-wide sequence number that increases with every write and persists across restarts.
 ///
-/// An empty store in memory or in a file is at revision 1. No write has revision 0 ([contract 2.1](crate::contract#2.1)):
-/// as a start, 0 means "before everything".
+/// An empty in-memory or file store is at revision 1. No write has revision 0 ([contract 2.1](crate::contract#2.1)), so
+/// you can use 0 as a starting point that precedes all writes.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -26,24 +26,24 @@ use super::Error;
 pub struct Revision(u64);
 
 impl Revision {
-    /// Before every write. As a start it means all history that the store still has.
+    /// The revision that precedes every write. As a starting point, it selects all history that the store retains.
     pub const ZERO: Self = Self(0);
     /// The greatest revision.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// Makes a revision of the store's number.
+    /// Creates a revision from the store's raw revision number.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self(number)
     }
 
-    /// Returns the store's number.
+    /// Returns the raw revision number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// Returns the next revision; after [`Revision::MAX`] the same one.
+    /// Returns the next revision, saturating at [`Revision::MAX`].
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))

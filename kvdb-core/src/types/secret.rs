@@ -8,7 +8,7 @@ use crate::{Error, ErrorKind, Result};
 /// The most bytes of a secret's file. A device or a wrong path must not fill the memory.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// A text that is never shown by `Debug`, logs or errors.
+/// A string, such as a password or token, that never appears in `Debug` output, logs or errors.
 ///
 /// ```
 /// let password = kvdb::Secret::new("hunter2");
@@ -20,7 +20,7 @@ const MAX_BYTES: u64 = 1 << 20;
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps a text.
+    /// Creates a secret from a string.
     #[must_use]
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
@@ -29,7 +29,7 @@ impl Secret {
     /// Reads a password or token from a file, as [`Secret::from_reader`] does.
     ///
     /// # Errors
-    /// `InvalidConfig` if the file cannot be read, is not text, or has more than 1 MiB.
+    /// Returns [`ErrorKind::InvalidConfig`] if the file cannot be read, is not valid UTF-8 or UTF-16, or exceeds 1 MiB.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self> {
         File::open(&path).and_then(Self::from_reader).map_err(|error| {
             let path = path.as_ref().to_string_lossy();
@@ -38,8 +38,10 @@ impl Secret {
         })
     }
 
-    /// Reads a password or token in UTF-8 or UTF-16. A byte order mark at the start, and line breaks and blank lines at
-    /// the end are ignored. Spaces in the line of the secret belong to it.
+    /// Reads a password or token encoded as UTF-8 or UTF-16.
+    ///
+    /// A leading byte order mark is ignored, as are trailing line breaks and blank lines. Spaces on the same line as
+    /// the secret are treated as part of it.
     ///
     /// ```
     /// let password = kvdb::Secret::from_reader("\u{feff}hunter2\r\n\r\n".as_bytes())?;
@@ -48,7 +50,8 @@ impl Secret {
     /// ```
     ///
     /// # Errors
-    /// The error of `source`. `InvalidData` if the input is not text, or as soon as it has more than 1 MiB.
+    /// Returns any I/O error that occurs while reading `source`. Fails with `InvalidData` if the input is not valid
+    /// UTF-8 or UTF-16, or as soon as more than 1 MiB has been read.
     pub fn from_reader(source: impl Read) -> io::Result<Self> {
         let invalid = |message| io::Error::new(io::ErrorKind::InvalidData, message);
         let mut bytes = Vec::new();
@@ -59,7 +62,7 @@ impl Secret {
         Ok(Self::new(without_blank_end(text.trim_start_matches('\u{feff}'))))
     }
 
-    /// Returns the text.
+    /// Returns the secret in plain text.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0

@@ -1,21 +1,22 @@
 use std::ops::Bound;
 
-/// The keys of a list, a deletion or a watch, relative to the domain of the handle.
+/// Selects the keys to list, delete or watch. Keys are relative to the handle's domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Target<'a> {
     /// One key.
     Key(&'a str),
-    /// A directory: all keys below the prefix, but not the key with the same name. `""` means the whole domain.
+    /// All keys below a directory, excluding the key with the directory's own name. `""` selects the whole domain.
     Tree(&'a str),
-    /// All keys between two bounds, in the order of their bytes.
+    /// All keys between two bounds, in byte order.
     Range(Bound<&'a str>, Bound<&'a str>),
-    /// All keys that begin with this text: `vol` covers `vol`, `vol-1` and `vol/a`. `""` means the whole domain.
+    /// All keys that begin with a string. For example, `vol` matches `vol`, `vol-1` and `vol/a`. `""` selects the whole
+    /// domain.
     TextPrefix(&'a str),
 }
 
 impl Target<'_> {
-    /// Returns the key, the prefix, or the start of a range, for messages.
+    /// Returns the key, the prefix or the start of the range, for use in messages.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {

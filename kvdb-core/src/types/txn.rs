@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{Fence, Key, KvPair, LeaseId, Revision, Target};
 use crate::{Error, ErrorKind, Operation, Result};
 
-/// How two things are compared. Values are compared by their bytes.
+/// A comparison operator for transaction conditions. Values are compared byte by byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Comparison {
@@ -23,7 +23,7 @@ pub enum Comparison {
 }
 
 impl Comparison {
-    /// Returns whether the comparison of `found` with `wanted` holds.
+    /// Applies the operator, with `found` on the left and `wanted` on the right.
     #[must_use]
     pub fn holds<T: Ord + ?Sized>(self, found: &T, wanted: &T) -> bool {
         match self {
@@ -35,29 +35,30 @@ impl Comparison {
     }
 }
 
-/// A condition of a transaction. The functions in [`txn`](crate::txn) make one: `txn::value("a").eq("1")`.
+/// A condition in a transaction. Create one with the functions in [`txn`](crate::txn), as in `txn::value("a").eq("1")`.
 ///
-/// A key that does not exist compares as on etcd: with revision 0, version 0 and no lease. A comparison of its value does
-/// not hold, not even `!=` ([contract 4.2](crate::contract#4.2)).
+/// As on etcd, a missing key is treated as having revision 0, version 0 and no lease. Any comparison of its value
+/// fails, even `!=` ([contract 4.2](crate::contract#4.2)).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Compare {
     /// The key exists (`true`) or does not exist (`false`).
     Exists(String, bool),
-    /// The value of the key.
+    /// Compares the key's value.
     Value(String, Comparison, Bytes),
-    /// The revision at which the key was created.
+    /// Compares the revision at which the key was created.
     Created(String, Comparison, Revision),
-    /// The revision of the last write to the key.
+    /// Compares the revision at which the key was last written.
     Modified(String, Comparison, Revision),
-    /// The number of writes since the key was created (KEY_VERSION).
+    /// Compares the key's version, which counts its writes since creation. Requires the `KEY_VERSION` capability.
     Version(String, Comparison, u64),
-    /// The lease of the key, or none. Only with `=` and `!=`.
+    /// Compares the key's lease, where `None` means no lease. Only `=` and `!=` are supported.
     Lease(String, Comparison, Option<LeaseId>),
-    /// The lock of this fence is still held. Pass a [`Fence`] to `when`. To fail with `LockLost` if it is not, use
-    /// `fenced_by` instead.
+    /// The fence's lock is still held. To add this condition, pass a [`Fence`] to `when`. If you want the transaction
+    /// to fail with `LockLost` when the lock has been lost, use `fenced_by` instead.
     Held(Fence),
-    /// No key below this directory was written after this revision (NATIVE_TXN). Deletions do not count.
+    /// No key in the given directory was written after the given revision. Deletions do not count as writes.
+    /// Requires the `NATIVE_TXN` capability.
     UnwrittenSince(String, Revision),
 }
 
@@ -67,7 +68,7 @@ impl From<Fence> for Compare {
     }
 }
 
-/// An operation of a transaction. The functions in [`txn`](crate::txn) make one: `txn::put("a", "1")`.
+/// An operation in a transaction. Create one with the functions in [`txn`](crate::txn), as in `txn::put("a", "1")`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TxnOp {
@@ -77,24 +78,24 @@ pub enum TxnOp {
         key: String,
         /// The value.
         value: Bytes,
-        /// Deletes the key after this time. Cannot be combined with `lease`.
+        /// The time to live, after which the key is deleted. Cannot be combined with `lease`.
         ttl: Option<Duration>,
         /// Attaches the key to this lease.
         lease: Option<LeaseId>,
     },
-    /// Deletes a key. It is Ok if it does not exist.
+    /// Deletes a key. Succeeds even if the key does not exist.
     Delete {
         /// The key.
         key: String,
     },
-    /// Reads a key. It sees earlier writes of the same transaction.
+    /// Reads a key. The read sees earlier writes in the same transaction.
     Get {
         /// The key.
         key: String,
     },
-    /// Reads all keys of a span in one reply (NATIVE_TXN).
+    /// Reads all keys in a span, in a single response. Requires the `NATIVE_TXN` capability.
     List(Span),
-    /// Deletes all keys of a span (NATIVE_TXN). The branch must not write one of them, too.
+    /// Deletes all keys in a span. The same branch must not write any of them. Requires the `NATIVE_TXN` capability.
     DeleteAll(Span),
     /// Runs a transaction with conditions of its own, which fail alone (NATIVE_TXN). Its deletions return no pairs.
     #[doc(hidden)] // For the batches of a queue.
@@ -102,13 +103,14 @@ pub enum TxnOp {
     Nested(Box<Txn>),
 }
 
-/// Several keys in a transaction.
+/// A range of keys to list or delete in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Span {
-    /// All keys that begin with this text. End it with a slash for a directory.
+    /// All keys that begin with the given prefix. To select a directory, end the prefix with a slash.
     TextPrefix(String),
-    /// All keys from the first one up to the second one, which is not included. `None` means up to the end of the domain.
+    /// All keys from a start key (inclusive) to an end key (exclusive). If the end is `None`, the range extends to the
+    /// end of the domain.
     Range(String, Option<String>),
 }
 
@@ -150,7 +152,7 @@ impl TxnOp {
         !matches!(self, Self::Get { .. } | Self::List(_))
     }
 
-    /// Deletes the key of a put after this time. Has no effect on other operations.
+    /// Sets a put's time to live, after which the key is deleted. Has no effect on other operations.
     #[must_use]
     pub fn ttl(mut self, after: Duration) -> Self {
         if let Self::Put { ttl, .. } = &mut self {
@@ -169,24 +171,25 @@ impl TxnOp {
     }
 }
 
-/// A transaction: runs `then` if all conditions hold, else `otherwise`, in one atomic step. Apps use
-/// [`KvdbExt::txn`](crate::KvdbExt::txn).
+/// A transaction that atomically checks its conditions and runs either `then` or `otherwise`.
+///
+/// Most applications build transactions with [`KvdbExt::txn`](crate::KvdbExt::txn).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Txn {
     /// The conditions.
     pub when: Vec<Compare>,
-    /// The operations if all conditions hold.
+    /// The operations to run if all conditions hold.
     pub then: Vec<TxnOp>,
-    /// The operations if a condition does not hold.
+    /// The operations to run if any condition fails.
     pub otherwise: Vec<TxnOp>,
-    /// The lock that must still be held. If it was lost, nothing runs, and the error is `LockLost`.
+    /// A lock that must still be held. If it has been lost, neither branch runs and the call fails with `LockLost`.
     pub fence: Option<Fence>,
-    /// A note of a recipe that is written together with `then`.
+    /// A recipe's internal record, which is written atomically with the `then` branch.
     pub note: Option<Note>,
 }
 
-/// A record that a recipe keeps in the store. Users do not see it.
+/// An internal record that a recipe keeps in the store, hidden from applications.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     /// The key, from [`Engine::note_key`](crate::recipes::Engine::note_key).
@@ -195,8 +198,10 @@ pub struct Note {
     pub value: Bytes,
 }
 
-/// The result of a transaction. It is Ok also if a condition did not hold: read `succeeded`, or call
-/// [`TxnReply::or_err`].
+/// The result of a transaction.
+///
+/// A transaction returns `Ok` even if a condition failed. Check `succeeded`, or call [`TxnReply::or_err`] to turn a
+/// failed condition into an error.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -212,7 +217,7 @@ pub struct Note {
 pub struct TxnReply {
     /// `true` if all conditions held and `then` ran.
     pub succeeded: bool,
-    /// The revision of its writes. Without writes, the revision that it read.
+    /// The revision at which the transaction committed its writes, or at which it read if it wrote nothing.
     pub revision: Revision,
     /// One result for each operation of the branch that ran.
     pub results: Vec<TxnResult>,
@@ -231,7 +236,8 @@ impl TxnReply {
     /// ```
     ///
     /// # Errors
-    /// `Modified` if a condition did not hold.
+    /// Returns [`ErrorKind::Modified`] if any condition failed. In that case, the `otherwise` branch has already run,
+    /// and its results are discarded.
     pub fn or_err(self) -> Result<Vec<TxnResult>> {
         if self.succeeded {
             return Ok(self.results);
@@ -245,13 +251,13 @@ impl TxnReply {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TxnResult {
-    /// The pair as this write left it.
+    /// The pair as it was immediately after the write.
     Put(KvPair),
     /// The deleted pair, if the key existed.
     Deleted(Option<KvPair>),
     /// The pair, if the key exists.
     Get(Option<KvPair>),
-    /// The pairs of a span, sorted by key.
+    /// The pairs in the span, sorted by key.
     List(Vec<KvPair>),
     /// The number of keys that were deleted in a span.
     DeletedAll(u64),

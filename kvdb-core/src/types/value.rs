@@ -9,7 +9,9 @@ pub(crate) fn to_json<T: serde::Serialize + ?Sized>(value: &T) -> Result<Bytes> 
     serde_json::to_vec(value).map(Bytes::from).map_err(invalid)
 }
 
-/// Something that can be stored without encoding: text or bytes. Borrowed values are copied once, owned ones are moved.
+/// A string or byte sequence that can be stored as a value without encoding.
+///
+/// Owned buffers are moved, and a `&Bytes` shares its buffer. Arrays and other borrowed values are copied once.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

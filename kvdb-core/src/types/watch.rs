@@ -7,32 +7,34 @@ use futures_core::stream::BoxStream;
 use super::{Entry, Key, KeyRange, KvPair, Revision};
 use crate::Result;
 
-/// The watch that a backend is to start.
+/// The parameters for starting a watch on a backend.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct WatchSpec {
-    /// The keys.
+    /// The keys to watch.
     pub range: KeyRange,
-    /// Starts after this revision (exclusive). `None`: starts now.
+    /// The revision after which the watch starts (exclusive). If `None`, the watch starts at the current revision.
     pub after: Option<Revision>,
-    /// Every change has the entry before it, too.
+    /// Whether each change should include the key's previous entry.
     pub previous: bool,
 }
 
 impl WatchSpec {
-    /// Makes a watch of `range` that starts after a revision, or now.
+    /// Creates the parameters for watching `range`, starting after the given revision, or now if `after` is `None`.
     #[must_use]
     pub const fn new(range: KeyRange, after: Option<Revision>, previous: bool) -> Self {
         Self { range, after, previous }
     }
 }
 
-/// A started watch of a backend. Every write after its start is delivered.
+/// An active watch on a backend, which delivers every write after its starting point.
 pub struct Feed {
     /// The revision of the store when the watch started.
     pub revision: Revision,
-    /// The changes of the range. A feed with `after` sends `Progress` of at least [`Feed::revision`] after it has sent all
-    /// history up to there. It ends with an error, or when it is dropped.
+    /// The stream of changes to the watched range. It continues until it yields an error or is dropped.
+    ///
+    /// If [`WatchSpec::after`] was set, the stream first replays the history up to [`Feed::revision`], and then yields
+    /// `Progress` with that revision or a later one.
     pub changes: BoxStream<'static, Result<Changes>>,
 }
 
@@ -42,34 +44,34 @@ impl fmt::Debug for Feed {
     }
 }
 
-/// One item of a feed. Revisions rise from item to item; only `Progress` may repeat one.
+/// An item in a [`Feed`]. Revisions increase from one item to the next, except that `Progress` may repeat a revision.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Changes {
-    /// All changes of one revision. Stores without ORDERED_UPDATES combine several revisions into one batch.
+    /// All changes made at one revision. Stores without `ORDERED_UPDATES` combine several revisions into one batch.
     Batch {
         /// The revision up to which the batch is complete.
         revision: Revision,
-        /// The changes of the range.
+        /// The changes to the watched range.
         changes: Vec<Change>,
     },
-    /// All changes at or below this revision were sent.
+    /// All changes up to and including this revision have been delivered.
     Progress(Revision),
-    /// The store cannot return the changes since the last item. This is the whole range instead; the engine computes the
-    /// differences.
+    /// The full contents of the range, sent when the store cannot provide the changes since the previous item. The
+    /// engine computes the differences.
     Resync {
         /// The revision of this state.
         revision: Revision,
-        /// Every entry of the range, in key order.
+        /// Every entry in the range, in key order.
         present: Vec<Entry>,
     },
 }
 
-/// One change of a key.
+/// A change to a single key, as reported by a backend.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Change {
     /// The key was written.
     Put {
-        /// The entry as the write left it.
+        /// The entry as it was immediately after the write.
         entry: Entry,
         /// The entry before the write, if it was requested and existed.
         previous: Option<Entry>,
@@ -82,7 +84,7 @@ pub enum Change {
         revision: Revision,
         /// Whether the key was deleted because its lease expired.
         expired: bool,
-        /// The deleted entry. Always set if it costs nothing, otherwise if it was requested.
+        /// The deleted entry. Backends include it if it was requested or is available at no extra cost.
         previous: Option<Entry>,
     },
 }
@@ -98,7 +100,7 @@ impl Change {
     }
 }
 
-/// An event of a [`Watch`](crate::Watch).
+/// An event delivered by a [`Watch`](crate::Watch).
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -115,29 +117,30 @@ impl Change {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// The key was written. The action of the pair is `Create` or `Set`.
+    /// The key was written. The pair's action is `Create` or `Set`.
     Put(KvPair),
-    /// The key was deleted. The pair has the revision of the deletion, and the old value and created revision if known.
-    /// Match [`Event::Expire`] with it.
+    /// The key was deleted. The pair contains the revision of the deletion, plus the old value and creation revision if
+    /// they are known. Handle [`Event::Expire`] in the same match arm.
     Delete(KvPair),
     /// The key was deleted because its TTL or lease expired. Some stores send `Delete` instead, so handle both alike.
     Expire(KvPair),
-    /// All changes at or below this revision were delivered.
+    /// All changes up to and including this revision have been delivered.
     Progress(Revision),
-    /// The current state, at this revision, was delivered. Changes follow.
+    /// The initial state has been delivered, as of this revision. Subsequent events report changes to that state.
     Synced(Revision),
-    /// Some history was lost. The events just before this one brought the reader to the current state.
+    /// The watch missed some history and has caught up. The events immediately before this one bring you up to date
+    /// with the current state.
     Resynced {
         /// The revision of the current state.
         revision: Revision,
-        /// `true` if all existing keys were sent: a key that was not sent does not exist. `false` if only the differences
-        /// were sent: changes that were undone meanwhile are missing.
+        /// If `true`, every existing key was delivered, so any key that you did not receive does not exist. If `false`,
+        /// only the differences were delivered, so you will not see changes that were reverted in the meantime.
         complete: bool,
     },
 }
 
 impl Event {
-    /// Returns the pair of a put, delete or expiry.
+    /// Returns the pair for a `Put`, `Delete` or `Expire` event, or `None` for any other event.
     #[must_use]
     pub const fn pair(&self) -> Option<&KvPair> {
         match self {
@@ -147,12 +150,13 @@ impl Event {
     }
 }
 
-/// What a watch does if the history that it needs is gone.
+/// Controls what a watch does if the history that it needs is no longer available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OnGap {
-    /// Ends with the error `Compacted`.
+    /// Ends the watch with a `Compacted` error.
     Fail,
-    /// Delivers the differences, then [`Event::Resynced`], and continues. The names of the watched keys stay in memory.
+    /// Delivers the differences from the last known state, followed by [`Event::Resynced`], and keeps watching. This
+    /// requires keeping the names of all watched keys in memory.
     Resync,
 }
