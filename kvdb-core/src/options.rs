@@ -275,7 +275,7 @@ impl Options {
 
     /// Sets a callback that is notified of outages, for logging or readiness checks.
     ///
-    /// The callback runs when no request has been answered for a second, and again when the store responds. kvdb keeps
+    /// The callback runs when requests have gone unanswered for a second, and again when the store responds. kvdb keeps
     /// retrying calls, watches and locks as usual in the meantime.
     ///
     /// The callback must return quickly, because it blocks the call that triggered it.

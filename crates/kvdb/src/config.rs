@@ -63,8 +63,8 @@ impl StoreConfig {
     /// if `uri` and `domain` specify different domains. It can also fail for the same reasons as
     /// [`connect`](crate::connect).
     ///
-    /// A `domain` entry in `options` is accepted only together with `uri`. It never causes a conflict, because the
-    /// URI's domain and the `domain` field both override it.
+    /// If you set `uri`, you can also put a default `domain` in `options`. It is ignored if the URI or the `domain`
+    /// field specifies a domain. Without `uri`, that option is rejected.
     ///
     /// # Cancel safety
     /// This method is cancel safe. If you drop the future, no connection or file is left open.

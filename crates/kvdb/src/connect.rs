@@ -14,7 +14,7 @@ use crate::{linked, password};
 /// For a `Vec<String>` of endpoints, a map of options or a configuration file, use [`StoreConfig`](crate::StoreConfig).
 ///
 /// `name` is one of the [`backends`](crate::backends), or its equivalent in portworx/kvdb. If `endpoints` is empty, the
-/// backend uses its default, such as localhost or a private in-memory store.
+/// backend uses its default, such as localhost, the file `./kvdb.redb` or a private in-memory store.
 ///
 /// If you set a username but no password, kvdb reads the password from the file named by the `password_file` option, or
 /// else from the `KVDB_PASSWORD` environment variable. With `read_env=true`, unset options are taken from the

@@ -41,7 +41,7 @@ use crate::{
 /// - [`InvalidArgument`]: An argument is invalid, such as a key that is empty or contains the reserved segment `_kvdb`.
 /// - [`TooLarge`]: A key, prefix, range bound, value or batch exceeds the store's [limits](crate::Kvdb::limits).
 /// - [`Unsupported`]: The store lacks a capability that the call requires.
-/// - [`ReadOnly`]: You tried to write to a snapshot.
+/// - [`ReadOnly`]: You tried to write to a snapshot, or to a file that was opened with the `copy` option.
 /// - [`Contention`](crate::ErrorKind::Contention): Other writers kept the call from completing, for example on
 ///   PostgreSQL if the role has a `lock_timeout`.
 /// - [`StoreNotFound`](crate::ErrorKind::StoreNotFound): The store does not exist, and you have set `create=false`.
@@ -359,9 +359,9 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     ///
     /// This method can return the following errors:
     ///
-    /// - [`LockTimeout`]: The lock did not become available within `wait`, which defaults to 300 seconds. Each round
-    ///   trip still has the usual timeout, so if the store is down, you get [`Unavailable`] or `Timeout` instead
-    ///   ([contract 8.3](crate::contract#8.3)).
+    /// - [`LockTimeout`]: The lock did not become available within `wait`, which defaults to 300 seconds. If the store
+    ///   is down, you get [`Unavailable`] or `Timeout` instead. That can take longer than `wait`, because each round
+    ///   trip still has the usual timeout ([contract 8.3](crate::contract#8.3)).
     /// - [`InvalidLock`]: Others are using the name in an incompatible way, such as for a semaphore.
     /// - [`TtlNotSupported`]: The store cannot grant the lock's TTL.
     /// - [`LockLost`]: The store lost your place in the lock's queue, for example in a failover

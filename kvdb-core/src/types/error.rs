@@ -125,8 +125,8 @@ pub enum ErrorKind {
     /// A lock has been held for longer than its `hold` limit. kvdb passes this error to the fatal callback, but does
     /// not release the lock.
     LockHoldTimeout,
-    /// This `LockManager` or hmetcd handle is already holding or waiting for the lock. If the lock has a different
-    /// holder, the error is `LockTimeout` instead.
+    /// This `LockManager` or hmetcd handle is already holding or waiting for the lock. A lock that is merely busy
+    /// causes `LockTimeout` instead.
     LockHeld,
     /// The store cannot be reached, for example because no server is listening or the connection was lost.
     Unavailable,

@@ -7,14 +7,14 @@ pub struct Limits {
     pub key_bytes: usize,
     /// The maximum value size in bytes.
     pub value_bytes: usize,
-    /// The maximum combined number of conditions and operations in a transaction.
+    /// The maximum number of conditions plus operations in a transaction. Each branch is counted separately.
     pub batch_ops: usize,
     /// The maximum total size of a transaction's keys and values, in bytes.
     pub batch_bytes: usize,
     /// The maximum number of leases that a transaction can attach keys to.
     pub leases_per_batch: usize,
-    /// Whether `ttl_min` and `ttl_max` were reported by the store. This is `false` if kvdb has not queried the servers
-    /// yet, for example because they were unreachable. In that case, both bounds are estimates, and the store itself
+    /// Whether `ttl_min` and `ttl_max` are the store's actual limits. On Consul and ZooKeeper, this is `false` if kvdb
+    /// has not been able to read them from a server. In that case, both bounds are estimates, and the store itself
     /// rejects an unsupported TTL.
     pub ttl_known: bool,
     /// The shortest TTL.

@@ -21,7 +21,7 @@ pub struct NativeTxn {
 /// A condition that must hold for every key in a range.
 ///
 /// If the range contains no keys, it is treated as a key with revision 0, version 0 and no lease, and any comparison of
-/// its value fails.
+/// its value is false.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NativeCompare {
     /// The keys to check.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 
-/// A store-wide sequence number that increases with every write and persists across restarts.
+/// A store-wide sequence number that increases with every write. On durable stores, it persists across restarts.
 ///
 /// An empty in-memory or file store is at revision 1. No write has revision 0 ([contract 2.1](crate::contract#2.1)), so
 /// you can use 0 as a starting point that precedes all writes.

@@ -37,8 +37,8 @@ impl Comparison {
 
 /// A condition in a transaction. Create one with the functions in [`txn`](crate::txn), as in `txn::value("a").eq("1")`.
 ///
-/// As on etcd, a missing key is treated as having revision 0, version 0 and no lease. Any comparison of its value
-/// fails, even `!=` ([contract 4.2](crate::contract#4.2)).
+/// As on etcd, a missing key is treated as having revision 0, version 0 and no lease. Any comparison of its value is
+/// false, even `!=` ([contract 4.2](crate::contract#4.2)).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Compare {
@@ -57,7 +57,7 @@ pub enum Compare {
     /// The fence's lock is still held. To add this condition, pass a [`Fence`] to `when`. If you want the transaction
     /// to fail with `LockLost` when the lock has been lost, use `fenced_by` instead.
     Held(Fence),
-    /// No key in the given directory was written after the given revision. Deletions do not count as writes.
+    /// No key below the given directory was written after the given revision. Deletions do not count as writes.
     /// Requires the `NATIVE_TXN` capability.
     UnwrittenSince(String, Revision),
 }

@@ -154,7 +154,7 @@ impl Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OnGap {
-    /// Ends the watch with a `Compacted` error.
+    /// Ends the watch with a `Compacted` error, or with `FutureRevision` if the store has gone back to an older state.
     Fail,
     /// Delivers the differences from the last known state, followed by [`Event::Resynced`], and keeps watching. This
     /// requires keeping the names of all watched keys in memory.
