@@ -376,6 +376,7 @@ pub trait Portworx: Kvdb {
     /// Calls `callback(key, &opaque, change)` for each change to a key after `wait_index`, or from now on if it is 0.
     ///
     /// The watch covers all writes made after this method returns. See [`crate::recipes::call_back`] for how it ends.
+    /// With `compat=portworx` on etcd and Consul, the callback's first argument includes the domain.
     ///
     /// Consul and ZooKeeper keep no history, so they do not deliver deletions made between `wait_index` and this call.
     /// They may also coalesce rapid changes to a key.
@@ -401,7 +402,8 @@ pub trait Portworx: Kvdb {
     /// Like [`Portworx::watch_key`], but watches all keys below `prefix` as well as the key `prefix` itself.
     ///
     /// The callback's first argument is the prefix. To watch only the keys below the prefix, end it with a slash. With
-    /// `compat=portworx`, `prefix` is a string prefix, except on ZooKeeper.
+    /// `compat=portworx`, `prefix` is a string prefix. The trailing slash is ignored on ZooKeeper, where `prefix` is
+    /// always a directory, and if you set `trim_slashes` without `compat=portworx`.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

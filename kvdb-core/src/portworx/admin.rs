@@ -10,8 +10,9 @@ use crate::{
 
 /// The Go library's methods for managing users.
 ///
-/// They require the `USERS` capability, which only etcd has. Other stores return `Unsupported`. Every method returns
-/// `PermissionDenied` if you are not an administrator. See also the [common errors](crate::Kvdb#errors).
+/// They require the `USERS` capability, which only etcd has. Other stores return `Unsupported`. If authentication is
+/// enabled, every method returns `PermissionDenied` unless you are an administrator. See also the
+/// [common errors](crate::Kvdb#errors).
 ///
 /// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -24,6 +25,8 @@ use crate::{
 /// ```
 pub trait Users: Kvdb {
     /// Adds a user, and a role with the same name to hold the user's permissions. If this fails partway, call it again.
+    ///
+    /// If the user already exists but has no roles, this method **replaces the user's password** and assigns the role.
     ///
     /// # Errors
     /// Returns `AlreadyExists` if the user already exists and has a role, or if a role with this name already has
@@ -65,7 +68,8 @@ pub trait Users: Kvdb {
         done(self, request)
     }
 
-    /// Revokes a user's access to a subtree. As in the Go library, `perm_type` is ignored.
+    /// Revokes a user's grant for a subtree. As in the Go library, `perm_type` is ignored. If another grant still gives
+    /// the user access to some of those keys, kvdb only logs a warning.
     ///
     /// # Errors
     /// Returns the same errors as [`Users::grant_user_access`]. Revoking a grant that does not exist is not an error.
@@ -155,8 +159,9 @@ pub trait Controller: Kvdb {
     /// `node_ip`, which is a host with an optional port. This succeeds even if no member matches.
     ///
     /// # Errors
-    /// Returns `InvalidArgument` if several members match, or if the name and host belong to different members. Returns
-    /// `NoQuorum` if too few started members would remain. See [`Controller`] for other errors.
+    /// Returns `InvalidArgument` if `node_ip` is invalid, if several members match, or if the name and host belong to
+    /// different members. Returns `NoQuorum` if too few started members would remain. See [`Controller`] for other
+    /// errors.
     fn remove_member(&self, node_name: &str, node_ip: &str) -> impl Future<Output = Result<()>> + Send {
         done(self, AdminRequest::RemoveMember { name: node_name.to_owned(), host: node_ip.to_owned() })
     }

@@ -64,9 +64,9 @@ impl Membership {
 
     /// Joins the group and waits until other processes can see the new member.
     ///
-    /// If `id` is `None`, a random id is used. Two live members with the same id overwrite each other, unless you set
-    /// [`super::OnConflict::Claim`] in `options`, which rejects the second one. If a member restarts with the same id
-    /// after a crash, it replaces its old entry.
+    /// If `id` is `None`, a random id is used. By default, two live members with the same id overwrite each other. To
+    /// reject the second one, set [`super::OnConflict::Claim`] in `options`. If a member restarts with the same id
+    /// after a crash, it replaces its old entry, although with `Claim` it first waits for that entry to expire.
     ///
     /// # Errors
     /// Returns `InvalidArgument` if the group's name is empty, or if the id is empty or contains a slash. Also returns

@@ -131,8 +131,9 @@ impl Mirror {
 
     /// Compares all keys instead of resuming from the saved position.
     ///
-    /// Use this after others have written to the target, or after the source has been restored from a backup. A
-    /// comparison can delete keys even without [`Mirror::delete`], so check [`Mirror::preview`] first.
+    /// Use this after others have written to the target, or after the source has been restored from a backup. Without
+    /// [`Mirror::delete`], the run fails with `NotEmpty` if it would change protected keys. It can still delete other
+    /// keys, so check [`Mirror::preview`] first.
     pub fn compare(mut self) -> Self {
         self.settings.compare = true;
         self

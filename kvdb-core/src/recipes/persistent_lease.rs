@@ -104,7 +104,7 @@ impl PersistentLeaseOptions {
 /// Keeps a key in the store while your process is running, for example to advertise a service's address.
 ///
 /// Until you close or drop the persistent lease, it restores the key whenever the key is deleted or overwritten, when
-/// the underlying lease is lost, and after an outage.
+/// the underlying lease is lost, and after an outage. To keep another owner's value instead, see [`OnConflict`].
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

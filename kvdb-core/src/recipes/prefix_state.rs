@@ -35,8 +35,9 @@ use records::Records;
 pub struct PrefixState<K, V> {
     /// The decoded records. If two keys decode to the same `K`, the most recently written one wins.
     ///
-    /// Holding on to this tree until you receive the next state is cheap. A change copies the tree only if you are also
-    /// still holding the previous one, or if several keys decode to the same `K`.
+    /// Holding on to this tree until you receive the next state is cheap, because kvdb alternates between two copies.
+    /// It has to copy the tree for each new state if you are also still holding the previous one, or if several keys
+    /// decode to the same `K`.
     pub tree: Arc<BTreeMap<K, V>>,
     /// The keys whose values could not be decoded, each with its error message, sorted by key.
     pub invalid: Vec<(String, String)>,

@@ -32,9 +32,9 @@ use crate::{Error, Handle, KvdbExt, LockLayout, LockMode, Operation, Result};
 /// # }
 /// ```
 ///
-/// Each permit is a [`crate::LockGuard`] with a fencing token and a fence. At no revision of the store are there more
-/// holders than permits. This guarantee does not depend on clocks, because the store rejects any write that uses a
-/// former holder's fence.
+/// Each permit is a [`crate::LockGuard`] with a fencing token and a fence. The store never records more holders than
+/// there are permits. This guarantee does not depend on clocks, because the store rejects any write that uses a former
+/// holder's fence.
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     kv: Handle,

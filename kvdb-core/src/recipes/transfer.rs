@@ -141,7 +141,8 @@ impl Transfer {
     ///
     /// # Errors
     /// Returns the same errors as [`Transfer::copy`]. If a source key is written after it has been copied, the move
-    /// fails with `Modified` and does not delete that key.
+    /// fails with `Modified` and does not delete that key. In ZooKeeper's plain layout, the move can also fail with
+    /// `NotEmpty` if a source key has keys below it.
     ///
     /// # Cancel safety
     /// If you drop the future, the move may be incomplete, but no value is lost. Use [`Transfer::resume`] to finish it.

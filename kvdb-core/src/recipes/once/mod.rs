@@ -495,8 +495,8 @@ impl OnceTurn {
     ///
     /// # Errors
     /// Returns `LockLost` if the lock has been lost, and `Modified` if this number or a higher one was recorded in the
-    /// meantime. The error is ambiguous if a reply was lost and a later run has since replaced the record. See also the
-    /// [common errors](crate::Kvdb#errors).
+    /// meantime. The error is ambiguous if a reply was lost and a later run has since replaced the record. See
+    /// [`txn_opts`](crate::Kvdb::txn_opts) for other errors.
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
         self.write(results.into_iter().collect(), self.refusal_limit).await
     }

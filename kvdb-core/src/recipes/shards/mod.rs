@@ -195,7 +195,8 @@ impl Shards {
     ///
     /// # Errors
     /// Returns `InvalidArgument` if the shard count is not between 1 and 65,536, or differs from the count that the
-    /// members use. See also the [common errors](crate::Kvdb#errors).
+    /// members use. Returns `TtlNotSupported` if the store cannot grant the configured TTL. See also the
+    /// [common errors](crate::Kvdb#errors).
     pub async fn owners(&self) -> Result<Vec<Option<ShardOwner>>> {
         self.check()?;
         let mut roster = Roster::new(self);

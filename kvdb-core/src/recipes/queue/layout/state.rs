@@ -12,7 +12,8 @@ use crate::{Compare, Handle, KvPair, KvdbExt as _, Result, Revision, txn};
 pub enum JobState {
     /// The job is due, and no worker has it. This includes a retry whose time has come.
     Waiting,
-    /// A worker holds the job. This state lasts for up to one TTL after the worker dies or drops the job.
+    /// A worker holds the job. If the worker dies or drops the job, this state lasts until the worker's lease expires,
+    /// about one TTL later.
     Running,
     /// The job has failed, and its next attempt is not due yet.
     Retrying,
