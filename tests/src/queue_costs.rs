@@ -17,7 +17,11 @@ pub fn tests(stores: &[&str]) -> Vec<Trial> {
     for store in network::names().filter(|store| stores.contains(store)) {
         tests.push(metered("queue costs: a job of a long backlog takes under 20 kB", store, long_backlog));
         tests.push(metered("queue costs: a limited list reads only its values", store, limited_list));
-        tests.push(metered("queue costs: a producer does not multiply the bytes of reading a backlog", store, beside_a_producer));
+        tests.push(metered(
+            "queue costs: a producer does not multiply the bytes of reading a backlog",
+            store,
+            beside_a_producer,
+        ));
     }
     tests
 }

@@ -25,11 +25,11 @@ macro_rules! decorator {
             /// Returns the backend that calls are forwarded to.
             fn inner(&self) -> &dyn Backend;
             $(
-                #[doc = concat!("As [`Backend::", stringify!($plain), "`].")]
+                #[doc = concat!("Forwards to [`Backend::", stringify!($plain), "`].")]
                 fn $plain(&self, $($input: $input_type),*) -> $output { self.inner().$plain($($input),*) }
             )*
             $(
-                #[doc = concat!("As [`Backend::", stringify!($call), "`].")]
+                #[doc = concat!("Forwards to [`Backend::", stringify!($call), "`].")]
                 fn $call(&self, $($argument: $argument_type),*) -> impl Future<Output = $reply> + Send {
                     async move { self.inner().$call($($argument),*).await }
                 }
