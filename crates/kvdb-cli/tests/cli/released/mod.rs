@@ -75,6 +75,11 @@ fn scripts_of_0_1_6_work() {
 }
 
 #[test]
+fn scripts_of_0_1_7_work() {
+    replay(include_str!("0.1.7.txt"), &FILE);
+}
+
+#[test]
 #[ignore = "needs servers: ./test command"]
 fn scripts_of_75ab508_and_48c1b1e_work_on_servers() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
