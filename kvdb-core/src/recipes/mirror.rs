@@ -144,8 +144,8 @@ impl Mirror {
     ///
     /// Without this option, a comparison that would delete or overwrite such keys fails with `NotEmpty` before changing
     /// any key. On the first run, this protects every key in the target. On later runs, a key counts as another
-    /// writer's only if it was written after this mirror's last commit. A run also fails if the source is empty but the
-    /// target is not, because you have probably chosen the wrong source.
+    /// writer's only if it was written after this mirror's last commit. Without this option, a run also fails if the
+    /// source is empty but the target is not. This guards against mirroring the wrong source.
     ///
     /// Only a comparison checks for other writers' keys. While the mirror is following the source, each change
     /// overwrites whatever others have written to that key in the target. A run that resumes from its saved position

@@ -107,7 +107,7 @@ impl Shards {
         self
     }
 
-    /// Sets the address that routers see in [`ShardOwner`].
+    /// Sets this process's address. Other processes read it from [`ShardOwner`] to route requests.
     #[must_use]
     pub fn address(mut self, address: impl Into<String>) -> Self {
         self.address = address.into();
