@@ -29,7 +29,10 @@ pub fn tests(stores: &[&str]) -> Vec<Trial> {
         tests.push(test(name("mirrors continue after a restart"), move || restart(store)));
         tests.push(test(name("mirrors continue after a failover"), move || failover(store)));
         match store {
-            "postgres" => tests.push(test(name("watches and mirrors notice a dropped schema"), dropped_schema)),
+            "postgres" => {
+                tests.push(test(name("watches and mirrors notice a dropped schema"), dropped_schema));
+                tests.push(test(name("watches end or wait while the schema is missing"), missing_schema));
+            }
             "redis" => tests.push(test(name("watches and mirrors notice FLUSHALL"), flushed)),
             "consul" | "zookeeper" => tests.push(test(name("a read-only user can mirror"), move || read_only(store))),
             _ => {}
@@ -214,6 +217,25 @@ async fn dropped_schema() -> Proof {
     let server = network::start("postgres").unwrap();
     let mirrors = Mirrors::start("postgres", port(&server)).await?;
     mirrors.notice(port(&server), |_| drop(server.psql(0, "postgres", "DROP SCHEMA kvdb CASCADE").unwrap())).await
+}
+
+async fn missing_schema() -> Proof {
+    let server = network::start("postgres").unwrap();
+    let kv = open("postgres", port(&server)).await?;
+    kv.put("app/old", "1").await?;
+    let mut failing = kv.watch_tree("app").await?;
+    let mut resyncing = kv.watch_tree("app").on_gap(OnGap::Resync).await?;
+    let mut states = watch_prefix(&kv, "app", |pair| pair.json::<u32>().map(|value| (pair.key.clone(), value)))?;
+    states.next().await.unwrap()?;
+    server.psql(0, "postgres", "DROP SCHEMA kvdb CASCADE").unwrap();
+    let gap = soon(failing.next()).await.unwrap().unwrap_err();
+    assert!(matches!(gap.kind(), ErrorKind::FutureRevision { .. }), "{gap}");
+    assert!(tokio::time::timeout(Duration::from_secs(1), resyncing.next()).await.is_err());
+
+    open("postgres", port(&server)).await?.put("app/new", "2").await?;
+    while !matches!(soon(resyncing.next()).await.unwrap()?, Event::Delete(_)) {}
+    while !soon(states.next()).await.unwrap()?.tree.keys().eq(["app/new"]) {}
+    Ok(())
 }
 
 async fn flushed() -> Proof {

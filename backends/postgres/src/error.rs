@@ -162,6 +162,11 @@ fn by_state(refused: &DbError) -> Failure {
     Failure::new(kind, effect, format!("{text} (PostgreSQL error {}){advice}", state.code()))
 }
 
+/// Returns whether [`by_state`] has reported that the store's schema does not exist.
+pub(crate) fn is_schema_missing(error: &Error) -> bool {
+    error.message().ends_with("(PostgreSQL error 3F000)")
+}
+
 pub(crate) fn no_lease(lease: &LeaseId) -> Error {
     Error::new(
         ErrorKind::LeaseNotFound,
