@@ -41,6 +41,15 @@ pub(crate) fn open(path: &Path) -> Result<Sink> {
     })
 }
 
+/// Fails if the log is the store's own file, which its lines would corrupt.
+pub(crate) fn check_is_not_store(log: &Path, store: &Path) -> Result<()> {
+    if log.metadata().is_ok_and(|log| store.metadata().is_ok_and(|store| is_same_file(&log, &store))) {
+        let message = format!("the log {} is the store's own file; name another one", log.display());
+        return Err(Error::new(ErrorKind::InvalidConfig, message));
+    }
+    Ok(())
+}
+
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = open_private(path)?;

@@ -18,8 +18,14 @@ pub static FACTORY: WrapperFactory = WrapperFactory {
 
 kvdb_core::inventory::submit! { WrapperRegistration(&FACTORY) }
 
-fn make(options: &Options, _base: &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>> {
-    Ok(Arc::new(Log::new(&options.backend_config()?)?))
+fn make(options: &Options, base: &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>> {
+    let config: LogConfig = options.backend_config()?;
+    if let Some(log) = &config.log_path
+        && let Some((_, store)) = base.info().details.iter().find(|(name, _)| *name == "path")
+    {
+        file::check_is_not_store(log, store.as_ref())?;
+    }
+    Ok(Arc::new(Log::new(&config)?))
 }
 
 /// A wrapper that logs a line after each call.

@@ -82,16 +82,19 @@ fn the_log_is_never_the_file_of_a_store() {
     let kvdb = Kvdb::new();
     kvdb.ok(&["put", "a", "1"]);
     std::fs::hard_link(kvdb.path("kvdb.redb"), kvdb.path("link")).unwrap();
+    std::os::unix::fs::symlink("later.redb", kvdb.path("dangling")).unwrap();
     let before = std::fs::read(kvdb.path("link")).unwrap();
     for line in [
         "--log=kvdb.redb get a",
         "--log=link put a 2",
         "--log=link diff mem: redb:kvdb.redb",
         "--log=./new.redb --store redb:new.redb put a 1",
+        "--log=dangling --store redb:later.redb put a 1",
     ] {
         assert!(kvdb.fails(2, &line.split(' ').collect::<Vec<_>>()).contains("the store's own file"), "{line}");
     }
     assert!(std::fs::read(kvdb.path("link")).unwrap() == before && !kvdb.path("new.redb").exists());
+    kvdb.ok(&["--store", "redb:later.redb", "put", "a", "1"]);
 }
 
 #[test]
