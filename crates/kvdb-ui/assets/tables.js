@@ -78,7 +78,11 @@ const view = (id, content) =>
     const fresh = await content().catch((error) => problem(error.message));
     // An update can move a button away from the pointer, so it waits a moment for a click to end.
     if (byId(id).querySelector("button:active")) await sleep(CLICK_MS);
-    patch(byId(id), typeof fresh === "function" ? fresh() : fresh);
+    try {
+      patch(byId(id), typeof fresh === "function" ? fresh() : fresh);
+    } catch (error) {
+      patch(byId(id), problem(error.message));
+    }
   }, 500);
 
 /**
