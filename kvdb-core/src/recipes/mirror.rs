@@ -124,6 +124,9 @@ impl Mirror {
 
     /// Stops the mirror once the target has reached the state that the source had when the last pass began. By
     /// default, the mirror follows the source forever.
+    ///
+    /// If a run resumes and the source's latest write was to a hidden key, such as a lock, the run can wait for the next
+    /// write. A run with [`Mirror::compare`] does not wait.
     pub fn once(mut self) -> Self {
         self.settings.once = true;
         self
@@ -231,7 +234,8 @@ impl Mirror {
     /// as the target has caught up.
     ///
     /// # Errors
-    /// The mirror retries transient errors, and returns one only after a minute without progress. It does not retry the
+    /// The mirror retries transient errors, and returns one only after a minute without progress. Unless you set
+    /// `once` or `delete`, it keeps retrying if it has yet to record that the source has lost data. It does not retry the
     /// other [common errors](crate::Kvdb#errors), such as `Closed`, or any of the following:
     ///
     /// - `InvalidArgument`: The source and the target overlap in the same store, a key is invalid in the target, or two

@@ -173,3 +173,19 @@ async fn a_mirror_continues_after_signs_that_healthy_stores_give() {
         assert!(!running.is_finished());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_remembered_through_a_long_outage_of_the_target() {
+    let (sim, to) = crate::common::simulated(&Options::new());
+    let scene = Scene { to, ..Scene::new(Capabilities::empty()).await };
+    let running = tokio::spawn(scene.mirror().run());
+    idle().await;
+    sim.outage();
+    scene.pass_position().await;
+    scene.replace();
+    scene.address.injected.send(|| Err(future_revision())).unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(600)).await;
+    sim.recover();
+    assert_eq!(soon("the refusal", running).await.unwrap().unwrap_err(), ErrorKind::NotEmpty);
+    scene.assert_refused(scene.mirror()).await;
+}

@@ -69,7 +69,12 @@ impl Run {
                         patience = patience.renewed();
                     }
                     tracing::warn!(%error, "the mirror failed; it continues from its position");
-                    patience.pause(error).await?;
+                    // If the run ended before it has recorded a loss, its successor might no longer find the proof.
+                    let must_continue = self.unrecorded_loss.is_some() && !self.settings.once && !self.settings.delete;
+                    match patience.pause(error).await {
+                        Err(_) if must_continue => patience = patience.renewed(),
+                        paused => paused?,
+                    }
                 }
                 Err(error) => return Err(error),
             }
