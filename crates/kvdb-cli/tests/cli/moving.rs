@@ -58,6 +58,8 @@ fn follow_the_page(old: &str, new: &str) {
     // Move, while the app finishes a job.
     run_blocks(1);
     assert_eq!(operator.work(old), "first");
+    // The last write of an app that stops is often the release of a lock.
+    operator.on(old, "lock leader -- true");
     run_blocks(1);
     operator.assert_jobs(new, 2);
     assert_eq!(operator.on(new, "ls mail"), operator.on(old, "ls mail"));
