@@ -32,7 +32,10 @@ impl Operator<'_> {
 
     fn assert_jobs(&self, store: &str, waiting: u64) {
         let stats: Value = serde_json::from_str(&self.on(store, "--json queue stats mail")).unwrap();
-        assert_eq!(["waiting", "scheduled", "dead"].map(|state| stats[state].as_u64().unwrap()), [waiting, 1, 1]);
+        assert_eq!(
+            ["waiting", "scheduled", "dead"].map(|state| stats.get(state).and_then(Value::as_u64).unwrap()),
+            [waiting, 1, 1]
+        );
     }
 
     fn work(&self, store: &str) -> String {
