@@ -17,7 +17,7 @@ use kvdb_memory::{MemoryBackend, MemoryConfig};
 use serde::{Deserialize, Serialize};
 
 /// The releases that have a fixture, oldest first.
-const RELEASES: [&str; 7] = ["439cbd7", "48c1b1e", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6"];
+const RELEASES: [&str; 8] = ["439cbd7", "48c1b1e", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7"];
 
 /// A key as the backend has it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -289,6 +289,21 @@ async fn write_mirror() -> Result<Vec<Row>> {
     Ok(target.rows_during(mirror().run(), 5).await)
 }
 
+/// The position is ahead of the source, which lacks one of the copied keys.
+async fn write_mirror_after_a_loss() -> Result<Vec<Row>> {
+    let source = mirror_source().await?;
+    let first = Store::new();
+    Mirror::new(&source, &first.kv).once().run().await?;
+    let mut rows = first.rows().await;
+    for row in &mut rows {
+        row.value = row.value.replace(r#""revision":4"#, r#""revision":6"#);
+    }
+    source.delete("conf/a").await?;
+    let target = Store::load(&rows).await?;
+    assert_eq!(Mirror::new(&source, &target.kv).once().run().await.unwrap_err(), ErrorKind::NotEmpty);
+    Ok(target.rows().await)
+}
+
 async fn written() -> Result<Layouts> {
     Ok(Layouts::from([
         ("lock".into(), write_lock().await?),
@@ -296,6 +311,7 @@ async fn written() -> Result<Layouts> {
         ("election".into(), write_election().await?),
         ("queue".into(), write_queue().await?),
         ("mirror".into(), write_mirror().await?),
+        ("mirror after a loss".into(), Box::pin(write_mirror_after_a_loss()).await?),
         ("purposes".into(), write_purposes().await?),
         ("failed job".into(), write_failed_job().await?),
         ("retrying job".into(), write_retrying_job().await?),
@@ -441,15 +457,32 @@ async fn a_released_queue_is_drained() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
-async fn a_released_mirror_excludes_another_and_is_resumed() -> Result<()> {
-    let source = mirror_source().await?;
+fn released_mirror(layout: &str, source: &Handle) -> Vec<Row> {
     // The position names its source, and each store in memory has a new id.
     let (_, id) = source.info().details.into_iter().find(|(name, _)| *name == "store").unwrap();
-    let mut rows = released().remove("mirror").unwrap();
+    let mut rows = released().remove(layout).unwrap();
     let position = rows.iter_mut().find(|row| row.value.contains("source")).unwrap();
     let recorded = ids(&position.value).next().unwrap().to_owned();
     position.value = position.value.replace(&recorded, &id);
+    rows
+}
+
+#[tokio::test]
+async fn a_released_mirror_remembers_a_loss() -> Result<()> {
+    let source = mirror_source().await?;
+    let target = Store::load(&released_mirror("mirror after a loss", &source)).await?;
+    for key in ["conf/a", "conf/b", "conf/c"] {
+        source.put(key, "2").await?;
+    }
+    let error = soon(Mirror::new(&source, &target.kv).once().run()).await.unwrap_err();
+    assert!(error.message().contains("only copy"), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_mirror_excludes_another_and_is_resumed() -> Result<()> {
+    let source = mirror_source().await?;
+    let rows = released_mirror("mirror", &source);
     let mut target = Store::load(&rows).await?;
     source.delete("conf/a").await?;
     source.put("conf/d", "1").await?;
