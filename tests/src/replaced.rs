@@ -227,6 +227,9 @@ async fn missing_schema() -> Proof {
     let mut resyncing = kv.watch_tree("app").on_gap(OnGap::Resync).await?;
     let mut states = watch_prefix(&kv, "app", |pair| pair.json::<u32>().map(|value| (pair.key.clone(), value)))?;
     states.next().await.unwrap()?;
+    kv.put("app/old", "2").await?;
+    soon(failing.next()).await.unwrap()?;
+    soon(resyncing.next()).await.unwrap()?;
     server.psql(0, "postgres", "DROP SCHEMA kvdb CASCADE").unwrap();
     let gap = soon(failing.next()).await.unwrap().unwrap_err();
     assert!(matches!(gap.kind(), ErrorKind::FutureRevision { .. }), "{gap}");
@@ -235,6 +238,12 @@ async fn missing_schema() -> Proof {
     open("postgres", port(&server)).await?.put("app/new", "2").await?;
     while !matches!(soon(resyncing.next()).await.unwrap()?, Event::Delete(_)) {}
     while !soon(states.next()).await.unwrap()?.tree.keys().eq(["app/new"]) {}
+
+    // This is what a read finds if the schema is dropped while it runs.
+    let mut failing = kv.watch_tree("app").await?;
+    server.psql(0, "postgres", "ALTER TABLE kvdb.log RENAME TO gone").unwrap();
+    let gap = soon(failing.next()).await.unwrap().unwrap_err();
+    assert!(matches!(gap.kind(), ErrorKind::FutureRevision { .. }), "{gap}");
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::call::{Call, ReplyRow, number, revision};
 use crate::client::Client;
-use crate::error::{is_schema_missing, unexpected};
+use crate::error::{is_schema_missing, is_store_dropped, unexpected};
 use crate::program::bounds;
 use crate::read::readable;
 use crate::signal::Waker;
@@ -113,7 +113,7 @@ impl Follower {
             .number(BYTES)
             .flag(self.previous);
         let mut rows = match self.client.ask(call).await {
-            Err(error) if is_schema_missing(&error) => return Err(replaced(Revision::ZERO)),
+            Err(error) if is_store_dropped(&error) => return Err(replaced(Revision::ZERO).with_source(error)),
             rows => rows?.into_iter().peekable(),
         };
         let now = rows.next().ok_or_else(unexpected)?.horizon();
