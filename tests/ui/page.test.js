@@ -474,6 +474,18 @@ withStore("a lock delay is shown until it ends, which no watch reports", async (
   await sees(page, "No lock found");
 });
 
+withStore("a list of locks that cannot be drawn shows an error until the next update", async (store) => {
+  const page = await store.open(browser, await store.serve("--write"));
+  const malformed = { name: "broken", kind: "lock", holders: null, waiters: [], delayed: [] };
+  await page.route(/api\/locks/, (route) => route.fulfill({ json: { locks: [malformed] } }));
+  await go(page, "Locks");
+  await page.locator("#locks").getByRole("alert").waitFor();
+  await page.unrouteAll({ behavior: "wait" });
+  hold(store, "lock", "nightly", "--id", "alice");
+  await page.getByRole("row", { name: "nightly lock alice" }).waitFor();
+  assert.deepEqual(page.errors, []);
+});
+
 withStore("a selection and a slow click survive the changes of a busy queue", async (store) => {
   const put = (...rest) => store.run(["queue", "put", "mail", ...rest]).trim();
   const first = put("first");
