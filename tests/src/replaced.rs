@@ -31,7 +31,7 @@ pub fn tests(stores: &[&str]) -> Vec<Trial> {
         match store {
             "postgres" => {
                 tests.push(test(name("watches and mirrors notice a dropped schema"), dropped_schema));
-                tests.push(test(name("watches end or wait while the schema is missing"), missing_schema));
+                tests.push(test(name("a missing schema ends watches and proves no loss"), missing_schema));
             }
             "redis" => tests.push(test(name("watches and mirrors notice FLUSHALL"), flushed)),
             "consul" | "zookeeper" => tests.push(test(name("a read-only user can mirror"), move || read_only(store))),
@@ -216,34 +216,43 @@ async fn empty_server(store: &'static str) -> Proof {
 async fn dropped_schema() -> Proof {
     let server = network::start("postgres").unwrap();
     let mirrors = Mirrors::start("postgres", port(&server)).await?;
-    mirrors.notice(port(&server), |_| drop(server.psql(0, "postgres", "DROP SCHEMA kvdb CASCADE").unwrap())).await
+    let drop_schema = |_: &Proxy| {
+        // A read that overlaps the drop ends its watch with the server's error.
+        let running = "SELECT count(*) FROM pg_stat_activity \
+                       WHERE backend_type = 'client backend' AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'";
+        until_blocking("only this query runs", || server.psql(0, "postgres", running).unwrap().trim() == "1");
+        server.psql(0, "postgres", "DROP SCHEMA kvdb CASCADE").unwrap();
+    };
+    mirrors.notice(port(&server), drop_schema).await
 }
 
+/// The schema may be in the middle of a restore, so a resync could report keys as deleted that are about to return.
 async fn missing_schema() -> Proof {
     let server = network::start("postgres").unwrap();
-    let kv = open("postgres", port(&server)).await?;
-    kv.put("app/old", "1").await?;
-    let mut failing = kv.watch_tree("app").await?;
-    let mut resyncing = kv.watch_tree("app").on_gap(OnGap::Resync).await?;
-    let mut states = watch_prefix(&kv, "app", |pair| pair.json::<u32>().map(|value| (pair.key.clone(), value)))?;
-    states.next().await.unwrap()?;
-    kv.put("app/old", "2").await?;
-    soon(failing.next()).await.unwrap()?;
-    soon(resyncing.next()).await.unwrap()?;
-    server.psql(0, "postgres", "DROP SCHEMA kvdb CASCADE").unwrap();
-    let gap = soon(failing.next()).await.unwrap().unwrap_err();
-    assert!(matches!(gap.kind(), ErrorKind::FutureRevision { .. }), "{gap}");
-    assert!(tokio::time::timeout(Duration::from_secs(1), resyncing.next()).await.is_err());
+    let writer = open("postgres", port(&server)).await?;
+    writer.put_many([("app/0", "1"), ("app/1", "1")]).await?;
+    writer.close().await?;
+    let uri = (network::servers("postgres").uri)(port(&server));
+    let kv = connect(&format!("{uri}&create=false")).await?;
+    let replica = Replica::of(kv.clone()).await?;
+    let running = tokio::spawn(replica.mirror().run());
+    kv.put("app/0", "2").await?;
+    until("the mirror follows", async || replica.has("2").await).await;
+    let failing = kv.watch_tree("app").on_gap(OnGap::Fail).await?;
+    let resyncing = kv.watch_tree("app").on_gap(OnGap::Resync).await?;
 
-    open("postgres", port(&server)).await?.put("app/new", "2").await?;
-    while !matches!(soon(resyncing.next()).await.unwrap()?, Event::Delete(_)) {}
-    while !soon(states.next()).await.unwrap()?.tree.keys().eq(["app/new"]) {}
+    // A new connection reports the missing store before it sends a query.
+    let assert_missing =
+        |error: Error| assert!(matches!(error.kind(), ErrorKind::Internal | ErrorKind::StoreNotFound), "{error}");
+    server.psql(0, "postgres", "ALTER SCHEMA kvdb RENAME TO away").unwrap();
+    for mut watch in [failing, resyncing] {
+        assert_missing(soon(watch.next()).await.unwrap().unwrap_err());
+    }
+    assert_missing(soon(running).await.unwrap().unwrap_err());
 
-    // This is what a read finds if the schema is dropped while it runs.
-    let mut failing = kv.watch_tree("app").await?;
-    server.psql(0, "postgres", "ALTER TABLE kvdb.log RENAME TO gone").unwrap();
-    let gap = soon(failing.next()).await.unwrap().unwrap_err();
-    assert!(matches!(gap.kind(), ErrorKind::FutureRevision { .. }), "{gap}");
+    server.psql(0, "postgres", "ALTER SCHEMA away RENAME TO kvdb").unwrap();
+    kv.delete("app/1").await?;
+    assert_eq!(replica.mirror().once().run().await?.deleted, 1);
     Ok(())
 }
 

@@ -162,20 +162,6 @@ fn by_state(refused: &DbError) -> Failure {
     Failure::new(kind, effect, format!("{text} (PostgreSQL error {}){advice}", state.code()))
 }
 
-/// Returns whether [`by_state`] has reported that the store's schema does not exist.
-pub(crate) fn is_schema_missing(error: &Error) -> bool {
-    has_state(error, "3F000")
-}
-
-/// Returns whether the schema was dropped before a call, or during it. In the second case, a table, type or function is missing.
-pub(crate) fn is_store_dropped(error: &Error) -> bool {
-    is_schema_missing(error) || ["42P01", "42704", "42883"].iter().any(|code| has_state(error, code))
-}
-
-fn has_state(error: &Error, code: &str) -> bool {
-    error.message().ends_with(&format!("(PostgreSQL error {code})"))
-}
-
 pub(crate) fn no_lease(lease: &LeaseId) -> Error {
     Error::new(
         ErrorKind::LeaseNotFound,

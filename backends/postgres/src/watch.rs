@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::call::{Call, ReplyRow, number, revision};
 use crate::client::Client;
-use crate::error::{is_schema_missing, is_store_dropped, unexpected};
+use crate::error::unexpected;
 use crate::program::bounds;
 use crate::read::readable;
 use crate::signal::Waker;
@@ -23,13 +23,7 @@ const BYTES: i64 = 1 << 20;
 pub(crate) async fn open(client: &Arc<Client>, spec: &WatchSpec) -> Result<Feed> {
     // From now on every change wakes the watch.
     let waker = client.signal.register(&spec.range);
-    let now = match horizon(client).await {
-        // A watch that resyncs waits for the new store, as it does in an outage.
-        Err(error) if is_schema_missing(&error) => {
-            return Err(Error::new(ErrorKind::Unavailable, error.message().to_owned()));
-        }
-        now => now?,
-    };
+    let now = horizon(client).await?;
     let start = readable(spec.after, &now)?;
     let mut batches = Batches::new(start);
     if spec.after.is_some() {
@@ -112,16 +106,15 @@ impl Follower {
             .number(ROWS)
             .number(BYTES)
             .flag(self.previous);
-        let mut rows = match self.client.ask(call).await {
-            Err(error) if is_store_dropped(&error) => return Err(replaced(Revision::ZERO).with_source(error)),
-            rows => rows?.into_iter().peekable(),
-        };
+        let mut rows = self.client.ask(call).await?.into_iter().peekable();
         let now = rows.next().ok_or_else(unexpected)?.horizon();
         if self.position.0 < number(now.pruned) {
             return Err(compacted(now.oldest));
         }
         if self.position.0 > number(now.newest) {
-            return Err(replaced(now.newest));
+            let message =
+                "the store was emptied or replaced; start from the present state, or watch with on_gap(Resync)";
+            return Err(Error::new(ErrorKind::FutureRevision { current: now.newest }, message));
         }
         let mut more = false;
         while let Some(row) = rows.next() {
@@ -144,11 +137,6 @@ impl Follower {
         }
         Ok(())
     }
-}
-
-fn replaced(current: Revision) -> Error {
-    let message = "the store was dropped or replaced; start from the present state, or watch with on_gap(Resync)";
-    Error::new(ErrorKind::FutureRevision { current }, message)
 }
 
 /// The change that a row of the log describes. A deletion always has the previous entry.
