@@ -243,12 +243,13 @@ impl Mirror {
     /// - `LockTimeout`: Another mirror still holds the lock after the time set by [`Mirror::wait`].
     /// - `NotEmpty`: The run would delete or overwrite protected keys (see [`Mirror::delete`]). If the target's
     ///   `trim_slashes` option has changed, all its keys are protected unless you set `compare` or `delete`.
+    ///   If another error keeps the mirror from recording that the source has lost data, the message includes it.
     /// - `TooLarge`: A key or its value exceeds the target's limits. The error names the key.
     ///
     /// # Cancel safety
     /// Dropping the future stops the mirror. Its saved position is kept, and its lock is released in the background.
     pub async fn run(self) -> Result<MirrorProgress> {
-        Run::new(self).retry_until_done().await
+        Run::new(self).finish().await
     }
 }
 

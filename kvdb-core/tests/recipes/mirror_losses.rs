@@ -9,9 +9,11 @@ use kvdb_core::portworx::DetailedError;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Mirror, MirrorStage};
 use kvdb_core::{Backend, Capabilities, Changes, Feed, Options, Result, WatchSpec};
+use kvdb_test_helpers::warnings;
+use kvdb_testsuite::decorate::Fault;
 use tokio::sync::broadcast;
 
-use crate::common::{lacking, open, soon, store, until};
+use crate::common::{Plan, lacking, open, soon, store, until};
 
 /// What a store with history, one like Redis, and one like Consul lack.
 const KINDS: [Capabilities; 3] = [
@@ -188,4 +190,60 @@ async fn a_loss_is_remembered_through_a_long_outage_of_the_target() {
     sim.recover();
     assert_eq!(soon("the refusal", running).await.unwrap().unwrap_err(), ErrorKind::NotEmpty);
     scene.assert_refused(scene.mirror()).await;
+}
+
+fn full_disk() -> Fault {
+    Fault::Refuse(Error::new(ErrorKind::StorageFull, "the disk is full"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_target_does_not_hide_a_loss() {
+    let plan = Plan::over(lacking(Capabilities::NATIVE_TXN));
+    let scene = Scene { to: plan.handle(), ..Scene::new(Capabilities::empty()).await };
+    let running = tokio::spawn(scene.mirror().run());
+    idle().await;
+    plan.then("commit", usize::MAX, full_disk);
+    scene.replace();
+    scene.address.injected.send(|| Err(future_revision())).unwrap();
+    let error = soon("the refusal", running).await.unwrap().unwrap_err();
+    assert_eq!(error, ErrorKind::NotEmpty);
+    assert!(["only copy", "the disk is full"].iter().all(|text| error.message().contains(text)), "{error}");
+    scene.assert_refused(scene.mirror().once()).await;
+    assert_eq!(scene.mirror().delete().run().await.unwrap_err(), ErrorKind::StorageFull);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_held_lock_does_not_hide_that_the_source_was_emptied() {
+    for kind in KINDS {
+        for is_recorded in [true, false] {
+            let scene = Scene::new(kind).await;
+            scene.replace();
+            if is_recorded {
+                scene.assert_refused(scene.mirror()).await;
+            }
+            let _held = scene.to.lock("kvdb-mirror/").await.unwrap();
+            scene.assert_refused(scene.mirror().wait(std::time::Duration::ZERO)).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_warns_if_it_is_stopped_before_it_has_recorded_a_loss() {
+    warnings::collect();
+    let scene = Scene::new(Capabilities::empty()).await;
+    scene.replace();
+    let _held = scene.to.lock("kvdb-mirror/").await.unwrap();
+    tokio::select! {
+        ended = scene.mirror().run() => panic!("{ended:?}"),
+        () = idle() => {}
+    }
+    assert_eq!(warnings::take(&["went back", "only copy"]), 1);
+
+    let (ended, closed) = tokio::join!(scene.mirror().run(), async {
+        idle().await;
+        scene.to.close().await
+    });
+    closed.unwrap();
+    assert_eq!(ended.unwrap_err(), ErrorKind::Closed);
+    assert_eq!(warnings::take(&["went back", "only copy"]), 1);
 }

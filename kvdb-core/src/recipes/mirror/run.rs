@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::copy::Comparison;
-use super::decision::{Decision, Facts, Stored, decide};
+use super::decision::{Decision, Facts, Refusal, Stored, decide};
 use super::leased::Leased;
 use super::position::Position;
 use super::route::Route;
@@ -57,13 +57,30 @@ impl Run {
         }
     }
 
-    pub(super) async fn retry_until_done(mut self) -> Result<MirrorProgress> {
+    /// Runs to the end. If an error keeps the run from recording a loss, it reports the loss, which matters more.
+    pub(super) async fn finish(mut self) -> Result<MirrorProgress> {
+        let result = self.retry_until_done().await;
+        if let Err(error) = &result
+            && *error != ErrorKind::Closed
+            && let Some(proof) = self.take_unaccepted_loss()
+        {
+            let damage = format!("a later run may delete keys, because this one could not record the loss ({error})");
+            return Err(Refusal::Loss(proof).error(&damage));
+        }
+        result
+    }
+
+    fn take_unaccepted_loss(&mut self) -> Option<String> {
+        self.unrecorded_loss.take().filter(|_| !self.settings.delete)
+    }
+
+    async fn retry_until_done(&mut self) -> Result<MirrorProgress> {
         let mut patience = Deadline::new(PATIENCE);
         loop {
             let before = self.progress.clone();
             self.following = None;
             match self.lock_and_mirror().await {
-                Ok(()) => return Ok(self.progress),
+                Ok(()) => return Ok(self.progress.clone()),
                 Err(error) if can_continue(&error) => {
                     if self.progress != before || self.following.is_some_and(|since| since.elapsed() > STEADY) {
                         patience = patience.renewed();
@@ -98,7 +115,7 @@ impl Run {
         Ok(())
     }
 
-    /// Fails if only the target has keys. A proven loss is left to the pass, which records it before it refuses.
+    /// Fails if only the target has keys. A newly proven loss is left to the pass, which records it before it refuses.
     async fn refuse_empty_source(&mut self) -> Result<()> {
         if !self.route.is_source_empty().await? || self.route.is_target_empty().await? {
             return Ok(());
@@ -106,6 +123,9 @@ impl Run {
         let target = self.route.to.engine();
         let stored = target.peek(&target.note_key(RECIPE, &self.route.prefix)?).await?;
         match stored.and_then(|(stored, _)| self.route.position(&stored)) {
+            Some(Position { loss: Some(proof), .. }) => {
+                Err(Refusal::Loss(proof).error("the target would lose all of its keys"))
+            }
             Some(position) if self.find_loss(&position).await?.is_some() => Ok(()),
             _ => Err(Self::source_is_empty(&self.route.prefix)),
         }
@@ -248,6 +268,18 @@ impl Run {
         self.progress.leased = self.leased.count();
         if let Some(callback) = &mut self.on_progress {
             callback(&self.progress);
+        }
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        if let Some(proof) = self.take_unaccepted_loss() {
+            tracing::warn!(
+                target: "kvdb::notice",
+                "{proof}, and the mirror was stopped before it had recorded the loss. The target may be the only copy, so \
+                 save it before you run the mirror again"
+            );
         }
     }
 }
