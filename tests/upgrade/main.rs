@@ -69,16 +69,27 @@ const SINCE_0_1_5: &[(&str, Scenario)] = &[
 const SINCE_0_1_6: &[(&str, Scenario)] =
     &[("a mirror notices that the other has selected different keys", scenarios::mirror_selection)];
 
+const SINCE_0_1_7: &[(&str, Scenario)] =
+    &[("a mirror notices that the other's target had a different trim_slashes", scenarios::mirror_trimming)];
+
 type RedisScenario = fn(Version, Version);
 
 const REDIS_SINCE_0_1_3: &[(&str, RedisScenario)] = &[
     ("the bounds of the history hold for the other", redis::history_bounds),
     ("a dead holder's lock passes on after the clock steps back", redis::clock_steps_back),
-    ("a mirror's position with a loss is still read after a rollback", redis::mirror_after_a_loss),
 ];
 
 const REDIS_SINCE_0_1_4: &[(&str, RedisScenario)] =
     &[("the other restores the deadline of a lease when the clock returns", redis::clock_returns)];
+
+/// Later releases honour the loss that these scenarios expect the release to ignore.
+const REDIS_FROM_0_1_3_TO_0_1_6: &[(&str, RedisScenario)] =
+    &[("a mirror's position with a loss is still read after a rollback", redis::mirror_after_a_loss)];
+
+const REDIS_SINCE_0_1_7: &[(&str, RedisScenario)] = &[
+    ("a mirror notices that the other has created its source again", redis::source_created_again),
+    ("a mirror honours the loss that the other has recorded", redis::recorded_loss),
+];
 
 /// Returns whether the release sees jobs that are delayed, snoozed or in their backoff.
 fn release_sees_parked_jobs() -> bool {
@@ -89,8 +100,11 @@ fn release_sees_parked_jobs() -> bool {
 fn redis_scenarios() -> impl Iterator<Item = &'static (&'static str, RedisScenario)> {
     let lists = match std::env::var("KVDB_RELEASE").as_deref() {
         Ok("35e664a") => vec![],
-        Ok("a6208cdc") => vec![REDIS_SINCE_0_1_3],
-        _ => vec![REDIS_SINCE_0_1_3, REDIS_SINCE_0_1_4],
+        Ok("a6208cdc") => vec![REDIS_SINCE_0_1_3, REDIS_FROM_0_1_3_TO_0_1_6],
+        Ok("c97c4cc2" | "ff4da9ad" | "85b554df") => {
+            vec![REDIS_SINCE_0_1_3, REDIS_SINCE_0_1_4, REDIS_FROM_0_1_3_TO_0_1_6]
+        }
+        _ => vec![REDIS_SINCE_0_1_3, REDIS_SINCE_0_1_4, REDIS_SINCE_0_1_7],
     };
     lists.into_iter().flatten()
 }
@@ -104,7 +118,8 @@ fn scenarios() -> impl Iterator<Item = &'static (&'static str, Scenario)> {
         Ok("a6208cdc") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3],
         Ok("c97c4cc2") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4],
         Ok("ff4da9ad") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5],
-        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5, SINCE_0_1_6],
+        Ok("85b554df") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5, SINCE_0_1_6],
+        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5, SINCE_0_1_6, SINCE_0_1_7],
     };
     lists.into_iter().flatten()
 }

@@ -27,6 +27,10 @@ pub(crate) fn main() {
                 let target = kvdb::connect_with(uri, Options::new().set("domain", format!("{domain}-copy"))).await?;
                 Ok(format!("{:?}", Mirror::new(&source, &target).once().run().await?.stage))
             }),
+            ["mirror-to", option, value] => runtime.block_on(async {
+                let options = Options::new().set("domain", format!("{domain}-copy")).set(option, value);
+                peer.mirror(&kvdb::connect_with(uri, options).await?).await
+            }),
             ref words => runtime.block_on(peer.answer(words)),
         };
         println!("{}", answer.unwrap_or_else(|error| describe(&*error)));

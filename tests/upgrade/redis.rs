@@ -123,3 +123,38 @@ pub(crate) fn mirror_after_a_loss(first: Version, second: Version) {
     a.does("put key 3");
     present.says("mirror", "resumed key=3");
 }
+
+/// A client of `mirror` copies a key to database 1. Database 0 is then emptied, and a client of `creator` creates the source again.
+fn lose_mirrored_source(server: &Cluster, mirror: Version, creator: Version) {
+    let client = open(server, mirror, "a", "");
+    client.does("put lost 1");
+    client.says("mirror-to db 1", "began lost=1");
+    // A client that stayed connected could create the store before `creator` does.
+    drop(client);
+    ask(server, &["FLUSHDB"]);
+    open(server, creator, "b", "").does("put new 2");
+}
+
+#[track_caller]
+fn assert_mirror_reports_the_loss(server: &Cluster, version: Version) {
+    let refusal = open(server, version, "c", "").ask("mirror-to db 1");
+    assert!(refusal.contains("was created again") && refusal.contains("only copy"), "{version:?}: {refusal}");
+}
+
+/// `first` stores `created` in the header. That field is the only proof of the loss that `second` has.
+pub(crate) fn source_created_again(first: Version, second: Version) {
+    let server = Redis::start(RedisSetup::default()).unwrap();
+    lose_mirrored_source(&server, second, first);
+    assert_mirror_reports_the_loss(&server, second);
+}
+
+/// `first` stores the field `loss` in the position. `second` still refuses when the source no longer has the proof.
+pub(crate) fn recorded_loss(first: Version, second: Version) {
+    let server = Redis::start(RedisSetup::default()).unwrap();
+    lose_mirrored_source(&server, first, first);
+    assert_mirror_reports_the_loss(&server, first);
+    assert_eq!(ask(&server, &["HDEL", HEADER, "created"]), "1");
+    assert_mirror_reports_the_loss(&server, second);
+    // The refusal of `second` must leave the record in place.
+    assert_mirror_reports_the_loss(&server, first);
+}

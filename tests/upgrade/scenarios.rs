@@ -547,3 +547,13 @@ pub(crate) fn mirror_selection(a: Client, b: Client) {
     assert!(refusal.contains("that others wrote"), "{refusal}");
     b.says("mirror", "resumed kept=2");
 }
+
+/// `a` stores the field `trim_slashes` in the position. With the other value, `b` refuses to overwrite a key.
+pub(crate) fn mirror_trimming(a: Client, b: Client) {
+    a.does("put kept 1");
+    a.says("mirror-to trim_slashes true", "began kept=1");
+    a.does("put kept 2");
+    let refusal = b.ask("mirror-to trim_slashes false");
+    assert!(refusal.contains("`trim_slashes` has changed"), "{refusal}");
+    b.says("mirror-to trim_slashes true", "resumed kept=2");
+}

@@ -24,7 +24,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("a damaged value is found after a rollback [redb]", damaged_value),
         test("a released dead job has the time and the reason of its failure [redb]", dead_job),
     ];
-    for release in ["75ab508", "48c1b1e", "35e664a", "a6208cdc", "c97c4cc2", "ff4da9ad", "85b554df"] {
+    for release in ["75ab508", "48c1b1e", "35e664a", "a6208cdc", "c97c4cc2", "ff4da9ad", "85b554df", "31fd0032"] {
         let name = format!("the jobs of a queue of {release} are counted, handed out and revived [redb]");
         tests.push(test(name, move || queue(release)));
     }
