@@ -93,6 +93,33 @@ impl Cluster {
         psql(&*self.member(index)?, database, sql)
     }
 
+    /// Runs a shell script in which the server's tools, such as `pg_dump`, connect to the first server as the owner. The scripts
+    /// of a cluster share their working directory. Returns the script's output.
+    ///
+    /// # Errors
+    /// If a command of the script fails; the text has the output.
+    pub fn postgres_script(&self, script: &str) -> io::Result<String> {
+        const SUCCEEDED: &str = "the script succeeded";
+        let directory = self.dir.path().join("scripts");
+        fs::create_dir_all(&directory)?;
+        own(&directory)?;
+        let tools = self.psql(0, "postgres", "SELECT setting FROM pg_config WHERE name = 'BINDIR'")?;
+        let environment = format!(
+            "PATH='{tools}':$PATH PGHOST=127.0.0.1 PGPORT={} PGUSER={} PGDATABASE=postgres",
+            self.member(0)?.client,
+            Postgres::OWNER.0
+        );
+        let file = directory.join(format!("{:016x}.sh", rand::random::<u64>()));
+        fs::write(&file, format!("cd '{}'\nexport {environment}\n{script}\n", directory.display()))?;
+        own(&file)?;
+        // psql has the environment in which the tools find their libraries.
+        let output = self.psql(0, "postgres", &format!("\\! sh -e '{}' 2>&1 && echo {SUCCEEDED}", file.display()))?;
+        match output.strip_suffix(SUCCEEDED) {
+            Some(output) => Ok(output.trim_end().to_owned()),
+            None => Err(io::Error::other(format!("{script}: {output}"))),
+        }
+    }
+
     /// Kills a server and makes it a replica of another one: it begins with a new copy of the other's data. Waits until it
     /// serves.
     ///
