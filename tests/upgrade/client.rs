@@ -48,6 +48,12 @@ impl Client {
         }
     }
 
+    /// Returns the next answer, even if it is an error.
+    #[track_caller]
+    pub(crate) fn answer_or_error(&self) -> String {
+        self.answers.recv_timeout(PATIENCE).unwrap()
+    }
+
     #[track_caller]
     pub(crate) fn ask(&self, command: &str) -> String {
         self.send(command);

@@ -5,6 +5,7 @@
 
 mod client;
 mod peer;
+mod postgres;
 mod redis;
 mod scenarios;
 
@@ -164,6 +165,9 @@ fn main() -> ExitCode {
                 }));
             }
         }
+    }
+    if stores.iter().any(|store| store.name() == "postgres") {
+        tests.extend(postgres::tests());
     }
     if stores.iter().any(|store| store.name() == "redb") {
         tests.extend(on_a_file(Released, Present).into_iter().chain(on_a_file(Present, Released)));

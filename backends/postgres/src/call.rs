@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kvdb_core::{Entry, Key, LeaseId, Revision};
+use kvdb_core::{Entry, Key, LeaseId, Result, Revision};
 use kvdb_net::Newest;
 use tokio_postgres::Row;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
+
+use crate::error::empty_table;
 
 /// A call of a function of the store.
 #[derive(Clone)]
@@ -221,8 +223,14 @@ impl ReplyRow {
     }
 
     /// Returns which revisions can be read, from the first row of a read.
-    pub(crate) fn horizon(&self) -> Horizon {
-        Horizon { newest: revision(self.number), oldest: revision(self.modified), pruned: revision(self.created) }
+    ///
+    /// # Errors
+    /// `Unavailable` if there is no newest revision, as during a restore.
+    pub(crate) fn horizon(&self) -> Result<Horizon> {
+        if self.number.is_none() {
+            return Err(empty_table("flushed"));
+        }
+        Ok(Horizon { newest: revision(self.number), oldest: revision(self.modified), pruned: revision(self.created) })
     }
 
     /// Whether this is the last row of a write that has waited for the disk.

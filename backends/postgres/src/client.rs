@@ -245,6 +245,10 @@ impl Client {
     /// Opens a connection to the first server that takes writes.
     async fn add(self: Arc<Self>) -> Result<Arc<Link>> {
         let link = Arc::new(self.connect().await?);
+        if link.lacks_store {
+            // This waits, so it must not count for the time limit of dialling.
+            store::replace(&self, &link).await?;
+        }
         if !self.maintained.load(Relaxed) && self.store.level() > 0 {
             // While writes wait, the connection still serves reads.
             if link.promptly(async { Ok(session::check_progress(&link).await.is_ok()) }).await? {
@@ -321,7 +325,7 @@ impl Client {
         let used: Vec<i32> =
             locked(&self.links).iter().filter(|link| link.takes_calls()).filter_map(|link| link.process).collect();
         host.sessions.admit(&link, &used, self.config.connections).await?;
-        store::open(self, &link).await?;
+        store::open(self, &mut link).await?;
         Ok(link)
     }
 

@@ -103,6 +103,8 @@ pub(crate) struct Extras {
     pub(crate) create_on_write: bool,
     /// `rewrite_tables`: whether upkeep truncates and refills tables that vacuum cannot clean.
     pub(crate) rewrite_tables: bool,
+    /// The handle's `timeout`.
+    pub(crate) timeout: Option<Duration>,
     pub(crate) lists: Lists,
     pub(crate) keepalives: Keepalives,
     /// `options`: settings of the session, as on the server's command line.
@@ -136,6 +138,8 @@ impl Extras {
             password_file: options.password_file().map(PathBuf::from),
             create_on_write,
             rewrite_tables,
+            // The engine rejects an invalid value.
+            timeout: options.get("timeout").and_then(|text| kvdb_core::options::duration::parse(text).ok()),
             exempts_sockets: options.get("sslmode") == Some("require"),
             lists: Lists { host: rest.text("host"), hostaddr: rest.text("hostaddr"), port: rest.text("port") },
             keepalives: Keepalives {

@@ -5,7 +5,7 @@
 
 use std::error::Error as StdError;
 
-use kvdb_core::{Error, ErrorKind, LeaseId};
+use kvdb_core::{Error, ErrorKind, LeaseId, Retry};
 use kvdb_net::{Call, Effect, Failure, invalid, root_cause, tls_problem};
 use tokio_postgres::error::{DbError, Severity};
 
@@ -148,6 +148,23 @@ fn by_state(refused: &DbError) -> Failure {
              the network or the pooler was paused",
         ),
         "25P04" => (ErrorKind::Timeout, later, ": the role's `transaction_timeout` is shorter than the call takes"),
+        // A function of the store has missed a table or its row type, which a restore creates after the functions.
+        "42P01" | "42704" if refused.where_().is_some() => (
+            ErrorKind::Unavailable,
+            later,
+            ": the store is incomplete. Wait if a restore is running, or else restore it again",
+        ),
+        // A call has waited for a restore, which has dropped the objects that the call was using. These texts aren't translated.
+        "XX000" if text.starts_with("cache lookup failed") || text.starts_with("could not open relation with OID") => {
+            (ErrorKind::Unavailable, later, ": the store was replaced during the call")
+        }
+        // Below level 4, a client can add a row during a restore, which then fails to create that table's primary key.
+        "21000" => (
+            ErrorKind::Unavailable,
+            later,
+            ": the store is incomplete, because a table has duplicate rows and lacks its primary key, usually deadlines_pkey. \
+             If its owner opens it with `create=true`, a warning shows the repair",
+        ),
         "23505" => (ErrorKind::InvalidArgument, Refused, ": the transaction writes a key twice"),
         "54000" => (ErrorKind::InvalidArgument, Refused, ""),
         code => match code.get(..2).unwrap_or_default() {
@@ -160,6 +177,14 @@ fn by_state(refused: &DbError) -> Failure {
         },
     };
     Failure::new(kind, effect, format!("{text} (PostgreSQL error {}){advice}", state.code()))
+}
+
+/// The error for a store below level 4 that lacks its rows. From level 4 on, the store's functions raise it.
+pub(crate) fn empty_table(table: &str) -> Error {
+    let message = format!(
+        "the store is incomplete: the table {table} is empty. Wait if a restore is running, or else restore it again"
+    );
+    Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe)
 }
 
 pub(crate) fn no_lease(lease: &LeaseId) -> Error {

@@ -50,6 +50,8 @@ pub(crate) struct Link {
     pub(crate) sees_activity: bool,
     /// Whether the role may read `pg_locks`.
     pub(crate) sees_locks: bool,
+    /// Whether the handle's store was gone when this connection was opened, see [`crate::store::replace`].
+    pub(crate) lacks_store: bool,
     /// Held by the one call of a connection that is not direct.
     turn: tokio::sync::Semaphore,
     /// See [`crate::client::Client::link_for_writes`].
@@ -104,6 +106,7 @@ impl Link {
             needs_begin: false,
             sees_activity: true,
             sees_locks: true,
+            lacks_store: false,
             turn: tokio::sync::Semaphore::new(1),
             takes_writes: AtomicBool::new(false),
             is_left: AtomicBool::new(false),

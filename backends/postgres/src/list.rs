@@ -58,7 +58,7 @@ impl Listing {
             .with(flags, Type::INT4)
             .only_newest(1, Newest::of(&self.scan).filter(|_| self.begun.is_none()));
         let mut rows = self.client.ask(call).await?.into_iter();
-        let now = rows.next().ok_or_else(unexpected)?.horizon();
+        let now = rows.next().ok_or_else(unexpected)?.horizon()?;
         let revision = match self.begun {
             None => readable(at, &now)?,
             // A list that has begun goes on while its rows exist.

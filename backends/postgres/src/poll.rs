@@ -65,7 +65,7 @@ async fn read(client: &Arc<Client>, span: &Span) -> Result<Option<Changed>> {
         .without_values();
     let rows = client.ask(call).await?;
     let [first, changes @ .., last] = &rows[..] else { return Ok(None) };
-    let newest = number(first.horizon().newest);
+    let newest = number(first.horizon()?.newest);
     if last.part != 0 || newest.abs_diff(span.after) > FAILOVER {
         return Ok(None);
     }

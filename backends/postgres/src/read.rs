@@ -15,7 +15,7 @@ pub(crate) async fn get(client: &Arc<Client>, keys: &[Key], read: &Read) -> Resu
     let wanted: Vec<Blob> = keys.iter().map(|key| Blob(key.clone().into_bytes())).collect();
     let call = Call::new("get").with(wanted, Type::BYTEA_ARRAY).number(read.at.map(number));
     let mut rows = client.ask(call).await?.into_iter();
-    let now = rows.next().ok_or_else(unexpected)?.horizon();
+    let now = rows.next().ok_or_else(unexpected)?.horizon()?;
     let revision = readable(read.at, &now)?;
     let mut fetched: Vec<Fetched> = keys.iter().map(|_| Fetched { entry: None, revision }).collect();
     for row in rows {

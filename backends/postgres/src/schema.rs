@@ -3,12 +3,17 @@
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::invalid;
 
+use crate::error::empty_table;
 use crate::link::{Link, column};
 use crate::session;
 
 /// The SQL that leads to each level, starting with an empty schema. A released step never changes.
-const STEPS: &[&str] =
-    &[include_str!("../sql/001.sql"), include_str!("../sql/002.sql"), include_str!("../sql/003.sql")];
+const STEPS: &[&str] = &[
+    include_str!("../sql/001.sql"),
+    include_str!("../sql/002.sql"),
+    include_str!("../sql/003.sql"),
+    include_str!("../sql/004.sql"),
+];
 
 /// What `hello` returns. Unlike the level, it rises only if older clients can no longer use the store.
 const VERSION: i32 = 1;
@@ -46,7 +51,7 @@ fn catalog(schema: &str) -> String {
 /// Checks that the server accepts writes, and that the schema is missing, empty, or has a store that this library can use.
 ///
 /// # Errors
-/// `Unavailable` for a replica, `PermissionDenied` and `InvalidConfig` with the next step.
+/// `Unavailable` for a replica or an incomplete store, `PermissionDenied` and `InvalidConfig` with the next step.
 pub(crate) async fn inspect(link: &Link) -> Result<Found> {
     let schema = &link.schema;
     let row = link.row(&catalog(schema), &[]).await?;
@@ -66,7 +71,8 @@ pub(crate) async fn inspect(link: &Link) -> Result<Found> {
     }
     let level = usize::try_from(column::<i32>(&row, "level")?).unwrap_or_default();
     if level > 0 {
-        let version: i32 = column(&link.row(&format!("SELECT * FROM \"{schema}\".hello()"), &[]).await?, "version")?;
+        let hello = link.row(&format!("SELECT * FROM \"{schema}\".hello()"), &[]).await?;
+        let version = column::<Option<i32>>(&hello, "version")?.ok_or_else(|| empty_table("meta"))?;
         if version > VERSION {
             return Err(invalid(format!(
                 "the store in schema `{schema}` has version {version}, and this program knows {VERSION}: update the program"
@@ -84,15 +90,33 @@ pub(crate) fn not_found(schema: &str) -> Error {
     )
 }
 
-/// Creates a missing store, and migrates an old one if the role owns it. Returns the level. A store that cannot be migrated now
-/// is used as it is.
-pub(crate) async fn provide(link: &Link, found: Found) -> Result<usize> {
-    if found.level == 0 {
-        run_steps(link).await?;
-        warn_of_publications(link).await?;
-    } else if found.level >= STEPS.len() || !found.is_owner {
+/// The result of [`create`].
+pub(crate) struct Creation {
+    pub(crate) level: usize,
+    /// Whether a restore has brought the store instead.
+    pub(crate) was_restored: bool,
+}
+
+/// Creates a missing store.
+pub(crate) async fn create(link: &Link) -> Result<Creation> {
+    if let Err(error) = run_steps(link).await {
+        // A restore in one transaction hides its schema until it commits. The creation waits for that, and then collides.
+        return match inspect(link).await {
+            Ok(Found { level: level @ 1.., .. }) => Ok(Creation { level, was_restored: true }),
+            Err(unavailable) if unavailable == ErrorKind::Unavailable && !link.is_closed() => Err(unavailable),
+            _ => Err(error),
+        };
+    }
+    warn_of_publications(link).await?;
+    Ok(Creation { level: inspect(link).await?.level, was_restored: false })
+}
+
+/// Migrates an old store if the role owns it. Returns the level. A store that cannot be migrated now is used as it is.
+pub(crate) async fn migrate(link: &Link, found: Found) -> Result<usize> {
+    if found.level >= STEPS.len() || !found.is_owner {
         return Ok(found.level);
-    } else if let Err(error) = run_steps(link).await {
+    }
+    if let Err(error) = run_steps(link).await {
         tracing::warn!(
             target: NOTICE,
             "the store in schema `{}` works, but was not migrated: {}; open it again with `create=true`",

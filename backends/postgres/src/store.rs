@@ -2,16 +2,25 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
-use kvdb_core::Result;
 use kvdb_core::backend::Gate;
-use kvdb_net::{Attempts, Call as Kind};
+use kvdb_core::{ErrorKind, Result};
+use kvdb_net::{Attempts, Call as Kind, within};
+use tokio::time::{Instant, sleep};
 
 use crate::call::Call;
 use crate::client::Client;
 use crate::error::error;
 use crate::link::Link;
-use crate::{schema, upkeep};
+use crate::schema::{self, Found, NOTICE};
+use crate::upkeep;
+
+/// The longest time that a handle waits for a restore before it replaces a store that has vanished. It is half the default
+/// `timeout`, so that a call survives in a program that resets its database.
+const RESTORE_WAIT: Duration = Duration::from_secs(5);
+/// How often a waiting handle checks whether the store has appeared.
+const RESTORE_POLL: Duration = Duration::from_millis(100);
 
 /// What a handle knows about its store.
 #[derive(Debug, Default)]
@@ -29,20 +38,83 @@ impl Store {
 }
 
 /// Checks the store on a new connection, and creates or migrates it if the options ask for that.
-pub(crate) async fn open(client: &Client, link: &Link) -> Result<()> {
-    let (found, store) = (schema::inspect(link).await?, &client.store);
-    let is_deferred = client.extras.create_on_write && !store.is_prepared.load(Relaxed);
+///
+/// If the handle's store has vanished, this only marks the connection, and the caller must continue with [`replace`].
+pub(crate) async fn open(client: &Client, link: &mut Link) -> Result<()> {
+    let found = schema::inspect(link).await;
+    link.lacks_store = may_provide(client) && has_vanished(client, &found);
+    if link.lacks_store { Ok(()) } else { adopt(client, link, found?).await }
+}
+
+/// Waits for a restore of a store that has vanished, and creates an empty store if none appears.
+pub(crate) async fn replace(client: &Client, link: &Link) -> Result<()> {
+    let found = inspect_after_restore(client, link).await?;
+    within(client.config.dial_timeout, adopt(client, link, found)).await
+}
+
+/// Returns whether a new connection may create or migrate the store.
+fn may_provide(client: &Client) -> bool {
+    let is_deferred = client.extras.create_on_write && !client.store.is_prepared.load(Relaxed);
+    client.config.create && !is_deferred
+}
+
+/// Returns whether the handle has had a store, and the schema now has none.
+fn has_vanished(client: &Client, found: &Result<Found>) -> bool {
+    let is_missing = match found {
+        Ok(found) => found.level == 0,
+        // The first objects of a restore look like those of another program.
+        Err(error) => *error == ErrorKind::InvalidConfig,
+    };
+    is_missing && client.store.level() > 0
+}
+
+/// Inspects the schema. If the store has vanished, this waits for it to return, because a new store would make a restore fail.
+async fn inspect_after_restore(client: &Client, link: &Link) -> Result<Found> {
+    let wait = client.extras.timeout.map_or(RESTORE_WAIT, |timeout| RESTORE_WAIT.min(timeout / 2));
+    let end = Instant::now() + wait;
+    loop {
+        let found = within(client.config.dial_timeout, schema::inspect(link)).await;
+        let left = end.saturating_duration_since(Instant::now());
+        if left.is_zero() || !has_vanished(client, &found) {
+            return found;
+        }
+        sleep(left.min(RESTORE_POLL)).await;
+        client.gate.check()?;
+    }
+}
+
+/// Makes the store that a new connection has found the handle's store.
+async fn adopt(client: &Client, link: &Link, found: Found) -> Result<()> {
+    let store = &client.store;
     let level = match found.level {
         0 if !client.config.create => return Err(schema::not_found(&link.schema)),
         // Only the first connection tries a migration.
-        level if !client.config.create || is_deferred || (level > 0 && store.level() > 0) => level,
-        _ => schema::provide(link, found).await?,
+        level if !may_provide(client) || (level > 0 && store.level() > 0) => level,
+        _ => provide(client, link, found).await?,
     };
     // Another connection may have created the store since this one looked.
     if level > 0 {
         store.level.store(level, Relaxed);
     }
     claim_history(client, link, level).await
+}
+
+/// Creates or migrates the store. Returns its level.
+async fn provide(client: &Client, link: &Link, found: Found) -> Result<usize> {
+    if found.level > 0 {
+        return schema::migrate(link, found).await;
+    }
+    let has_existed = client.store.level() > 0;
+    let creation = schema::create(link).await?;
+    if has_existed && !creation.was_restored {
+        tracing::warn!(
+            target: NOTICE,
+            "the store in schema `{}` has vanished with its keys and locks, so an empty store was created; set \
+             `create=false` to prevent this",
+            link.schema
+        );
+    }
+    Ok(creation.level)
 }
 
 /// Tells the store how much history this client wants, so that clients with the default leave it.
@@ -77,7 +149,8 @@ pub(crate) async fn before_write(client: &Arc<Client>) -> Result<()> {
 async fn prepare(client: Arc<Client>) -> Result<()> {
     let link = client.link_for_writes().await?;
     if client.extras.create_on_write {
-        let level = link.promptly(async { schema::provide(&link, schema::inspect(&link).await?).await }).await?;
+        let found = link.promptly(inspect_after_restore(&client, &link)).await?;
+        let level = link.promptly(provide(&client, &link, found)).await?;
         client.store.level.store(level, Relaxed);
         link.promptly(claim_history(&client, &link, level)).await?;
     }

@@ -12,7 +12,7 @@ use kvdb_core::{ErrorKind, Result, Revision};
 use kvdb_net::{Call as Kind, backoff, within};
 use tokio::time::{Instant, sleep};
 
-use crate::call::{Call, Horizon, ReplyRow, number};
+use crate::call::{Call, Horizon, number};
 use crate::client::Client;
 use crate::error::{error, unexpected};
 use crate::link::Link;
@@ -226,7 +226,7 @@ fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
 /// Asks which revisions can be read.
 pub(crate) async fn horizon(client: &Arc<Client>) -> Result<Horizon> {
     let rows = client.ask(Call::new("read_horizon")).await?;
-    rows.first().map(ReplyRow::horizon).ok_or_else(unexpected)
+    rows.first().ok_or_else(unexpected)?.horizon()
 }
 
 /// Deletes the keys of all leases that have expired.

@@ -107,7 +107,7 @@ impl Follower {
             .number(BYTES)
             .flag(self.previous);
         let mut rows = self.client.ask(call).await?.into_iter().peekable();
-        let now = rows.next().ok_or_else(unexpected)?.horizon();
+        let now = rows.next().ok_or_else(unexpected)?.horizon()?;
         if self.position.0 < number(now.pruned) {
             return Err(compacted(now.oldest));
         }

@@ -34,7 +34,7 @@ pub(crate) fn opens_whole(name: &str) {
     fs::set_permissions(&script, Permissions::from_mode(0o644)).unwrap();
     server.psql(0, "postgres", &format!("\\i '{}'", script.path().display())).unwrap();
     store(&server, "").assert_whole(name);
-    assert_eq!(server.psql(0, "postgres", "SELECT kvdb.kvdb_level(), version FROM kvdb.hello()").unwrap(), "3|1");
+    assert_eq!(server.psql(0, "postgres", "SELECT kvdb.kvdb_level(), version FROM kvdb.hello()").unwrap(), "4|1");
 }
 
 /// The release created the store for these commands. Their results stay those of an empty store.

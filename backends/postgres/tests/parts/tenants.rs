@@ -13,8 +13,19 @@ pub(super) fn sql(server: &Cluster, config: &PostgresConfig, text: &str) -> Stri
 
 /// Creates a store as 439cbd7 does.
 pub(super) fn create_released(server: &Cluster, config: &PostgresConfig) {
-    let first = include_str!("../../sql/001.sql");
-    sql(server, config, &format!("CREATE SCHEMA @; SET search_path = @, pg_temp; {first}"));
+    create_at_level(server, config, 1);
+}
+
+/// Creates a store of a released level.
+pub(super) fn create_at_level(server: &Cluster, config: &PostgresConfig, level: usize) {
+    sql(server, config, &create_statements(level));
+}
+
+/// Returns the SQL that creates a store of a released level in the schema `@`.
+pub(super) fn create_statements(level: usize) -> String {
+    let steps =
+        [include_str!("../../sql/001.sql"), include_str!("../../sql/002.sql"), include_str!("../../sql/003.sql")];
+    format!("CREATE SCHEMA @; SET search_path = @, pg_temp; {}", steps[..level].concat())
 }
 
 pub(super) async fn neighbour(endpoint: &str) -> tokio_postgres::Client {
@@ -73,7 +84,7 @@ async fn the_migration_keeps_rights_owners_and_foreign_objects() {
     assert_eq!(run("SELECT to_regproc('@.kvdb_level')"), "");
 
     write(&open(server(), &config).await, "c", "1").await;
-    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "3|1");
+    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "4|1");
     assert_eq!(foreign(), before);
     run("SET ROLE app@; SELECT @.kvdb_trim(10, false), @.shrink(1)");
     assert_eq!(run("SELECT has_function_privilege('public', '@.kvdb_trim(bigint, bool)', 'EXECUTE')"), "f");
@@ -86,8 +97,7 @@ async fn the_migration_keeps_rights_owners_and_foreign_objects() {
 async fn the_migration_from_level_2_keeps_revisions_clients_and_the_settings_of_functions() {
     let config = owner();
     let run = |text: &str| sql(server(), &config, text);
-    create_released(server(), &config);
-    run(&format!("SET search_path = @, pg_temp; {}", include_str!("../../sql/002.sql")));
+    create_at_level(server(), &config, 2);
     run("CREATE ROLE app@ LOGIN; GRANT USAGE ON SCHEMA @ TO app@; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA @ TO app@");
     let functions = || {
         run(
@@ -99,7 +109,7 @@ async fn the_migration_from_level_2_keeps_revisions_clients_and_the_settings_of_
         open(server(), &PostgresConfig { username: Some(format!("app{}", config.schema)), ..config.clone() }).await;
     assert_eq!(write(&early, "a", "1").await.get(), 2);
     assert_eq!(write(&open(server(), &config).await, "a", "1").await.get(), 3);
-    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "3|1");
+    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "4|1");
     assert_eq!(functions(), before);
     assert_eq!(write(&early, "a", "1").await.get(), 4);
 }

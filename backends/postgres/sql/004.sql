@@ -1,0 +1,430 @@
+-- Level 4 of a kvdb store. Run it as the owner, with the search path set to the schema of the store.
+--
+-- It only replaces functions. `pg_restore --clean` drops just the objects that its dump knows, so a new object would make the
+-- restore of an older dump fail. Clients of earlier levels stay connected and keep working, so `hello` still returns version 1.
+--
+-- A restore creates the functions first, then loads the rows, and creates the indexes last. Until it has finished, every call
+-- fails with SQLSTATE 57P03, which all releases report as `Unavailable` and retry.
+--
+-- A restore in one transaction locks `log`, later `meta`, and keeps both locks. To avoid a deadlock with it, each call locks
+-- `log` before any other table. A call that doesn't need `log` begins with `meta`, so that keep-alives continue while `log` is
+-- being rewritten.
+
+CREATE OR REPLACE FUNCTION kvdb_level() RETURNS int LANGUAGE sql AS 'SELECT 4';
+
+-- Fails unless the store has its rows and indexes. Returns the identity that `follow_timeline` has recorded for this copy of it.
+-- A restore loads `meta` after the other tables of the store, so the row in `meta` stands for their rows, too.
+CREATE OR REPLACE FUNCTION kvdb_identity() RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    recorded text;
+    missing text;
+    repair text;
+BEGIN
+    SELECT timeline INTO recorded FROM meta;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'the store is incomplete: the table %.meta is empty. Wait if a restore is running, or else restore it again',
+            current_schema() USING ERRCODE = '57P03';
+    END IF;
+    -- This costs a call almost nothing: the server resolves the names once, and again only after one of the indexes has changed.
+    BEGIN
+        IF num_nulls(
+            'log_pkey'::regclass, 'log_key'::regclass, 'head_pkey'::regclass, 'head_lease'::regclass, 'flushed_pkey'::regclass,
+            'leases_pkey'::regclass, 'deadlines_pkey'::regclass, 'meta_pkey'::regclass, 'lost_pkey'::regclass
+        ) = 0 THEN
+            RETURN recorded;
+        END IF;
+    EXCEPTION WHEN undefined_table THEN
+        -- The next query finds all missing names.
+    END;
+    -- A client that has written during a restore can have left duplicates in `flushed` and `deadlines`.
+    SELECT string_agg(name, ', '), string_agg(format(statement, current_schema()), '; ') INTO missing, repair FROM (VALUES
+        ('log_pkey', 'ALTER TABLE %I.log ADD PRIMARY KEY (revision, sub)'),
+        ('log_key', 'CREATE UNIQUE INDEX log_key ON %I.log (key, revision)'),
+        ('head_pkey', 'ALTER TABLE %I.head ADD PRIMARY KEY (key)'),
+        ('head_lease', 'CREATE INDEX head_lease ON %I.head (lease) WHERE lease IS NOT NULL'),
+        (
+            'flushed_pkey',
+            'DELETE FROM %1$I.flushed WHERE ctid <> (SELECT ctid FROM %1$I.flushed ORDER BY revision DESC LIMIT 1); '
+            'ALTER TABLE %1$I.flushed ADD PRIMARY KEY (revision)'
+        ),
+        ('leases_pkey', 'ALTER TABLE %I.leases ADD PRIMARY KEY (id)'),
+        ('deadlines_pkey', 'DELETE FROM %1$I.deadlines; ALTER TABLE %1$I.deadlines ADD PRIMARY KEY (lease)'),
+        ('meta_pkey', 'ALTER TABLE %I.meta ADD PRIMARY KEY (one)'),
+        ('lost_pkey', 'ALTER TABLE %I.lost ADD PRIMARY KEY (since)')
+    ) AS indexes (name, statement) WHERE to_regclass(name) IS NULL;
+    -- The last index may have been created since the test above.
+    IF missing IS NULL THEN
+        RETURN recorded;
+    END IF;
+    RAISE EXCEPTION 'the store is incomplete: it lacks the index %. Wait if a restore is running, or else repair it with `%`',
+        missing, repair USING ERRCODE = '57P03';
+END $$;
+
+-- As in level 1, but it fails on an incomplete store.
+CREATE OR REPLACE FUNCTION hello(OUT version int, OUT replica bool, OUT isolation text, OUT store text) LANGUAGE sql AS $$
+    SELECT kvdb_identity();
+    SELECT version, pg_is_in_recovery(), current_setting('default_transaction_isolation'), store::text FROM meta;
+$$;
+
+-- As in level 1, but it fails on an incomplete store. Every read begins here. A parallel restore can load `meta` early, so this
+-- also checks the two tables that have the revisions.
+CREATE OR REPLACE FUNCTION horizon(wanted bigint DEFAULT NULL) RETURNS answer LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text;
+    logged bigint;
+    newest bigint;
+    oldest bigint;
+    begun bigint;
+    after_loss bigint;
+BEGIN
+    -- Behind a pooler, a client does not notice that its server was replaced.
+    IF pg_is_in_recovery() THEN
+        RAISE EXCEPTION 'the server is a replica' USING ERRCODE = '25006';
+    END IF;
+    SELECT (SELECT revision FROM log ORDER BY revision DESC, sub DESC LIMIT 1),
+        (SELECT revision FROM flushed ORDER BY revision DESC LIMIT 1),
+        (SELECT last_value FROM compacted), (SELECT last_value FROM pruned)
+        INTO logged, newest, oldest, begun;
+    ignored := kvdb_identity();
+    -- The rows of the last revision are never pruned, and a new store is at revision 1 without any.
+    IF (coalesce(logged, 1) >= newest) IS NOT TRUE THEN
+        RAISE EXCEPTION 'the store is incomplete: the table %.% lacks rows. Wait if a restore is running, or else restore it again',
+            current_schema(), CASE WHEN newest IS NULL THEN 'flushed' ELSE 'log' END USING ERRCODE = '57P03';
+    END IF;
+    -- This comes after `newest`: a reader that sees a revision above lost ones must also see that these are lost.
+    IF wanted IS NOT NULL THEN
+        after_loss := (SELECT max(upto + 1) FROM lost WHERE wanted BETWEEN since AND upto);
+    END IF;
+    RETURN (0, 0, newest, NULL, NULL, greatest(oldest, after_loss), greatest(begun, after_loss), NULL, NULL, NULL)::answer;
+END $$;
+
+-- As in level 2. It computes the identity of this copy of the store as `kvdb_identity` of level 3 did, so that revisions
+-- continue without a jump. A part that the server lacks or refuses is left out.
+--
+-- The session remembers the result in `kvdb.timeline`, together with the file of `flushed`, which a restore or TRUNCATE replaces.
+CREATE OR REPLACE FUNCTION follow_timeline(newest bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    present text := 'log'::regclass::oid;
+    ahead bigint := greatest(newest + 1000000, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint);
+    query text;
+    part text;
+BEGIN
+    IF pg_is_in_recovery() THEN
+        RETURN newest;
+    END IF;
+    PERFORM horizon();
+    FOREACH query IN ARRAY ARRAY[
+        'SELECT left(pg_walfile_name(pg_current_wal_insert_lsn()), 8)',
+        'SELECT system_identifier FROM pg_control_system()',
+        'SELECT oid FROM pg_database WHERE datname = current_database()',
+        'SELECT id FROM kvdb_copy'
+    ] LOOP
+        BEGIN
+            EXECUTE query INTO part;
+        EXCEPTION WHEN OTHERS THEN
+            part := '-';
+        END;
+        present := concat(present, ' ', part);
+    END LOOP;
+    present := concat_ws(' ', present, nullif(current_setting('neon.timeline_id', true), ''));
+    PERFORM set_config('kvdb.timeline', concat(pg_relation_filenode('flushed'), ' ', present), false);
+    IF present = kvdb_identity() THEN
+        RETURN newest;
+    END IF;
+    UPDATE meta SET timeline = present;
+    INSERT INTO lost VALUES (newest + 1, ahead - 1);
+    INSERT INTO log VALUES (ahead, 0, 1, ahead, 0, NULL, NULL, decode(repeat('ff', 2561), 'hex'), NULL);
+    RETURN ahead;
+END $$;
+
+-- As in level 3, but it fails on an incomplete store. A session also follows the timeline again if the recorded identity has
+-- changed, which is how it notices a restore of only the rows.
+CREATE OR REPLACE FUNCTION begin_write(alone bool DEFAULT false) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    is_linux bool;
+    ignored text;
+    last bigint;
+BEGIN
+    -- A direct connection has this limit already.
+    IF current_setting('tcp_user_timeout') <> '5000' THEN
+        is_linux := true;
+        -- A hardened server may refuse the function.
+        IF has_function_privilege('version()'::regprocedure, 'EXECUTE') THEN
+            is_linux := version() LIKE '%linux%';
+        END IF;
+        IF is_linux THEN
+            ignored := set_config('tcp_user_timeout', '5s', true);
+        END IF;
+    END IF;
+    IF alone AND pg_try_advisory_xact_lock(1802921058, 'log'::regclass::oid::int) THEN
+        IF current_setting('synchronous_commit') = 'off' THEN
+            ignored := set_config('synchronous_commit', 'on', true);
+        END IF;
+    ELSE
+        ignored := set_config('synchronous_commit', 'off', true);
+        ignored := pg_advisory_xact_lock(1802921058, 'log'::regclass::oid::int);
+    END IF;
+    SELECT revision INTO last FROM log ORDER BY revision DESC, sub DESC LIMIT 1;
+    IF last IS NULL THEN
+        -- Only a new store may have an empty log. If the rows have arrived in the meantime, the next query finds them.
+        PERFORM horizon();
+        last := coalesce((SELECT revision FROM log ORDER BY revision DESC, sub DESC LIMIT 1), 1);
+    END IF;
+    IF current_setting('kvdb.timeline', true) IS DISTINCT FROM concat(pg_relation_filenode('flushed'), ' ', kvdb_identity()) THEN
+        last := follow_timeline(last);
+    END IF;
+    RETURN last;
+END $$;
+
+-- As in level 1, but the lock that shows a watch is named after the schema. The number of a table changes in a restore, after
+-- which writers would no longer notify a session that has stayed connected.
+CREATE OR REPLACE FUNCTION watch() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_advisory_lock_shared(1802921058, hashtext(current_schema() || '.head'));
+    PERFORM begin_write();
+    PERFORM publish();
+END $$;
+
+-- A session that began to watch before the migration still has the lock of level 1.
+CREATE OR REPLACE FUNCTION is_unwatched() RETURNS int LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        pg_try_advisory_xact_lock(1802921058, hashtext(current_schema() || '.head'))
+        AND pg_try_advisory_xact_lock(1802921058, 'head'::regclass::oid::int)
+    )::int;
+END $$;
+
+-- The following functions are those of the earlier levels. Each now begins with the check of the store. Grants and keep-alives
+-- call `horizon` only for its error, because it locks `log`.
+
+CREATE OR REPLACE FUNCTION publish() RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    last bigint;
+    newest bigint;
+    ignored text;
+BEGIN
+    SELECT (SELECT revision FROM log ORDER BY revision DESC, sub DESC LIMIT 1),
+        (SELECT revision FROM flushed ORDER BY revision DESC LIMIT 1) INTO last, newest;
+    ignored := kvdb_identity();
+    IF last > newest THEN
+        IF current_setting('synchronous_commit') = 'off' THEN
+            ignored := set_config('synchronous_commit', 'on', true);
+        END IF;
+        INSERT INTO flushed VALUES (last) ON CONFLICT DO NOTHING;
+    END IF;
+    RETURN (SELECT ttl FROM deadlines WHERE lease = 0);
+END $$;
+
+CREATE OR REPLACE FUNCTION grant_lease(new_id bigint, wanted bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := set_config('synchronous_commit', 'off', true);
+BEGIN
+    ignored := kvdb_identity();
+    IF (SELECT max(revision) FROM flushed) IS NULL THEN
+        PERFORM horizon();
+    END IF;
+    INSERT INTO leases VALUES (new_id, wanted);
+    INSERT INTO deadlines VALUES (new_id, wanted, clock_timestamp() + wanted * interval '1 ms');
+END $$;
+
+CREATE OR REPLACE FUNCTION keep_lease(kept bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := set_config('synchronous_commit', 'off', true);
+    kept_ttl bigint;
+BEGIN
+    ignored := kvdb_identity();
+    IF (SELECT max(revision) FROM flushed) IS NULL THEN
+        PERFORM horizon();
+    END IF;
+    LOOP
+        UPDATE deadlines SET deadline = clock_timestamp() + ttl * interval '1 ms'
+            WHERE lease = kept AND deadline > clock_timestamp() AND lease > 0 RETURNING ttl INTO kept_ttl;
+        EXIT WHEN FOUND OR NOT restart_leases();
+    END LOOP;
+    RETURN kept_ttl;
+END $$;
+
+CREATE OR REPLACE FUNCTION lease_info(wanted bigint) RETURNS SETOF answer LANGUAGE plpgsql AS $$
+DECLARE
+    name bytea;
+    l record;
+BEGIN
+    PERFORM horizon();
+    SELECT leases.ttl, deadline INTO l FROM leases LEFT JOIN deadlines ON deadlines.lease = leases.id
+        WHERE leases.id = wanted AND (deadline > clock_timestamp()) IS NOT FALSE;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    RETURN NEXT (
+        0, 0, least((extract(epoch FROM l.deadline - clock_timestamp()) * 1000)::bigint, l.ttl), NULL, NULL, NULL, NULL,
+        NULL, NULL, l.ttl
+    )::answer;
+    FOR name IN SELECT key FROM head WHERE lease = wanted LOOP
+        RETURN NEXT (1, 2, NULL, name, NULL, NULL, NULL, NULL, NULL, NULL)::answer;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION expire_leases(most bigint) RETURNS int LANGUAGE plpgsql AS $$
+DECLARE
+    ended int := 0;
+    ending bigint;
+    ignored bigint;
+BEGIN
+    PERFORM horizon();
+    IF restart_leases() OR NOT EXISTS (
+        SELECT FROM deadlines
+        WHERE lease <> 0 AND (deadline <= clock_timestamp() OR deadline > clock_timestamp() + ttl * interval '1 ms')
+    ) THEN
+        RETURN 0;
+    END IF;
+    -- This lock comes before those of the rows, as in `revoke_lease`.
+    ignored := begin_write();
+    UPDATE deadlines SET deadline = clock_timestamp() + ttl * interval '1 ms'
+        WHERE lease <> 0 AND deadline > clock_timestamp() + ttl * interval '1 ms';
+    -- A lease that is kept alive at the same time is left out: the row is checked again after its update.
+    FOR ending IN SELECT lease FROM deadlines WHERE deadline <= clock_timestamp() LIMIT most FOR UPDATE LOOP
+        PERFORM end_lease(ending, 2);
+        ended := ended + 1;
+    END LOOP;
+    RETURN ended;
+END $$;
+
+CREATE OR REPLACE FUNCTION on_duty(client bigint) RETURNS bool LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := kvdb_identity();
+    now bigint := extract(epoch FROM clock_timestamp()) * 1000;
+    last bigint := (SELECT last_value FROM duty);
+    silence bigint := abs(now - last / 65536); -- the clock can jump
+BEGIN
+    IF silence <= 1000 AND last % 65536 <> client THEN
+        RETURN false;
+    END IF;
+    IF silence >= 500 OR last % 65536 <> client THEN
+        PERFORM setval('duty', now * 65536 + client);
+    END IF;
+    RETURN true;
+END $$;
+
+CREATE OR REPLACE FUNCTION kvdb_keep(kept bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := set_config('synchronous_commit', 'off', true);
+    wanted bigint := coalesce(nullif(kept, 0), 1e18);
+BEGIN
+    ignored := kvdb_identity();
+    PERFORM pg_advisory_xact_lock(1802921058, 'kvdb_kept'::regclass::oid::int);
+    PERFORM setval('kvdb_kept', wanted) FROM kvdb_kept WHERE last_value < wanted;
+END $$;
+
+CREATE OR REPLACE FUNCTION prune(goal bigint, most bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := set_config('synchronous_commit', 'off', true);
+    now answer := horizon();
+    start bigint := now.created;
+BEGIN
+    goal := least(
+        goal, (SELECT min(revision) FROM log WHERE revision > start) + most, now.modified, (SELECT max(revision) - 1 FROM log),
+        now.number - 1
+    );
+    IF goal <= start THEN
+        RETURN start;
+    END IF;
+    DELETE FROM log USING (
+        SELECT key, max(revision) AS revision FROM log WHERE revision > start AND revision <= goal GROUP BY key
+    ) AS newest
+        WHERE log.key = newest.key AND log.revision <= newest.revision AND (log.revision < newest.revision OR log.state <> 0);
+    DELETE FROM flushed WHERE revision < goal;
+    -- Another client may be further: two can be on duty for a moment.
+    PERFORM setval('pruned', greatest(goal, (SELECT last_value FROM pruned)));
+    RETURN goal;
+END $$;
+
+-- The next two functions are those of level 1, with `key >= name`. Without that bound, the search for a key's last row compares
+-- all other keys on the index page, too. The saving pays for the check of the store.
+
+CREATE OR REPLACE FUNCTION put(alone bool, name bytea, content bytea, held_by bigint, wanted bigint, flags int)
+RETURNS SETOF answer LANGUAGE plpgsql AS $$
+DECLARE
+    last bigint := begin_write(alone);
+    next bigint := last + 1;
+    was log;
+    present bool;
+    since bigint := next;
+    times bigint := 1;
+    held_for bigint;
+BEGIN
+    SELECT * INTO was FROM log WHERE key >= name AND (key, revision) <= (name, next)
+        ORDER BY key DESC, revision DESC LIMIT 1;
+    present := coalesce(was.key = name AND was.state = 0, false);
+    IF wanted IS NOT NULL AND (
+        CASE wanted WHEN 0 THEN present WHEN -1 THEN NOT present ELSE NOT present OR was.revision <> wanted END
+    ) THEN
+        RETURN NEXT (0, 0, last, NULL, NULL, NULL, is_unwatched(), NULL, NULL, NULL)::answer;
+        RETURN;
+    END IF;
+    IF held_by IS NOT NULL THEN
+        held_for := live_ttl(held_by);
+        IF held_for IS NULL THEN
+            RAISE EXCEPTION 'the lease has expired or was revoked' USING ERRCODE = 'KV002';
+        END IF;
+    END IF;
+    IF present THEN
+        since := was.created;
+        times := was.version + 1;
+    END IF;
+    INSERT INTO log VALUES (next, 0, 0, since, times, held_by, held_for, name, content);
+    IF NOT present THEN
+        INSERT INTO head VALUES (name, held_by);
+    ELSIF held_by IS DISTINCT FROM was.lease THEN
+        UPDATE head SET lease = held_by WHERE key = name;
+    END IF;
+    RETURN NEXT (1, 0, NULL, NULL, NULL, next, since, times, held_by, held_for)::answer;
+    IF present AND flags & 1 <> 0 THEN
+        RETURN NEXT (
+            1, 1, NULL, NULL, was.value, was.revision, was.created, was.version, was.lease, was.ttl
+        )::answer;
+    END IF;
+    RETURN NEXT (0, 1, next, NULL, NULL, NULL, is_unwatched(), publish_now(next), NULL,
+        (SELECT ttl FROM deadlines WHERE lease = 0))::answer;
+END $$;
+
+CREATE OR REPLACE FUNCTION get(wanted bytea[], upto bigint) RETURNS SETOF answer LANGUAGE plpgsql AS $$
+DECLARE
+    now answer := horizon(upto);
+    n int := 0;
+    name bytea;
+    l log;
+BEGIN
+    RETURN NEXT now;
+    IF upto > now.number OR upto < now.modified THEN
+        RETURN;
+    END IF;
+    upto := least(upto, now.number);
+    FOREACH name IN ARRAY wanted LOOP
+        n := n + 1;
+        SELECT * INTO l FROM log WHERE key >= name AND (key, revision) <= (name, upto)
+            ORDER BY key DESC, revision DESC LIMIT 1;
+        IF l.key = name AND l.state = 0 THEN
+            RETURN NEXT (n, 0, NULL, NULL, l.value, l.revision, l.created, l.version, l.lease, l.ttl)::answer;
+        END IF;
+    END LOOP;
+END $$;
+
+-- A replaced function loses these settings.
+DO $$
+DECLARE
+    called text;
+BEGIN
+    FOREACH called IN ARRAY ARRAY[
+        'hello()', 'watch()', 'publish()', 'grant_lease(bigint, bigint)', 'keep_lease(bigint)', 'lease_info(bigint)',
+        'expire_leases(bigint)', 'on_duty(bigint)', 'kvdb_keep(bigint)', 'prune(bigint, bigint)',
+        'put(bool, bytea, bytea, bigint, bigint, int)', 'get(bytea[], bigint)'
+    ] LOOP
+        EXECUTE format(
+            'ALTER FUNCTION %s SECURITY DEFINER SET search_path FROM CURRENT SET plan_cache_mode = force_generic_plan '
+            'SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off '
+            'SET jit = off', called
+        );
+    END LOOP;
+    -- If the store would fail the checks, this undoes the migration. It then keeps working at its level.
+    PERFORM horizon();
+END $$;

@@ -1,0 +1,59 @@
+//! The present schema of PostgreSQL keeps connected clients of a release from disturbing a restore.
+
+use kvdb_servers::{Postgres, PostgresSetup};
+use kvdb_test_helpers::{restores, until_blocking};
+use libtest_mimic::Trial;
+
+use crate::client::{Client, Version};
+
+pub(crate) fn tests() -> [Trial; 2] {
+    let test = |what: &str, script: &'static str| {
+        Trial::test(format!("connected clients of the release wait for {what} [postgres]"), move || {
+            restore(script);
+            Ok(())
+        })
+    };
+    [test("a clean restore", restores::CLEAN), test("a reload of truncated tables", restores::RELOAD)]
+}
+
+/// Runs a script of [`restores`] beside three clients of the release: a lock holder, a writer and a reader.
+fn restore(script: &str) {
+    let server = Postgres::start(PostgresSetup::default()).unwrap();
+    let run = |script: &str| server.postgres_script(script).unwrap();
+    run("createdb shop");
+    run(restores::CREATE_TABLES);
+    let uri = format!("postgres://{}@{}/shop", Postgres::OWNER.0, server.endpoints()[0]);
+    let [holder, writer, reader] = ["holder", "writer", "reader"].map(|id| {
+        let client = Client::start(Version::Released, &uri, "app", id);
+        client.does("put setting 1");
+        client
+    });
+    let present = Client::start(Version::Present, &uri, "app", "present");
+    present.says("list", "setting=1");
+    holder.does("lock");
+    let revision = reader.ask("modified setting");
+    run(restores::DUMP);
+    writer.does("put newer 1");
+
+    std::thread::scope(|scope| {
+        let restoring = scope.spawn(|| run(script));
+        while !restoring.is_finished() {
+            writer.send("put noise 1");
+            reader.send("modified setting");
+            writer.answer_or_error();
+            let read = reader.answer_or_error();
+            assert!(read == revision || read.contains("PostgreSQL error") || read.contains("schema"), "{read}");
+        }
+    });
+
+    assert_eq!(run(restores::IS_WHOLE), "t");
+    until_blocking("the writer continues", || {
+        writer.send("put noise 2");
+        writer.answer_or_error() == "ok"
+    });
+    for client in [&reader, &present] {
+        client.says("list", "noise=2 setting=1");
+    }
+    holder.does("unlock");
+    present.does("lock");
+}
