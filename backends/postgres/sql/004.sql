@@ -409,6 +409,254 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Evaluates a transaction. Level 1 describes the arguments and the rows, which are the same on all levels. There is one more
+-- flag, which earlier levels ignore: with 16, a list returns only the names, and doesn't look up their revisions.
+--
+-- Starting a statement costs more than storing a row, so the function runs few statements. One decides all conditions, and one
+-- reads the old rows of all operations. New rows are collected, and stored together at the end or before an operation that
+-- may depend on them.
+CREATE OR REPLACE FUNCTION write(
+    alone bool,
+    parent int[], side bool[],
+    if_txn int[], if_key bytea[], if_end bytea[], if_how int[], if_what int[], if_number bigint[], if_value bytea[],
+    op_txn int[], op_side bool[], op_kind int[], op_key bytea[], op_end bytea[], op_value bytea[], op_number bigint[],
+    op_flags int[]
+) RETURNS SETOF answer LANGUAGE plpgsql AS $$
+DECLARE
+    -- The states of a row of the log.
+    WRITTEN CONSTANT smallint := 0;
+    DELETED CONSTANT smallint := 1;
+    -- The kinds of operations. The fifth is a list in reverse order.
+    PUT CONSTANT int := 0;
+    DELETE_KEY CONSTANT int := 1;
+    DELETE_RANGE CONSTANT int := 2;
+    LIST CONSTANT int := 3;
+    -- The flags of a put or a deletion.
+    WITH_PREVIOUS CONSTANT int := 1;
+    KEEP_LEASE CONSTANT int := 2;
+
+    last bigint := begin_write(alone);
+    next bigint := last + 1;
+    -- For each transaction: whether its conditions hold, and whether its parent has chosen its branch.
+    holds bool[] := array_fill(true, ARRAY[cardinality(parent)]);
+    runs bool[] := holds;
+    -- For each operation, the row that its key had before this call. It is NULL if the key didn't exist.
+    old_rows log[];
+    -- The rows that are not stored yet, the keys that they create, and the keys that they delete.
+    pending_log log[];
+    pending_head head[];
+    pending_deletions bytea[];
+    -- The hashes of the keys that this call has written, as a set. If two keys have one hash, that only costs a second read.
+    touched bool[];
+    has_deleted_range bool;
+    -- How many rows the new revision has so far.
+    changes int := 0;
+    life bigint;
+
+    kind int;
+    name bytea;
+    hash int;
+    is_single bool;
+    was log;
+    new_row log;
+BEGIN
+    IF cardinality(if_txn) > 0 THEN
+        DECLARE
+            -- What a condition compares. The fifth subject is the lease.
+            OF_VALUE CONSTANT int := 0;
+            OF_CREATED CONSTANT int := 1;
+            OF_MODIFIED CONSTANT int := 2;
+            OF_VERSION CONSTANT int := 3;
+            -- The bits for the results that it accepts.
+            LESS CONSTANT int := 1;
+            EQUAL CONSTANT int := 2;
+            GREATER CONSTANT int := 4;
+            failed int;
+        BEGIN
+            -- Finds the transaction of each condition that is false for some key. An empty range counts as one row of NULLs.
+            -- OFFSET keeps the planner from merging the subquery, which then could not stop at the first such key.
+            FOREACH failed IN ARRAY ARRAY(
+                SELECT if_txn[c] FROM (SELECT generate_series(1, cardinality(if_txn)) AS c) AS conditions WHERE EXISTS (
+                    SELECT FROM (SELECT) AS one LEFT JOIN (
+                        head CROSS JOIN LATERAL (
+                            SELECT value, CASE if_what[c]
+                                WHEN OF_CREATED THEN created WHEN OF_MODIFIED THEN revision WHEN OF_VERSION THEN version ELSE lease
+                            END AS number
+                            FROM log WHERE log.key >= head.key AND (log.key, log.revision) <= (head.key, last)
+                            ORDER BY log.key DESC, log.revision DESC LIMIT 1
+                        ) AS stored
+                    ) ON head.key >= if_key[c] AND head.key < if_end[c]
+                    WHERE if_how[c] & CASE
+                        WHEN if_what[c] <> OF_VALUE THEN CASE
+                            WHEN coalesce(number, 0) < if_number[c] THEN LESS
+                            WHEN coalesce(number, 0) = if_number[c] THEN EQUAL
+                            ELSE GREATER
+                        END
+                        WHEN value < if_value[c] THEN LESS
+                        WHEN value = if_value[c] THEN EQUAL
+                        WHEN value IS NOT NULL THEN GREATER
+                        ELSE 0
+                    END = 0
+                    OFFSET 0
+                )
+            ) LOOP
+                holds[failed] := false;
+            END LOOP;
+        END;
+    END IF;
+    FOR n IN 2 .. cardinality(parent) LOOP
+        runs[n] := runs[parent[n]] AND holds[parent[n]] = side[n];
+        RETURN NEXT (-n, 0, holds[n]::int, NULL, NULL, NULL, NULL, NULL, NULL, NULL)::answer;
+    END LOOP;
+
+    -- Reads the last row of each key whose operation runs. Building a row fetches a large value from its own table, so the
+    -- value is left out if the operation neither returns nor keeps it.
+    old_rows := ARRAY(
+        SELECT (
+            SELECT CASE WHEN state = WRITTEN THEN (
+                revision, sub, state, created, version, lease, ttl, NULL,
+                CASE WHEN op_flags[i] & WITH_PREVIOUS <> 0 OR op_kind[i] IN (PUT, LIST) AND op_value[i] IS NULL THEN value END
+            )::log END
+            FROM log WHERE runs[op_txn[i]] AND holds[op_txn[i]] = op_side[i]
+                AND key >= op_key[i] AND (key, revision) <= (op_key[i], last)
+            ORDER BY key DESC, revision DESC LIMIT 1
+        ) FROM (SELECT generate_series(1, cardinality(op_txn)) AS i) AS operations
+    );
+
+    -- The last round has no operation, and only stores the pending rows.
+    FOR op IN 1 .. cardinality(op_txn) + 1 LOOP
+        CONTINUE WHEN NOT runs[op_txn[op]] OR holds[op_txn[op]] <> op_side[op];
+        kind := op_kind[op];
+        name := op_key[op];
+        is_single := kind <= DELETE_KEY OR kind = LIST AND op_end[op] = name || '\x00'::bytea AND op_flags[op] = 0
+            AND op_number[op] IS NULL;
+        hash := hashtext(encode(name, 'hex')) % (32 * cardinality(op_txn) + 1);
+        IF is_single AND (touched[hash] OR has_deleted_range) IS NOT TRUE THEN
+            was := old_rows[op];
+        ELSE
+            IF pending_log IS NOT NULL THEN
+                INSERT INTO log SELECT * FROM unnest(pending_log);
+                IF pending_deletions IS NOT NULL THEN
+                    DELETE FROM head WHERE key = ANY (pending_deletions);
+                END IF;
+                IF pending_head IS NOT NULL THEN
+                    INSERT INTO head SELECT * FROM unnest(pending_head);
+                END IF;
+            END IF;
+            EXIT WHEN kind IS NULL;
+            pending_log := NULL;
+            pending_head := NULL;
+            pending_deletions := NULL;
+            IF is_single THEN
+                SELECT * INTO was FROM (
+                    SELECT * FROM log WHERE key >= name AND (key, revision) <= (name, next) ORDER BY key DESC, revision DESC LIMIT 1
+                ) AS newest WHERE state = WRITTEN;
+            END IF;
+        END IF;
+
+        IF kind <= DELETE_KEY THEN
+            touched[hash] := true;
+            IF kind = DELETE_KEY THEN
+                IF was.state = WRITTEN THEN
+                    pending_log := pending_log || (next, changes, DELETED, was.created, was.version, NULL, NULL, name, NULL)::log;
+                    pending_deletions := pending_deletions || name;
+                    changes := changes + 1;
+                END IF;
+                RETURN NEXT (op, 0, (was.state IS NOT NULL)::int, NULL, NULL, NULL, NULL, NULL, NULL, NULL)::answer;
+            ELSE
+                new_row := (next, changes, WRITTEN, next, 1, op_number[op], NULL, name, coalesce(op_value[op], was.value));
+                IF was.state = WRITTEN THEN
+                    new_row.created := was.created;
+                    new_row.version := was.version + 1;
+                    IF op_flags[op] & KEEP_LEASE <> 0 THEN
+                        new_row.lease := was.lease;
+                    ELSIF new_row.lease IS DISTINCT FROM was.lease THEN
+                        UPDATE head SET lease = new_row.lease WHERE key = name;
+                    END IF;
+                ELSIF op_value[op] IS NULL OR op_flags[op] & KEEP_LEASE <> 0 THEN
+                    RAISE EXCEPTION 'a put that keeps the value or the lease needs a key that exists' USING ERRCODE = 'KV001';
+                ELSE
+                    pending_head := pending_head || (name, new_row.lease)::head;
+                END IF;
+                IF new_row.lease IS NOT NULL THEN
+                    new_row.ttl := live_ttl(new_row.lease);
+                    IF new_row.ttl IS NULL THEN
+                        RAISE EXCEPTION 'the lease has expired or was revoked' USING ERRCODE = 'KV002';
+                    END IF;
+                END IF;
+                pending_log := pending_log || new_row;
+                changes := changes + 1;
+                RETURN NEXT (
+                    op, 0, NULL, NULL, CASE WHEN op_value[op] IS NULL THEN was.value END, next, new_row.created,
+                    new_row.version, new_row.lease, new_row.ttl
+                )::answer;
+            END IF;
+            IF was.state = WRITTEN AND op_flags[op] & WITH_PREVIOUS <> 0 THEN
+                RETURN NEXT (op, 1, NULL, NULL, was.value, was.revision, was.created, was.version, was.lease, was.ttl)::answer;
+            END IF;
+        ELSIF is_single THEN
+            -- A plain list of one key is a get.
+            RETURN NEXT (op, 0, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL)::answer;
+            IF was.state = WRITTEN THEN
+                RETURN NEXT (op, 2, NULL, name, was.value, was.revision, was.created, was.version, was.lease, was.ttl)::answer;
+            END IF;
+        ELSIF kind = DELETE_RANGE THEN
+            DECLARE
+                removed int;
+            BEGIN
+                -- Deletes the keys, and appends a deletion for each of them to the log.
+                WITH gone AS (DELETE FROM head WHERE key >= name AND key < op_end[op] RETURNING key)
+                INSERT INTO log
+                    SELECT next, changes - 1 + row_number() OVER (ORDER BY gone.key), DELETED, created, version, NULL, NULL, gone.key
+                    FROM gone CROSS JOIN LATERAL (
+                        SELECT created, version FROM log WHERE key >= gone.key AND (key, revision) <= (gone.key, next)
+                        ORDER BY key DESC, revision DESC LIMIT 1
+                    ) AS stored;
+                GET DIAGNOSTICS removed = ROW_COUNT;
+                changes := changes + removed;
+                has_deleted_range := has_deleted_range OR removed > 0;
+                RETURN NEXT (op, 0, removed, NULL, NULL, NULL, NULL, NULL, NULL, NULL)::answer;
+            END;
+        ELSE
+            DECLARE
+                WITHOUT_VALUES CONSTANT int := 4;
+                WITH_COUNT CONSTANT int := 8;
+                WITHOUT_REVISIONS CONSTANT int := 16;
+                until bytea := op_end[op];
+                most bigint := op_number[op];
+                flags int := op_flags[op];
+                total bigint;
+            BEGIN
+                IF flags & WITH_COUNT <> 0 THEN
+                    total := (SELECT count(*) FROM head WHERE key >= name AND key < until);
+                END IF;
+                RETURN NEXT (op, 0, total, NULL, NULL, NULL, NULL, NULL, NULL, NULL)::answer;
+                CONTINUE WHEN most = 0;
+                -- Lists the keys with their last rows. Each direction has its own branch, which follows the index to the limit.
+                RETURN QUERY
+                    SELECT op, 2, NULL::bigint, names.key, CASE WHEN flags & WITHOUT_VALUES = 0 THEN value END, revision, created,
+                        version, stored.lease, ttl
+                    FROM (
+                        (SELECT key FROM head WHERE kind = LIST AND key >= name AND key < until ORDER BY key LIMIT most)
+                        UNION ALL
+                        (SELECT key FROM head WHERE kind <> LIST AND key >= name AND key < until ORDER BY key DESC LIMIT most)
+                    ) AS names LEFT JOIN LATERAL (
+                        SELECT * FROM log
+                        WHERE flags & WITHOUT_REVISIONS = 0 AND key >= names.key AND (key, revision) <= (names.key, next)
+                        ORDER BY key DESC, revision DESC LIMIT 1
+                    ) AS stored ON true;
+            END;
+        END IF;
+    END LOOP;
+
+    IF changes = 0 THEN
+        RETURN NEXT (0, holds[1]::int, last, NULL, NULL, NULL, is_unwatched(), NULL, NULL, NULL)::answer;
+        RETURN;
+    END IF;
+    SELECT ttl INTO life FROM deadlines WHERE lease = 0;
+    RETURN NEXT (0, holds[1]::int, next, NULL, NULL, NULL, is_unwatched(), publish_now(next), NULL, life)::answer;
+END $$;
+
 -- A replaced function loses these settings.
 DO $$
 DECLARE
@@ -417,7 +665,9 @@ BEGIN
     FOREACH called IN ARRAY ARRAY[
         'hello()', 'watch()', 'publish()', 'grant_lease(bigint, bigint)', 'keep_lease(bigint)', 'lease_info(bigint)',
         'expire_leases(bigint)', 'on_duty(bigint)', 'kvdb_keep(bigint)', 'prune(bigint, bigint)',
-        'put(bool, bytea, bytea, bigint, bigint, int)', 'get(bytea[], bigint)'
+        'put(bool, bytea, bytea, bigint, bigint, int)', 'get(bytea[], bigint)',
+        'write(bool, int[], bool[], int[], bytea[], bytea[], int[], int[], bigint[], bytea[], int[], bool[], int[], bytea[], '
+        'bytea[], bytea[], bigint[], int[])'
     ] LOOP
         EXECUTE format(
             'ALTER FUNCTION %s SECURITY DEFINER SET search_path FROM CURRENT SET plan_cache_mode = force_generic_plan '

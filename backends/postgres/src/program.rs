@@ -28,6 +28,8 @@ pub(crate) const PREVIOUS: i32 = 1;
 const KEEP_LEASE: i32 = 2;
 pub(crate) const NAMES: i32 = 4;
 pub(crate) const COUNT: i32 = 8;
+/// Lets a list of names leave out their revisions. A store below level 4 ignores it.
+const WITHOUT_REVISIONS: i32 = 16;
 
 /// The transactions, conditions and operations of one call of `write`; `sql/001.sql` describes the arguments.
 #[derive(Default)]
@@ -318,7 +320,10 @@ fn list(range: &KeyRange, scan: &Scan) -> Step {
     let (start, end) = bounds(range);
     let kind = if scan.reverse { LIST_REVERSE } else { LIST };
     let number = limit(scan);
-    Step { kind, key: start.into(), end: Some(end), value: None, number, flags: flags(scan) }
+    // The filter for the newest entries compares their revisions.
+    let needs_revisions = !scan.keys_only || Newest::of(scan).is_some();
+    let flags = flags(scan) | if needs_revisions { 0 } else { WITHOUT_REVISIONS };
+    Step { kind, key: start.into(), end: Some(end), value: None, number, flags }
 }
 
 /// The most entries that a list returns.

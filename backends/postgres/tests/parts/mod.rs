@@ -3,6 +3,7 @@
 mod crashes;
 mod credentials;
 mod deployments;
+mod equivalence;
 mod errors;
 mod gateways;
 mod hidden;
@@ -14,6 +15,7 @@ mod live_restores;
 mod names;
 mod neighbours;
 mod networks;
+mod plans;
 mod polls;
 mod pooler;
 mod races;
