@@ -6,6 +6,7 @@ Run it in the root of a clone on Linux, after `crates/kvdb-servers/fetch.sh redi
 
 import re
 import socket
+import struct
 import subprocess
 import tempfile
 import time
@@ -22,7 +23,25 @@ LEASE = "\0" * 7 + "\2"
 
 
 def encode(*words: object) -> bytes:
-    return (f"*{len(words)}\r\n" + "".join(f"${len(str(word))}\r\n{word}\r\n" for word in words)).encode()
+    parts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts)
+
+
+def plan(conditions: list[object], operations: list[object]) -> bytes:
+    """Returns a transaction without an `otherwise` branch, in the form that transactions.lua describes."""
+
+    def pack(element: object) -> bytes:
+        if isinstance(element, bool):
+            return b"\xc3" if element else b"\xc2"
+        if isinstance(element, int):
+            return struct.pack(">BI", 0xCE, element)
+        text = str(element).encode()
+        return struct.pack(">BI", 0xDB, len(text)) + text
+
+    then_at = 5 + len(conditions)
+    end = then_at + len(operations)
+    elements = ["txn", then_at, end, end, *conditions, *operations]
+    return struct.pack(">BI", 0xDD, len(elements)) + b"".join(map(pack, elements))
 
 
 class Server:
@@ -70,13 +89,24 @@ def open_store(server: Server, side: str, script: str) -> dict[str, list[bytes]]
     key = "bench/config/service-000042/replicas"
     queue = "bench/_kvdb/lock/a/_kvdb/"
     waiter = queue + "x"
+    listing = ["list", f"[{queue}", f"({queue}z", "10000", "10000000", ""]
+    if is_new:
+        absent = ["exists", waiter, False, "exists", queue + "void/x", False]
+        enter = plan(absent, ["put", waiter, 6, LEASE, False, True, *listing])
+        leave = plan(["compare", waiter, False, 24, LEASE, False, True, False], ["delete", waiter, False])
+        return {
+            "put": [call("put", key, "v" * 100)],
+            "get": [call("get", key)],
+            "lock and release": [call("txn", enter, "v" * 60), call("txn", leave)],
+        }
     absent = [waiter, "", 0, "=", NO_LEASE, queue + "void/x", "", 0, "=", NO_LEASE]
-    enter = ["put", waiter, "v" * 60, LEASE, "a", "list", f"[{queue}", f"({queue}z", 10**4, 10**7, ""]
-    leave = [waiter, "", 24, "=", LEASE, "delete", waiter, ""]
     return {
-        "put": [call("put" if is_new else "txn", 0, 5, 0, "put", key, "v" * 100, NO_LEASE, "")],
-        "get": [call("get" if is_new else "txn", 0, 2, 0, "get", key)],
-        "lock and release": [call("txn", 2, 11, 0, *absent, *enter), call("txn", 1, 3, 0, *leave)],
+        "put": [call("txn", 0, 5, 0, "put", key, "v" * 100, NO_LEASE, "")],
+        "get": [call("txn", 0, 2, 0, "get", key)],
+        "lock and release": [
+            call("txn", 2, 11, 0, *absent, "put", waiter, "v" * 60, LEASE, "a", *listing),
+            call("txn", 1, 3, 0, waiter, "", 24, "=", LEASE, "delete", waiter, ""),
+        ],
     }
 
 

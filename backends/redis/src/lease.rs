@@ -12,7 +12,7 @@ use crate::record;
 use crate::script::{Request, argument};
 
 fn request(command: &'static str, lease: &LeaseId) -> Request {
-    Request::new(command, vec![record::lease(Some(lease))])
+    Request::new(command, vec![record::lease(Some(lease)).to_vec().into()])
 }
 
 /// Grants a lease with a TTL of whole milliseconds.

@@ -19,6 +19,7 @@ mod lease;
 mod link;
 mod list;
 mod log;
+mod packed;
 mod primary;
 mod record;
 mod script;

@@ -30,13 +30,9 @@ pub(crate) fn entry(key: &Key, mut record: Bytes) -> Result<Option<Entry>> {
     }))
 }
 
-pub(crate) fn number(number: u64) -> Bytes {
-    Bytes::copy_from_slice(&number.to_be_bytes())
-}
-
 /// Returns the id of a lease, or zero for none. An id that this store cannot have granted becomes one that no lease has.
-pub(crate) fn lease(lease: Option<&LeaseId>) -> Bytes {
-    number(lease.map_or(0, |lease| lease.number().filter(|id| *id > 0).map_or(u64::MAX, i64::cast_unsigned)))
+pub(crate) fn lease(lease: Option<&LeaseId>) -> [u8; 8] {
+    lease.map_or(0, |lease| lease.number().filter(|id| *id > 0).map_or(u64::MAX, i64::cast_unsigned)).to_be_bytes()
 }
 
 /// Returns the bounds of a range for ZRANGE. They leave out the empty name, which is the permanent member.

@@ -6,15 +6,16 @@ local bytes_read = 0
 local names_read = 0
 
 local function read(key)
-    if records[key] == nil then
-        local record = key ~= '' and call('HGET', ENTRIES, key)
+    local record = records[key]
+    if record == nil then
+        record = key ~= '' and call('HGET', ENTRIES, key)
         records[key] = record
         bytes_read = bytes_read + (record and #key + #record - HEAD_BYTES or 0)
         if bytes_read > MOST_BYTES then
             fail('call bytes', MOST_BYTES)
         end
     end
-    return records[key]
+    return record
 end
 
 local function count_names(found)
