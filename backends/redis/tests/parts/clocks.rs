@@ -8,24 +8,29 @@ use super::*;
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
-const START: u64 = 1_800_000_000;
+pub(super) const START: u64 = 1_800_000_000;
 
 /// A server whose scripts see a clock that only the test moves. All times are in seconds.
-struct Clocked {
-    server: Server,
+pub(super) struct Clocked {
+    pub(super) server: Server,
     /// A proxy that replaces `TIME` in scripts.
-    endpoint: String,
+    pub(super) endpoint: String,
 }
 
 impl Clocked {
     fn start() -> Self {
-        let server = Server::start(&[]);
+        Self::of(Server::start(&[]))
+    }
+
+    pub(super) fn of(server: Server) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         let target = server.endpoint.clone();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let Ok(server) = TcpStream::connect(&target) else { continue };
+                client.set_nodelay(true).unwrap();
+                server.set_nodelay(true).unwrap();
                 let mut replies = server.try_clone().unwrap();
                 let mut to_client = client.try_clone().unwrap();
                 thread::spawn(move || std::io::copy(&mut replies, &mut to_client));
@@ -46,13 +51,17 @@ impl Clocked {
     }
 }
 
+/// Makes a script read the time from the keys `seconds` and `microseconds`.
+pub(super) fn with_test_clock(script: &str) -> String {
+    script.replace("call('TIME')", "call('MGET', 'seconds', 'microseconds')")
+}
+
 fn forward_requests(client: &TcpStream, mut server: TcpStream) {
     let mut parser = redis::Parser::new();
     while let Ok(request) = parser.parse_value(client) {
         let mut words: Vec<Vec<u8>> = redis::from_redis_value(request).unwrap();
         if words[0] == b"SCRIPT" && words[1] == b"LOAD" {
-            let script = String::from_utf8_lossy(&words[2]);
-            words[2] = script.replace("call('TIME')", "call('MGET', 'seconds', 'microseconds')").into();
+            words[2] = with_test_clock(&String::from_utf8_lossy(&words[2])).into();
         }
         if server.write_all(&redis::Cmd::new().arg(words).get_packed_command()).is_err() {
             return;

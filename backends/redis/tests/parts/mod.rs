@@ -3,6 +3,7 @@
 mod catching_up;
 mod clocks;
 mod deployments;
+mod equivalence;
 mod hosted;
 mod logins;
 mod losses;
