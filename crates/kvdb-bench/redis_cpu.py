@@ -93,11 +93,11 @@ def open_store(server: Server, side: str, script: str) -> dict[str, list[bytes]]
     if is_new:
         absent = ["exists", waiter, False, "exists", queue + "void/x", False]
         enter = plan(absent, ["put", waiter, 6, LEASE, False, True, *listing])
-        leave = plan(["compare", waiter, False, 24, LEASE, False, True, False], ["delete", waiter, False])
+        leave = plan(["compare", waiter, False, 24, 6, False, True, False], ["delete", waiter, False])
         return {
             "put": [call("put", key, "v" * 100)],
             "get": [call("get", key)],
-            "lock and release": [call("txn", enter, "v" * 60), call("txn", leave)],
+            "lock and release": [call("txn", enter, "v" * 60), call("txn", leave, LEASE)],
         }
     absent = [waiter, "", 0, "=", NO_LEASE, queue + "void/x", "", 0, "=", NO_LEASE]
     return {
