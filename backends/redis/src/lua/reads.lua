@@ -38,37 +38,37 @@ local function names(first, last, limit, is_reversed)
     return found
 end
 
-local function has(flags, flag)
-    return string.find(flags, flag, 1, true) ~= nil
-end
-
--- Returns those of `keys` that were created last up to the revision `latest`, in the order of `keys`.
-local function newest(keys, count, latest)
-    local places = {}
-    local created = {}
-    for place, record in ipairs(#keys > 0 and call('HMGET', ENTRIES, unpack(keys)) or {}) do
-        created[place] = struct.unpack('>I8', record)
-        places[#places + 1] = created[place] <= latest and place or nil
-    end
-    table.sort(places, function(one, other)
-        return created[one] > created[other] or created[one] == created[other] and one > other
-    end)
-    local chosen = { unpack(places, 1, math.min(count, #places)) }
-    table.sort(chosen)
-    for index, place in ipairs(chosen) do
-        chosen[index] = keys[place]
-    end
-    return chosen
-end
-
 -- Returns the count, whether the page was cut at `page_bytes`, and each key with its record. Flags: `c` counts the whole range, `k`
 -- leaves out the records, `r` reverses the order. `3<=70` asks only for the 3 newest keys up to the revision 70, which is
 -- followed if the whole range is within the limit.
 local function list(first, last, limit, page_bytes, flags)
-    local page = { has(flags, 'c') and call('ZLEXCOUNT', NAMES, first, last) or 0, 0 }
-    local is_keys_only = has(flags, 'k')
+    local function has(flag)
+        return string.find(flags, flag, 1, true) ~= nil
+    end
+
+    -- Returns those of `keys` that were created last up to the revision `latest`, in the order of `keys`.
+    local function newest(keys, count, latest)
+        local places = {}
+        local created = {}
+        for place, record in ipairs(#keys > 0 and call('HMGET', ENTRIES, unpack(keys)) or {}) do
+            created[place] = struct.unpack('>I8', record)
+            places[#places + 1] = created[place] <= latest and place or nil
+        end
+        table.sort(places, function(one, other)
+            return created[one] > created[other] or created[one] == created[other] and one > other
+        end)
+        local chosen = { unpack(places, 1, math.min(count, #places)) }
+        table.sort(chosen)
+        for index, place in ipairs(chosen) do
+            chosen[index] = keys[place]
+        end
+        return chosen
+    end
+
+    local page = { has('c') and call('ZLEXCOUNT', NAMES, first, last) or 0, 0 }
+    local is_keys_only = has('k')
     local room = tonumber(page_bytes)
-    local keys = names(first, last, tonumber(limit), has(flags, 'r'))
+    local keys = names(first, last, tonumber(limit), has('r'))
     local count, latest = string.match(flags, '(%d+)<=(%d+)')
     if count and #keys < tonumber(limit) then
         keys = newest(keys, tonumber(count), tonumber(latest))
