@@ -12,7 +12,7 @@ mod etcd;
 mod keys;
 #[cfg(feature = "postgres")]
 mod postgres;
-#[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
+#[cfg(all(feature = "postgres", feature = "redis"))]
 mod queue;
 mod redb_get;
 mod redb_put;
@@ -25,13 +25,13 @@ mod tasks;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
-#[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
+#[cfg(all(feature = "postgres", feature = "redis"))]
 pub(crate) use queue::serve as serve_queue;
 pub(crate) use shared_file::own;
 
-#[cfg(not(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper")))]
+#[cfg(not(all(feature = "postgres", feature = "redis")))]
 pub(crate) fn serve_queue(_: &[String]) -> Result<(), Failure> {
-    Err("the rows of queues need all servers; build with the default features".into())
+    Err("the rows of queues need the features `postgres` and `redis`".into())
 }
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -78,7 +78,7 @@ pub(crate) struct Row {
 impl Row {
     /// The rows of queues take minutes. Their figures are in `page/apart.md`.
     pub(crate) fn is_in_report(&self) -> bool {
-        self.server != ALL_SERVERS
+        self.server != QUEUE_SERVERS
     }
 
     fn is_called(&self, name: &str) -> bool {
@@ -165,13 +165,13 @@ macro_rules! zookeeper {
     };
 }
 
-#[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
+#[cfg(all(feature = "postgres", feature = "redis"))]
 macro_rules! queue {
     ($open:path) => {
         Some($open)
     };
 }
-#[cfg(not(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper")))]
+#[cfg(not(all(feature = "postgres", feature = "redis")))]
 macro_rules! queue {
     ($open:path) => {
         None
@@ -179,7 +179,7 @@ macro_rules! queue {
 }
 
 /// The features of the rows of queues.
-const ALL_SERVERS: &str = "default";
+const QUEUE_SERVERS: &str = "postgres,redis";
 
 const WITHIN: Goal = Goal::of(Target::AtLeast(0.9));
 const WITHIN_MANY: Goal = Goal::with_cpu(Target::AtLeast(0.9), 1.03);
@@ -187,8 +187,8 @@ const AS_SCRIPTS: Goal = Goal::of(Target::AtLeast(0.8));
 const REPORTED: Goal = Goal::of(Target::None);
 const BATCHED: [Goal; 4] = [Goal::of(Target::AtLeast(3.0)), Goal::of(Target::AtLeast(3.0)), WITHIN, WITHIN];
 
-const HALF: Goal = Goal::of(Target::AtLeast(0.5));
-const QUEUE_GOALS: [Goal; 8] = [HALF, HALF, HALF, HALF, HALF, REPORTED, REPORTED, REPORTED];
+const DRAIN: Goal = Goal::of(Target::AtLeast(0.75));
+const QUEUE_GOALS: [Goal; 8] = [DRAIN, DRAIN, DRAIN, DRAIN, DRAIN, REPORTED, REPORTED, REPORTED];
 
 /// All rows, store by store.
 pub(crate) const ROWS: &[Row] = &[
@@ -331,7 +331,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row {
         name: "queue-redis",
         alias: None,
-        server: ALL_SERVERS,
+        server: QUEUE_SERVERS,
         what: "a backlog with 1x1 to 16x8 workers, a burst, a series and a single job, against BullMQ; needs Node.js",
         goals: &QUEUE_GOALS,
         open: queue!(queue::redis),
@@ -339,7 +339,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row {
         name: "queue-postgres",
         alias: None,
-        server: ALL_SERVERS,
+        server: QUEUE_SERVERS,
         what: "the same, against graphile-worker; needs Node.js",
         goals: &QUEUE_GOALS,
         open: queue!(queue::postgres),
@@ -441,8 +441,8 @@ mod tests {
             ("redis", cfg!(feature = "redis")),
             ("zookeeper", cfg!(feature = "zookeeper")),
         ];
-        let has_all = features.iter().all(|(_, is_built)| *is_built);
-        let built = |row: &&Row| !features.contains(&(row.server, false)) && (has_all || row.server != ALL_SERVERS);
+        let has_queues = cfg!(all(feature = "postgres", feature = "redis"));
+        let built = |row: &&Row| !features.contains(&(row.server, false)) && (has_queues || row.server != QUEUE_SERVERS);
         assert_eq!(names(choose(&[]).unwrap()), names(ROWS.iter().filter(built).collect()));
     }
 

@@ -42,13 +42,16 @@ fn microseconds(clock: ClockId) -> u64 {
 pub(crate) fn serve(arguments: &[String]) -> Result<(), Failure> {
     let [store, endpoint, name] = arguments else { return Err("expected a store, an endpoint and a queue".into()) };
     let (factory, options): (&BackendFactory, _) = match store.as_str() {
+        #[cfg(feature = "consul")]
         "consul" => (&kvdb_consul::FACTORY, Options::new()),
+        #[cfg(feature = "etcd")]
         "etcd" => (&kvdb_etcd::FACTORY, Options::new()),
         "postgres" => (
             &kvdb_postgres::FACTORY,
             Options::new().username(kvdb_servers::Postgres::OWNER.0).set("database", "postgres"),
         ),
         "redis" => (&kvdb_redis::FACTORY, Options::new().set("recovery_delay", "0s")),
+        #[cfg(feature = "zookeeper")]
         "zookeeper" => (&kvdb_zookeeper::FACTORY, Options::new()),
         _ => return Err(format!("no store is called `{store}`").into()),
     };
