@@ -77,7 +77,7 @@ pub(super) fn command<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Cmd {
 pub(super) async fn send(raw: &mut MultiplexedConnection, command: &Cmd) -> Result<u64, Failure> {
     let reply = raw.send_packed_command(command).await?;
     if let Some([_status, Value::Int(revision), Value::Array(results)]) = reply.as_sequence()
-        && let Some([Value::Int(1)]) = results.first().and_then(Value::as_sequence)
+        && results.first() == Some(&Value::Int(1))
     {
         return Ok(revision.cast_unsigned());
     }
