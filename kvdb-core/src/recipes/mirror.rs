@@ -124,9 +124,6 @@ impl Mirror {
 
     /// Stops the mirror once the target has reached the state that the source had when the last pass began. By
     /// default, the mirror follows the source forever.
-    ///
-    /// If a run resumes and the source's latest write was to a hidden key, such as a lock, the run can wait for the next
-    /// write. A run with [`Mirror::compare`] does not wait.
     pub fn once(mut self) -> Self {
         self.settings.once = true;
         self

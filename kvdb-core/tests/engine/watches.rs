@@ -252,3 +252,21 @@ async fn blocks() {
     blocking.unwrap().cancel();
     free.unwrap().cancel();
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_app_that_saves_its_position_among_the_watched_keys_goes_idle() {
+    let kv = store();
+    let mut watch = kv.watch_tree("app").progress().await.unwrap();
+    for number in 0..250 {
+        kv.put("app/a", number.to_string()).await.unwrap();
+    }
+    let mut saves = 0;
+    while let Ok(event) = tokio::time::timeout(Duration::from_secs(3600), watch.next()).await {
+        if let Event::Progress(revision) = event.unwrap().unwrap() {
+            kv.put("app/position", revision.to_string()).await.unwrap();
+            saves += 1;
+            assert!(saves < 10, "the app keeps writing");
+        }
+    }
+    assert_eq!(saves, 2);
+}

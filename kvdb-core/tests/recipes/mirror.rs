@@ -56,3 +56,50 @@ async fn only_a_running_mirror_in_the_other_direction_gets_a_warning() {
         assert_eq!(warnings::take(&["two-way"]), 0, "the way back");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_resumed_run_ends_if_the_last_write_was_to_a_hidden_key() {
+    let from = store();
+    let to = store();
+    from.put("a", "1").await.unwrap();
+    Mirror::new(&from, &to).once().run().await.unwrap();
+
+    from.lock("job").await.unwrap().release().await.unwrap();
+    soon("the run after a lock", Mirror::new(&from, &to).once().run()).await.unwrap();
+
+    // Another mirror saves its position in the source.
+    let upstream = store();
+    upstream.put("b/1", "1").await.unwrap();
+    Mirror::new(&upstream, &from).prefix("b").once().run().await.unwrap();
+    soon("the run after another mirror", Mirror::new(&from, &to).once().run()).await.unwrap();
+    assert_eq!(to.count("").await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chain_of_mirrors_writes_nothing_while_its_source_is_idle() {
+    let shared = crate::common::backend();
+    let in_one_store =
+        ["a", "b", "c"].map(|domain| Handle::open("mem", shared.clone(), domain, &Options::new()).unwrap());
+    for chain in [[store(), store(), store()], in_one_store] {
+        let [first, second, third] = &chain;
+        let mirrors = [Mirror::new(first, second), Mirror::new(second, third)].map(|mirror| tokio::spawn(mirror.run()));
+        let revisions = async || {
+            tokio::time::sleep(Duration::from_secs(600)).await;
+            let mut revisions = Vec::new();
+            for kv in &chain {
+                revisions.push(kv.snapshot(&[""]).await.unwrap().revision());
+            }
+            revisions
+        };
+        revisions().await;
+        first.put("a", "1").await.unwrap();
+        copied(third, "1").await;
+        revisions().await;
+        first.lock("job").await.unwrap().release().await.unwrap();
+        assert_eq!(revisions().await, revisions().await);
+        for mirror in mirrors {
+            assert!(!mirror.is_finished(), "{:?}", mirror.await);
+            mirror.abort();
+        }
+    }
+}

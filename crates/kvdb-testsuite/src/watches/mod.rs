@@ -42,4 +42,5 @@ crate::tests! {
     "7.9 unsupported: after a revision without history is Compacted or the whole state", lacks(WATCH_RESUME) => gaps::changed_without_history;
     "7.11 a reader that stops reading costs bounded memory and hinders nobody" => @alone slow::stopped_reader;
     "7.11 a reader that stopped continues with the differences with on_gap(Resync)" => @alone slow::stopped_reader_resyncs;
+    "7.14 a watch reports its progress on a store without other writers", needs(ORDERED_UPDATES) => @alone ordered::progress_without_other_writers;
 }

@@ -78,3 +78,29 @@ pub(super) async fn together(ctx: Ctx) -> Proof {
     }
     Ok(())
 }
+
+pub(super) async fn progress_without_other_writers(ctx: Ctx) -> Proof {
+    const WRITES: usize = 210;
+    let kv = ctx.open().await?;
+    let mut watch = kv.watch_tree("w").progress().await?;
+    for number in 0..WRITES {
+        kv.put("w/a", number.to_string()).await?;
+    }
+    let mut delivered = Vec::new();
+    let mut unreported = 0;
+    while delivered.len() < WRITES {
+        match next_event(&mut watch).await? {
+            Event::Put(pair) => {
+                delivered.push(pair.modified_index);
+                unreported += 1;
+                ensure!(unreported <= 100, "{unreported} writes were delivered without a Progress");
+            }
+            Event::Progress(revision) => {
+                ensure!(delivered.last() <= Some(&revision), "Progress({revision}) is behind a delivered write");
+                unreported = 0;
+            }
+            event => crate::fail!("unexpected {event:?}"),
+        }
+    }
+    Ok(())
+}

@@ -15,23 +15,31 @@ use crate::{Kvdb, OnGap, Result, Revision, Snapshot, Target, Watch, WatchOptions
 /// # Ok(()) }
 /// ```
 ///
-/// To resume a watch after your service restarts, save its position:
+/// To resume a watch after your service restarts, save its position outside the watched keys. Save it only if you have
+/// handled a change since the last save, because the write itself can cause another `Progress` event:
 ///
 /// ```no_run
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
 /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-/// # let mut position = Revision::ZERO; kv.put("config/a", "1").await?;
+/// # let position = Revision::ZERO; kv.put("config/a", "1").await?;
 /// let mut watch = kv
 ///     .watch_tree("config")
 ///     .after(position)
 ///     .on_gap(OnGap::Resync) // delivers the differences if the history is gone
 ///     .progress()
 ///     .await?;
+/// let mut has_unsaved_changes = false;
 /// while let Some(event) = watch.next().await.transpose()? {
 ///     match event {
-///         // Save it: all changes up to here were delivered.
-///         Event::Progress(revision) | Event::Resynced { revision, .. } => position = revision,
-///         change => println!("{change:?}"),
+///         Event::Progress(revision) | Event::Resynced { revision, .. } => {
+///             if std::mem::take(&mut has_unsaved_changes) {
+///                 kv.put_value("positions/config", &revision).await?;
+///             }
+///         }
+///         change => {
+///             println!("{change:?}");
+///             has_unsaved_changes = true;
+///         }
 ///     }
 /// }
 /// # Ok(()) }
@@ -106,6 +114,8 @@ impl<'a, K: Kvdb + ?Sized> WatchBuilder<'a, K> {
     }
 
     /// Enables `Progress` events, whichever store you use.
+    ///
+    /// On a store with history, one arrives [at the latest after 100 revisions](crate::contract#7.14) with changes.
     pub fn progress(mut self) -> Self {
         self.options.progress = true;
         self

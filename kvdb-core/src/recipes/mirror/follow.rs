@@ -40,7 +40,8 @@ impl Run {
         }
         let mut names = self.names(snapshot.as_ref(), position.revision).await.map_err(stop_for_names_error)?;
         self.enter(MirrorStage::Following);
-        let mut options = WatchOptions { progress: true, ..WatchOptions::default() };
+        // The source's last write may be to a hidden key, which causes no event. A run with `once` must still reach it.
+        let mut options = WatchOptions { progress: true, reports_every_batch: true, ..WatchOptions::default() };
         options.start = snapshot.map_or(WatchStart::After(position.revision), WatchStart::Snapshot);
         let watch = self
             .route

@@ -9,6 +9,7 @@ mod recipes;
 mod services;
 #[path = "../../../examples/sweep/mod.rs"]
 mod sweep;
+mod watches;
 
 use std::path::Path;
 use std::time::Duration;
@@ -53,6 +54,7 @@ fn each_example_without_a_main_has_a_test() {
         include_str!("readme.rs"),
         include_str!("recipes.rs"),
         include_str!("services.rs"),
+        include_str!("watches.rs"),
     ];
     let tests = unformatted(&tests.concat());
     let root = Path::new(crate::links::ROOT);

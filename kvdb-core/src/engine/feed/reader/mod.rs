@@ -19,6 +19,10 @@ use crate::backend::Known;
 use crate::engine::snapshot::LaterRead;
 use crate::{Change, Changes, Entry, ErrorKind, Event, Key, KeyRange, KvAction, OnGap, Page, Result, Revision};
 
+/// A watch with `progress` reports its position after this many batches at the latest (contract 7.14). If it did so after every
+/// batch, an app that saves the position among the watched keys would write forever.
+const BATCHES_PER_PROGRESS: usize = 100;
+
 /// The state of a watch. It delivers, in this order: queued events, the present state if one is being listed, its own feed,
 /// and the shared feed.
 struct Reader {
@@ -28,6 +32,10 @@ struct Reader {
     range: KeyRange,
     previous: bool,
     progress: bool,
+    /// After how many batches the watch sends a `Progress` of its own.
+    batches_per_progress: usize,
+    /// How many batches were delivered since the last `Progress`.
+    unreported_batches: usize,
     on_gap: OnGap,
     /// The store has ORDERED_UPDATES. Without it, a step is the difference between two states.
     ordered: bool,
@@ -259,13 +267,16 @@ impl Reader {
                 let mut events = events.map(|event| core.compat.adapt(event));
                 let first = events.next();
                 self.queue.extend(events);
-                if !self.ordered {
-                    self.queue.push_back(Event::Progress(*revision));
+                self.unreported_batches += 1;
+                if self.unreported_batches == self.batches_per_progress {
+                    self.unreported_batches = 0;
+                    self.queue.extend(self.progress.then_some(Event::Progress(*revision)));
                 }
                 Ok(first)
             }
             Changes::Progress(revision) if *revision > self.delivered => {
                 self.delivered = *revision;
+                self.unreported_batches = 0;
                 Ok(self.progress.then_some(Event::Progress(*revision)))
             }
             // Delivered before.

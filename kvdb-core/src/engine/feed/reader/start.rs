@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 
-use super::{Closing, Listing, Reader};
+use super::{BATCHES_PER_PROGRESS, Closing, Listing, Reader};
 use crate::backend::Known;
 use crate::engine::core::key_inside;
 use crate::engine::deadline::Deadline;
@@ -43,6 +43,8 @@ impl Watches {
             range,
             previous: options.previous,
             progress: options.progress || !ordered,
+            batches_per_progress: if options.reports_every_batch || !ordered { 1 } else { BATCHES_PER_PROGRESS },
+            unreported_batches: 0,
             on_gap,
             ordered,
             has_history,
