@@ -176,6 +176,8 @@ pub trait KvdbExt: Kvdb {
 
     /// Writes a key, serializing its value as JSON.
     ///
+    /// A finite float is read back exactly. JSON cannot represent infinity or NaN, so they are stored as `null`.
+    ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
@@ -621,6 +623,9 @@ pub trait KvdbExt: Kvdb {
     /// background, but only if your program keeps running.
     ///
     /// To make a write fail if the lock has been lost, use [`fenced_by`](Put::fenced_by).
+    ///
+    /// Locks are not reentrant: if you request a lock that you already hold, you wait for yourself. Pass the guard or
+    /// the fence to the code that needs it instead.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -50,3 +50,16 @@ fn flags_become_conditions_and_contradictions_are_refused() {
         assert_eq!(*when(flags, previous).unwrap_err().kind(), ErrorKind::InvalidArgument, "{flags:?}");
     }
 }
+
+#[tokio::test]
+async fn floats_come_back_as_they_were_stored() {
+    let kv = crate::common::store();
+    for cents in 1..=1000 {
+        let price = f64::from(cents) * 0.07;
+        kv.put_value("price", &price).await.unwrap();
+        assert_eq!(kv.get_value::<f64>("price").await.unwrap().map(f64::to_bits), Some(price.to_bits()), "{price}");
+    }
+    for unrepresentable in [f64::NAN, f64::INFINITY] {
+        assert_eq!(kv.put_value("price", &unrepresentable).await.unwrap().value, "null");
+    }
+}
