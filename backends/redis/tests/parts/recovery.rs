@@ -188,3 +188,26 @@ async fn only_a_write_creates_a_store_with_create_on_write() {
     assert_eq!(next(&mut watch).await.unwrap(), "+a");
     assert!(delay_left(&kv).await.is_some());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "timing: ./test soak redis"]
+async fn during_the_delay_a_claim_waits_for_a_dead_owner_and_refuses_a_live_one() {
+    use kvdb_core::recipes::{OnConflict, PersistentLease, PersistentLeaseOptions};
+    let server = Server::start(&[]);
+    let options = delayed(Duration::from_secs(12));
+    let ttl = Duration::from_secs(5);
+    let owner = connect(&server.endpoint, &options).await;
+    owner.put("dead", "old").ttl(ttl).await.unwrap();
+    let lease = owner.lease(ttl).keep_alive().await.unwrap();
+    owner.put("live", "old").lease(&lease.id).await.unwrap();
+    server.save_and_restart();
+    let kv = connect(&server.endpoint, &options).await;
+    let claim = async |key: &str| {
+        let options = PersistentLeaseOptions::default().ttl(ttl).on_conflict(OnConflict::Claim);
+        let claim = PersistentLease::new(&kv, key, "new", options).await?;
+        tokio::time::timeout(SOON, claim.ready()).await.unwrap()
+    };
+    let (dead, live) = tokio::join!(claim("dead"), claim("live"));
+    assert_eq!(dead.unwrap().value, "new");
+    assert_eq!(*live.unwrap_err().kind(), ErrorKind::AlreadyExists);
+}

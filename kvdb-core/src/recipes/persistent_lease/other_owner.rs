@@ -20,16 +20,33 @@ pub(super) struct OtherOwner {
     /// Whether it has risen once. A store restarts all leases when it elects a new leader or fails over, also those of owners
     /// that crashed.
     has_risen: bool,
+    /// How many checks in a row have found the whole TTL remaining.
+    full_readings: u32,
     /// If the store does not return the remaining time: when the key is gone, unless somebody renews its lease.
     end: Instant,
+}
+
+/// The result of one check of a lease.
+#[derive(Clone, Copy)]
+struct Reading {
+    left: Duration,
+    /// Whether the whole TTL remains.
+    is_full: bool,
 }
 
 impl OtherOwner {
     /// Makes the first check. An owner that crashed and starts again had the same `ttl` before.
     pub(super) async fn meet(kv: &Handle, pair: &KvPair, ttl: Duration) -> Self {
-        let left = left(kv, pair).await;
+        let reading = read_lease(kv, pair).await;
         let met = Instant::now();
-        Self { written: pair.modified_index, met, left, has_risen: false, end: met + ttl * 2 + kv.limits().ttl_slack }
+        Self {
+            written: pair.modified_index,
+            met,
+            left: reading.map(|reading| reading.left),
+            has_risen: false,
+            full_readings: u32::from(reading.is_some_and(|reading| reading.is_full)),
+            end: met + ttl * 2 + kv.limits().ttl_slack,
+        }
     }
 
     /// Returns the time of the next check.
@@ -43,15 +60,16 @@ impl OtherOwner {
             return true;
         }
         let asked = Instant::now();
-        match (self.left, left(kv, pair).await) {
-            // Without a renewal, the remaining time falls as fast as time passes. At zero, the key is about to go.
-            (Some(first), Some(now)) => {
+        match (self.left, read_lease(kv, pair).await) {
+            (Some(first), Some(Reading { left: now, is_full })) => {
+                let has_stood_still = self.note_reading(is_full);
+                // Without a renewal, the remaining time falls as fast as time passes. At zero, the key is about to go.
                 let has_risen = !now.is_zero() && now + (asked - self.met) > first + ROUNDING;
-                if !has_risen {
-                    return false;
+                if has_risen || has_stood_still {
+                    self.met = Instant::now();
+                    self.left = Some(now);
                 }
-                (self.met, self.left) = (Instant::now(), Some(now));
-                std::mem::replace(&mut self.has_risen, true)
+                has_risen && !has_stood_still && std::mem::replace(&mut self.has_risen, true)
             }
             (Some(_), None) => false,
             // The key is read again, because the watch may be late on a busy machine.
@@ -60,13 +78,23 @@ impl OtherOwner {
             }
         }
     }
+
+    /// Returns whether the remaining time may have stood still since the last check, which proves no renewal. It stands at the whole
+    /// TTL during Redis's recovery delay. A renewal gives such a reading too, but not twice in a row.
+    fn note_reading(&mut self, is_full: bool) -> bool {
+        let before = self.full_readings;
+        self.full_readings = if is_full { before.saturating_add(1) } else { 0 };
+        before.max(self.full_readings) > 1
+    }
 }
 
 /// Returns the remaining time of the pair's lease, or `None` if the store does not return it.
-async fn left(kv: &Handle, pair: &KvPair) -> Option<Duration> {
+async fn read_lease(kv: &Handle, pair: &KvPair) -> Option<Reading> {
     match kv.lease_info(pair.lease.as_ref()?, CallOptions::default()).await {
-        Ok(info) => Some(info.remaining),
-        Err(error) if *error.kind() == ErrorKind::LeaseNotFound => Some(Duration::ZERO),
+        Ok(info) => Some(Reading { left: info.remaining, is_full: info.remaining == info.granted }),
+        Err(error) if *error.kind() == ErrorKind::LeaseNotFound => {
+            Some(Reading { left: Duration::ZERO, is_full: false })
+        }
         Err(_) => None,
     }
 }
