@@ -65,6 +65,12 @@ impl DiskSpace {
         self.inside.is_none() && self.place.free_bytes().is_none_or(|free| free >= copied + 2 * RESERVE)
     }
 
+    /// Returns whether a commit and one step of a compaction fit, either on the disk or inside the file.
+    pub(crate) fn has_room_to_prune(&mut self, database: &Database) -> Result<bool, Failure> {
+        let needed = PER_COMMIT + RESERVE / 2;
+        Ok(self.free(needed).is_none_or(|free| free + self.reserved >= needed) || self.take_inside(needed, database)?)
+    }
+
     /// Makes room for one step of a compaction, and returns how many rows it may remove.
     pub(crate) fn next_step(&mut self) -> usize {
         self.release(RESERVE / 2);

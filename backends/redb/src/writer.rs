@@ -244,10 +244,7 @@ impl Writer {
 
     /// Carries out a group of requests. On a full disk it refuses those that add data.
     fn write(&mut self, mut requests: Vec<Request>) -> Result<(), Failure> {
-        // A write that is refused below counts, too, because a lower limit is a way to make room.
-        if let Some(retention) = self.deferred_retention.take_if(|_| requests.iter().any(Request::is_write)) {
-            self.retention = retention;
-        }
+        let mut starts_pruning = self.deferred_retention.is_some() && requests.iter().any(Request::is_write);
         let (deletion, mut durability) = (self.bytes_to_delete_all(), self.durability);
         if let Some(space) = &mut self.space {
             let adds = requests.iter().map(Request::adds).sum();
@@ -257,7 +254,15 @@ impl Writer {
             }
             if !space.fits(adds, deletion, &self.opened.database)? {
                 requests.extract_if(.., |request| request.adds() > 0).for_each(|request| refuse(request, disk_is_full));
+                // A refused write counts too, because a lower limit is a way to make room. But if the commit that prunes
+                // failed, it would end the store.
+                if starts_pruning && !requests.iter().any(Request::is_write) {
+                    starts_pruning = space.has_room_to_prune(&self.opened.database)?;
+                }
             }
+        }
+        if let Some(retention) = self.deferred_retention.take_if(|_| starts_pruning) {
+            self.retention = retention;
         }
         let mut plan = group::evaluate(&self.store, &mut self.retention, requests, &mut self.compactions);
         if let (Some(space), Some(deletion)) = (&mut self.space, plan.deletion_bytes()) {

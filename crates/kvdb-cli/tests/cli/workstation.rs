@@ -518,3 +518,32 @@ fn a_refused_write_applies_a_lower_limit_of_the_history() {
         assert_eq!(put("redb:kvdb.redb?history_revisions=2").code, 0);
     }
 }
+
+#[test]
+#[ignore = "needs a disk of its own, by unshare: ./test command"]
+fn a_refused_write_does_not_prune_a_file_whose_disk_has_no_room_for_that() {
+    if !has_small_disk() {
+        return;
+    }
+    let runtime = Runtime::new().unwrap();
+    for free_kibibytes in [16, 200, 1_000, 3_000] {
+        let kvdb = Kvdb::new();
+        let uri = format!("redb:{}", kvdb.path("kvdb.redb").display());
+        runtime.block_on(async {
+            let kv = kvdb::connect(&uri).await.unwrap();
+            for number in 0..20 {
+                kv.put(&format!("k/{}", number % 3), vec![b'v'; 20_000]).await.unwrap();
+            }
+            kvdb::Kvdb::close(&kv).await.unwrap();
+            let mut log = File::create(kvdb.path("log")).unwrap();
+            while log.write_all(&[b'.'; 1 << 12]).is_ok() {}
+            log.set_len(log.metadata().unwrap().len() - (free_kibibytes << 10)).unwrap();
+            let kv = kvdb::connect(&format!("{uri}?history_revisions=2")).await.unwrap();
+            for _ in 0..2 {
+                assert_eq!(*kv.put("k/1", "new").await.unwrap_err().kind(), ErrorKind::StorageFull);
+                assert_eq!(kv.list("k").await.unwrap().len(), 3, "{free_kibibytes} KiB");
+            }
+            kvdb::Kvdb::close(&kv).await.unwrap();
+        });
+    }
+}
