@@ -81,3 +81,22 @@ async fn the_last_clone_that_is_dropped_frees_the_locks() {
     let taken = soon("the lock of the dropped handle", other.lock("job")).await.unwrap();
     until("the lock", async || taken.is_held()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn close_frees_many_locks_on_consul_in_few_commits() {
+    const LOCKS: usize = 200;
+    let sim = kvdb_sim::Sim::like(kvdb_sim::Profile::Consul);
+    let plan = crate::common::Plan::over(sim.backend(CLIENT));
+    let kv = plan.handle();
+    let mut guards = Vec::new();
+    for number in 0..LOCKS {
+        guards.push(kv.lock(&number.to_string()).await.unwrap());
+    }
+    plan.take_calls();
+    kv.close().await.unwrap();
+    assert!((1..=LOCKS / 10).contains(&plan.count("commit")), "{} commits", plan.count("commit"));
+    let other = crate::common::open(sim.backend("other"), &kvdb_core::Options::new());
+    for number in 0..LOCKS {
+        other.try_lock(&number.to_string()).await.unwrap().release().await.unwrap();
+    }
+}

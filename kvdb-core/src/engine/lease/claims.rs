@@ -54,16 +54,28 @@ impl Claims {
     /// Deletes a waiter and its claim without a condition, so its id must not be used again.
     pub(crate) async fn delete(&self, backend: &dyn Backend, waiter: &Key) -> Result<()> {
         let Some(claim) = self.0.lock().get(waiter).cloned() else { return Ok(()) };
-        let ops = [waiter.clone(), claim.key].map(|key| Op::Delete { key, previous: false }).into();
+        self.delete_together(backend, &[(waiter.clone(), claim)]).await
+    }
+
+    /// Deletes waiters and their claims in one commit.
+    async fn delete_together(&self, backend: &dyn Backend, claims: &[(Key, Claim)]) -> Result<()> {
+        let keys = claims.iter().flat_map(|(waiter, claim)| [waiter, &claim.key]);
+        let ops = keys.map(|key| Op::Delete { key: key.clone(), previous: false }).collect();
         backend.commit(&Batch { guards: Vec::new(), ops }).await?;
-        self.forget(waiter);
+        for (waiter, _) in claims {
+            self.forget(waiter);
+        }
         Ok(())
     }
 
     /// Deletes the claims of a lease that has ended.
     pub(super) async fn delete_all(&self, backend: &dyn Backend, lease: &LeaseId) -> Result<()> {
         let claims = self.of(lease);
-        try_join_all(claims.iter().map(|(waiter, _)| self.delete(backend, waiter))).await.map(drop)
+        let limits = backend.limits();
+        let most_keys = limits.batch_ops.min(limits.batch_bytes / limits.key_bytes.max(1));
+        // Each claim has two keys.
+        let batches = claims.chunks((most_keys / 2).max(1));
+        try_join_all(batches.map(|batch| self.delete_together(backend, batch))).await.map(drop)
     }
 
     /// Ends a lease so that no lock stays delayed. It is fine if it has ended before.
