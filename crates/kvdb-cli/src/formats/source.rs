@@ -24,6 +24,9 @@ const DOCUMENT_MEGABYTES: usize = 100;
 /// The most that the keys and values of a document may take, as a multiple of the limit of its file. The parsers need up to
 /// four times as much again.
 const EXPANSION: usize = 3;
+/// The limit for one entry of a streamed dump is this share of that for the file. It fits a value of 16 MiB, which is the largest
+/// default of any store, even in base64 or with many escapes.
+const ENTRIES_PER_DUMP: usize = 10;
 const MEGABYTE: usize = 1_000_000;
 
 /// How much of a file is looked at before the rest is read.
@@ -72,6 +75,11 @@ impl Limits {
     /// The most keys of a dump.
     pub(super) fn keys(self) -> usize {
         self.megabytes.unwrap_or_default().max(DUMP_MEGABYTES).saturating_mul(MEGABYTE / KEY_BYTES)
+    }
+
+    /// The most bytes that one entry takes in a streamed dump. A parser holds several copies of it in memory.
+    fn entry_bytes(self) -> usize {
+        self.megabytes.unwrap_or_default().max(DUMP_MEGABYTES).saturating_mul(MEGABYTE / ENTRIES_PER_DUMP)
     }
 
     fn too_many_keys(self) -> Problem {
@@ -177,10 +185,13 @@ impl Input {
     ) -> Result<T, Problem> {
         let Self { head, rest, packed, limits, limit, .. } = self;
         let keys = Cell::new(0);
+        let entry_bytes = Cell::new(0);
         let from = without_mark(&head).chain(rest);
-        let mut from = Limited { from, packed, limits, limit, bytes: 0, keys: &keys, problem: None };
+        let mut from =
+            Limited { from, packed, limits, limit, bytes: 0, keys: &keys, entry_bytes: &entry_bytes, problem: None };
         let parsed = parse(&mut from, &mut |key, value, is_leased| {
             keys.set(keys.get() + 1);
+            entry_bytes.set(0);
             each(key, value, is_leased);
         });
         from.problem.map_or_else(|| Ok(parsed?), Err)
@@ -195,6 +206,8 @@ struct Limited<'a, R> {
     limit: usize,
     bytes: usize,
     keys: &'a Cell<usize>,
+    /// The bytes that were read since the last complete entry.
+    entry_bytes: &'a Cell<usize>,
     problem: Option<Problem>,
 }
 
@@ -205,8 +218,12 @@ impl<R: Read> Read for Limited<'_, R> {
             Err(error) => failed(self.packed, error),
             Ok(count) if self.bytes + count > self.limit => beyond(self.packed, self.limit),
             Ok(_) if self.keys.get() > self.limits.keys() => self.limits.too_many_keys(),
+            Ok(_) if self.entry_bytes.get() > self.limits.entry_bytes() => {
+                Problem::TooLarge(too_large("an entry is", self.limits.entry_bytes()))
+            }
             Ok(count) => {
                 self.bytes += count;
+                self.entry_bytes.set(self.entry_bytes.get() + count);
                 return Ok(count);
             }
         };

@@ -342,3 +342,18 @@ fn the_output_of_a_real_etcdctl_is_imported() {
     }
     imports("get.json", get(), &[], "/app/empty=;/app/name=Zürich");
 }
+
+#[test]
+#[ignore = "slow: ./test soak redb"]
+fn an_endless_entry_of_a_streamed_dump_is_refused_early() {
+    // The members of a gzip file are unpacked one after the other.
+    let megabyte = gzip("A".repeat(1_000_000));
+    for head in [
+        r#"[{"key": "a", "flags": 0, "value": ""}, {"key": "b", "flags": 0, "value": ""#,
+        r#"{"format":"kvdb-dump","version":1,"revision":3,"pairs":[{"key":"b","value":""#,
+        r#"{"action":"get","key":"b","modified_index":2,"value":""#,
+    ] {
+        let dump = [gzip(head), megabyte.repeat(110)].concat();
+        refuses("dump.gz", dump, &[], "an entry is larger than the limit of 100 MB");
+    }
+}
