@@ -442,7 +442,8 @@ mod tests {
             ("zookeeper", cfg!(feature = "zookeeper")),
         ];
         let has_queues = cfg!(all(feature = "postgres", feature = "redis"));
-        let built = |row: &&Row| !features.contains(&(row.server, false)) && (has_queues || row.server != QUEUE_SERVERS);
+        let built =
+            |row: &&Row| !features.contains(&(row.server, false)) && (has_queues || row.server != QUEUE_SERVERS);
         assert_eq!(names(choose(&[]).unwrap()), names(ROWS.iter().filter(built).collect()));
     }
 

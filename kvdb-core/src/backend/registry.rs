@@ -56,8 +56,9 @@ impl BackendFactory {
     /// ```
     ///
     /// # Errors
-    /// Returns `InvalidConfig` if an option is unknown or invalid, if `password_file` cannot be read, or if called
-    /// outside a tokio runtime. If the backend fails to open the store, its error is returned unchanged.
+    /// Returns `InvalidConfig` if an option is unknown, if one of the store's own options is invalid, if
+    /// `password_file` cannot be read, or if called outside a tokio runtime. The values of the common options are
+    /// checked by `Handle::open`. If the backend fails to open the store, its error is returned unchanged.
     pub async fn open(&self, endpoints: &[String], options: &Options) -> Result<Arc<dyn Backend>> {
         present_runtime()?;
         (self.connect)(endpoints.to_vec(), options.clone().read_password_file()?).await

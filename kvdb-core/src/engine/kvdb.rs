@@ -541,6 +541,9 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// Closing releases the handle's leases and locks and stops its watches, so you don't need to release anything
     /// first. Other handles to the same store remain open.
     ///
+    /// Let any `run` or `run_until` call on this handle return first. Otherwise its lock is released while its work may
+    /// still be running, and the next holder can overlap with that work until its next await.
+    ///
     /// This method returns within twice the `timeout` option (20 seconds in total by default), even if the store does
     /// not respond. Any leases and locks that it could not release expire when their time to live elapses.
     ///

@@ -128,8 +128,9 @@ impl Transfer {
     /// - `InvalidArgument`: The source and the target overlap, or a source key has a lease or a TTL, or the handle
     ///   cannot address a source key because of `trim_slashes`.
     ///
-    /// Returns `Modified` if another writer changes one of the keys during the transfer. If a transfer fails partway,
-    /// the error message says how many keys were transferred. See also the [common errors](crate::Kvdb#errors).
+    /// Returns `Modified` if another writer changes one of the keys before it is copied. A copy that needs several
+    /// transactions doesn't notice a write to a key that it has already copied, and succeeds. If a transfer fails
+    /// partway, the error message says how many keys were transferred. See also the [common errors](crate::Kvdb#errors).
     ///
     /// # Cancel safety
     /// If you drop the future, the copy may be incomplete, but no value is lost. Use [`Transfer::resume`] to finish it.

@@ -23,13 +23,17 @@ pub struct Limits {
     pub ttl_max: Option<Duration>,
     /// TTLs are rounded up to a multiple of this duration.
     pub ttl_granularity: Duration,
-    /// How long a key may remain visible after its TTL has elapsed.
+    /// How long a key may remain visible after its TTL has elapsed. On Consul, a key can remain for a whole second TTL,
+    /// even if that is longer, and a lock is then [delayed further](crate::contract#8.2).
     pub ttl_slack: Duration,
 }
 
 impl Limits {
     /// Clamps `wanted` to the range of TTLs that the store supports. Use this if your application runs on several kinds
     /// of store.
+    ///
+    /// On etcd, the result can be 1 second, which a server with default settings rejects. A TTL must also be longer
+    /// than the write that uses it takes.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -26,7 +26,8 @@ use super::Error;
 pub struct Revision(u64);
 
 impl Revision {
-    /// The revision that precedes every write. As a starting point, it selects all history that the store retains.
+    /// The revision that precedes every write. A watch that starts after it fails with `Compacted` once the store has
+    /// discarded any history, so use [`.current()`](crate::WatchStart::Current) for a first start.
     pub const ZERO: Self = Self(0);
     /// The greatest revision.
     pub const MAX: Self = Self(u64::MAX);

@@ -1,7 +1,7 @@
 //! Measures with SLOWLOG how long scripts keep a server with 100,000 keys busy.
 //!
-//! `KVDB_SLOWLOG=1 RUST_TEST_NOCAPTURE=1 ./test redis slowlog` prints the figures. Without the variable, the same steps
-//! run once with few keys.
+//! `KVDB_SLOWLOG=1 cargo test --workspace --test redis -- --ignored --nocapture slowlog` prints the figures. Without the
+//! variable, the same steps run once with few keys.
 
 use kvdb_core::txn::Span;
 use redis::Value;
