@@ -35,7 +35,8 @@ fn main() -> ExitCode {
         PROGRAMS.iter().find(|(name, ..)| *name == wanted).unwrap().1();
         return ExitCode::SUCCESS;
     }
-    let release = env!("CARGO_PKG_NAME").trim_start_matches("kvdb-frozen-");
+    // The name of a package cannot contain dots.
+    let release = env!("CARGO_PKG_NAME").trim_start_matches("kvdb-frozen-").replace('_', ".");
     let tests = PROGRAMS.iter().map(|&(name, _, lines)| {
         Trial::test(format!("{name} of {release} runs unedited"), move || {
             let directory = tempfile::tempdir()?;

@@ -17,7 +17,7 @@ use kvdb_memory::{MemoryBackend, MemoryConfig};
 use serde::{Deserialize, Serialize};
 
 /// The releases that have a fixture, oldest first.
-const RELEASES: [&str; 8] = ["439cbd7", "48c1b1e", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7"];
+const RELEASES: [&str; 8] = ["0.1.0-439cbd7", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7"];
 
 /// A key as the backend has it.
 #[derive(Debug, Serialize, Deserialize)]

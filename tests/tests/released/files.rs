@@ -24,7 +24,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("a damaged value is found after a rollback [redb]", damaged_value),
         test("a released dead job has the time and the reason of its failure [redb]", dead_job),
     ];
-    for release in ["75ab508", "48c1b1e", "35e664a", "a6208cdc", "c97c4cc2", "ff4da9ad", "85b554df", "31fd0032"] {
+    for release in ["0.1.0-75ab508", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7"] {
         let name = format!("the jobs of a queue of {release} are counted, handed out and revived [redb]");
         tests.push(test(name, move || queue(release)));
     }
@@ -35,7 +35,7 @@ pub(crate) fn tests() -> Vec<Trial> {
 }
 
 fn fast() {
-    let name = "c81492b/closed.redb";
+    let name = "0.1.0-c81492b/closed.redb";
     let mut store = Store::in_file(&bytes(name));
     store.uri.push_str("?durability=fast");
     store.assert_whole(name);
@@ -44,7 +44,7 @@ fn fast() {
 }
 
 fn dead_job() {
-    let store = Store::in_file(&bytes("48c1b1e/closed.redb"));
+    let store = Store::in_file(&bytes("0.1.1/closed.redb"));
     let dead: Value = serde_json::from_slice(&store.run(&["--json", "queue", "dead", "mail"])).unwrap();
     assert_eq!(dead["failed_at"], "2026-12-26T11:45:44Z");
     assert_eq!(dead["reason"], "the command ended with exit status: 1");
@@ -98,14 +98,14 @@ fn assert_imports(store: &Store, name: &str) {
 }
 
 fn cut_short() {
-    let (replay, rolled_back) = (bytes("439cbd7/replay.redb"), bytes("rollback/opened.redb"));
+    let (replay, rolled_back) = (bytes("0.1.0-439cbd7/replay.redb"), bytes("rollback/opened.redb"));
     for (file, missing) in [(&replay, 4096), (&replay, JOURNAL), (&replay, JOURNAL + 4096), (&rolled_back, 4096)] {
         assert_refused(&file[..file.len() - missing], "may lack its newest writes");
     }
 }
 
 fn damaged_journal() {
-    let mut file = bytes("439cbd7/replay.redb");
+    let mut file = bytes("0.1.0-439cbd7/replay.redb");
     let in_first_record = file.len() - JOURNAL + 100;
     file[in_first_record] ^= 1;
     assert_refused(&file, "are corrupt");

@@ -13,8 +13,8 @@ use crate::fixture::{self, Store, bytes};
 use crate::test;
 
 /// The directory of fixtures for each number of a format. A new number gets a new directory.
-const FILES: &[(u128, &str)] = &[(1, "439cbd7")];
-const DUMPS: &[(u128, &str)] = &[(1, "439cbd7")];
+const FILES: &[(u128, &str)] = &[(1, "0.1.0-439cbd7")];
+const DUMPS: &[(u128, &str)] = &[(1, "0.1.0-439cbd7")];
 
 const CHANGED: &str = "the format has changed: raise its number, add fixtures for it, and keep reading the old one";
 
@@ -35,7 +35,7 @@ fn release(releases: &[(u128, &'static str)], format: u128) -> &'static str {
 
 fn dump() {
     let text = |dump: Vec<u8>| String::from_utf8(dump).unwrap().trim_end().to_owned();
-    let written = text(Store::in_file(&bytes("439cbd7/closed.redb")).run(&["snapshot"]));
+    let written = text(Store::in_file(&bytes("0.1.0-439cbd7/closed.redb")).run(&["snapshot"]));
     let format = serde_json::from_str::<serde_json::Value>(&written).unwrap()["version"].as_u64().unwrap();
     assert_eq!(written, text(bytes(&format!("{}/dump.json", release(DUMPS, format.into())))), "{CHANGED}");
 }
