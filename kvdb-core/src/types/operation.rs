@@ -59,11 +59,33 @@ pub enum Operation {
 impl Operation {
     /// Returns whether it changes something that an app must check after a lost reply.
     pub(crate) const fn writes(self) -> bool {
-        matches!(self, Self::Put | Self::Create | Self::Update | Self::CompareAndSet | Self::Txn | Self::Admin)
-            || matches!(
-                self,
-                Self::Delete | Self::CompareAndDelete | Self::DeleteTree | Self::LeaseRevoke | Self::BreakLock
-            )
+        match self {
+            Self::Put
+            | Self::Create
+            | Self::Update
+            | Self::CompareAndSet
+            | Self::Delete
+            | Self::CompareAndDelete
+            | Self::DeleteTree
+            | Self::Txn
+            | Self::LeaseRevoke
+            | Self::Admin
+            | Self::BreakLock => true,
+            Self::Connect
+            | Self::Get
+            | Self::List
+            | Self::Snapshot
+            | Self::Watch
+            | Self::Lock
+            | Self::Unlock
+            | Self::LockHolder
+            | Self::LeaseGrant
+            | Self::LeaseKeepAlive
+            | Self::LeaseInfo
+            | Self::Compact
+            | Self::Close
+            | Self::ListLocks => false,
+        }
     }
 
     /// Returns the name that logs and errors use.
