@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_core::stream::BoxStream;
+use kvdb_core::backend::details;
 use kvdb_core::backend::{Gate, check_batch};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
@@ -211,10 +212,10 @@ impl Backend for ConsulBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        let mut details = vec![("endpoints", self.0.client.endpoints().join(","))];
-        details.extend(self.0.client.keyspace().map(|keyspace| ("keyspace", keyspace)));
+        let mut details = vec![(details::ENDPOINTS, self.0.client.endpoints().join(","))];
+        details.extend(self.0.client.keyspace().map(|keyspace| (details::KEYSPACE, keyspace)));
         let filtered = self.0.filtered_lists.load(Ordering::Relaxed);
-        details.extend((filtered > 0).then(|| ("filtered_lists", filtered.to_string())));
+        details.extend((filtered > 0).then(|| (details::FILTERED_LISTS, filtered.to_string())));
         details
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_core::stream::BoxStream;
+use kvdb_core::backend::details;
 use kvdb_core::backend::{Gate, check_batch, check_txn};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
@@ -212,7 +213,7 @@ impl Backend for EtcdBackend {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let endpoints = self.shared.client().map(|client| client.endpoints().join(","));
-        endpoints.map(|endpoints| vec![("endpoints", endpoints)]).unwrap_or_default()
+        endpoints.map(|endpoints| vec![(details::ENDPOINTS, endpoints)]).unwrap_or_default()
     }
 
     /// Ends this handle and its watches. The connections end with the last call on them.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvdb_core::backend::details;
 use kvdb_core::backend::{
     AtOnce, Backend, BackendFactory, Batch, BoxStream, Capabilities, Error, ErrorKind, Feed, Fetched, Gate, Key,
     KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Options, Outcome, Page, Pin, Read, Registration,
@@ -144,7 +145,7 @@ impl Backend for MemoryBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        vec![("store", format!("{:016x}", self.store.id()))]
+        vec![(details::STORE, format!("{:016x}", self.store.id()))]
     }
 
     /// Closes this handle and ends its watches. Other handles of a shared store stay open.

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_core::stream::BoxStream;
+use kvdb_core::backend::details;
 use kvdb_core::backend::{Gate, check_batch, check_txn};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
@@ -196,9 +197,9 @@ impl Backend for PostgresBackend {
     fn details(&self) -> Vec<(&'static str, String)> {
         let config = &self.0.client.config;
         let database = config.database.clone().into_iter().map(|database| ("database", database));
-        let places = [("endpoints", self.0.client.endpoints().join(",")), ("schema", config.schema.clone())];
+        let places = [(details::ENDPOINTS, self.0.client.endpoints().join(",")), ("schema", config.schema.clone())];
         let keyspace = format!("database={} schema={}", config.effective_database(), config.schema);
-        places.into_iter().chain(database).chain([("keyspace", keyspace)]).collect()
+        places.into_iter().chain(database).chain([(details::KEYSPACE, keyspace)]).collect()
     }
 
     async fn close(&self) -> Result<()> {

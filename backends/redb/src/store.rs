@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
+use kvdb_core::backend::details;
 use kvdb_core::backend::{Batch, Bytes, Error, ErrorKind, Gate, Limits, NativeReply, NativeTxn, Outcome, Result};
 use kvdb_mvcc::{Clock, Index, Meta, Store, Watchers};
 use redb::ReadOnlyTable;
@@ -59,11 +60,11 @@ pub(crate) struct Facts {
 impl Facts {
     pub(crate) fn details(&self) -> Vec<(&'static str, String)> {
         let always = [
-            ("store", format!("{:032x}", self.store)),
+            (details::STORE, format!("{:032x}", self.store)),
             ("epoch", self.epoch.to_string()),
             ("format", FORMAT.to_string()),
         ];
-        self.path.clone().map(|path| ("path", path)).into_iter().chain(always).collect()
+        self.path.clone().map(|path| (details::PATH, path)).into_iter().chain(always).collect()
     }
 }
 

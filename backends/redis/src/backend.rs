@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
+use kvdb_core::backend::details;
 use kvdb_core::backend::{Recovery, check_batch, check_txn};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
@@ -194,17 +195,17 @@ impl Backend for RedisBackend {
         let Settings { config, addresses, .. } = &*self.client.settings;
         let master_name = config.master_name.as_deref().unwrap_or_default();
         let mut details = vec![
-            ("endpoints", addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
+            (details::ENDPOINTS, addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
             ("db", config.db.to_string()),
             ("prefix", config.prefix.clone()),
             ("recovery_delay", format!("{:?}", config.recovery_delay)),
-            ("keyspace", format!("master_name={master_name} db={} prefix={}", config.db, config.prefix)),
+            (details::KEYSPACE, format!("master_name={master_name} db={} prefix={}", config.db, config.prefix)),
         ];
-        details.extend(self.client.created().map(|created| ("created_revision", created.to_string())));
+        details.extend(self.client.created().map(|created| (details::CREATED_REVISION, created.to_string())));
         if config.master_name.is_some() && addresses.len() == 1 {
             let advice = "the URI names only one Sentinel, which is less safe in a network partition. Name each one; on \
                           Kubernetes, use the pods' own names";
-            details.push(("advice", advice.to_owned()));
+            details.push((details::ADVICE, advice.to_owned()));
         }
         details
     }

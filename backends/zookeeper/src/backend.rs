@@ -4,6 +4,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_core::stream::BoxStream;
 use futures_util::future::join3;
+use kvdb_core::backend::details;
 use kvdb_core::backend::{Gate, check_batch};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
@@ -240,7 +241,7 @@ impl Backend for ZooKeeperBackend {
             Layout::Native => "layout=native",
             Layout::Plain => "layout=plain",
         };
-        vec![("endpoints", self.shared.endpoints().join(",")), ("keyspace", keyspace.to_owned())]
+        vec![(details::ENDPOINTS, self.shared.endpoints().join(",")), (details::KEYSPACE, keyspace.to_owned())]
     }
 
     async fn close(&self) -> Result<()> {

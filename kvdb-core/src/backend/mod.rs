@@ -5,6 +5,8 @@ mod backoff;
 mod check;
 mod conventions;
 pub mod decorator;
+#[doc(hidden)]
+pub mod details;
 mod gate;
 mod known;
 mod observed;

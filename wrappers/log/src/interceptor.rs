@@ -1,6 +1,7 @@
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use kvdb_core::backend::details;
 use kvdb_core::wrapper::{Before, Call, End, Interceptor, Placement, Wrapper, WrapperFactory, WrapperRegistration};
 use kvdb_core::{Kvdb, Options, Result};
 use serde_json::json;
@@ -21,7 +22,7 @@ kvdb_core::inventory::submit! { WrapperRegistration(&FACTORY) }
 fn make(options: &Options, base: &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>> {
     let config: LogConfig = options.backend_config()?;
     if let Some(log) = &config.log_path
-        && let Some((_, store)) = base.info().details.iter().find(|(name, _)| *name == "path")
+        && let Some((_, store)) = base.info().details.iter().find(|(name, _)| *name == details::PATH)
     {
         file::check_is_not_store(log, store.as_ref())?;
     }

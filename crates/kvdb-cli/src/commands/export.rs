@@ -2,6 +2,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
 use clap::Args;
+use kvdb::backend::details;
 use kvdb::prelude::*;
 use serde_json::json;
 
@@ -143,7 +144,7 @@ async fn write_to(
     out: Output,
 ) -> Result<(), Failure> {
     let snapshot = kv.snapshot(prefixes).await?;
-    if kv.info().details.iter().any(|(name, _)| *name == "filtered_lists") {
+    if kv.info().details.iter().any(|(name, _)| *name == details::FILTERED_LISTS) {
         note(
             "the snapshot may be incomplete: the store hides keys that you may not read; ask for permission to read them",
         );

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use kvdb::backend::details;
 use kvdb::prelude::*;
 use kvdb::{Capabilities, Error, ErrorKind, MemberInfo};
 use serde_json::json;
@@ -50,7 +51,7 @@ impl Run for Status {
             .with_store(async |kv, out| {
                 if !kv.capabilities().contains(Capabilities::MEMBERS) {
                     kv.get("ready").timeout(self.within).await?;
-                    if let Some((_, advice)) = kv.info().details.iter().find(|(name, _)| *name == "advice") {
+                    if let Some((_, advice)) = kv.info().details.iter().find(|(name, _)| *name == details::ADVICE) {
                         note(advice);
                     }
                     return out.print(

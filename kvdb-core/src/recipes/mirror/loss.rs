@@ -6,6 +6,7 @@
 use super::follow::present;
 use super::position::detail;
 use super::route::Route;
+use crate::backend::details;
 use crate::portworx::DetailedError;
 use crate::{Error, ErrorKind, Kvdb as _, Result, Revision};
 
@@ -20,7 +21,7 @@ pub(super) async fn since(route: &Route, copied: Revision) -> Result<Option<Stri
         return Ok(Some(went_back(copied, now)));
     }
     // The request above has brought the details up to date. At revision 1, the store did not exist yet.
-    let created = detail(&from.info(), "created_revision").and_then(|created| created.parse::<u64>().ok());
+    let created = detail(&from.info(), details::CREATED_REVISION).and_then(|created| created.parse::<u64>().ok());
     let is_new = copied.get() > 1 && created.is_some_and(|created| created > copied.get());
     Ok(is_new.then(|| "the source has lost its data and was created again".to_owned()))
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::backend::details;
 use crate::types::Compat;
 use crate::{Bytes, Info, Result, Revision};
 
@@ -50,7 +51,11 @@ impl Selection {
             Compat::None => "none",
             Compat::Portworx => "portworx",
         };
-        Self { keyspace: detail(info, "keyspace").unwrap_or_default().to_owned(), compat: compat.to_owned(), directory }
+        Self {
+            keyspace: detail(info, details::KEYSPACE).unwrap_or_default().to_owned(),
+            compat: compat.to_owned(),
+            directory,
+        }
     }
 }
 
@@ -87,7 +92,7 @@ impl Position {
 /// Returns the identity of a source: the id of its store if it has one, otherwise its endpoints. Returns `None` if it has
 /// neither; then no stored position can be trusted.
 pub(super) fn identity(info: &Info) -> Option<String> {
-    let place = match (detail(info, "store"), detail(info, "endpoints")) {
+    let place = match (detail(info, details::STORE), detail(info, details::ENDPOINTS)) {
         (Some(store), _) => store.to_owned(),
         (None, Some(endpoints)) => {
             let mut endpoints: Vec<&str> = endpoints.split(',').collect();

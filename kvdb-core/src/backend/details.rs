@@ -1,0 +1,17 @@
+//! The names of those [details](super::Backend::details) that other crates act on. Apps can read these names from `info()`, so
+//! they must not change.
+
+/// A next step for an operator, which `kvdb status` prints.
+pub const ADVICE: &str = "advice";
+/// The revision at which the store was created. It lets a mirror detect that its source was replaced.
+pub const CREATED_REVISION: &str = "created_revision";
+/// The servers, separated by commas. They identify a mirror's source if it has no [`STORE`].
+pub const ENDPOINTS: &str = "endpoints";
+/// How many lists may lack keys that the user isn't allowed to see. `kvdb export` warns of them.
+pub const FILTERED_LISTS: &str = "filtered_lists";
+/// The options that select one of a server's sets of keys. A mirror records them in its position.
+pub const KEYSPACE: &str = "keyspace";
+/// The store's file, which the log wrapper refuses to write to.
+pub const PATH: &str = "path";
+/// The store's unique ID, which identifies a mirror's source.
+pub const STORE: &str = "store";
