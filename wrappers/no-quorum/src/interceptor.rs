@@ -30,7 +30,7 @@ enum State {
 #[derive(Debug)]
 pub struct NoQuorum {
     state: watch::Sender<State>,
-    /// The task of [`supervise`].
+    /// The task of the [`Supervisor`].
     auto: Option<AbortHandle>,
 }
 
@@ -56,8 +56,8 @@ impl NoQuorum {
             Error::new(ErrorKind::InvalidConfig, "`auto` needs a tokio runtime for its probes").with_source(source)
         })?;
         let state = watch::Sender::new(if config.auto { State::Passing(None) } else { State::Refusing });
-        let task = supervise(Arc::downgrade(base), config.clone(), state.clone());
-        Ok(Self { state, auto: auto.map(|runtime| runtime.spawn(task).abort_handle()) })
+        let supervisor = Supervisor { base: Arc::downgrade(base), config: config.clone(), state: state.clone() };
+        Ok(Self { state, auto: auto.map(|runtime| runtime.spawn(supervisor.run()).abort_handle()) })
     }
 }
 
@@ -139,62 +139,89 @@ fn record(state: &watch::Sender<State>, operation: Operation, error: Option<&Err
     });
 }
 
-/// Probes the store while calls get no reply, and starts and ends the refusals. A call can also wait on a healthy store, for
-/// example for a lock: then the probe gets a reply. Ends with the handle, or when the wrapper is removed.
-async fn supervise(base: Weak<dyn Kvdb>, config: NoQuorumConfig, state: watch::Sender<State>) -> Option<()> {
-    const SHORTEST: Duration = Duration::from_millis(100);
-    let replies = async |timeout: Duration| {
-        let reply = base.upgrade()?.get("no-quorum-probe").timeout(timeout.max(SHORTEST)).await;
-        Some(reached(Operation::Get, reply.as_ref().err()) != Some(false))
-    };
-    let until_reply = async |timeout: Duration| loop {
-        tokio::time::sleep(config.probe).await;
-        if replies(timeout).await? {
-            return Some(());
-        }
-    };
-    let mut states = state.subscribe();
-    loop {
+/// The shortest timeout of a probe.
+const SHORTEST_PROBE: Duration = Duration::from_millis(100);
+
+/// The reason why a [`Supervisor`] ends: the handle was dropped, or the wrapper was removed.
+struct Stopped;
+
+/// The background task of `auto` mode. It probes the store while calls get no reply, and starts and ends the refusals.
+///
+/// A call without a reply doesn't prove an outage, because it may be waiting for a lock. A probe gets a reply in that case.
+struct Supervisor {
+    base: Weak<dyn Kvdb>,
+    config: NoQuorumConfig,
+    state: watch::Sender<State>,
+}
+
+impl Supervisor {
+    async fn run(self) {
+        let mut states = self.state.subscribe();
+        while self.step(&mut states).await.is_ok() {}
+    }
+
+    /// Does the work of the present state, and returns when that state is over.
+    async fn step(&self, states: &mut watch::Receiver<State>) -> Result<(), Stopped> {
+        let config = &self.config;
         let seen = *states.borrow_and_update();
         match seen {
+            State::Passing(None) => {
+                states.changed().await.map_err(|_| Stopped)?;
+                // Without this pause, every quick call would wake the task.
+                tokio::time::sleep(SHORTEST_PROBE.min(config.probe)).await;
+            }
             State::Passing(Some(since)) => {
                 // Most calls return during this pause, and need no probe.
                 tokio::time::sleep(config.probe.min(config.unreachable / 2).saturating_sub(since.elapsed())).await;
-                let left = || config.unreachable.saturating_sub(since.elapsed());
-                let verdict = async {
-                    while !replies(left()).await? {
-                        if left().is_zero() {
-                            return Some(State::Refusing);
-                        }
-                        tokio::time::sleep(left().min(config.probe)).await;
-                    }
-                    Some(State::Passing(None))
-                };
                 tokio::select! {
                     biased;
                     () = async { drop(states.wait_for(|state| *state != seen).await) } => {}
-                    verdict = verdict => change(&state, seen, verdict?),
+                    next = self.check_silence(since) => change(&self.state, seen, next?),
                 }
             }
             State::Refusing => {
                 tracing::warn!(target: "kvdb::no_quorum", "the store is unreachable: calls are refused until it is back");
-                // The patient probe accepts any store that would not start the refusals. The quick one finds a store that
-                // has come back while the patient one hangs.
+                // The patient probe accepts any store that is fast enough not to start the refusals. The quick probe finds a
+                // store that comes back while the patient one hangs.
                 tokio::select! {
                     biased;
-                    () = async { drop(states.wait_for(|state| *state == State::Removed).await) } => return None,
-                    quick = until_reply(config.probe) => quick?,
-                    patient = until_reply(config.unreachable.saturating_add(SHORTEST)) => patient?,
+                    () = async { drop(states.wait_for(|state| *state == State::Removed).await) } => return Err(Stopped),
+                    quick = self.probe_until_reply(config.probe) => quick?,
+                    patient = self.probe_until_reply(config.unreachable.saturating_add(SHORTEST_PROBE)) => patient?,
                 }
-                change(&state, seen, State::Passing(None));
+                change(&self.state, seen, State::Passing(None));
                 tracing::info!(target: "kvdb::no_quorum", "the store is back");
             }
-            State::Passing(None) => {
-                states.changed().await.ok()?;
-                // Otherwise every quick call would wake this task.
-                tokio::time::sleep(SHORTEST.min(config.probe)).await;
-            }
-            State::Removed => return None,
+            State::Removed => return Err(Stopped),
         }
+        Ok(())
+    }
+
+    /// Probes a store that hasn't replied since `since`, until it replies or counts as unreachable. Returns the next state.
+    async fn check_silence(&self, since: Instant) -> Result<State, Stopped> {
+        let left = || self.config.unreachable.saturating_sub(since.elapsed());
+        while !self.probe(left()).await? {
+            if left().is_zero() {
+                return Ok(State::Refusing);
+            }
+            tokio::time::sleep(left().min(self.config.probe)).await;
+        }
+        Ok(State::Passing(None))
+    }
+
+    async fn probe_until_reply(&self, timeout: Duration) -> Result<(), Stopped> {
+        loop {
+            tokio::time::sleep(self.config.probe).await;
+            if self.probe(timeout).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns whether the store replies to a read within `timeout`.
+    async fn probe(&self, timeout: Duration) -> Result<bool, Stopped> {
+        let base = self.base.upgrade().ok_or(Stopped)?;
+        let reply = base.get("no-quorum-probe").timeout(timeout.max(SHORTEST_PROBE)).await;
+        Ok(reached(Operation::Get, reply.as_ref().err()) != Some(false))
     }
 }
