@@ -5,6 +5,7 @@ pub(crate) mod budget;
 mod connections;
 mod gateway;
 mod host;
+mod outcome;
 mod route;
 mod token;
 
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::backend::Gate;
-use kvdb_core::{Error, ErrorKind, Result, Retry, Secret};
+use kvdb_core::{Error, ErrorKind, Result, Secret};
 use kvdb_net::{Call, Credential, Endpoint, Health, Pool, Server, State, invalid};
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Method, redirect, retry};
@@ -33,6 +34,7 @@ use crate::client::budget::{CALLS, IDLE, Queue, Task};
 use crate::client::connections::{Connections, Lane, NEW_REPLY};
 use crate::client::gateway::User;
 use crate::client::host::{Host, Slot};
+use crate::client::outcome::Outcome;
 use crate::client::route::{LEADER, Route};
 use crate::config::Settings;
 use crate::config::scope::Scope;
@@ -44,9 +46,11 @@ use crate::protocol::key_path::{Paths, encoded};
 use crate::protocol::origin;
 use crate::protocol::sizes::Sizes;
 
-/// How long an agent may take to begin its reply to a read before another agent is asked. On a healthy network a new
-/// leader is elected in less time. (Measured from a leader's death: at most 3.7 s, most of it until the death is
-/// noticed.) The read is also sent again on a new connection.
+/// How long an agent may take to begin its reply to a read. After that, the read is also sent to the next agent, and again on a
+/// new connection.
+///
+/// An election can take longer: the longest one measured took 3.7 s from the leader's death. That only costs extra requests,
+/// because the first one stays open and its reply still counts.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long an agent may take to begin any reply. A call of an app usually ends sooner, by its own timeout. A
@@ -322,38 +326,31 @@ impl Client {
                 failure = Some(queued());
                 continue;
             };
-            match result {
-                Err(error) if is_rerouted(&error) && open.is_empty() => return Err(error),
-                Err(error) if is_rerouted(&error) => failure = Some(error),
-                // A lookup has found further addresses.
-                Err(error)
-                    if error.retry() == Retry::Safe && self.agents().servers().len() > agents.servers().len() =>
-                {
-                    return Err(rerouted());
-                }
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::Timeout) =>
-                {
-                    agent.health.failed();
-                    if *error.kind() == ErrorKind::NoQuorum {
-                        // Only a new connection looks up the host, which may have other addresses by now.
-                        agent.connections.replace(Instant::now());
-                    }
-                    // Another agent would hold the query as long again, and the watch would not notice the outage.
-                    let was_held = request.hold.is_some() && *error.kind() == ErrorKind::Timeout;
-                    // This agent has already waited for a leader. The others would wait just as long.
-                    if error.retry() != Retry::Safe || *error.kind() == ErrorKind::NoQuorum || was_held {
+            let has_new_agents = || self.agents().servers().len() > agents.servers().len();
+            match Outcome::of(request, result, has_new_agents, candidates.peek().is_some()) {
+                Outcome::Rerouted(error) => {
+                    if open.is_empty() {
                         return Err(error);
                     }
                     failure = Some(error);
                 }
-                // A write would wait there for a leader, and could not be sent elsewhere meanwhile.
-                Ok(reply)
-                    if request.path == LEADER && reply.body.trim_ascii() == b"\"\"" && candidates.peek().is_some() =>
-                {
+                Outcome::NewAgents => return Err(rerouted()),
+                Outcome::AgentFailed(error) => {
                     agent.health.failed();
+                    failure = Some(error);
                 }
-                result => {
+                Outcome::RequestFailed(error) => {
+                    agent.health.failed();
+                    return Err(error);
+                }
+                Outcome::NoQuorum(error) => {
+                    agent.health.failed();
+                    // Only a new connection looks up the host, which may have other addresses by now.
+                    agent.connections.replace(Instant::now());
+                    return Err(error);
+                }
+                Outcome::Leaderless => agent.health.failed(),
+                Outcome::Replied(result) => {
                     agent.health.replied();
                     candidate.choose();
                     if let (LEADER, Ok(reply)) = (request.path.as_str(), &result) {
@@ -638,6 +635,8 @@ fn with_tls(builder: reqwest::ClientBuilder, tls: Option<&ClientConfig>) -> Resu
 
 #[cfg(test)]
 mod tests {
+    use kvdb_core::Retry;
+
     use super::*;
 
     #[tokio::test]
