@@ -1,13 +1,17 @@
 //! Plans the multi that writes a batch, from what was read of its keys.
 //!
-//! ZooKeeper can check the version of a znode's data, but the version starts again at 0 when the znode is deleted and
-//! created again. So each multi that creates or deletes a key also sets the key's generation node. A multi that relies
-//! on what was read of a key also checks that node: while it is unchanged, the key was not deleted and created again.
+//! A batch is decided on a *view*, which is what was read of its keys, and the multi must fail if that view is outdated. ZooKeeper
+//! can check the version of a znode's data, but the version starts again at 0 when the znode is deleted and created again. Two
+//! devices detect that case:
 //!
-//! The plain layout puts no such nodes into the trees of other programs. There the multi creates a sequential znode
-//! beside the key and deletes it again. The znode's name ends with the number of znodes that were ever created in that
-//! directory. So the multi fails if any program has created the key, or a znode beside it, since the read.
-//! The native layout does the same for a user who may not use the generation node.
+//! - A *generation node* is a znode that every multi sets when it creates or deletes one of that node's keys. If the node's version
+//!   is unchanged, none of its keys has been deleted and created again since the read.
+//! - A *probe* creates a sequential znode beside the key, and deletes it under the name that the view predicts. That name ends with
+//!   the number of znodes that were ever created in the directory. The multi therefore fails if any program has created the key, or
+//!   a znode beside it, since the read.
+//!
+//! The native layout uses generation nodes. The plain layout uses probes, because other programs write to its tree and don't set
+//! generation nodes. The native layout also uses probes for a user who may not access the generation node.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +26,9 @@ use crate::path;
 
 /// The prefix of the names of znodes that a multi creates and deletes again.
 const PROBE: &str = "_kvdb-";
+
+/// ZooKeeper's value for a check that accepts every version.
+const ANY_VERSION: i32 = -1;
 
 /// The keys of a batch as they were read. Their generations and the directories above them were read first.
 #[derive(Debug, Default)]
@@ -237,110 +244,169 @@ fn missing_directories(layout: Layout, view: &View, writes: &[Step]) -> Vec<Step
 }
 
 /// Returns the steps that write a batch, given what was read of its keys.
+///
+/// The multi first proves that the view is still current, by generation nodes and probes. It then checks the guards on keys that
+/// it doesn't write, and writes last.
 pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, under: Option<&Under>) -> Result<Plan> {
-    let value_node_of = |key: &Key| layout.value(key.as_bytes());
-    let value_nodes = batch.guards.iter().map(|guard| value_node_of(guard.key())).collect::<Result<Vec<String>>>()?;
-    for (guard, value_node) in batch.guards.iter().zip(&value_nodes) {
-        let seen = view.of(value_node);
-        let holds = match guard {
-            Guard::Absent(_) => seen.is_none(),
-            Guard::Present(_) => seen.is_some() || !view.keys.contains_key(value_node),
-            Guard::Unchanged(_, revision) => seen.is_some_and(|(_, stat)| *revision == stat.mzxid.cast_unsigned()),
-        };
-        if !holds {
-            let later = |revision: &Revision| seen.is_some_and(|(_, stat)| stat.mzxid.cast_unsigned() > revision.get());
-            return Ok(Plan::Conflict { surely: matches!(guard, Guard::Unchanged(_, revision) if later(revision)) });
-        }
+    let guard_nodes = batch.guards.iter().map(|guard| layout.value(guard.key().as_bytes()));
+    let guard_nodes = guard_nodes.collect::<Result<Vec<String>>>()?;
+    if let Some(conflict) = find_conflict(batch, &guard_nodes, view) {
+        return Ok(conflict);
     }
     let mut pins = Pins { layout, view, generations: BTreeMap::new(), directories: BTreeSet::new() };
     let mut writes = Vec::new();
     let mut written: Vec<&Key> = Vec::new();
     for (index, op) in batch.ops.iter().enumerate() {
         let key = key_of(op)?;
-        let value_node = value_node_of(key)?;
-        let before = writes.len();
-        let exact = |stat: &Stat, previous: bool| {
-            let pinned = previous || guards_of(batch, key).any(|guard| matches!(guard, Guard::Unchanged(..)));
-            pinned.then_some(stat.version)
-        };
-        let mut step = |act| writes.push(Step { role: Role::Op(index), path: value_node.clone(), act });
-        match (op, view.of(&value_node).map(|(_, stat)| stat)) {
-            (Op::Put { value, lease, .. }, None) => {
-                pins.renew(key, &value_node);
-                step(Act::Create { value: value.clone(), ephemeral: lease.is_some() });
-            }
-            (Op::Put { value, lease, previous, .. }, Some(stat)) => {
-                let version = exact(stat, *previous);
-                pins.rely_on(key, &value_node, version.is_some());
-                let owner = lease.as_ref().and(under).map_or(0, |under| under.session);
-                // Like zkCli's `set`, this keeps the node ephemeral if another program's session owns it.
-                if stat.ephemeral_owner == owner || (lease.is_none() && view.theirs.contains(&value_node)) {
-                    step(Act::Set { value: value.clone(), version });
-                } else {
-                    pins.renew(key, &value_node);
-                    step(Act::Delete(version));
-                    step(Act::Create { value: value.clone(), ephemeral: lease.is_some() });
-                }
-            }
-            (Op::Delete { .. }, None) => pins.rely_on(key, &value_node, true),
-            (Op::Delete { previous, .. }, Some(stat)) => {
-                let version = exact(stat, *previous);
-                if version.is_some() {
-                    pins.rely_on(key, &value_node, true);
-                }
-                pins.renew(key, &value_node);
-                step(Act::Delete(version));
-            }
-            (Op::DeleteRange { .. }, _) => {}
-        }
-        if writes.len() > before {
+        let value_node = layout.value(key.as_bytes())?;
+        let acts = write_key(batch, op, key, &value_node, under, &mut pins);
+        if !acts.is_empty() {
             written.push(key);
         }
+        writes.extend(acts.into_iter().map(|act| Step { role: Role::Op(index), path: value_node.clone(), act }));
     }
     if writes.is_empty() {
         return Ok(Plan::Nothing);
     }
+    let checks = check_guards(batch, guard_nodes, &written, &mut pins);
+    let mut steps = match generation_steps(&pins) {
+        Ok(steps) => steps,
+        Err(missing_node) => return Ok(Plan::MissingGeneration(missing_node)),
+    };
+    steps.extend(probe_steps(&pins, &steps, &writes)?);
+    if layout == Layout::Plain {
+        writes.extend(missing_directories(layout, view, &writes));
+        writes.sort_by(in_tree_order);
+    }
+    steps.extend(checks);
+    steps.extend(writes);
+    Ok(Plan::Steps(steps))
+}
+
+/// Returns a conflict if the view shows that a guard does not hold. `guard_nodes` has the value node of each guard.
+fn find_conflict(batch: &Batch, guard_nodes: &[String], view: &View) -> Option<Plan> {
+    for (guard, value_node) in batch.guards.iter().zip(guard_nodes) {
+        let seen = view.of(value_node);
+        let holds = match guard {
+            Guard::Absent(_) => seen.is_none(),
+            // If the key was not read, the multi checks this guard.
+            Guard::Present(_) => seen.is_some() || !view.keys.contains_key(value_node),
+            Guard::Unchanged(_, revision) => seen.is_some_and(|(_, stat)| *revision == stat.mzxid.cast_unsigned()),
+        };
+        if !holds {
+            let later = |revision: &Revision| seen.is_some_and(|(_, stat)| stat.mzxid.cast_unsigned() > revision.get());
+            return Some(Plan::Conflict { surely: matches!(guard, Guard::Unchanged(_, revision) if later(revision)) });
+        }
+    }
+    None
+}
+
+/// Returns what one op does to its value node, which is nothing if it deletes an absent key. These acts also enforce the guards on
+/// that key.
+fn write_key(
+    batch: &Batch,
+    op: &Op,
+    key: &Key,
+    value_node: &str,
+    under: Option<&Under>,
+    pins: &mut Pins<'_>,
+) -> Vec<Act> {
+    let view = pins.view;
+    // The key must have exactly the version that was read if the op returns that version or a guard names it.
+    let required_version = |stat: &Stat, previous: bool| {
+        let is_required = previous || guards_of(batch, key).any(|guard| matches!(guard, Guard::Unchanged(..)));
+        is_required.then_some(stat.version)
+    };
+    match (op, view.of(value_node).map(|(_, stat)| stat)) {
+        (Op::Put { value, lease, .. }, None) => {
+            pins.renew(key, value_node);
+            vec![Act::Create { value: value.clone(), ephemeral: lease.is_some() }]
+        }
+        (Op::Put { value, lease, previous, .. }, Some(stat)) => {
+            let version = required_version(stat, *previous);
+            pins.rely_on(key, value_node, version.is_some());
+            let owner = lease.as_ref().and(under).map_or(0, |under| under.session);
+            // Like zkCli's `set`, this keeps the node ephemeral if another program's session owns it.
+            if stat.ephemeral_owner == owner || (lease.is_none() && view.theirs.contains(value_node)) {
+                return vec![Act::Set { value: value.clone(), version }];
+            }
+            // A znode cannot change its owner, so it is replaced.
+            pins.renew(key, value_node);
+            vec![Act::Delete(version), Act::Create { value: value.clone(), ephemeral: lease.is_some() }]
+        }
+        (Op::Delete { .. }, None) => {
+            pins.rely_on(key, value_node, true);
+            Vec::new()
+        }
+        (Op::Delete { previous, .. }, Some(stat)) => {
+            let version = required_version(stat, *previous);
+            if version.is_some() {
+                pins.rely_on(key, value_node, true);
+            }
+            pins.renew(key, value_node);
+            vec![Act::Delete(version)]
+        }
+        (Op::DeleteRange { .. }, _) => Vec::new(),
+    }
+}
+
+/// Returns the steps that enforce the guards on keys that the batch doesn't write.
+fn check_guards(batch: &Batch, guard_nodes: Vec<String>, written: &[&Key], pins: &mut Pins<'_>) -> Vec<Step> {
     let mut checks = Vec::new();
-    for (index, (guard, value_node)) in batch.guards.iter().zip(value_nodes).enumerate() {
+    for (index, (guard, value_node)) in batch.guards.iter().zip(guard_nodes).enumerate() {
         if written.contains(&guard.key()) {
             continue;
         }
         let role = Role::Guard(index);
         match guard {
-            Guard::Absent(key) if layout.is_plain(&value_node) => pins.rely_on(key, &value_node, true),
+            Guard::Absent(key) if pins.layout.is_plain(&value_node) => pins.rely_on(key, &value_node, true),
+            // ZooKeeper has no check for absence, but creating the znode fails if it exists.
             Guard::Absent(_) => {
-                checks.push(Step {
-                    role,
-                    path: value_node.clone(),
-                    act: Act::Create { value: Bytes::new(), ephemeral: false },
-                });
+                let create = Act::Create { value: Bytes::new(), ephemeral: false };
+                checks.push(Step { role, path: value_node.clone(), act: create });
                 checks.push(Step { role: Role::Undo, path: value_node, act: Act::Delete(None) });
             }
-            Guard::Present(_) => checks.push(Step { role, path: value_node, act: Act::Check(-1) }),
+            Guard::Present(_) => checks.push(Step { role, path: value_node, act: Act::Check(ANY_VERSION) }),
             Guard::Unchanged(key, _) => {
                 pins.rely_on(key, &value_node, true);
-                let version = view.of(&value_node).map_or(-1, |(_, stat)| stat.version);
+                let version = pins.view.of(&value_node).map_or(ANY_VERSION, |(_, stat)| stat.version);
                 checks.push(Step { role, path: value_node, act: Act::Check(version) });
             }
         }
     }
-    let mut steps = Vec::with_capacity(pins.generations.len() + checks.len() + writes.len());
-    for (path, Generation { set, relied_on }) in pins.generations {
-        let version = match relied_on {
-            false => None,
-            true => match view.generations.get(&path).copied().flatten() {
-                Some(version) => Some(version),
-                None => return Ok(Plan::MissingGeneration(path)),
-            },
+    checks
+}
+
+/// Returns the steps that set the generation nodes of created and deleted keys, and check those that the multi relies on.
+///
+/// # Errors
+/// Returns the path of a node that must be checked, but does not exist yet.
+fn generation_steps(pins: &Pins<'_>) -> Result<Vec<Step>, String> {
+    let mut steps = Vec::new();
+    for (path, generation) in &pins.generations {
+        let version = if generation.relied_on {
+            Some(pins.view.generations.get(path).copied().flatten().ok_or_else(|| path.clone())?)
+        } else {
+            None
         };
-        let act = match (set, version) {
+        let act = match (generation.set, version) {
             (true, version) => Act::Set { value: Bytes::new(), version },
             (false, Some(version)) => Act::Check(version),
             (false, None) => continue,
         };
-        steps.push(Step { role: Role::Generation, path, act });
+        steps.push(Step { role: Role::Generation, path: path.clone(), act });
     }
-    let mut shows = steps.iter().chain(&writes).any(|step| matches!(step.act, Act::Set { .. }));
+    Ok(steps)
+}
+
+/// Returns a probe for each directory that the multi relies on.
+///
+/// The commit's revision is the zxid of the multi, which the result of a `Set` reports. If the other steps have no `Set`, these
+/// steps add one.
+fn probe_steps(pins: &Pins<'_>, generation_steps: &[Step], writes: &[Step]) -> Result<Vec<Step>> {
+    let view = pins.view;
+    let mut shows = generation_steps.iter().chain(writes).any(|step| matches!(step.act, Act::Set { .. }));
+    let mut steps = Vec::new();
     for directory in &pins.directories {
         if !view.directories.contains_key(directory) {
             let message = format!("the user may not read the znode {directory}, which this write needs");
@@ -352,13 +418,7 @@ pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, under: Option<&Un
     if let Some(first) = writes.first().filter(|_| !shows && !view.no_probes) {
         steps.extend(show_transaction(view.directory_above(&first.path)));
     }
-    if layout == Layout::Plain {
-        writes.extend(missing_directories(layout, view, &writes));
-        writes.sort_by(in_tree_order);
-    }
-    steps.extend(checks);
-    steps.extend(writes);
-    Ok(Plan::Steps(steps))
+    Ok(steps)
 }
 
 /// Deletions first, children before their parents; then parents before their children.
