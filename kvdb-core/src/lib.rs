@@ -1,7 +1,7 @@
 #![doc = include_str!("../README.md")]
 
-mod aside;
 pub mod backend;
+mod blocking_callback;
 #[doc = include_str!("../docs/contract.md")]
 pub mod contract {
     /// This page as text. The first line of each rule begins with its number.

@@ -182,8 +182,8 @@ impl Store for MemoryStore {
     type Value = Bytes;
     type View = ();
 
-    fn read<R>(&self, look: impl FnOnce(&Index<Bytes>, &()) -> R) -> Result<R> {
-        Ok(look(&self.shared().index, &()))
+    fn read<R>(&self, query: impl FnOnce(&Index<Bytes>, &()) -> R) -> Result<R> {
+        Ok(query(&self.shared().index, &()))
     }
 
     fn load(&self, (): &(), _: &Meta, value: Bytes) -> Result<Bytes> {

@@ -117,12 +117,13 @@ async fn has_lasting_write(link: &Link) -> Result<bool> {
         WHERE relnamespace = to_regnamespace(quote_ident($1))
             AND database IN (SELECT database FROM locks WHERE pid = pg_backend_pid())
             AND (NOT granted OR (mode = 'RowExclusiveLock' AND relname IN ('log', 'flushed')))";
-    let look = async || column::<Vec<String>>(&link.row(SQL, &[(&&*link.schema, Type::TEXT)]).await?, "writes");
-    let mut writes = look().await?;
+    let running_writes =
+        async || column::<Vec<String>>(&link.row(SQL, &[(&&*link.schema, Type::TEXT)]).await?, "writes");
+    let mut writes = running_writes().await?;
     let began = Instant::now();
     while !writes.is_empty() && began.elapsed() < STALLED {
         sleep((began.elapsed() / 4).max(Duration::from_millis(2))).await;
-        let present = look().await?;
+        let present = running_writes().await?;
         writes.retain(|write| present.contains(write));
     }
     Ok(!writes.is_empty())

@@ -37,7 +37,7 @@ pub(crate) async fn open(client: &Arc<Client>, spec: &WatchSpec) -> Result<Feed>
         previous: spec.previous,
         position: (number(start), i32::MAX),
         batches,
-        look: start < now.newest || spec.after.is_some(),
+        may_have_changes: start < now.newest || spec.after.is_some(),
         progress_requests: client.signal.progress_requests(),
     };
     Ok(Feed { revision: now.newest, changes: feed(follower) })
@@ -54,7 +54,7 @@ struct Follower {
     position: (i64, i32),
     batches: Batches,
     /// Whether there may be more in the log.
-    look: bool,
+    may_have_changes: bool,
     progress_requests: watch::Receiver<()>,
 }
 
@@ -69,7 +69,7 @@ impl Source for Follower {
             if let Some(changes) = self.batches.pop() {
                 return Ok(changes);
             }
-            if self.look {
+            if self.may_have_changes {
                 self.read().await?;
                 continue;
             }
@@ -78,7 +78,7 @@ impl Source for Follower {
                 biased;
                 _ = self.closed.changed() => {}
                 _ = self.progress_requests.changed() => self.report_progress(),
-                () = self.waker.woken() => self.look = true,
+                () = self.waker.woken() => self.may_have_changes = true,
             }
         }
     }
@@ -127,7 +127,7 @@ impl Follower {
             let before = rows.next_if(|next| next.part == 1 && next.op == row.op);
             self.batches.push(revision, change(row, before, self.previous)?)?;
         }
-        self.look = more;
+        self.may_have_changes = more;
         if !more {
             self.batches.complete()?;
             self.position = (self.position.0.max(number(now.newest)), i32::MAX);

@@ -183,10 +183,10 @@ impl Store for FileStore {
     type Value = Stored;
     type View = LogView;
 
-    fn read<R>(&self, look: impl FnOnce(&Index<Stored>, &LogView) -> R) -> Result<R> {
+    fn read<R>(&self, query: impl FnOnce(&Index<Stored>, &LogView) -> R) -> Result<R> {
         let published = self.shared();
         match &published.phase {
-            Phase::Open(view) => Ok(look(&published.index, view)),
+            Phase::Open(view) => Ok(query(&published.index, view)),
             Phase::Failed(failure) => Err(failure.error()),
             Phase::Closed => Err(Gate::closed_error()),
         }

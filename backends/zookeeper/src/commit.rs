@@ -17,7 +17,7 @@ use crate::layout::{Layout, RESERVED};
 use crate::lease::Hold;
 use crate::parents::{self, Removal};
 use crate::path;
-use crate::plan::{self, Act, Plan, Role, Step, Under, View};
+use crate::plan::{self, Act, LeaseOwner, Plan, Role, Step, View};
 use crate::view::Fresh;
 
 /// How often a batch is planned again. That is needed when another client changed one of its keys, or a key with the
@@ -61,7 +61,7 @@ impl Shared {
         // have.
         let hold = self.leases.hold(lease, self.sessions.settings.dial_timeout)?;
         let (shared, batch, lease) = (Arc::clone(self), batch.clone(), lease.clone());
-        let task = tokio::spawn(async move { shared.write_under(&lease, hold, &batch).await });
+        let task = tokio::spawn(async move { shared.write_with_lease(&lease, hold, &batch).await });
         task.await.map_err(|source| {
             Error::new(ErrorKind::Internal, "the commit's task ended early")
                 .with_retry(Retry::Ambiguous)
@@ -69,7 +69,7 @@ impl Shared {
         })?
     }
 
-    async fn write_under(&self, lease: &LeaseId, hold: Hold, batch: &Batch) -> Result<Outcome> {
+    async fn write_with_lease(&self, lease: &LeaseId, hold: Hold, batch: &Batch) -> Result<Outcome> {
         // While this guard is held, this handle does not end the lease.
         let _writing = hold.writing().await?;
         let mut puts = HashMap::new();
@@ -80,15 +80,16 @@ impl Shared {
         }
         let leased: Vec<String> = puts.keys().cloned().collect();
         let _reserved = hold.reserve(&self.sessions, &leased).await?;
-        let under = Under { lease: lease.clone(), session: hold.session() };
+        let lease_owner = LeaseOwner { lease: lease.clone(), session: hold.session() };
         let began = self.leases.begin(&hold, puts, self.sessions.seen());
-        let outcome = self.write(hold.client(), batch, Some(&under)).await.map_err(|error| match error.source() {
-            // With these two errors nothing was written.
-            Some(cause) if matches!(cause.downcast_ref(), Some(Cause::SessionExpired | Cause::ClientClosed)) => {
-                lease_gone()
-            }
-            _ => error,
-        });
+        let outcome =
+            self.write(hold.client(), batch, Some(&lease_owner)).await.map_err(|error| match error.source() {
+                // With these two errors nothing was written.
+                Some(cause) if matches!(cause.downcast_ref(), Some(Cause::SessionExpired | Cause::ClientClosed)) => {
+                    lease_gone()
+                }
+                _ => error,
+            });
         match &outcome {
             Ok(committed @ Outcome::Committed { revision, .. }) => {
                 self.detach(batch, committed, began);
@@ -115,7 +116,12 @@ impl Shared {
         }
     }
 
-    pub(crate) async fn write(&self, client: &Client, batch: &Batch, under: Option<&Under>) -> Result<Outcome> {
+    pub(crate) async fn write(
+        &self,
+        client: &Client,
+        batch: &Batch,
+        lease_owner: Option<&LeaseOwner>,
+    ) -> Result<Outcome> {
         let mut fresh = if batch.ops.is_empty() { Fresh::Strict } else { Fresh::MayLag };
         let mut known = plan::is_blind(self.layout(), batch).then(|| (View::default(), 0));
         let (mut no_probes, mut denied) = (false, BTreeSet::new());
@@ -133,7 +139,7 @@ impl Shared {
                 continue;
             }
             view.no_probes = no_probes;
-            let steps = match plan::plan(self.layout(), batch, &view, under)? {
+            let steps = match plan::plan(self.layout(), batch, &view, lease_owner)? {
                 Plan::Steps(steps) => steps,
                 Plan::MissingGeneration(generation) => {
                     let settings = &self.sessions.settings;
@@ -176,7 +182,7 @@ impl Shared {
                             last_change(client, &steps).await.map_err(|error| error.with_retry(Retry::Ambiguous))?
                         }
                     };
-                    return self.committed(batch, &view, under, &steps, &results, zxid);
+                    return self.committed(batch, &view, lease_owner, &steps, &results, zxid);
                 }
                 Err(MultiWriteError::RequestFailed { source }) => return Err(unanswered(bytes, source)),
                 Err(MultiWriteError::OperationFailed { index, source }) => (steps.get(index), source),
@@ -265,7 +271,7 @@ impl Shared {
         &self,
         batch: &Batch,
         view: &View,
-        under: Option<&Under>,
+        lease_owner: Option<&LeaseOwner>,
         steps: &[Step],
         results: &[MultiWriteResult],
         zxid: i64,
@@ -296,7 +302,11 @@ impl Shared {
                 created,
                 modified: Revision::new(zxid.cast_unsigned()),
                 version: Some(version),
-                lease: lease.as_ref().and(under).map(|under| under.lease.clone()).or(theirs.map(LeaseId::Number)),
+                lease: lease
+                    .as_ref()
+                    .and(lease_owner)
+                    .map(|lease_owner| lease_owner.lease.clone())
+                    .or(theirs.map(LeaseId::Number)),
                 ttl: None,
             };
             Ok(OpResult::Put { entry, previous })

@@ -20,7 +20,7 @@ use crate::budget::Client;
 use crate::client::{Sessions, reconnected};
 use crate::ephemerals::{self, Ephemerals};
 use crate::error::{explain, lease_gone, silent};
-use crate::look::{Found, Look, look};
+use crate::multi_read::{Found, NodeRead, read_nodes};
 
 /// The most keys that one multi deletes.
 const KEYS_AT_ONCE: usize = 64;
@@ -519,8 +519,8 @@ impl Shared {
     /// Deletes the value nodes that an ended lease owns. Returns false if others changed them meanwhile.
     async fn delete_owned(&self, lease: &Lease, value_nodes: &[String]) -> Result<bool> {
         let (session, client) = (&lease.session, &lease.session.client);
-        let looks: Vec<Look> = value_nodes.iter().cloned().map(Look::Data).collect();
-        let found = self.sessions.fresh(client, look(client, &looks)).await?.found;
+        let reads: Vec<NodeRead> = value_nodes.iter().cloned().map(NodeRead::Data).collect();
+        let found = self.sessions.fresh(client, read_nodes(client, &reads)).await?.found;
         // A znode names only its session. If another lease of the session wrote it, that is known once the write has returned.
         for rival in self.leases.rivals(lease, value_nodes) {
             drop(rival.writing.write().await);
@@ -543,11 +543,12 @@ impl Shared {
     async fn delete_strays(&self, session: &Session) -> Result<()> {
         let client = &session.client;
         for value_node in ephemerals::list(&self.sessions, client).await? {
-            let looks = [Look::Data(value_node.clone())];
+            let reads = [NodeRead::Data(value_node.clone())];
             // Checked again after the read: a write that comes later gives the key another revision.
             if !self.leases.is_in_use(&value_node)
                 && let Some(key) = self.layout().key(&value_node)
-                && let Some(Found::Data(_, stat)) = self.sessions.fresh(client, look(client, &looks)).await?.found.pop()
+                && let Some(Found::Data(_, stat)) =
+                    self.sessions.fresh(client, read_nodes(client, &reads)).await?.found.pop()
                 && stat.ephemeral_owner == session.id
                 && !self.leases.is_in_use(&value_node)
             {

@@ -18,7 +18,7 @@ mod layout;
 mod lease;
 mod list;
 mod login;
-mod look;
+mod multi_read;
 mod parents;
 mod path;
 mod pending;

@@ -11,7 +11,7 @@ use zookeeper::Stat;
 use crate::backend::Shared;
 use crate::budget::Client;
 use crate::layout::Layout;
-use crate::look::{Found, Look, look};
+use crate::multi_read::{Found, NodeRead, read_nodes};
 use crate::{path, watch};
 
 /// How often the range is read again because a node was created meanwhile.
@@ -96,8 +96,8 @@ pub(crate) fn root(layout: Layout, range: &KeyRange) -> Result<String> {
 pub(crate) async fn explore(client: &Client, range: &KeyRange, known: &mut Known) -> Result<()> {
     let mut frontier: Vec<String> = known.directories.iter().cloned().collect();
     while !frontier.is_empty() {
-        let looks: Vec<Look> = frontier.iter().cloned().map(Look::Children).collect();
-        let results = look(client, &looks).await?;
+        let reads: Vec<NodeRead> = frontier.iter().cloned().map(NodeRead::Children).collect();
+        let results = read_nodes(client, &reads).await?;
         let before = known.directories.clone();
         for (directory, result) in frontier.iter().zip(results.found) {
             if let Found::Children(children) = result {
@@ -121,13 +121,13 @@ pub(crate) async fn read(
         true => known.value_nodes.iter().map(|(value_node, key)| (value_node.clone(), key.clone())).collect(),
         false => Vec::new(),
     };
-    let mut looks: Vec<Look> = Vec::with_capacity(2 * directories.len() + value_nodes.len());
+    let mut reads: Vec<NodeRead> = Vec::with_capacity(2 * directories.len() + value_nodes.len());
     for directory in &directories {
-        looks.push(Look::Data(directory.clone()));
-        looks.push(Look::Children(directory.clone()));
+        reads.push(NodeRead::Data(directory.clone()));
+        reads.push(NodeRead::Children(directory.clone()));
     }
-    looks.extend(value_nodes.iter().map(|(value_node, _)| Look::Data(value_node.clone())));
-    let results = look(client, &looks).await?;
+    reads.extend(value_nodes.iter().map(|(value_node, _)| NodeRead::Data(value_node.clone())));
+    let results = read_nodes(client, &reads).await?;
     let mut found = results.found.into_iter();
     let mut reading = Reading::default();
     for directory in &directories {
@@ -191,7 +191,7 @@ pub(crate) async fn last_change_above(client: &Client, path: &str) -> Result<i64
     let mut directory = path;
     while directory != "/" {
         directory = path::parent(directory);
-        let found = look(client, &[Look::Data(directory.to_owned())]).await?.found.into_iter().next();
+        let found = read_nodes(client, &[NodeRead::Data(directory.to_owned())]).await?.found.into_iter().next();
         if let Some((_, stat)) = found.and_then(Found::data) {
             return Ok(stat.pzxid);
         }

@@ -71,7 +71,7 @@ impl View {
 
 /// The lease that a batch attaches to, and its session.
 #[derive(Clone, Debug)]
-pub(crate) struct Under {
+pub(crate) struct LeaseOwner {
     pub(crate) lease: LeaseId,
     pub(crate) session: i64,
 }
@@ -164,7 +164,7 @@ struct Generation {
 }
 
 /// What a multi relies on beside the versions of its keys.
-struct Pins<'a> {
+struct Dependencies<'a> {
     layout: Layout,
     view: &'a View,
     generations: BTreeMap<String, Generation>,
@@ -172,7 +172,7 @@ struct Pins<'a> {
     directories: BTreeSet<String>,
 }
 
-impl Pins<'_> {
+impl Dependencies<'_> {
     /// The key must not have been recreated since it was read. With `exactly` false, the plain layout does not check
     /// this.
     fn rely_on(&mut self, key: &Key, value_node: &str, exactly: bool) {
@@ -200,11 +200,11 @@ impl Pins<'_> {
 
 /// The steps that fail if anything was created in a directory since it was read. With `shows`, their results also
 /// contain the transaction.
-fn probe(view: &View, directory: &str, shows: bool) -> Vec<Step> {
+fn probe(view: &View, directory: &str, reports_zxid: bool) -> Vec<Step> {
     let step = |name: &str, act| Step { role: Role::Probe, path: path::child(directory, name), act };
     let name = format!("{PROBE}{:010}", view.made_in(directory));
     let mut steps = vec![step(PROBE, Act::CreateNumbered)];
-    if shows {
+    if reports_zxid {
         steps.push(step(&name, Act::Set { value: Bytes::new(), version: None }));
     }
     steps.push(step(&name, Act::Delete(None)));
@@ -212,7 +212,7 @@ fn probe(view: &View, directory: &str, shows: bool) -> Vec<Step> {
 }
 
 /// Steps whose only purpose is that their results contain the multi's transaction.
-fn show_transaction(directory: &str) -> Vec<Step> {
+fn report_zxid(directory: &str) -> Vec<Step> {
     let path = path::child(directory, &format!("{PROBE}now"));
     let step = |act| Step { role: Role::Probe, path: path.clone(), act };
     vec![
@@ -247,19 +247,19 @@ fn missing_directories(layout: Layout, view: &View, writes: &[Step]) -> Vec<Step
 ///
 /// The multi first proves that the view is still current, by generation nodes and probes. It then checks the guards on keys that
 /// it doesn't write, and writes last.
-pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, under: Option<&Under>) -> Result<Plan> {
+pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, lease_owner: Option<&LeaseOwner>) -> Result<Plan> {
     let guard_nodes = batch.guards.iter().map(|guard| layout.value(guard.key().as_bytes()));
     let guard_nodes = guard_nodes.collect::<Result<Vec<String>>>()?;
     if let Some(conflict) = find_conflict(batch, &guard_nodes, view) {
         return Ok(conflict);
     }
-    let mut pins = Pins { layout, view, generations: BTreeMap::new(), directories: BTreeSet::new() };
+    let mut dependencies = Dependencies { layout, view, generations: BTreeMap::new(), directories: BTreeSet::new() };
     let mut writes = Vec::new();
     let mut written: Vec<&Key> = Vec::new();
     for (index, op) in batch.ops.iter().enumerate() {
         let key = key_of(op)?;
         let value_node = layout.value(key.as_bytes())?;
-        let acts = write_key(batch, op, key, &value_node, under, &mut pins);
+        let acts = write_key(batch, op, key, &value_node, lease_owner, &mut dependencies);
         if !acts.is_empty() {
             written.push(key);
         }
@@ -268,12 +268,12 @@ pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, under: Option<&Un
     if writes.is_empty() {
         return Ok(Plan::Nothing);
     }
-    let checks = check_guards(batch, guard_nodes, &written, &mut pins);
-    let mut steps = match generation_steps(&pins) {
+    let checks = check_guards(batch, guard_nodes, &written, &mut dependencies);
+    let mut steps = match generation_steps(&dependencies) {
         Ok(steps) => steps,
         Err(missing_node) => return Ok(Plan::MissingGeneration(missing_node)),
     };
-    steps.extend(probe_steps(&pins, &steps, &writes)?);
+    steps.extend(probe_steps(&dependencies, &steps, &writes)?);
     if layout == Layout::Plain {
         writes.extend(missing_directories(layout, view, &writes));
         writes.sort_by(in_tree_order);
@@ -308,10 +308,10 @@ fn write_key(
     op: &Op,
     key: &Key,
     value_node: &str,
-    under: Option<&Under>,
-    pins: &mut Pins<'_>,
+    lease_owner: Option<&LeaseOwner>,
+    dependencies: &mut Dependencies<'_>,
 ) -> Vec<Act> {
-    let view = pins.view;
+    let view = dependencies.view;
     // The key must have exactly the version that was read if the op returns that version or a guard names it.
     let required_version = |stat: &Stat, previous: bool| {
         let is_required = previous || guards_of(batch, key).any(|guard| matches!(guard, Guard::Unchanged(..)));
@@ -319,31 +319,31 @@ fn write_key(
     };
     match (op, view.of(value_node).map(|(_, stat)| stat)) {
         (Op::Put { value, lease, .. }, None) => {
-            pins.renew(key, value_node);
+            dependencies.renew(key, value_node);
             vec![Act::Create { value: value.clone(), ephemeral: lease.is_some() }]
         }
         (Op::Put { value, lease, previous, .. }, Some(stat)) => {
             let version = required_version(stat, *previous);
-            pins.rely_on(key, value_node, version.is_some());
-            let owner = lease.as_ref().and(under).map_or(0, |under| under.session);
+            dependencies.rely_on(key, value_node, version.is_some());
+            let owner = lease.as_ref().and(lease_owner).map_or(0, |lease_owner| lease_owner.session);
             // Like zkCli's `set`, this keeps the node ephemeral if another program's session owns it.
             if stat.ephemeral_owner == owner || (lease.is_none() && view.theirs.contains(value_node)) {
                 return vec![Act::Set { value: value.clone(), version }];
             }
             // A znode cannot change its owner, so it is replaced.
-            pins.renew(key, value_node);
+            dependencies.renew(key, value_node);
             vec![Act::Delete(version), Act::Create { value: value.clone(), ephemeral: lease.is_some() }]
         }
         (Op::Delete { .. }, None) => {
-            pins.rely_on(key, value_node, true);
+            dependencies.rely_on(key, value_node, true);
             Vec::new()
         }
         (Op::Delete { previous, .. }, Some(stat)) => {
             let version = required_version(stat, *previous);
             if version.is_some() {
-                pins.rely_on(key, value_node, true);
+                dependencies.rely_on(key, value_node, true);
             }
-            pins.renew(key, value_node);
+            dependencies.renew(key, value_node);
             vec![Act::Delete(version)]
         }
         (Op::DeleteRange { .. }, _) => Vec::new(),
@@ -351,7 +351,12 @@ fn write_key(
 }
 
 /// Returns the steps that enforce the guards on keys that the batch doesn't write.
-fn check_guards(batch: &Batch, guard_nodes: Vec<String>, written: &[&Key], pins: &mut Pins<'_>) -> Vec<Step> {
+fn check_guards(
+    batch: &Batch,
+    guard_nodes: Vec<String>,
+    written: &[&Key],
+    dependencies: &mut Dependencies<'_>,
+) -> Vec<Step> {
     let mut checks = Vec::new();
     for (index, (guard, value_node)) in batch.guards.iter().zip(guard_nodes).enumerate() {
         if written.contains(&guard.key()) {
@@ -359,7 +364,9 @@ fn check_guards(batch: &Batch, guard_nodes: Vec<String>, written: &[&Key], pins:
         }
         let role = Role::Guard(index);
         match guard {
-            Guard::Absent(key) if pins.layout.is_plain(&value_node) => pins.rely_on(key, &value_node, true),
+            Guard::Absent(key) if dependencies.layout.is_plain(&value_node) => {
+                dependencies.rely_on(key, &value_node, true)
+            }
             // ZooKeeper has no check for absence, but creating the znode fails if it exists.
             Guard::Absent(_) => {
                 let create = Act::Create { value: Bytes::new(), ephemeral: false };
@@ -368,8 +375,8 @@ fn check_guards(batch: &Batch, guard_nodes: Vec<String>, written: &[&Key], pins:
             }
             Guard::Present(_) => checks.push(Step { role, path: value_node, act: Act::Check(ANY_VERSION) }),
             Guard::Unchanged(key, _) => {
-                pins.rely_on(key, &value_node, true);
-                let version = pins.view.of(&value_node).map_or(ANY_VERSION, |(_, stat)| stat.version);
+                dependencies.rely_on(key, &value_node, true);
+                let version = dependencies.view.of(&value_node).map_or(ANY_VERSION, |(_, stat)| stat.version);
                 checks.push(Step { role, path: value_node, act: Act::Check(version) });
             }
         }
@@ -381,11 +388,11 @@ fn check_guards(batch: &Batch, guard_nodes: Vec<String>, written: &[&Key], pins:
 ///
 /// # Errors
 /// Returns the path of a node that must be checked, but does not exist yet.
-fn generation_steps(pins: &Pins<'_>) -> Result<Vec<Step>, String> {
+fn generation_steps(dependencies: &Dependencies<'_>) -> Result<Vec<Step>, String> {
     let mut steps = Vec::new();
-    for (path, generation) in &pins.generations {
+    for (path, generation) in &dependencies.generations {
         let version = if generation.relied_on {
-            Some(pins.view.generations.get(path).copied().flatten().ok_or_else(|| path.clone())?)
+            Some(dependencies.view.generations.get(path).copied().flatten().ok_or_else(|| path.clone())?)
         } else {
             None
         };
@@ -403,20 +410,20 @@ fn generation_steps(pins: &Pins<'_>) -> Result<Vec<Step>, String> {
 ///
 /// The commit's revision is the zxid of the multi, which the result of a `Set` reports. If the other steps have no `Set`, these
 /// steps add one.
-fn probe_steps(pins: &Pins<'_>, generation_steps: &[Step], writes: &[Step]) -> Result<Vec<Step>> {
-    let view = pins.view;
-    let mut shows = generation_steps.iter().chain(writes).any(|step| matches!(step.act, Act::Set { .. }));
+fn probe_steps(dependencies: &Dependencies<'_>, generation_steps: &[Step], writes: &[Step]) -> Result<Vec<Step>> {
+    let view = dependencies.view;
+    let mut reports_zxid = generation_steps.iter().chain(writes).any(|step| matches!(step.act, Act::Set { .. }));
     let mut steps = Vec::new();
-    for directory in &pins.directories {
+    for directory in &dependencies.directories {
         if !view.directories.contains_key(directory) {
             let message = format!("the user may not read the znode {directory}, which this write needs");
             return Err(Error::new(ErrorKind::PermissionDenied, message));
         }
-        steps.extend(probe(view, directory, !shows));
-        shows = true;
+        steps.extend(probe(view, directory, !reports_zxid));
+        reports_zxid = true;
     }
-    if let Some(first) = writes.first().filter(|_| !shows && !view.no_probes) {
-        steps.extend(show_transaction(view.directory_above(&first.path)));
+    if let Some(first) = writes.first().filter(|_| !reports_zxid && !view.no_probes) {
+        steps.extend(report_zxid(view.directory_above(&first.path)));
     }
     Ok(steps)
 }
@@ -470,8 +477,8 @@ pub(crate) mod tests {
 
     /// The steps as text: generations as `g`, any version as `*`.
     fn shown(guards: Vec<Guard>, ops: Vec<Op>, seen: &[(&str, Option<Stat>)], session: Option<i64>) -> String {
-        let under = session.map(|session| Under { lease: LeaseId::Number(1), session });
-        shown_plan(plan(Layout::Native, &Batch { guards, ops }, &view(seen), under.as_ref()).unwrap())
+        let lease_owner = session.map(|session| LeaseOwner { lease: LeaseId::Number(1), session });
+        shown_plan(plan(Layout::Native, &Batch { guards, ops }, &view(seen), lease_owner.as_ref()).unwrap())
     }
 
     fn shown_plan(plan: Plan) -> String {
@@ -508,11 +515,11 @@ pub(crate) mod tests {
         assert_eq!(shown(vec![], plain(), &there, None), "check g 7, set /a= *");
         assert_eq!(shown(vec![], vec![put("a", None, true)], &there, None), "check g 7, set /a= 3");
         assert_eq!(shown(vec![], plain(), &held, None), "set g 7, delete /a= *, create /a=");
-        let under = || vec![put("a", Some(1), false)];
-        assert_eq!(shown(vec![], under(), &none, Some(5)), "set g *, hold /a=");
-        assert_eq!(shown(vec![], under(), &there, Some(5)), "set g 7, delete /a= *, hold /a=");
-        assert_eq!(shown(vec![], under(), &held, Some(5)), "check g 7, set /a= *");
-        assert_eq!(shown(vec![], under(), &held, Some(6)), "set g 7, delete /a= *, hold /a=");
+        let lease_owner = || vec![put("a", Some(1), false)];
+        assert_eq!(shown(vec![], lease_owner(), &none, Some(5)), "set g *, hold /a=");
+        assert_eq!(shown(vec![], lease_owner(), &there, Some(5)), "set g 7, delete /a= *, hold /a=");
+        assert_eq!(shown(vec![], lease_owner(), &held, Some(5)), "check g 7, set /a= *");
+        assert_eq!(shown(vec![], lease_owner(), &held, Some(6)), "set g 7, delete /a= *, hold /a=");
     }
 
     #[test]

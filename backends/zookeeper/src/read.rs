@@ -8,7 +8,7 @@ use zookeeper::{Error as Cause, Stat};
 use crate::backend::Shared;
 use crate::budget::Client;
 use crate::error::explain;
-use crate::look::{Found, Look, last_change, look_at_once};
+use crate::multi_read::{Found, NodeRead, last_change, read_at_once};
 use crate::path;
 
 impl Shared {
@@ -53,9 +53,9 @@ impl Shared {
         let value_nodes =
             keys.iter().map(|key| self.layout().value(key.as_bytes())).collect::<Result<Vec<String>>>()?;
         let client = self.sessions.client().await?;
-        let looks: Vec<Look> = value_nodes.iter().cloned().map(Look::Data).collect();
+        let reads: Vec<NodeRead> = value_nodes.iter().cloned().map(NodeRead::Data).collect();
         let shown = self.sessions.seen();
-        let Some(found) = self.sessions.fresh(&client, look_at_once(&client, &looks)).await? else { return Ok(None) };
+        let Some(found) = self.sessions.fresh(&client, read_at_once(&client, &reads)).await? else { return Ok(None) };
         let nodes = found.into_iter().map(Found::data).collect::<Vec<_>>();
         // All are read in one step, so the newest zxid among them is the revision of all.
         let newest = nodes.iter().flatten().map(|(_, stat)| stat.mzxid).fold(shown, i64::max);

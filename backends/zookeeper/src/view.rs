@@ -10,7 +10,7 @@ use zookeeper::Error as Cause;
 use crate::backend::Shared;
 use crate::budget::Client;
 use crate::error::{contention, explain};
-use crate::look::{Found, Look, is_current, look};
+use crate::multi_read::{Found, NodeRead, is_current, read_nodes};
 use crate::path;
 use crate::plan::{self, View};
 
@@ -54,20 +54,21 @@ impl Shared {
         }
         // These requests are sent before the keys are read.
         let above: Vec<_> = directories.into_iter().map(|path| (path, client.check_stat(path))).collect();
-        let mut looks: Vec<Look> = generations.iter().cloned().map(Look::Generation).collect();
-        looks.extend(value_nodes.iter().cloned().map(Look::Data));
+        let mut reads: Vec<NodeRead> = generations.iter().cloned().map(NodeRead::Generation).collect();
+        reads.extend(value_nodes.iter().cloned().map(NodeRead::Data));
         let results = match keys.first().filter(|_| fresh == Fresh::Strict) {
             Some(key) => {
                 // Both are sent in this order before either is awaited: one round trip.
-                let (zxid, results) = try_join(self.pass_barrier(client, key.as_bytes()), look(client, &looks)).await?;
+                let (zxid, results) =
+                    try_join(self.pass_barrier(client, key.as_bytes()), read_nodes(client, &reads)).await?;
                 seen = zxid.unwrap_or(seen);
                 results
             }
-            None if fresh == Fresh::Strict => self.sessions.fresh(client, look(client, &looks)).await?,
-            None => look(client, &looks).await?,
+            None if fresh == Fresh::Strict => self.sessions.fresh(client, read_nodes(client, &reads)).await?,
+            None => read_nodes(client, &reads).await?,
         };
         // This view can decide the outcome without a multi, so it must show one revision.
-        if !results.at_once && fresh != Fresh::MayLag && !is_current(client, &looks, &results.found).await? {
+        if !results.at_once && fresh != Fresh::MayLag && !is_current(client, &reads, &results.found).await? {
             return Err(contention());
         }
         let mut found = results.found.into_iter();

@@ -21,7 +21,7 @@ use crate::client::reply;
 use crate::error::{contention, is_lost};
 use crate::list::{self, Known};
 use crate::login::Attempt;
-use crate::look::{Found, Look, look};
+use crate::multi_read::{Found, NodeRead, read_nodes};
 use crate::pending::{Node, Pending};
 use crate::{admin, path};
 
@@ -348,7 +348,7 @@ impl Follower {
     async fn read_range(&self, client: &Client) -> Result<(HashMap<String, Node>, i64, bool)> {
         let (nodes, mut changed, there, at_once) = match self.range.as_single() {
             Some(key) => {
-                let found = look(client, &[Look::Data(self.root.clone())]).await?.found.into_iter().next();
+                let found = read_nodes(client, &[NodeRead::Data(self.root.clone())]).await?.found.into_iter().next();
                 match found.and_then(Found::data) {
                     Some((value, stat)) => {
                         let node = Some((key.clone(), value, stat));
@@ -439,8 +439,8 @@ impl Follower {
             return Ok((HashMap::new(), true));
         }
         let value_nodes = Vec::from_iter(value_nodes);
-        let looks: Vec<Look> = value_nodes.iter().cloned().map(Look::Data).collect();
-        let results = look(&client, &looks).await?;
+        let reads: Vec<NodeRead> = value_nodes.iter().cloned().map(NodeRead::Data).collect();
+        let results = read_nodes(&client, &reads).await?;
         let layout = self.shared.layout();
         let nodes = value_nodes.into_iter().zip(results.found).map(|(value_node, found)| {
             let node = found.data().and_then(|(value, stat)| Some((layout.key(&value_node)?, value, stat)));

@@ -58,7 +58,7 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// Why the store can no longer be read.
-    fn read<R>(&self, look: impl FnOnce(&Index<Self::Value>, &Self::View) -> R) -> Result<R>;
+    fn read<R>(&self, query: impl FnOnce(&Index<Self::Value>, &Self::View) -> R) -> Result<R>;
 
     /// Loads the value of a version that was in the index together with `view`. Called without the lock.
     ///

@@ -7,7 +7,7 @@ use std::sync::{Arc, Condvar, PoisonError};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
-use crate::aside::aside;
+use crate::blocking_callback::run_blocking_callback;
 use crate::types::Mutex;
 use crate::{Error, ErrorKind, Event, KvPair, Operation, Result, Watch};
 
@@ -190,7 +190,7 @@ where
         drop(call);
         Some((callback, returned))
     };
-    aside(call).await.flatten()
+    run_blocking_callback(call).await.flatten()
 }
 
 fn stopped(message: &'static str) -> Error {

@@ -35,7 +35,7 @@ impl<I: Interceptor> Intercepted<I> {
         &self,
         call: Call<'_>,
         forward: impl Future<Output = Result<T>>,
-        look: impl FnOnce(&T) -> End<'static>,
+        summarize: impl FnOnce(&T) -> End<'static>,
     ) -> Result<T> {
         let explain = |error: crate::Error| {
             let error = error.with_operation(call.operation).with_backend(self.inner.info().backend);
@@ -48,7 +48,7 @@ impl<I: Interceptor> Intercepted<I> {
         };
         let (result, retries) = count_retries(forward).instrument(self.interceptor.span(&note)).await;
         let end = match &result {
-            Ok(reply) => look(reply),
+            Ok(reply) => summarize(reply),
             Err(error) => End { error: Some(error), ..End::default() },
         };
         self.interceptor.after(note, &call, &End { retries, ..end });
@@ -84,11 +84,11 @@ impl<I: Interceptor> Kvdb for Intercepted<I> {
     }
 
     async fn get_opts(&self, key: &str, options: GetOptions) -> Result<Option<KvPair>> {
-        let look = |pair: &Option<KvPair>| match pair {
+        let summarize = |pair: &Option<KvPair>| match pair {
             Some(pair) => End { received: pair.value.len(), ..at(pair.kvdb_index) },
             None => End::default(),
         };
-        self.around(Call::new(Operation::Get, key), self.inner.get_opts(key, options), look).await
+        self.around(Call::new(Operation::Get, key), self.inner.get_opts(key, options), summarize).await
     }
 
     async fn list_opts(&self, target: Target<'_>, options: ListOptions) -> Result<Pages> {
@@ -97,11 +97,11 @@ impl<I: Interceptor> Kvdb for Intercepted<I> {
             let mut pages = self.inner.list_opts(target, options).await?;
             Ok((pages.next().await.transpose()?, pages))
         };
-        let look = |(first, _): &(Option<ListPage>, Pages)| match first {
+        let summarize = |(first, _): &(Option<ListPage>, Pages)| match first {
             Some(page) => End { received: page.pairs.iter().map(|pair| pair.value.len()).sum(), ..at(page.revision) },
             None => End::default(),
         };
-        let (first, pages) = self.around(Call::new(Operation::List, target.name()), first_page, look).await?;
+        let (first, pages) = self.around(Call::new(Operation::List, target.name()), first_page, summarize).await?;
         Ok(Pages::new(Box::pin(stream::iter(first.map(Ok)).chain(pages))))
     }
 
@@ -134,9 +134,9 @@ impl<I: Interceptor> Kvdb for Intercepted<I> {
     }
 
     async fn lock_opts(&self, name: &str, options: LockOptions) -> Result<LockGuard> {
-        let look = |guard: &LockGuard| at(guard.fencing_token());
+        let summarize = |guard: &LockGuard| at(guard.fencing_token());
         let call = Call::new(Operation::Lock, name);
-        let guard = self.around(call, self.inner.lock_opts(name, options), look).await?;
+        let guard = self.around(call, self.inner.lock_opts(name, options), summarize).await?;
         guard.keep(self.interceptor.opened(&call));
         Ok(guard)
     }

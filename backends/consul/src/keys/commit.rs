@@ -55,7 +55,7 @@ impl Shared {
             let roles: Vec<Role> = steps.iter().map(|step| step.role).collect();
             let writes = steps.iter().any(|step| step.op.flags.is_some() || step.op.verb == "delete");
             if !writes && roles.len() <= 1 {
-                match self.look(batch, &mut expectations).await? {
+                match self.check_without_write(batch, &mut expectations).await? {
                     Verdict::Done(outcome) => return Ok(outcome),
                     Verdict::Again => continue,
                 }
@@ -146,7 +146,7 @@ impl Shared {
     }
 
     /// Checks at most one key without a write. A plain read does that, and also returns the revision.
-    async fn look(&self, batch: &Batch, expectations: &mut [Expected]) -> Result<Verdict> {
+    async fn check_without_write(&self, batch: &Batch, expectations: &mut [Expected]) -> Result<Verdict> {
         let nothing = Key::from("_kvdb/deleted");
         let op = batch.ops.first().map(key_of).transpose()?;
         let key = op.or(batch.guards.first().map(Guard::key)).unwrap_or(&nothing);

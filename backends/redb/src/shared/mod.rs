@@ -11,7 +11,7 @@
 //! * `knock`: how an owner without a socket is asked to make way.
 
 mod backend;
-mod knock;
+mod hand_over_request;
 mod link;
 mod role;
 mod server;

@@ -25,8 +25,8 @@ use crate::{RedbBackend, RedbConfig};
 const UNSHARED: Duration = Duration::from_secs(2);
 
 /// When a handle that finds no socket knocks first, and how often it knocks again.
-const FIRST_KNOCK: Duration = Duration::from_millis(100);
-const KNOCKS: Duration = Duration::from_millis(700);
+const FIRST_REQUEST_DELAY: Duration = Duration::from_millis(100);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(700);
 
 /// How long a handle leaves the file to others after a hand-over. A process that is about to stop has stopped by then.
 const LEFT_FOR: Duration = Duration::from_secs(1);
@@ -232,7 +232,7 @@ impl Seeker {
         let (is_first, name) = (self.file.is_none(), self.path.display().to_string());
         let mut backoff = Backoff::between(Duration::from_millis(1), Duration::from_millis(40));
         let mut seen_socket = Instant::now();
-        let (mut next_knock, mut knock) = (seen_socket + FIRST_KNOCK, None);
+        let (mut next_request, mut request) = (seen_socket + FIRST_REQUEST_DELAY, None);
         loop {
             self.state.gate.check()?;
             self.check_identity()?;
@@ -242,18 +242,18 @@ impl Seeker {
             };
             self.state.gate.check()?;
             if Instant::now() >= self.hand_overs.left_until {
-                match self.open(knock.is_some()).await {
+                match self.open(request.is_some()).await {
                     Err(error) if error == ErrorKind::AlreadyOpen => {}
                     Ok(found) => return self.check_identity().map(|()| found),
                     Err(error) => return self.check_identity().and(Err(error)),
                 }
-                if Instant::now() >= next_knock {
-                    drop(knock.take());
-                    knock = File::open(&self.path)
+                if Instant::now() >= next_request {
+                    drop(request.take());
+                    request = File::open(&self.path)
                         .and_then(|file| Address::of(&self.path, &file))
                         .ok()
-                        .and_then(|at| at.knock());
-                    next_knock = Instant::now() + KNOCKS;
+                        .and_then(|at| at.request_hand_over());
+                    next_request = Instant::now() + REQUEST_INTERVAL;
                 }
                 let why = match refusal.kind() {
                     io::ErrorKind::NotFound => UNSHARED_ADVICE.to_owned(),
@@ -312,7 +312,7 @@ impl Seeker {
     }
 
     /// Opens the file if it is free. The socket exists before the store is read, so that peers know that they can wait.
-    async fn open(&self, has_knocked: bool) -> Result<Found> {
+    async fn open(&self, has_requested: bool) -> Result<Found> {
         let (bound, mut socket) = oneshot::channel();
         let (state, path) = (Arc::clone(&self.state), self.path.clone());
         // A handle that is open must not fail for want of a socket. It makes way for a process that can create one.
@@ -323,7 +323,7 @@ impl Seeker {
             let listener = match socket.bind() {
                 Err(error) if needs_socket => return Err(cannot_share(&error)),
                 // Otherwise the peers that cannot create a socket would pass the file among themselves.
-                Err(_) if !has_knocked && socket.has_knock_within(2 * KNOCKS) => {
+                Err(_) if !has_requested && socket.has_request_within(2 * REQUEST_INTERVAL) => {
                     return Err(Failure::of(redb::Error::DatabaseAlreadyOpen));
                 }
                 listener => listener.ok(),

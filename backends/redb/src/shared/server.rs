@@ -96,7 +96,7 @@ async fn serve(
                 if listener.is_none() || !socket.is_found() || socket.has_old_rights() {
                     listener = socket.bind().and_then(UnixListener::from_std).ok();
                 }
-                if listener.is_none() && socket.has_knock() {
+                if listener.is_none() && socket.has_new_request() {
                     makes_way.notify_one();
                 }
             }

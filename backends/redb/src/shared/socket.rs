@@ -18,7 +18,7 @@ use rustix::process::geteuid;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-use super::knock::{self, Knock};
+use super::hand_over_request::{self, HandOverRequest};
 use super::system;
 
 /// The longest path of a socket on macOS and the BSDs. Linux allows 107 bytes.
@@ -57,12 +57,12 @@ impl Address {
         (0..NAMES).map(move |n| if n == 0 { format!(".kvdb-{inode}.sock") } else { format!(".kvdb-{inode}.{n}.sock") })
     }
 
-    fn knock_path(&self) -> PathBuf {
+    fn request_path(&self) -> PathBuf {
         self.directory.join(format!(".kvdb-{}.knock", self.inode))
     }
 
-    pub(super) fn knock(&self) -> Option<Knock> {
-        Knock::new(self.knock_path())
+    pub(super) fn request_hand_over(&self) -> Option<HandOverRequest> {
+        HandOverRequest::new(self.request_path())
     }
 
     /// Returns a path to a name that is short enough for a socket. It is valid while the second value lives.
@@ -142,7 +142,7 @@ pub(super) struct Socket {
     /// The rights of the file when the socket was created. Those of the socket follow from them.
     rights: (u32, u32, u32),
     /// The last knock before this handle had the file.
-    old_knock: Option<(u64, i64, i64)>,
+    old_request: Option<(u64, i64, i64)>,
     /// The file, opened once more so that it has a lock of its own. It is also the proof of this handle as a later peer.
     pub(super) file: File,
 }
@@ -155,8 +155,8 @@ impl Socket {
             return Err(io::Error::other("the file was replaced"));
         }
         let address = Address::of(path, &file)?;
-        let (rights, old_knock) = (rights(&file.metadata()?), knock::identity(&address.knock_path()));
-        Ok(Self { address, bound: None, rights, old_knock, file })
+        let (rights, old_request) = (rights(&file.metadata()?), hand_over_request::identity(&address.request_path()));
+        Ok(Self { address, bound: None, rights, old_request, file })
     }
 
     /// Listens for peers. Replaces the socket of an earlier owner.
@@ -198,14 +198,15 @@ impl Socket {
     }
 
     /// Returns whether a process has knocked lately, so that it probably still waits.
-    pub(super) fn has_knock_within(&self, time: Duration) -> bool {
-        let knocked = self.address.knock_path().symlink_metadata().and_then(|found| found.modified());
-        knocked.is_ok_and(|knocked| knocked.elapsed().is_ok_and(|age| age < time))
+    pub(super) fn has_request_within(&self, time: Duration) -> bool {
+        let requested = self.address.request_path().symlink_metadata().and_then(|found| found.modified());
+        requested.is_ok_and(|requested| requested.elapsed().is_ok_and(|age| age < time))
     }
 
     /// Returns whether a process waits for the file that could create the socket.
-    pub(super) fn has_knock(&self) -> bool {
-        knock::identity(&self.address.knock_path()).is_some_and(|knock| Some(knock) != self.old_knock)
+    pub(super) fn has_new_request(&self) -> bool {
+        hand_over_request::identity(&self.address.request_path())
+            .is_some_and(|request| Some(request) != self.old_request)
     }
 }
 

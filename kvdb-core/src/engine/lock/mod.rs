@@ -23,7 +23,7 @@ use std::time::Duration;
 use super::core::Core;
 use super::deadline::Deadline;
 use super::lease::{LeaseSession, Leases};
-use crate::aside::aside;
+use crate::blocking_callback::run_blocking_callback;
 use crate::types::Mutex;
 use crate::{Batch, CallOptions, Error, FatalCallback, Guard, Key, LockHolder, LockLayout, Op, Result, Revision};
 
@@ -156,7 +156,7 @@ impl Locks {
                 tracing::error!(%error, "the fatal callback panicked");
             }
         };
-        aside(call).await;
+        run_blocking_callback(call).await;
     }
 }
 

@@ -30,12 +30,12 @@ impl Observed {
     }
 
     /// Returns when the key must be read again, if ever.
-    pub(super) const fn look_at(&self) -> Option<Instant> {
+    pub(super) const fn reread_at(&self) -> Option<Instant> {
         self.unseen
     }
 
     /// Schedules another read after a failed one.
-    pub(super) fn look_later(&mut self) {
+    pub(super) fn reread_later(&mut self) {
         self.unseen = self.unseen.map(|_| Instant::now() + SHOWN_WITHIN);
     }
 
@@ -107,11 +107,11 @@ mod tests {
         let mut observed = Observed::default();
         observed.reply(Some(pair(7)));
         observed.take(Step::Event(Event::Put(pair(6))));
-        assert!(observed.look_at().is_some());
+        assert!(observed.reread_at().is_some());
         observed.take(Step::Event(Event::Put(pair(7))));
-        assert!(observed.look_at().is_none() && observed.pair == Some(pair(7)));
+        assert!(observed.reread_at().is_none() && observed.pair == Some(pair(7)));
         observed.reply(Some(pair(8)));
         observed.reply(None);
-        assert!(observed.look_at().is_none() && observed.pair.is_none());
+        assert!(observed.reread_at().is_none() && observed.pair.is_none());
     }
 }

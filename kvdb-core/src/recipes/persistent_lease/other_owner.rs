@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::{CallOptions, ErrorKind, GetOptions, Handle, KvPair, Kvdb, Revision};
 
 /// How often the other owner's lease is checked.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Stores round the remaining time of a lease. etcd rounds down to whole seconds.
 const ROUNDING: Duration = Duration::from_secs(1);
 
@@ -50,8 +50,8 @@ impl OtherOwner {
     }
 
     /// Returns the time of the next check.
-    pub(super) fn next_look() -> Instant {
-        Instant::now() + LOOK
+    pub(super) fn next_check() -> Instant {
+        Instant::now() + CHECK_INTERVAL
     }
 
     /// Returns whether somebody wrote the key since the first check, or renewed its lease twice.

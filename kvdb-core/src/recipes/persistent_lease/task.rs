@@ -41,7 +41,7 @@ enum Then {
     /// Waits until something changes.
     Wait,
     /// Checks the key again at this time.
-    Look(Instant),
+    CheckAgain(Instant),
     /// The lease is gone: gets a new one.
     Restart,
 }
@@ -125,15 +125,15 @@ impl Owner {
         let mut wanted = common.wanted.subscribe();
         let mut observed = Observed::default();
         loop {
-            if observed.look_at().is_some_and(|at| at <= Instant::now()) {
+            if observed.reread_at().is_some_and(|at| at <= Instant::now()) {
                 self.read(&mut observed).await?;
             }
-            let look = match self.settle(&mut observed, lease).await? {
+            let check_at = match self.settle(&mut observed, lease).await? {
                 Then::Restart => return Ok(()),
-                Then::Look(at) => Some(at),
+                Then::CheckAgain(at) => Some(at),
                 Then::Wait => None,
             };
-            let look = look.into_iter().chain(observed.look_at()).min();
+            let check_at = check_at.into_iter().chain(observed.reread_at()).min();
             tokio::select! {
                 biased;
                 step = follow.next() => match step {
@@ -143,7 +143,7 @@ impl Owner {
                 },
                 // Its sender lives as long as this task.
                 _ = wanted.changed() => {}
-                Some(()) = OptionFuture::from(look.map(tokio::time::sleep_until)) => {}
+                Some(()) = OptionFuture::from(check_at.map(tokio::time::sleep_until)) => {}
             }
         }
     }
@@ -178,7 +178,7 @@ impl Owner {
                 (OnConflict::Fail, _) => return Err(taken(pair)),
                 (OnConflict::Claim | OnConflict::TakeOver, leased) if was_put => leased.then_some(Then::Wait),
                 (OnConflict::TakeOver, _) => None,
-                (OnConflict::Claim, true) => Some(Then::Look(self.check_owner(pair).await?)),
+                (OnConflict::Claim, true) => Some(Then::CheckAgain(self.check_owner(pair).await?)),
                 (OnConflict::Claim, false) => return Err(taken(pair)),
             };
             if let Some(then) = then {
@@ -187,7 +187,7 @@ impl Owner {
             }
         }
         if self.backoff.is_pausing() {
-            return Ok(Then::Look(self.backoff.until()));
+            return Ok(Then::CheckAgain(self.backoff.until()));
         }
         if healing {
             self.backoff.next();
@@ -216,14 +216,14 @@ impl Owner {
                 }
             }
         }
-        Ok(Then::Look(self.backoff.until()))
+        Ok(Then::CheckAgain(self.backoff.until()))
     }
 
     async fn read(&self, observed: &mut Observed) -> Result<()> {
         match self.common.kv.get_opts(&self.common.key, GetOptions::default()).await {
             Ok(found) => observed.reply(found),
             Err(error) => {
-                observed.look_later();
+                observed.reread_later();
                 self.failed(error)?;
             }
         }
@@ -244,7 +244,7 @@ impl Owner {
             }
             None => self.other = Some(OtherOwner::meet(kv, pair, self.common.options.ttl).await),
         }
-        Ok(OtherOwner::next_look())
+        Ok(OtherOwner::next_check())
     }
 
     fn is_ours(&self, pair: &KvPair) -> bool {

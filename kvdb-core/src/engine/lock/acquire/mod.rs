@@ -146,7 +146,7 @@ impl Request {
             error = self.until_given_up(&mut dropped) => Err(error),
             () = waiter.session.until_lost() => Err(lease_lost()),
             acquired = self.acquire(&waiter, queue) => acquired,
-            () = tokio::time::sleep_until(self.until) => self.last_look(&waiter).await,
+            () = tokio::time::sleep_until(self.until) => self.check_at_deadline(&waiter).await,
             // Boxed, so that a lock without a wait does not pay for its size.
             never = async { Box::pin(self.locks.report_long_wait(&self.name, &self.directory, self.purpose)).await },
                 if matches!(self.purpose, LockPurpose::Lock | LockPurpose::Job) => match never {},
@@ -283,7 +283,7 @@ impl Request {
 
     /// Reads the queue again when the time to wait is over. The error names the holder, or the reason why the store
     /// cannot be reached.
-    async fn last_look(&self, waiter: &Waiter) -> Result<Acquired> {
+    async fn check_at_deadline(&self, waiter: &Waiter) -> Result<Acquired> {
         let mut limit = self.timeout.min(Duration::from_secs(2));
         // A call that does not wait is limited only by its timeout. On some stores this is its first read of the queue.
         if self.wait.is_zero() {

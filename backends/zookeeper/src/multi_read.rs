@@ -31,14 +31,14 @@ const FRAME_BYTES: usize = 64;
 
 /// One read of a multi-read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Look {
+pub(crate) enum NodeRead {
     Data(String),
     Children(String),
     /// The data of a generation node, which is empty and can belong to another user.
     Generation(String),
 }
 
-impl Look {
+impl NodeRead {
     fn path(&self) -> &str {
         match self {
             Self::Data(path) | Self::Children(path) | Self::Generation(path) => path,
@@ -90,15 +90,16 @@ async fn stats(client: &Client, paths: &[&str]) -> Result<Vec<Result<Option<Stat
 }
 
 /// Returns the expected bytes of each result. Asks the server, unless the largest possible values fit in one reply.
-async fn sizes(client: &Client, looks: &[Look]) -> Result<Vec<usize>> {
-    let largest = |look: &Look| if matches!(look, Look::Generation(_)) { RESULT_BYTES } else { client.request_bytes };
-    if looks.iter().map(largest).fold(0, usize::saturating_add) <= REPLY_BYTES {
-        return Ok(looks.iter().map(largest).collect());
+async fn sizes(client: &Client, reads: &[NodeRead]) -> Result<Vec<usize>> {
+    let largest =
+        |read: &NodeRead| if matches!(read, NodeRead::Generation(_)) { RESULT_BYTES } else { client.request_bytes };
+    if reads.iter().map(largest).fold(0, usize::saturating_add) <= REPLY_BYTES {
+        return Ok(reads.iter().map(largest).collect());
     }
-    let paths: Vec<&str> = looks.iter().map(Look::path).collect();
+    let paths: Vec<&str> = reads.iter().map(NodeRead::path).collect();
     let stats = stats(client, &paths).await?;
-    let sizes = looks.iter().zip(stats).map(|pair| match pair {
-        (Look::Children(_), Ok(Some(stat))) => stat.num_children.unsigned_abs() as usize * NAME_BYTES,
+    let sizes = reads.iter().zip(stats).map(|pair| match pair {
+        (NodeRead::Children(_), Ok(Some(stat))) => stat.num_children.unsigned_abs() as usize * NAME_BYTES,
         (_, Ok(Some(stat))) => stat.data_length.unsigned_abs() as usize,
         _ => 0,
     });
@@ -108,21 +109,21 @@ async fn sizes(client: &Client, looks: &[Look]) -> Result<Vec<usize>> {
 /// The reads of one request.
 #[derive(Default)]
 struct Request<'a> {
-    looks: Vec<&'a Look>,
+    reads: Vec<&'a NodeRead>,
     bytes: usize,
     reply_bytes: usize,
 }
 
-async fn split<'a>(client: &Client, looks: &'a [Look]) -> Result<Vec<Request<'a>>> {
+async fn split<'a>(client: &Client, reads: &'a [NodeRead]) -> Result<Vec<Request<'a>>> {
     let (mut requests, mut last) = (Vec::new(), Request::default());
-    let sizes = sizes(client, looks).await?;
-    for (look, reply_bytes) in looks.iter().zip(sizes) {
-        let bytes = look.path().len() + READ_BYTES;
+    let sizes = sizes(client, reads).await?;
+    for (read, reply_bytes) in reads.iter().zip(sizes) {
+        let bytes = read.path().len() + READ_BYTES;
         let fits = FRAME_BYTES + last.bytes + bytes <= REQUEST_BYTES && last.reply_bytes + reply_bytes <= REPLY_BYTES;
-        if !fits && !last.looks.is_empty() {
+        if !fits && !last.reads.is_empty() {
             requests.push(std::mem::take(&mut last));
         }
-        last.looks.push(look);
+        last.reads.push(read);
         last.bytes += bytes;
         last.reply_bytes += reply_bytes;
     }
@@ -140,8 +141,8 @@ pub(crate) fn last_change(data: &[u8], mut stat: Stat) -> Stat {
     stat
 }
 
-fn unreadable(look: &Look) -> Error {
-    let path = look.path();
+fn unreadable(read: &NodeRead) -> Error {
+    let path = read.path();
     Error::new(
         ErrorKind::PermissionDenied,
         format!("the user may not read the znode {path}; a list of a part without it works"),
@@ -150,9 +151,9 @@ fn unreadable(look: &Look) -> Error {
 }
 
 /// Reads many nodes, in one step if they fit in one request and one reply.
-pub(crate) async fn look(client: &Client, looks: &[Look]) -> Result<Results> {
-    let requests = split(client, looks).await?;
-    let mut found = Vec::with_capacity(looks.len());
+pub(crate) async fn read_nodes(client: &Client, reads: &[NodeRead]) -> Result<Results> {
+    let requests = split(client, reads).await?;
+    let mut found = Vec::with_capacity(reads.len());
     for request in &requests {
         found.extend(send(client, request).await?);
     }
@@ -160,19 +161,19 @@ pub(crate) async fn look(client: &Client, looks: &[Look]) -> Result<Results> {
 }
 
 /// Reads many nodes in one step. Returns `None` if they do not fit.
-pub(crate) async fn look_at_once(client: &Client, looks: &[Look]) -> Result<Option<Vec<Found>>> {
-    match split(client, looks).await?.as_slice() {
+pub(crate) async fn read_at_once(client: &Client, reads: &[NodeRead]) -> Result<Option<Vec<Found>>> {
+    match split(client, reads).await?.as_slice() {
         [request] => send(client, request).await.map(Some),
         _ => Ok(None),
     }
 }
 
 /// Returns whether the values that were found are still the present ones.
-pub(crate) async fn is_current(client: &Client, looks: &[Look], found: &[Found]) -> Result<bool> {
-    let paths: Vec<&str> = looks.iter().map(Look::path).collect();
+pub(crate) async fn is_current(client: &Client, reads: &[NodeRead], found: &[Found]) -> Result<bool> {
+    let paths: Vec<&str> = reads.iter().map(NodeRead::path).collect();
     let stats = stats(client, &paths).await?;
-    Ok(looks.iter().zip(found).zip(stats).all(|((look, found), now)| match (look, found, now) {
-        (Look::Generation(_), ..) | (_, Found::Absent, Ok(None)) => true,
+    Ok(reads.iter().zip(found).zip(stats).all(|((read, found), now)| match (read, found, now) {
+        (NodeRead::Generation(_), ..) | (_, Found::Absent, Ok(None)) => true,
         (_, Found::Data(_, then), Ok(Some(now))) => now.mzxid <= then.mzxid,
         _ => false,
     }))
@@ -180,26 +181,26 @@ pub(crate) async fn is_current(client: &Client, looks: &[Look], found: &[Found])
 
 async fn send(client: &Client, request: &Request<'_>) -> Result<Vec<Found>> {
     let mut reader = client.new_multi_reader();
-    for look in &request.looks {
-        let added = match look {
-            Look::Data(path) | Look::Generation(path) => reader.add_get_data(path),
-            Look::Children(path) => reader.add_get_children(path),
+    for read in &request.reads {
+        let added = match read {
+            NodeRead::Data(path) | NodeRead::Generation(path) => reader.add_get_data(path),
+            NodeRead::Children(path) => reader.add_get_children(path),
         };
         added.map_err(|cause| explain(Call::Read, cause))?;
     }
     let results = client.spend(request.bytes + request.reply_bytes, || reply(Call::Read, reader.commit())).await??;
-    if results.len() != request.looks.len() {
+    if results.len() != request.reads.len() {
         return Err(mismatched());
     }
-    let found = request.looks.iter().zip(results).map(|(look, result)| match result {
+    let found = request.reads.iter().zip(results).map(|(read, result)| match result {
         MultiReadResult::Data { data, stat } => {
             let stat = last_change(&data, stat);
             Ok(Found::Data(data.into(), stat))
         }
         MultiReadResult::Children { children } => Ok(Found::Children(children)),
         MultiReadResult::Error { err: Cause::NoNode } => Ok(Found::Absent),
-        MultiReadResult::Error { err: Cause::NoAuth } if matches!(look, Look::Generation(_)) => Ok(Found::Denied),
-        MultiReadResult::Error { err: Cause::NoAuth } => Err(unreadable(look)),
+        MultiReadResult::Error { err: Cause::NoAuth } if matches!(read, NodeRead::Generation(_)) => Ok(Found::Denied),
+        MultiReadResult::Error { err: Cause::NoAuth } => Err(unreadable(read)),
         MultiReadResult::Error { err } => Err(explain(Call::Read, err)),
         _ => Err(mismatched()),
     });

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 /// The file of one knock. Dropping this removes it.
 #[derive(Debug)]
-pub(super) struct Knock(PathBuf);
+pub(super) struct HandOverRequest(PathBuf);
 
-impl Knock {
+impl HandOverRequest {
     /// Returns `None` if this process may not write the directory either.
     pub(super) fn new(path: PathBuf) -> Option<Self> {
         let _ = std::fs::remove_file(&path);
@@ -19,7 +19,7 @@ impl Knock {
     }
 }
 
-impl Drop for Knock {
+impl Drop for HandOverRequest {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }

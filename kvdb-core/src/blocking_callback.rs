@@ -9,7 +9,7 @@ use tokio::task::{block_in_place, spawn_blocking};
 ///
 /// # Panics
 /// If the function panics.
-pub(crate) async fn aside<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub(crate) async fn run_blocking_callback<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
         return Some(block_in_place(call));
     }
