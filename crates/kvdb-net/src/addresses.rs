@@ -1,4 +1,5 @@
-//! The addresses of a host, in the order to try them. One name often stands for all servers of a cluster.
+//! Resolves a host and orders its addresses, because one name often resolves to all servers of a cluster. An address is
+//! *avoided*, that is, tried last, once it has failed or been too slow.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,10 +13,10 @@ use crate::mutex::locked;
 /// How many avoided addresses the process remembers. A cluster has 3 to 7 servers.
 const REMEMBERED: usize = 256;
 
-/// The avoided addresses, the latest last. All handles share them, because a server that fails one fails the others too.
+/// The avoided addresses, oldest first. All handles share them, because a server that fails for one handle fails for all.
 static AVOIDED: Mutex<VecDeque<SocketAddr>> = Mutex::new(VecDeque::new());
 
-/// The records of [`set_addresses`], the latest last.
+/// The overrides from [`set_addresses`], oldest first.
 static RECORDS: Mutex<Vec<Record>> = Mutex::new(Vec::new());
 
 struct Record {
@@ -27,7 +28,7 @@ struct Record {
 /// Returns the addresses of a host in the system's order, but with avoided ones last.
 ///
 /// # Errors
-/// The error of the system's resolver.
+/// Fails if the system's resolver fails.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let is_wanted = |record: &&Record| record.host == host && record.port == port;
     let recorded = locked(&RECORDS).iter().rfind(is_wanted).map(|record| record.addresses.clone());

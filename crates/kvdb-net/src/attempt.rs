@@ -1,4 +1,4 @@
-//! One attempt to connect for all calls that need the connection.
+//! Shares one connection attempt among all calls that need the connection.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::locked;
 
 /// Creates something that many calls need, such as a connection, with one attempt at a time.
 ///
-/// An attempt continues if its caller gives up. So the next call gets the result, however short its timeout is.
+/// An attempt continues even if its caller is cancelled, so a later call can use the result however short its timeout is.
 #[derive(Debug, Default)]
 pub struct Attempts {
     lock: Arc<tokio::sync::Mutex<()>>,
@@ -30,11 +30,11 @@ struct Failed {
 }
 
 impl Attempts {
-    /// Returns what `present` finds, or else the result of `attempt`. If another call's attempt fails while this call
-    /// waits for the lock, returns that error.
+    /// Returns the existing value if `present` finds one, and otherwise runs `attempt`. If another call starts an
+    /// attempt while this call is waiting for the lock, and that attempt fails, both calls return its error.
     ///
     /// # Errors
-    /// The errors of `attempt`.
+    /// Fails if the attempt fails.
     pub async fn make<T: Send + 'static>(
         &self,
         present: impl FnOnce() -> Option<T>,
@@ -52,7 +52,8 @@ impl Attempts {
         self.start(lock, attempt).await.map_err(|_| Gate::closed_error())?
     }
 
-    /// Starts `attempt` in the background, unless there is one already, or one has failed in the last `pause`.
+    /// Starts `attempt` in the background, unless an attempt is running or the last one failed and began less than
+    /// `pause` ago.
     pub fn begin<T: Send + 'static>(&self, pause: Duration, attempt: impl Future<Output = Result<T>> + Send + 'static) {
         let failed_lately = locked(&self.failed).as_ref().is_some_and(|failed| failed.began.elapsed() < pause);
         if !failed_lately && let Ok(lock) = Arc::clone(&self.lock).try_lock_owned() {
@@ -76,7 +77,7 @@ impl Attempts {
     }
 }
 
-/// An error that several calls return, because they needed the same thing.
+/// An error that several calls return because they depended on the same operation.
 #[derive(Clone, Debug)]
 pub struct SharedError(Arc<Error>);
 
@@ -87,7 +88,7 @@ impl SharedError {
         Self(Arc::new(error))
     }
 
-    /// Returns the error for one of the calls.
+    /// Returns a copy of the error for one caller.
     #[must_use]
     pub fn error(&self) -> Error {
         let Self(error) = self;

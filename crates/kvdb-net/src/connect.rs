@@ -22,26 +22,26 @@ use crate::endpoint::Endpoint;
 use crate::error::root_cause;
 use crate::tls::{tls_error, tls_problem};
 
-/// How long an address may take before the next one is tried beside it. RFC 8305, 5 recommends 250 ms for TCP alone.
+/// How long to wait for an address before also trying the next one. RFC 8305, section 5, recommends 250 ms for TCP alone.
 const HEAD_START: Duration = Duration::from_millis(500);
 
 /// The time before the first TCP keepalive probe, and between probes. Load balancers forget a connection that is idle for a minute
 /// or so, and the next write would be ambiguous.
 const KEEPALIVE_PERIOD: Duration = Duration::from_secs(15);
 
-/// What an open connection can do.
+/// The I/O traits that an open connection implements.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// An open connection, with or without TLS.
 pub type Connection = Box<dyn Io>;
 
-/// Why there is no connection. No request was sent. The text has the cause, so there is no source.
+/// The reason why connecting failed. No request was sent. The message includes the cause, so the error has no `source`.
 #[derive(Debug)]
 pub enum ConnectError {
     /// The host has no address, cannot be reached, or broke the connection.
     Io(io::Error),
-    /// The client and the server do not accept each other.
+    /// The TLS handshake failed, for example because one side rejected the other's certificate.
     Tls(rustls::Error),
     /// The server closed the connection instead of replying. The text is the likely reason.
     Closed(&'static str),
@@ -65,7 +65,7 @@ impl fmt::Display for ConnectError {
 impl StdError for ConnectError {}
 
 impl From<io::Error> for ConnectError {
-    /// An error of TLS arrives inside an I/O error.
+    /// Extracts TLS errors, which arrive wrapped in I/O errors.
     fn from(error: io::Error) -> Self {
         match tls_error(&error) {
             Some(rustls::Error::InvalidMessage(_)) => {
@@ -96,22 +96,23 @@ impl From<ConnectError> for Error {
 /// How to connect to servers.
 #[derive(Clone, Debug)]
 pub struct Connector {
-    /// The trusted authorities and the client's certificate; `None` for plain text.
+    /// The trusted CAs and the client's certificate, or `None` for plaintext connections.
     pub tls: Option<Arc<ClientConfig>>,
-    /// The name that certificates must have if it is not the endpoint's host.
+    /// The name to expect in the server's certificate. Defaults to the endpoint's host.
     pub server_name: Option<ServerName<'static>>,
     /// How long connecting may take, for all addresses of a host together.
     pub timeout: Duration,
 }
 
 impl Connector {
-    /// Connects, TLS included. Call it inside [`within`], together with the first exchange of the store's protocol.
+    /// Connects and performs the TLS handshake, if any. Call this inside [`within`], together with the first exchange
+    /// of the store's protocol.
     ///
     /// # Errors
-    /// If no address of the host can be used.
+    /// Fails if none of the host's addresses can be used.
     ///
     /// # Cancel safety
-    /// A dropped future leaves nothing.
+    /// Dropping the future leaves no connection open.
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, ConnectError> {
         self.reach(endpoint, |tcp| self.secure(endpoint, tcp)).await
     }
@@ -146,12 +147,13 @@ impl Connector {
         self.reach(endpoint, |tcp| async { Ok(tcp) }).await
     }
 
-    /// Returns the result of `greet` for the first address of the host at which it succeeds.
+    /// Connects to the host's addresses in turn, runs `greet` on each connection, and returns the first successful result.
     ///
-    /// An address that is slow stays in the race with the next one. Addresses that the winner overtook are avoided.
+    /// If an address is slow, the next one is tried concurrently. Later connections avoid the addresses that came
+    /// before the winner.
     ///
     /// # Errors
-    /// The last error of `greet`. If no address accepted a connection, the last error of TCP.
+    /// Returns the last error from `greet`, or the last TCP error if no address accepted a connection.
     #[doc(hidden)] // For the backends of this workspace.
     pub async fn reach<T, E: From<ConnectError>, F: Future<Output = Result<T, E>>>(
         &self,
@@ -193,7 +195,7 @@ impl Connector {
     }
 }
 
-/// Returns whether the server ended the connection. That arrives as an end or as a reset, depending on how much the
+/// Returns whether the server closed the connection. The client sees either EOF or a reset, depending on how much the
 /// server had read.
 pub(crate) fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
@@ -207,10 +209,10 @@ impl ConnectError {
     }
 }
 
-/// Gives an attempt to connect a time limit.
+/// Runs a connection attempt with a time limit.
 ///
 /// # Errors
-/// The error of the attempt, or [`ConnectError::Timeout`].
+/// Returns the attempt's error, or [`ConnectError::Timeout`] if the limit is exceeded.
 pub async fn within<T, E: From<ConnectError>>(
     limit: Duration,
     attempt: impl Future<Output = Result<T, E>>,

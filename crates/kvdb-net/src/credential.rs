@@ -8,20 +8,21 @@ use kvdb_core::{Result, Secret};
 
 use crate::locked;
 
-/// A secret, with the file that has its next value. Clones share the value.
+/// A secret that can be reloaded from a file. Clones share the value.
 #[derive(Clone, Debug)]
 pub struct Credential {
     secret: Arc<Mutex<Secret>>,
     file: Option<PathBuf>,
-    /// Whether a user can have been created with the verbatim text of the file. A token is issued by the server.
+    /// Whether this is a password, which may have been set from the file's verbatim text. Tokens are issued by the server.
     is_password: bool,
 }
 
 impl Credential {
-    /// Takes a password, and the file from which it was read.
+    /// Creates a credential from a password and the file it was read from, if any.
     #[must_use]
     pub fn new(secret: Secret, file: Option<PathBuf>) -> Self {
-        // The program may change its directory later. Links are not resolved: a mounted secret is renewed through one.
+        // The working directory may change later. Symlinks are not resolved, because mounted secrets are rotated
+        // through them.
         let file = file.map(|file| std::path::absolute(&file).unwrap_or(file));
         Self { secret: Arc::new(Mutex::new(secret)), file, is_password: true }
     }
@@ -41,29 +42,31 @@ impl Credential {
         locked(&self.secret).clone()
     }
 
-    /// Returns the passwords that the file stands for: one, or two if it has a byte order mark or a last line of blanks.
+    /// Returns the passwords that the file may represent. There are two if the file has a byte order mark or its last
+    /// line is only whitespace, and otherwise one.
     ///
-    /// Released versions of kvdb took those as part of the password, so users and ACLs with that password exist.
+    /// Some kvdb releases treat those characters as part of the password, so existing users and ACLs may include them.
     #[must_use]
     pub fn spellings(&self) -> Vec<Secret> {
         let current = self.current();
         self.ambiguous().filter(|both| both.contains(&current)).map_or_else(|| vec![current], Vec::from)
     }
 
-    /// Returns the password of the file and its verbatim text, if they differ. A pipe is not read again.
+    /// Returns the parsed password and the file's verbatim text, if they differ. A pipe is not read again.
     fn ambiguous(&self) -> Option<[Secret; 2]> {
         let file = self.file.as_ref().filter(|file| self.is_password && file.is_file())?;
-        // This refuses a file that is too large.
+        // Check the size limit first, because `read_to_string` has none.
         Secret::from_file(file).ok()?;
         let text = fs::read_to_string(file).ok()?;
         let (read, verbatim) = (Secret::from_reader(text.as_bytes()).ok()?, text.trim_end_matches(['\r', '\n']));
         (read.reveal() != verbatim).then(|| [read, Secret::new(verbatim)])
     }
 
-    /// Reads the file again after the server has refused a secret. Returns whether there is another one to try.
+    /// Reads the file again after the server has rejected a secret. Returns whether there is a different secret to try.
     ///
-    /// A missing or empty file changes nothing: it may be in the middle of its replacement. The two
-    /// [spellings](Credential::spellings) of a password take turns, so repeat a login once, not until this returns `false`.
+    /// A missing or empty file is ignored, because it may be in the middle of being replaced. This method alternates
+    /// between a password's two [spellings](Credential::spellings), so retry a login only once instead of looping until
+    /// it returns `false`.
     pub fn reload(&self, refused: &Secret) -> bool {
         let mut secret = locked(&self.secret);
         if *secret == *refused

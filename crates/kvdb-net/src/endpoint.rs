@@ -46,11 +46,11 @@ fn scheme(tls: bool) -> &'static str {
 
 /// Returns whether the endpoints of a store use TLS. Either all do, or none.
 ///
-/// The endpoints themselves and the option `transport_scheme` decide. If neither names a scheme, it is https if
-/// `tls_option` is given: the name of an option that only TLS needs.
+/// The scheme comes from the endpoints or from the `transport_scheme` option. If neither specifies one, TLS is used if
+/// `tls_option` is `Some`. Pass the name of any TLS-only option that the user has set.
 ///
 /// # Errors
-/// `InvalidConfig` if two of them disagree.
+/// Returns `InvalidConfig` if a scheme is unknown, or if the endpoints and options contradict each other.
 pub fn uses_tls(endpoints: &[String], transport_scheme: Option<&str>, tls_option: Option<&str>) -> Result<bool> {
     let mut decided = match set(transport_scheme) {
         Some(text) => Some((is_tls(text)?, "`transport_scheme`")),
@@ -87,11 +87,10 @@ fn is_tls(scheme: &str) -> Result<bool> {
     }
 }
 
-/// Reads the endpoints of a store, without duplicates. If there are none, returns the port `default_port` of this
-/// machine.
+/// Parses a store's endpoints and removes duplicates. If the list is empty, returns `default_port` on the local host.
 ///
 /// # Errors
-/// `InvalidConfig` naming the endpoint and what is wrong with it.
+/// Returns `InvalidConfig` if an endpoint is invalid. The message names the endpoint and the problem.
 pub fn parse_endpoints(endpoints: &[String], tls: bool, default_port: u16) -> Result<Vec<Endpoint>> {
     let mut parsed: Vec<Endpoint> = Vec::with_capacity(endpoints.len().max(1));
     for text in endpoints {
@@ -113,7 +112,7 @@ fn parse(text: &str, tls: bool, default_port: u16) -> Result<Endpoint> {
             "an endpoint names a user: set the options for users and tokens instead, such as `username`",
         ));
     }
-    // Letters in place of a port may be a password without its `@`.
+    // If the port contains letters, the text may be `user:password` with the `@` missing.
     let port = text.rsplit("://").next().and_then(|place| place.split_once(':')).unwrap_or_default().1;
     let shown = if text.contains('=') || port.contains(char::is_alphabetic) { "(hidden)" } else { text };
     let wrong = |what: &str| invalid(format!("the endpoint `{}` {what}", shown.escape_debug()));

@@ -17,13 +17,13 @@ pub enum Call {
 /// What a failed call did to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Nothing: the store refused it, and would refuse the same call again.
+    /// The store rejected the call without applying it, and would reject it again.
     Refused,
-    /// Nothing, and the next attempt may work.
+    /// The call was not applied, and a retry may succeed.
     NotDone,
-    /// Unknown: the call was sent, but no reply came.
+    /// The outcome is unknown, because the call was sent but no reply arrived.
     Unknown,
-    /// Unknown: the reply cannot be understood, and the same call would get the same reply.
+    /// The outcome is unknown, because the reply cannot be parsed. A retry would get the same reply.
     Unreadable,
 }
 
@@ -63,21 +63,21 @@ impl Failure {
     }
 }
 
-/// Returns the text of the last cause behind `error`, such as `Connection refused (os error 111)`.
+/// Returns the message of the innermost source of `error`, such as `Connection refused (os error 111)`.
 ///
-/// For the message of an error that needs it. That error has no source, which would repeat the text.
+/// If you include this text in another error's message, do not also set that error's source, or the text appears twice.
 #[must_use]
 pub fn root_cause(error: &(dyn StdError + 'static)) -> String {
     std::iter::successors(Some(error), |&error| error.source()).last().map(ToString::to_string).unwrap_or_default()
 }
 
-/// Returns the error of a revision that the store has not reached.
+/// Returns the error for a revision that the store has not reached.
 #[must_use]
 pub fn future_revision(current: Revision) -> Error {
     Error::new(ErrorKind::FutureRevision { current }, format!("the store is at revision {current}"))
 }
 
-/// Returns the error of a revision that is no longer in the store's history.
+/// Returns the error for a revision that is no longer in the store's history.
 #[must_use]
 pub fn compacted(oldest: Revision) -> Error {
     Error::new(ErrorKind::Compacted { oldest }, format!("the oldest revision that can be read is {oldest}"))

@@ -1,4 +1,5 @@
-//! Feeds: one batch of changes for each revision, and the backoff before a feed reconnects.
+//! Helpers for feeds, the streams of changes that a backend supplies to watches: batching by revision, and reconnect
+//! backoff.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,10 +28,10 @@ pub const fn backoff() -> Backoff {
     Backoff::between(Duration::from_millis(20), Duration::from_secs(2))
 }
 
-/// Joins changes to one batch for each revision. The changes must come in the order of their revisions.
+/// Groups changes into one batch per revision. Changes must be pushed in revision order.
 ///
 /// A revision is complete when the next one begins, or when [`Batches::complete`] is called. A complete batch can be
-/// delivered at once, so a long history is never in memory as a whole.
+/// delivered immediately, so a long history is never held in memory in full.
 #[derive(Debug)]
 pub struct Batches {
     ready: VecDeque<Changes>,
@@ -40,9 +41,9 @@ pub struct Batches {
     start: Revision,
     /// All changes up to this revision are delivered or ready.
     reached: Revision,
-    /// The revision of the last progress.
+    /// The revision of the last progress event.
     progress: Revision,
-    /// The revision that was promised as progress and is not reported yet.
+    /// The revision passed to `promise`, until a progress event has covered it.
     target: Option<Revision>,
 }
 
@@ -58,7 +59,7 @@ impl Batches {
         self.target = Some(target);
     }
 
-    /// Returns whether promised progress is not reported yet.
+    /// Returns whether a promised progress event is still outstanding.
     #[must_use]
     pub const fn owes_progress(&self) -> bool {
         self.target.is_some()
@@ -78,7 +79,7 @@ impl Batches {
     /// Adds a change, which completes the revisions before its own.
     ///
     /// # Errors
-    /// As [`Batches::complete`].
+    /// Fails if completing the previous revision fails; see [`Batches::complete`].
     pub fn push(&mut self, revision: Revision, change: Change) -> Result<()> {
         match &mut self.open {
             Some((open, changes)) if *open == revision => changes.push(change),
@@ -93,7 +94,7 @@ impl Batches {
     /// Notes that the last revision has no more changes.
     ///
     /// # Errors
-    /// `Compacted` if the revision is not above the last progress. Then other changes may have been missed too.
+    /// Returns `Compacted` if a progress event has already covered the revision, because other changes may be missing too.
     pub fn complete(&mut self) -> Result<()> {
         let Some((revision, changes)) = self.open.take() else { return Ok(()) };
         if revision <= self.progress {
@@ -110,7 +111,7 @@ impl Batches {
         Ok(())
     }
 
-    /// Notes that all changes up to `revision` were pushed. Ignored while the last revision may have more.
+    /// Records that all changes up to `revision` have been pushed. Does nothing while the last revision is incomplete.
     pub fn advance(&mut self, revision: Revision) {
         if self.open.is_some() {
             return;
@@ -137,7 +138,7 @@ mod tests {
         })
     }
 
-    /// The revisions that are ready, each with its number of changes. Progress has 0.
+    /// Returns each ready revision with its number of changes, which is 0 for a progress event.
     fn ready(batches: &mut Batches) -> Vec<(u64, usize)> {
         std::iter::from_fn(|| batches.pop())
             .map(|changes| match changes {

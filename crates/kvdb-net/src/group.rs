@@ -11,15 +11,15 @@ use tokio::sync::{Semaphore, mpsc};
 /// How calls are grouped.
 #[derive(Clone, Copy, Debug)]
 pub struct Grouping {
-    /// The most calls of a group.
+    /// The maximum number of calls in a group.
     pub calls: usize,
-    /// The most bytes of a group. A larger call is sent alone.
+    /// The maximum size of a group in bytes. A larger call is sent alone.
     pub bytes: usize,
     /// How many groups can be sent at the same time. With two, one is prepared while another one waits.
     pub groups: usize,
 }
 
-/// Sends calls in groups, in a background task. After a drop, the task sends the last group and ends.
+/// Sends calls in groups from a background task. When this is dropped, the task sends the remaining calls and ends.
 pub struct Grouped<C>(mpsc::UnboundedSender<(C, usize)>);
 
 impl<C: Send + 'static> Grouped<C> {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a server may take to reply before it is suspect. Calls take milliseconds. A stalled disk or an election may
-/// take longer, but then another server can serve the calls.
+/// How long a server may take to reply before it is suspect. Calls normally take milliseconds. A stalled disk or an
+/// election may take longer, but in that case another server can handle the calls.
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);
 
 /// How long a server is ejected after its first failure. Each further failure doubles it, up to [`LAST_EJECTION`].
@@ -21,16 +21,16 @@ pub enum State {
     /// The server has not replied for too long, and this call of [`Health::state`] has ejected it. Its connection may
     /// be dead.
     Suspect,
-    /// The server failed a short time ago. New calls should go to other servers while there are any.
+    /// The server failed recently. New calls should go to other servers if any are available.
     Ejected,
 }
 
 /// The health of one server.
 ///
-/// The numbers are hints: a race between two of them costs at most a call that goes to another server.
+/// The fields are only hints, so they are updated independently. At worst, a race sends a call to another server.
 #[derive(Debug)]
 pub struct Health {
-    /// Times are stored as milliseconds since `start`, from 1 on.
+    /// Times are stored as milliseconds since `start`, plus 1 so that 0 can mean "none".
     start: Instant,
     /// When the first call after the last reply was sent; 0 if there is none.
     unanswered_since: AtomicU64,

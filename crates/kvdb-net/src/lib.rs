@@ -1,11 +1,11 @@
 //! An internal crate of kvdb: apps depend on `kvdb-client` instead.
 //!
-//! What backends for stores behind a network share: endpoints, TLS, credentials, health of servers, the retry class of
-//! errors, pages and feeds.
+//! Shared code for the backends of networked stores: endpoints, TLS, credentials, server health, retry classes, paging
+//! and feeds.
 //!
-//! A backend reads its options with [`user`], [`TlsOptions`], [`uses_tls`] and [`parse_endpoints`], reaches a server with a
-//! [`Connector`] or the store's own client, chooses one with a [`Pool`], and describes each failure by a [`Failure`]. Calls that
-//! need the same connection share [`Attempts`] to open it; writes that wait for each other are [`Grouped`].
+//! A backend reads its options with [`user`], [`TlsOptions`], [`uses_tls`] and [`parse_endpoints`]. It picks a server
+//! from a [`Pool`], connects with a [`Connector`] or the store's own client, and describes each error as a [`Failure`].
+//! [`Attempts`] lets several calls share one connection attempt, and [`Grouped`] sends queued writes together.
 //! [`batched`] makes concurrent puts and gets of a backend share transactions.
 
 mod addresses;

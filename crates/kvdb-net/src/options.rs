@@ -1,4 +1,4 @@
-//! Options that every store behind a network has.
+//! Options that all networked stores share.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use kvdb_core::options::duration;
 use kvdb_core::portworx::DetailedError;
 use kvdb_core::{Error, ErrorKind, Options, Result, Secret};
 
-/// Returns the error of an option or endpoint that is wrong.
+/// Returns the error for an invalid option or endpoint.
 pub fn invalid(message: impl Into<Cow<'static, str>>) -> Error {
     Error::new(ErrorKind::InvalidConfig, message)
 }
@@ -17,10 +17,10 @@ pub(crate) fn set(text: Option<&str>) -> Option<&str> {
     text.filter(|text| !text.is_empty())
 }
 
-/// Returns the options `username` and `password`, if they are set.
+/// Returns the `username` and `password` options, if they are set.
 ///
 /// # Errors
-/// `InvalidConfig` if only one of them is.
+/// Returns `InvalidConfig` if only one of them is set.
 pub fn user<'a>(username: Option<&'a str>, password: Option<&'a Secret>) -> Result<Option<(&'a str, &'a Secret)>> {
     match (set(username), password) {
         (None, None) => Ok(None),
@@ -33,8 +33,8 @@ pub fn user<'a>(username: Option<&'a str>, password: Option<&'a Secret>) -> Resu
     }
 }
 
-/// Returns the option `timeout`, for connecting and for reading a server's version. For all other calls the engine
-/// applies it.
+/// Returns the `timeout` option. A backend needs it only to connect and to read the server's version, because the
+/// engine applies it to all other calls.
 ///
 /// # Errors
 /// `InvalidConfig` if it is not a duration.

@@ -1,11 +1,11 @@
-//! Lists of stores that return a whole range at once.
+//! Pagination for stores that return a whole range in one reply.
 
 use futures_core::stream::BoxStream;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use kvdb_core::{Entry, Key, Page, Result, Revision, Scan};
 
-/// Splits the content of a range into the pages that `scan` requests. Pass its `entries`, or its `names` if only names
-/// were read, in key order.
+/// Splits the contents of a range into the pages that `scan` requests. Pass either `entries` or, if only the keys were
+/// read, `names`. Both must be in key order.
 #[must_use]
 pub fn pages(revision: Revision, entries: Vec<Entry>, names: Vec<Key>, scan: &Scan) -> Vec<Page> {
     let count = entries.len() + names.len();
@@ -21,7 +21,7 @@ pub fn pages(revision: Revision, entries: Vec<Entry>, names: Vec<Key>, scan: &Sc
     if pages.is_empty() { vec![blank] } else { pages }
 }
 
-/// Returns the rows in the order and up to the limit of `scan`, in pieces of about `page_bytes`.
+/// Applies the order and limit of `scan`, and splits the rows into chunks of about `page_bytes`.
 fn split<T>(mut rows: Vec<T>, scan: &Scan, size: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     if scan.reverse {
         rows.reverse();
@@ -43,7 +43,7 @@ fn split<T>(mut rows: Vec<T>, scan: &Scan, size: impl Fn(&T) -> usize) -> Vec<Ve
     pieces
 }
 
-/// Returns the pages as a stream, which reads them when it is first polled.
+/// Converts a future of pages into a stream. Nothing is read until the stream is first polled.
 pub fn list(pages: impl Future<Output = Result<Vec<Page>>> + Send + 'static) -> BoxStream<'static, Result<Page>> {
     stream::once(pages).map_ok(|pages| stream::iter(pages).map(Ok)).try_flatten().boxed()
 }

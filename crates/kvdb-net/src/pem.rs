@@ -14,7 +14,7 @@ use rustls::sign::CertifiedKey;
 use crate::options::invalid;
 use crate::x509::Certificate;
 
-/// The most bytes of a file. Debian's bundle of all authorities has about 200 KiB; revocation lists can be larger.
+/// The maximum file size. Debian's CA bundle is about 200 KiB, but revocation lists can be larger.
 const MAX_BYTES: u64 = 64 << 20;
 
 /// Returns the text of the PEM file that `option` names. It may be UTF-8 or UTF-16, and have byte order marks.
@@ -30,11 +30,11 @@ pub fn read_pem(option: &str, path: &Path) -> Result<String> {
     }
     // Comments between the blocks can have any encoding.
     let text = Secret::from_reader(&*bytes).unwrap_or_else(|_| Secret::new(String::from_utf8_lossy(&bytes)));
-    // Files that were joined have a mark each, which would hide the block behind it.
+    // Concatenated files may each have a byte order mark, which would hide the PEM block that follows it.
     Ok(text.reveal().replace('\u{feff}', "\n") + "\n")
 }
 
-/// Returns the certificates of a file: one at least.
+/// Returns the certificates in a file, or an error if there are none.
 pub(crate) fn certificates(option: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let found = CertificateDer::pem_slice_iter(read_pem(option, path)?.as_bytes())
         .collect::<Result<Vec<_>, _>>()
@@ -49,7 +49,7 @@ pub(crate) fn certificates(option: &str, path: &Path) -> Result<Vec<CertificateD
     Ok(found)
 }
 
-/// The source of an error could quote the key, so it is left out.
+/// Reads a private key. The parser's error is discarded, because it could quote the key.
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(read_pem("cert_key_file", path)?.as_bytes()).map_err(|_| {
         invalid(format!(
@@ -60,7 +60,7 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
     })
 }
 
-/// Returns the client's certificates and their key. The server decides whether it accepts their version.
+/// Returns the client's certificate chain and key. Any X.509 version is allowed, because the server decides what to accept.
 pub(crate) fn identity(certificate: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey> {
     let chain = certificates("cert_file", certificate)?;
     let key = provider.key_provider.load_private_key(private_key(key)?).map_err(|source| {

@@ -20,10 +20,10 @@ pub struct Pool<T> {
 #[derive(Debug)]
 pub struct Candidate<'a, T> {
     pool: &'a Pool<T>,
-    /// The current server when the order was made.
+    /// The index of the pool's current server when the candidates were listed.
     seen: usize,
     index: usize,
-    /// Whether it failed a moment ago.
+    /// Whether the server is ejected because it failed recently.
     pub ejected: bool,
     /// The server.
     pub server: &'a Arc<T>,
@@ -55,7 +55,7 @@ impl<T: Server> Pool<T> {
         self.servers.get(self.current.load(Relaxed))
     }
 
-    /// Returns all servers in the order to try them: from the current one on, with ejected servers last.
+    /// Returns all servers in the order to try them, starting with the current one. Ejected servers come last.
     #[must_use]
     pub fn candidates(&self) -> Vec<Candidate<'_, T>> {
         let seen = self.current.load(Relaxed);

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use kvdb_core::{Capabilities, Error, Key, KeyRange, Op, Result, Revision, Scan};
 
-/// Returns the longest prefix that all keys of a range have, as far as its bounds show it.
+/// Returns the longest prefix that, judging by the bounds, all keys in the range share.
 #[must_use]
 pub fn common_prefix(range: &KeyRange) -> &[u8] {
     let (Bound::Included(start) | Bound::Excluded(start), Bound::Included(end) | Bound::Excluded(end)) =
@@ -14,7 +14,7 @@ pub fn common_prefix(range: &KeyRange) -> &[u8] {
     };
     let (start, end) = (start.as_bytes(), end.as_bytes());
     let mut common = start.iter().zip(end).take_while(|(one, other)| one == other).count();
-    // The range of a prefix, such as [`a/`, `a0`), ends with the next byte: its keys share one byte more.
+    // In a prefix range such as [`a/`, `a0`), the bounds differ by one in the last byte, so all keys share that byte too.
     if let (Some(first), [last], Bound::Excluded(_)) =
         (start.get(common), end.get(common..).unwrap_or_default(), &range.end)
         && first.checked_add(1) == Some(*last)
@@ -24,17 +24,17 @@ pub fn common_prefix(range: &KeyRange) -> &[u8] {
     start.get(..common).unwrap_or_default()
 }
 
-/// The hint [`Scan::newest`].
+/// The [`Scan::newest`] hint, which indicates that the caller needs only the most recently created keys.
 #[derive(Clone, Copy, Debug)]
 pub struct Newest {
     /// How many keys the caller needs.
     pub keys: usize,
-    /// They are the last ones that were created up to this revision.
+    /// The caller needs the last keys that were created at or before this revision.
     pub until: Revision,
 }
 
 impl Newest {
-    /// Returns the hint of a list, unless its limit or its order conflicts with it.
+    /// Returns the scan's hint, unless the scan has a limit or is reversed.
     #[must_use]
     pub fn of(scan: &Scan) -> Option<Self> {
         let (keys, until) = scan.newest?;
@@ -68,7 +68,7 @@ pub fn successor(key: &[u8]) -> Vec<u8> {
 /// Returns the key of a put or a delete.
 ///
 /// # Errors
-/// `Unsupported` for a range delete, which a store without DELETE_RANGE never gets from the engine.
+/// Returns `Unsupported` for a range delete. The engine never sends one to a store without `DELETE_RANGE`.
 pub fn key_of(op: &Op) -> Result<&Key> {
     match op {
         Op::Put { key, .. } | Op::Delete { key, .. } => Ok(key),

@@ -1,4 +1,4 @@
-//! Certificates that are renewed while the process runs, as cert-manager and Vault do.
+//! Reloads certificates that are renewed while the process is running, for example by cert-manager or Vault.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +12,7 @@ use kvdb_core::{Error, Result};
 
 use crate::locked;
 
-/// The content of some files. When one of them has changed, they are read again.
+/// A value that is loaded from files, and reloaded when any of them changes.
 #[doc(hidden)]
 pub struct Renewed<T> {
     files: Vec<PathBuf>,
@@ -54,7 +54,8 @@ fn warn_once(files: &[PathBuf], state: Vec<Option<Stamp>>, error: &Error) {
     }
 }
 
-/// Identifies one state of a file. A new file can have the time of the old one, and `chmod` can make a file readable.
+/// Identifies one state of a file. The modification time is not enough: a replacement file can have the same time, and
+/// `chmod` can make a file readable without changing that time.
 #[derive(Clone, PartialEq)]
 struct Stamp {
     modified: Option<SystemTime>,

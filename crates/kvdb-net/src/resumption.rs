@@ -1,4 +1,4 @@
-//! TLS sessions, which are resumed only while the TLS files are unchanged. A resumed session checks no certificate.
+//! Resumes TLS sessions only while the TLS files are unchanged, because resumption skips certificate verification.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::renewed::Renewed;
 /// The default of rustls.
 const CACHED_SESSIONS: usize = 256;
 
-/// How long no session is stored after a change. A handshake with the old files may still be under way, and rustls does not
-/// show which handshake a session comes from.
+/// How long to stop caching sessions after the files change. A handshake that uses the old files may still be in
+/// progress, and rustls does not report which handshake produced a session.
 const QUARANTINE: Duration = Duration::from_secs(60);
 
 /// The sessions for one state of the files.

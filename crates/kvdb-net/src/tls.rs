@@ -1,4 +1,4 @@
-//! TLS: the trusted authorities, the client's certificate, and explanations for failed handshakes.
+//! Configures TLS with the trusted CAs and the client's certificate, and explains failed handshakes.
 
 use std::error::Error as StdError;
 use std::io;
@@ -21,21 +21,21 @@ use crate::verify::{Check, Verifier};
 use crate::x509::Certificate;
 use crate::{pem, resumption};
 
-/// The options of TLS. Each field has the name of its option; an empty one is not set.
+/// The TLS options. Each field is named after its option, and an empty value counts as unset.
 ///
 /// The files are read again once they have changed: the next connection uses renewed certificates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TlsOptions<'a> {
-    /// A PEM file of the authorities that sign the servers' certificates, or of these certificates themselves. Default:
-    /// the authorities that the system trusts.
+    /// A PEM file with the CAs that sign the servers' certificates, or with the servers' certificates themselves.
+    /// Defaults to the CAs that the system trusts.
     pub ca_file: Option<&'a Path>,
-    /// The same under another name. It wins over `ca_file`.
+    /// An alias for `ca_file`. If both are set, this one takes precedence.
     pub trusted_ca_file: Option<&'a Path>,
     /// A PEM file of the client's certificate, with all intermediate certificates.
     pub cert_file: Option<&'a Path>,
     /// A PEM file of the private key of `cert_file`.
     pub cert_key_file: Option<&'a Path>,
-    /// The name that the servers' certificates must have if it is not the endpoint's host.
+    /// The name to expect in the servers' certificates. Defaults to the endpoint's host.
     pub server_name: Option<&'a str>,
     /// Whether to accept every certificate. For tests only.
     pub insecure_skip_verify: bool,
@@ -63,24 +63,25 @@ impl<'a> TlsOptions<'a> {
     /// Reads and checks the files.
     ///
     /// # Errors
-    /// `InvalidConfig` naming the option and the next step.
+    /// Returns `InvalidConfig` if an option or file is invalid. The message names the option and how to fix it.
     pub fn client_config(&self) -> Result<ClientConfig> {
         self.config(Check::Name)
     }
 
-    /// Like [`TlsOptions::client_config`], but accepts only the certificates that rustls does by itself. It is for a store
-    /// whose client makes its own configuration, and gives no reason when it refuses one.
+    /// Like [`TlsOptions::client_config`], but accepts only the certificates that plain rustls accepts. Use it to
+    /// diagnose failures in a store's client that builds its own TLS configuration and does not explain why it rejects
+    /// a certificate.
     ///
     /// # Errors
-    /// `InvalidConfig` naming the option and the next step, also if `cert_file` has version 1 of X.509.
+    /// Fails like [`TlsOptions::client_config`], and also if `cert_file` is an X.509 version 1 certificate.
     pub fn strict_client_config(&self) -> Result<ClientConfig> {
         self.config(Check::Strict)
     }
 
-    /// Like [`TlsOptions::client_config`], but a certificate that an authority of `ca_file` has signed may have any name.
+    /// Like [`TlsOptions::client_config`], but does not check the name in a certificate that a CA in `ca_file` has signed.
     ///
     /// # Errors
-    /// `InvalidConfig` naming the option and the next step, also without `ca_file`.
+    /// Fails like [`TlsOptions::client_config`], and also if `ca_file` is not set.
     pub fn client_config_for_any_name(&self) -> Result<ClientConfig> {
         match self.files() {
             [(_, None), (_, None), ..] => Err(invalid("certificates of any name need a known CA: set `ca_file` to it")),
@@ -152,10 +153,10 @@ impl<'a> TlsOptions<'a> {
         Ok(builder.with_client_cert_resolver(Arc::new(identity)))
     }
 
-    /// Returns the option `server_name`.
+    /// Returns the `server_name` option.
     ///
     /// # Errors
-    /// `InvalidConfig` if no certificate can have it.
+    /// Returns `InvalidConfig` if it is neither a host name nor an IP address.
     pub fn server_name(&self) -> Result<Option<ServerName<'static>>> {
         let name = set(self.server_name).map(|name| ServerName::try_from(name.to_owned()));
         name.transpose()
@@ -179,7 +180,7 @@ pub fn provider() -> Result<Arc<CryptoProvider>> {
     Err(without_tls())
 }
 
-/// Returns the error of a program that was built without TLS for this store.
+/// Returns the error to report if the program was built without TLS for this store.
 #[must_use]
 pub fn without_tls() -> Error {
     invalid("this program was built without TLS for this store: switch on the cargo feature `tls` of kvdb")
@@ -195,10 +196,10 @@ impl ResolvesClientCert for Renewed<CertifiedKey> {
     }
 }
 
-/// Returns the error of TLS behind `error`.
+/// Finds the rustls error in the source chain of `error`.
 pub(crate) fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     let mut causes = std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
-        // Its `source` skips the error inside.
+        // `io::Error::source` skips the wrapped error.
         Some(error) => error.get_ref().map(|inner| inner as &(dyn StdError + 'static)),
         None => error.source(),
     });
@@ -208,8 +209,8 @@ pub(crate) fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a r
     })
 }
 
-/// Returns the kind of error and the next step if a connection failed because of TLS and will fail again. The handshake
-/// comes before every request, so nothing was written.
+/// If `error` is a permanent TLS failure, returns its error kind and advice for the user. Nothing was written, because
+/// the handshake precedes every request.
 #[must_use]
 pub fn tls_problem(error: &(dyn StdError + 'static)) -> Option<(ErrorKind, &'static str)> {
     Some(match tls_error(error)? {
@@ -223,7 +224,7 @@ pub fn tls_problem(error: &(dyn StdError + 'static)) -> Option<(ErrorKind, &'sta
     })
 }
 
-/// Adds to a cause the command that gives a server's certificate version 3 and a name.
+/// Appends advice to `$cause`: the command that reissues a server's certificate as version 3 with a `subjectAltName`.
 macro_rules! sign_again {
     ($cause:literal) => {
         concat!(

@@ -1,10 +1,14 @@
 //! Decides whether a server's certificate is accepted.
 //!
-//! rustls decides first. Two kinds that it refuses are accepted, because they prove as much as was asked for: a certificate
-//! that is itself in `ca_file`, and one of version 1 that an authority in `ca_file` has signed, if names are not checked.
-//! Only rustls can check name constraints, so there is no exception for an authority that has them.
+//! rustls checks the certificate first. If it rejects the certificate, kvdb still accepts two kinds, because they prove
+//! everything that the user asked for:
 //!
-//! rustls takes every entry of `ca_file` for a CA. An entry with `CA:FALSE` is therefore kept apart, as a pin.
+//! * A certificate that is itself in `ca_file`.
+//! * An X.509 version 1 certificate signed by a CA in `ca_file`, provided that names are not checked.
+//!
+//! Only rustls can check name constraints, so these exceptions do not apply to an entry that has them.
+//!
+//! rustls treats every entry in `ca_file` as a CA. Entries with `CA:FALSE` are therefore kept separately, as *pins*.
 
 use std::path::Path;
 use std::sync::{Arc, Once};
@@ -31,11 +35,11 @@ use crate::x509::Certificate;
 /// What a server's certificate must prove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
-    /// It is trusted.
+    /// The certificate is trusted. Its name is not checked.
     AnyName,
-    /// It is trusted and has the server's name.
+    /// The certificate is trusted and matches the server's name.
     Name,
-    /// The same, by the rules of rustls alone.
+    /// Like `Name`, but without kvdb's exceptions to the rules of rustls.
     Strict,
 }
 
@@ -46,7 +50,8 @@ struct TrustFile {
     pins: Vec<Pin>,
 }
 
-/// An entry with `CA:FALSE`. It vouches only for certificates with its own key, such as its renewal, and for its own names.
+/// An entry with `CA:FALSE`. It vouches only for certificates that have the same key, such as its renewal, and only for
+/// the names that it lists.
 struct Pin {
     certificate: Certificate,
     der: CertificateDer<'static>,
@@ -77,7 +82,7 @@ impl TrustFile {
         Ok(Self { issuers, pins })
     }
 
-    /// Returns the entries that vouch for a server.
+    /// Verifies the server's certificate, and returns the entries that vouch for it.
     fn verify(
         &self,
         server: Presented<'_>,
@@ -138,7 +143,7 @@ impl Authorities {
         let Presented { end_entity, intermediates, name, now } = server;
         let any_name = check == Check::AnyName;
         let refusal = match self.verifier.verify_server_cert(end_entity, intermediates, name, &[], now) {
-            // The name is checked last.
+            // rustls checks the name last, so all other checks have passed.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if any_name => return Ok(ServerCertVerified::assertion()),
@@ -146,7 +151,8 @@ impl Authorities {
             verdict => return verdict,
         };
         let Some(certificate) = Certificate::parse(end_entity) else { return Err(refusal) };
-        // Version 1 has no purposes, so a client with a host's name as its user name could pose as that host.
+        // Accept a CA-signed version 1 certificate only if names are not checked. Version 1 has no extended key usage,
+        // so a client whose user name equals a host name could impersonate that host.
         if !self.contain(&certificate) {
             if !(any_name && certificate.is_version_1) {
                 return Err(refusal);
@@ -159,7 +165,7 @@ impl Authorities {
         }
         check_use(&certificate, now)?;
         if !certificate.is_version_1 {
-            // This refuses critical extensions that are unknown.
+            // Parsing rejects unknown critical extensions.
             ParsedCertificate::try_from(end_entity)?;
         }
         if !any_name {
@@ -196,7 +202,7 @@ impl Authorities {
         !certificate.has_name_constraints() && self.certificates.iter().any(|known| known.signed == certificate.signed)
     }
 
-    /// Returns the authority that has signed a certificate directly.
+    /// Returns the CA that directly signed `certificate`.
     fn issuer_of(&self, certificate: &Certificate, algorithms: &WebPkiSupportedAlgorithms) -> Option<&Certificate> {
         let Certificate { issuer, signed, signature, .. } = certificate;
         let mut named = self.certificates.iter().filter(|known| known.subject == *issuer);
@@ -239,7 +245,7 @@ impl ServerCertVerifier for Verifier {
         let server = Presented { end_entity, intermediates, name, now };
         match authorities.current().verify(server, *check, &self.algorithms) {
             Ok(vouching) => vouching.warn_if_expired(server),
-            // A CA that was generated again has its old name, but another key.
+            // A regenerated CA has the same name but a different key, so report it as an unknown issuer.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::BadSignature
                 | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
@@ -313,8 +319,8 @@ fn check_use(certificate: &Certificate, now: UnixTime) -> Result<(), Certificate
     }
 }
 
-/// Checks the name of a certificate that is itself trusted. Without alternative names the common name counts, as in libpq:
-/// <https://www.postgresql.org/docs/current/libpq-ssl.html>.
+/// Checks the name of a certificate that is itself trusted. If it has no alternative names, the common name is used, as
+/// in libpq: <https://www.postgresql.org/docs/current/libpq-ssl.html>.
 fn check_name(certificate: &Certificate, der: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), rustls::Error> {
     if certificate.has_alternative_names() {
         return verify_server_name(&ParsedCertificate::try_from(der)?, name);

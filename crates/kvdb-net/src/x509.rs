@@ -1,11 +1,11 @@
-//! The fields of a certificate that rustls does not show. It also refuses to read version 1 of X.509.
+//! Parses the certificate fields that rustls does not expose. Unlike rustls, this parser also reads X.509 version 1.
 //!
 //! The structure is that of RFC 5280, section 4.1.
 
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader, Tag};
 
-// Object identifiers stay encoded, because those made from a UUID have a number of 128 bits.
+// Object identifiers are compared in encoded form, because those derived from a UUID have a 128-bit component.
 /// 2.5.4.3
 const COMMON_NAME: &[u8] = &[6, 3, 85, 4, 3];
 /// 2.5.29.17
@@ -29,7 +29,7 @@ pub(crate) struct Certificate {
     pub(crate) issuer: Vec<u8>,
     pub(crate) subject: Vec<u8>,
     pub(crate) public_key: Vec<u8>,
-    /// The first and the last second in which it is valid, since 1970.
+    /// The first and last second of the validity period, in Unix time.
     pub(crate) validity: (i64, i64),
     /// The identifier and the value of each extension.
     extensions: Vec<(Vec<u8>, Vec<u8>)>,
@@ -51,7 +51,7 @@ impl Certificate {
                 let issuer = fields.next().read_der()?;
                 let validity = fields.next().read_sequence(|times| Ok((time(times.next())?, time(times.next())?)))?;
                 let (subject, public_key) = (fields.next().read_der()?, fields.next().read_der()?);
-                // Version 1 ends here, so a certificate that claims it and has extensions is not read.
+                // Version 1 has no further fields, so parsing fails if a version 1 certificate has extensions.
                 let extensions = match version {
                     None => None,
                     Some(_) => fields.read_optional(|field| {
@@ -78,7 +78,7 @@ impl Certificate {
         self.extension(NAME_CONSTRAINTS).is_some()
     }
 
-    /// Returns whether it states that it is not a CA (`CA:FALSE`).
+    /// Returns whether the certificate explicitly states that it is not a CA (`CA:FALSE`).
     pub(crate) fn is_end_entity(&self) -> bool {
         let is_ca = |reader: BERReader<'_, '_>| {
             reader.read_sequence(|fields| {
@@ -90,7 +90,7 @@ impl Certificate {
         self.extension(BASIC_CONSTRAINTS).is_some_and(|value| yasna::parse_ber(value, is_ca) == Ok(false))
     }
 
-    /// Returns whether its purposes, if it lists any, include that of a server.
+    /// Returns whether the extended key usage is absent or includes server authentication.
     pub(crate) fn may_serve(&self) -> bool {
         self.extension(EXTENDED_KEY_USAGE).is_none_or(|value| {
             let purposes = yasna::parse_der(value, |list| list.collect_sequence_of(|purpose| purpose.read_der()));

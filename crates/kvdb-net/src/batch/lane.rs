@@ -1,4 +1,7 @@
-//! The way of a get or a write from its caller into a group, and of its result back.
+//! Carries a get or a write from its caller into a group, and delivers the result back.
+//!
+//! A *group* is a set of calls that are sent as one transaction. A handle has two *lanes*, one for gets and one for
+//! writes. If a call has its lane to itself, the caller sends it directly.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,28 +19,28 @@ use super::order::{Order, Turn};
 use super::request::Request;
 use crate::{Call, Grouped, Grouping, SharedError, locked};
 
-/// The most calls of a group. Where a store takes fewer, more groups are open at a time.
+/// The maximum number of calls in a group. If a store allows fewer, more groups are sent concurrently.
 const CALLS: usize = 128;
-/// The most bytes of a group. Large values gain nothing from a shared request, and delay the small ones.
+/// The maximum size of a group in bytes. Large values gain nothing from a shared request, and delay the small ones.
 const BYTES: usize = 256 << 10;
-/// How long a group without a reply holds back the next one, which may find a better server.
+/// How long an unanswered group may hold back the next group, which might reach a healthier server.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// The gets or the writes of a handle.
+/// Groups either the gets or the writes of a handle.
 pub(super) struct Lane<R: Request> {
     store: Arc<dyn Backend>,
     order: Arc<Order>,
     groups: Grouped<(Job<R>, Turn)>,
-    /// Each open call that can join a group has a clone.
+    /// Counts the pending calls that can join a group: each holds a clone.
     open: Arc<()>,
-    /// When the last write left the queue at its deadline.
+    /// The last time that a queued write was cancelled because its deadline had passed.
     overdue: Mutex<Option<Instant>>,
 }
 
 struct Job<R: Request> {
     request: R,
     done: oneshot::Sender<Result<R::Reply>>,
-    /// Set by the sender before it sends, or by the caller when it cancels. The first of them wins.
+    /// Set by the sender before it sends, or by the caller when it cancels. The side that sets it first wins.
     taken: Arc<AtomicBool>,
     open: Option<Arc<()>>,
 }
@@ -60,10 +63,11 @@ impl<R: Request> Lane<R> {
         Arc::new(Self { store, order, groups, open: Arc::default(), overdue: Mutex::default() })
     }
 
-    /// Makes a call on `key`.
+    /// Sends `request` after the earlier calls on `key`, and returns its reply.
     ///
     /// # Cancel safety
-    /// A call that was not sent yet is never sent. One that was sent goes on while its group has another caller.
+    /// If the future is dropped before the call is sent, the call is never sent. A call that has been sent keeps
+    /// running as long as its group has another caller.
     pub(super) async fn call(self: &Arc<Self>, key: &Key, request: R) -> Result<R::Reply> {
         let open = request.bytes().map(|_| Arc::clone(&self.open));
         let is_alone = open.as_ref().is_none_or(|open| Arc::strong_count(open) == 2);
@@ -81,9 +85,9 @@ impl<R: Request> Lane<R> {
             turn => turn,
         };
 
-        // The timeout of a read is safe to retry anyway.
+        // Only writes need a queue deadline, because a read that times out is always safe to retry.
         let deadline = Gate::queue_deadline().filter(|_| R::CALL == Call::Write);
-        // The retry of a write that has left the queue would have no time for its reply.
+        // If a write has already timed out in the queue, do not send its retry: no time would be left for the reply.
         if deadline.is_some() && *locked(&self.overdue) >= deadline {
             return Err(not_sent());
         }
@@ -92,7 +96,7 @@ impl<R: Request> Lane<R> {
             self.enqueue(job, turn);
         } else {
             let lane = Arc::clone(self);
-            // In a task, because a caller that stops polling must not keep its turn.
+            // Wait in a task, so that a caller that stops polling does not block later calls on the key.
             tokio::spawn(async move {
                 tokio::select! {
                     turn = next => lane.enqueue(job, turn),
@@ -130,7 +134,8 @@ impl<R: Request> Job<R> {
     }
 }
 
-/// Sends calls in one transaction, or each alone if the store refuses that. Ends early when no caller is left.
+/// Sends the calls in one transaction, or individually if the store rejects it. Returns early if all callers have
+/// cancelled.
 async fn send<R: Request>(store: Arc<dyn Backend>, mut jobs: Vec<(Job<R>, Turn)>) {
     let store = &*store;
     jobs.retain(|(job, _)| !job.done.is_closed() && !job.taken.swap(true, Ordering::AcqRel));

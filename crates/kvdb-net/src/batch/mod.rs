@@ -1,7 +1,7 @@
-//! The option `batch`: concurrent puts and gets of a handle share transactions.
+//! Implements the `batch` option, which combines a handle's concurrent puts and gets into transactions.
 //!
-//! A call first takes its turn on its key ([`order`]). Then it joins the next group of its kind ([`lane`]), which is sent
-//! as one transaction ([`request`]).
+//! A call first waits for earlier calls on the same key ([`order`]). It then joins the next group of gets or writes
+//! ([`lane`]), which is sent as one transaction ([`request`]).
 
 mod lane;
 mod order;
@@ -16,16 +16,16 @@ use kvdb_core::{AtOnce, Backend, Batch, Fetched, Key, Op, Outcome, Read, Result}
 use self::lane::Lane;
 use self::order::Order;
 
-/// Returns a backend that sends concurrent puts of `store` in one commit, and concurrent gets in one read of at most
-/// `max_gets` keys. Those use [`Backend::native_txn`], or else [`Backend::get_together`].
+/// Wraps `store` so that concurrent puts share one commit, and concurrent gets share one read of at most `max_gets`
+/// keys. Shared reads use [`Backend::native_txn`] if the store supports it, and [`Backend::get_together`] otherwise.
 ///
-/// No call waits for a later one, and a lone call is sent as it is. Puts of one commit have the same revision. If the
-/// store refuses a group, each of its calls is sent alone and gets its own result. Gets and writes of one single key run
-/// in the order in which they began.
+/// A call never waits for a later call, and a lone call is sent unchanged. Puts that share a commit have the same
+/// revision. If the store rejects a group, each call is sent individually and gets its own result. Gets and writes on
+/// the same key run in the order they began.
 ///
-/// `on_get` is called with the result of each linearizable get, for a store whose watches must know of it.
+/// `on_get` receives the result of each linearizable get, for backends whose watches depend on those results.
 ///
-/// It must be called in a Tokio runtime.
+/// This function must be called in a Tokio runtime.
 #[must_use]
 pub fn batched(
     store: Arc<dyn Backend>,
@@ -74,7 +74,7 @@ impl<F: Fn(&Key, &Fetched) + Send + Sync + 'static> Decorator for Batched<F> {
         }
     }
 
-    /// Such calls would overtake those that wait.
+    /// Disables the synchronous fast path, whose calls would overtake queued calls.
     fn at_once(&self) -> Option<&dyn AtOnce> {
         None
     }

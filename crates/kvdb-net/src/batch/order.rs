@@ -1,4 +1,6 @@
-//! The order of calls on one key. Groups are sent side by side, so a call could otherwise overtake an earlier one.
+//! Orders the calls on each key. Groups are sent concurrently, so a call could otherwise overtake an earlier one.
+//!
+//! Each key with pending calls has a FIFO read-write lock. A call may run while it holds that lock, which is its *turn*.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -10,28 +12,28 @@ use tokio::task::unconstrained;
 
 use crate::{Call, locked};
 
-/// A call that its caller runs itself, which saves the way through a task.
+/// A call that its caller polls directly, which avoids a hand-off to another task.
 pub(super) type Inline = Shared<BoxFuture<'static, ()>>;
 
-/// The keys with open calls. No call is polled or dropped while the mutex is held.
+/// The keys with pending calls. No call is polled or dropped while the mutex is held.
 #[derive(Debug, Default)]
 pub(super) struct Order(Mutex<HashMap<Key, OpenCalls>>);
 
 #[derive(Debug, Default)]
 struct OpenCalls {
     count: usize,
-    /// Tokio grants it in the order of the requests.
+    /// Tokio grants this lock in FIFO order.
     lock: Arc<RwLock<()>>,
     inline: Option<WeakShared<BoxFuture<'static, ()>>>,
 }
 
-/// Counts a call until it is dropped.
+/// Keeps a call counted in `OpenCalls::count` until dropped.
 struct Position {
     order: Arc<Order>,
     key: Key,
 }
 
-/// The right of a call to run. Reads share it.
+/// Permission for a call to run. Several reads of a key can hold a turn at the same time.
 pub(super) struct Turn {
     _guard: Either<OwnedRwLockReadGuard<()>, OwnedRwLockWriteGuard<()>>,
     _position: Position,
@@ -46,12 +48,13 @@ impl Order {
             open.count += 1;
             (Arc::clone(&open.lock), open.inline.take())
         };
-        // Its caller may have stopped polling it, and may be the one that waits here.
+        // Finish an earlier inline call in a task. Its caller may have stopped polling it in order to await this call.
         if let Some(inline) = inline.and_then(|inline| inline.upgrade()) {
             tokio::spawn(inline);
         }
         let position = Position { order: Arc::clone(self), key: key.clone() };
-        // A task without budget would not get in line at its first poll.
+        // Without `unconstrained`, a task that has used up its coop budget would not join the lock's queue on the first
+        // poll.
         Box::pin(unconstrained(async move {
             let guard = match call {
                 Call::Read => Either::Left(lock.read_owned().await),
@@ -61,7 +64,7 @@ impl Order {
         }))
     }
 
-    /// Makes sure that a task runs `inline` as soon as there is a second call on its key.
+    /// Ensures that a task drives `inline` as soon as a second call on `key` is pending.
     pub(super) fn keep_running(&self, key: &Key, inline: &Inline) {
         if let Some(open) = locked(&self.0).get_mut(key).filter(|open| open.count == 1) {
             open.inline = inline.downgrade();

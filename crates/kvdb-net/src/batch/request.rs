@@ -14,7 +14,7 @@ pub(super) trait Request: Send + Sync + 'static {
     type Reply: Send;
     const CALL: Call;
 
-    /// Returns the bytes that it adds to a group, or `None` if it is always sent alone.
+    /// Returns how many bytes this request adds to a group, or `None` if it is always sent alone.
     fn bytes(&self) -> Option<usize>;
 
     fn alone(&self, store: &dyn Backend) -> impl Future<Output = Result<Self::Reply>> + Send;
@@ -26,7 +26,8 @@ pub(super) trait Request: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Option<Vec<Self::Reply>>>> + Send;
 }
 
-/// A linearizable get. It never joins a group that was sent already, so it sees all writes that ended before it began.
+/// A linearizable get. It never joins a group that is already in flight, so it sees all writes that finished before it
+/// began.
 impl Request for Key {
     type Reply = Fetched;
     const CALL: Call = Call::Read;
@@ -80,8 +81,8 @@ impl Request for Batch {
     type Reply = Outcome;
     const CALL: Call = Call::Write;
 
-    /// A condition would decide for the whole group. A put that returns the previous entry would make a lost reply
-    /// ambiguous for the whole group on Consul, where a read otherwise settles it.
+    /// Groups only plain puts. A failed condition would abort the whole group. On Consul, a read can normally determine
+    /// the outcome after a lost reply, but a put that returns the previous entry would leave the whole group ambiguous.
     fn bytes(&self) -> Option<usize> {
         match (self.guards.as_slice(), self.ops.as_slice()) {
             ([], [Op::Put { key, value, previous: false, .. }]) => Some(key.len() + value.len()),
@@ -107,8 +108,8 @@ impl Request for Batch {
     }
 }
 
-/// Whether nothing was written, for a reason that may concern only some of the puts. `StorageFull` is not among them:
-/// etcd can apply the write that fills it.
+/// Returns whether the store wrote nothing, for a reason that may apply to only some of the puts. `StorageFull` is
+/// excluded, because etcd can still apply the write that exceeds its quota.
 fn is_refusal(error: &Error) -> bool {
     use ErrorKind::{Contention, Internal, InvalidArgument, LeaseNotFound, PermissionDenied, TooLarge};
     error.retry() != Retry::Ambiguous
