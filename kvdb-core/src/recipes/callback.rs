@@ -100,12 +100,12 @@ impl fmt::Debug for CallbackWatch {
 }
 
 thread_local! {
-    /// Whether this thread is inside of a callback. It is one flag for all watches, so that two callbacks that cancel each
-    /// other do not wait for each other.
+    /// Whether this thread is running a callback. All watches share the flag, so that two callbacks that cancel each
+    /// other's watches do not deadlock.
     static INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Decides between a call and a cancellation. Its lock is held only to change a flag, never during a call.
+/// Synchronizes callback calls with cancellation. The lock is held only to change a flag, never while the callback runs.
 #[derive(Debug, Default)]
 struct Gate {
     state: Mutex<State>,
@@ -172,13 +172,13 @@ where
             break stopped("the callback returned an error").with_source(error);
         }
     };
-    // The watch at the server ends before the last call, so that the callback can start a new one.
+    // Close the watch on the server before the final call, so that the callback can start a new watch.
     drop(watch);
-    // The result of the last call has no receiver.
+    // The result of the final call is ignored.
     call(callback, &gate, Err(last)).await;
 }
 
-/// Calls the callback once. Returns it with its result, or `None` if the watch was cancelled.
+/// Calls the callback once, and hands it back along with its result. Returns `None` if the watch was cancelled.
 async fn call<C>(mut callback: C, gate: &Arc<Gate>, change: Result<KvPair>) -> Option<(C, Result<()>)>
 where
     C: FnMut(Result<KvPair>) -> Result<()> + Send + 'static,

@@ -12,7 +12,7 @@ use crate::{
     Capabilities, Error, ErrorKind, Event, KvPair, Kvdb, Result, Revision, Target, Watch, WatchOptions, WatchStart,
 };
 
-/// The most updates, and the most bytes of keys and values, that a collector keeps.
+/// The limits on how many updates, and how many bytes of keys and values, a collector keeps.
 const MOST_UPDATES: usize = 100_000;
 const MOST_BYTES: usize = 64 << 20;
 
@@ -56,7 +56,7 @@ struct State {
 }
 
 impl State {
-    /// Releases all collected updates for replays.
+    /// Makes all collected updates available for replay.
     fn complete(&mut self) {
         let revisions = self.updates.iter().skip(self.complete).map(|pair| pair.modified_index);
         self.reached = revisions.fold(self.reached, Revision::max);
@@ -189,7 +189,7 @@ async fn collect(mut watch: Watch, is_ordered: bool, state: Arc<Mutex<State>>) {
                 }
                 state.updates.push(pair);
             }
-            // The current state instead of its history. Deletions are missing.
+            // The watch delivered the current state instead of the history, so deletions are missing.
             Ok(Event::Resynced { revision, complete: true }) => {
                 let message = "the store does not keep the updates since the start; start from now on";
                 state.error = Some(Error::new(ErrorKind::Compacted { oldest: revision }, message));

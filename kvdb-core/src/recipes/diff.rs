@@ -29,7 +29,7 @@ use crate::{Error, Handle, KvPair, Result};
 pub struct Diff<'a> {
     left: Sorted<'a>,
     right: Sorted<'a>,
-    /// The directory as the prefix spells it, if only the other store trims that prefix. It must be empty.
+    /// If only one store trims the prefix, lists the untrimmed directory in the other store. That directory must be empty.
     untrimmed: Option<Sorted<'a>>,
     compared: u64,
 }

@@ -16,7 +16,7 @@ pub(super) enum Keys {
     Key(String),
     /// The keys below a directory.
     Tree(String),
-    /// The keys that begin with a text.
+    /// The keys that start with a string.
     TextPrefix(String),
 }
 
@@ -40,8 +40,8 @@ pub(super) struct Follow {
     backoff: Backoff,
 }
 
-/// A watch that is being opened. That happens in a task, so that it survives a dropped `next`. A stored future would block
-/// other watches of the same keys while nobody polls it.
+/// A watch that is being opened in a task, so that opening continues if the `next` future is dropped. Storing the
+/// future instead would block other watches on the same keys whenever it is not being polled.
 struct Opening {
     result: oneshot::Receiver<Result<Watch>>,
     _task: AbortOnDrop,
@@ -60,8 +60,7 @@ impl Follow {
         Self { kv: kv.clone(), keys, watch: None, opening: None, backoff: Backoff::new() }
     }
 
-    /// Returns the next item. Only errors that waiting does not solve are returned. After one, the next call starts a new
-    /// watch.
+    /// Returns the next item, retrying transient errors. After any other error, the next call starts a new watch.
     ///
     /// Cancel safe: if the future is dropped, neither an item nor progress is lost.
     pub(super) async fn next(&mut self) -> Result<Step> {
@@ -81,7 +80,7 @@ impl Follow {
             match watch.next().await {
                 Some(Ok(event)) => return Ok(Step::Event(event)),
                 Some(Err(error)) => self.breaks(error)?,
-                // The stream of a wrapper may end this way. That of a store never does.
+                // Only a wrapper's stream can end without an error. A store's stream never does.
                 None => self.breaks(Error::new(ErrorKind::Unavailable, "the watch has ended"))?,
             }
         }
@@ -96,7 +95,8 @@ impl Follow {
                     pause_until(&self.kv, self.backoff.until()).await;
                 }
                 let mut open = Box::pin(open(self.kv.clone(), self.keys.clone()));
-                // A store in this process replies even if its runtime is idle.
+                // Poll once here, because an in-process store can reply even if its runtime is idle and would not run
+                // the task.
                 if let Some(opened) = unconstrained(open.as_mut()).now_or_never() {
                     return opened;
                 }
@@ -110,7 +110,7 @@ impl Follow {
         opened.unwrap_or_else(|_| Err(Gate::closed_error()))
     }
 
-    /// Schedules a restart of the watch after a pause. Returns the error if waiting does not solve it.
+    /// Schedules a restart of the watch after a backoff. Returns the error unless it is transient.
     fn breaks(&mut self, error: Error) -> Result<()> {
         self.watch = None;
         self.backoff.next();
@@ -118,7 +118,7 @@ impl Follow {
     }
 }
 
-/// Sleeps even if the handle's runtime is idle or has ended, and if the caller's runtime has no timers.
+/// Sleeps until `end`. This works even if the handle's runtime is idle or has ended, or the caller's runtime has no timers.
 async fn pause_until(kv: &Handle, end: Instant) {
     let engine = kv.engine();
     let left = end.saturating_duration_since(Instant::now());
@@ -130,7 +130,7 @@ async fn pause_until(kv: &Handle, end: Instant) {
 }
 
 async fn open(kv: Handle, keys: Keys) -> Result<Watch> {
-    // After a gap the watch restarts, too: the current state replaces the missing changes.
+    // Fail on a gap so that the watch restarts, and the current state replaces the missing changes.
     let options = WatchOptions { start: WatchStart::Current, on_gap: Some(OnGap::Fail), ..WatchOptions::default() };
     kv.watch_opts(keys.target(), options).await
 }

@@ -1,4 +1,4 @@
-//! The past changes of a key, read by a watch. It writes nothing.
+//! Reads a key's past changes through a watch, without writing anything.
 
 use crate::{Capabilities, Error, ErrorKind, Event, Handle, Kvdb, KvdbExt, ListOptions, Result, Revision, Target};
 
@@ -56,7 +56,7 @@ pub async fn history(kv: &Handle, key: &str) -> Result<History> {
     Ok(History { events: first.map(Event::Put).into_iter().chain(events).collect(), compacted })
 }
 
-/// The changes of a key after one revision and up to another.
+/// Returns the changes to `key` after the revision `after`, up to and including `until`.
 async fn changes(kv: &Handle, key: &str, after: Revision, until: Revision) -> Result<Vec<Event>> {
     let mut events = Vec::new();
     if after >= until {

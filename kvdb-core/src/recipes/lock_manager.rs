@@ -1,14 +1,14 @@
-//! Locks with a common root and a common value (contract 13.10).
+//! Locks that share a root directory and a value (contract 13.10).
 //!
-//! Keys: those of the lock `<root>/<name>`, `<domain>/_kvdb/lock/<root>/<name>/_kvdb/<unique id>`. Each holder and waiter
-//! has one. It contains the value of its manager. All locks of a handle with the same TTL share one lease. After a loss, the
-//! next lock gets a new one.
+//! Keys: each holder and waiter has a key in the lock `<root>/<name>`, that is,
+//! `<domain>/_kvdb/lock/<root>/<name>/_kvdb/<unique id>`. The key holds the manager's value. A handle's locks share one
+//! lease per TTL. If that lease is lost, the next lock gets a new one.
 //!
-//! Timing: that of a lock. After a crash of its holder it becomes free within the TTL plus the slack and lock delay of the store.
+//! Timing: if a holder crashes, its lock is released within the TTL plus the store's slack and lock delay.
 //!
-//! Loss: [`LockLoss`] reports it before anything is cleaned up: when the store reports it, when one TTL has passed since the
-//! last successful keep-alive was sent, and on `unlock` or drop before the key is deleted. If the handle is closed, it is
-//! reported while the lease ends.
+//! Loss: [`LockLoss`] is notified before any cleanup. A lock is lost when the store reports it, or one TTL after the
+//! last successful keep-alive was sent. On `unlock` or drop, the notification comes before the key is deleted. If the
+//! handle is closed, it comes while the lease is being revoked.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -88,7 +88,7 @@ impl LockManager {
 #[derive(Debug, Default)]
 struct Claims(Mutex<HashMap<String, Weak<Claim>>>);
 
-/// A lock object holds a name, or waits for it, while its claim exists. The claim has the lock once it is held.
+/// Exists while a `ManagedLock` is holding or waiting for a name. It refers to the guard once the lock has been acquired.
 #[derive(Debug, Default)]
 struct Claim(OnceLock<Weak<LockGuard>>);
 
@@ -172,7 +172,7 @@ impl ManagedLock {
         loop {
             match self.kv.lock_opts(&self.name, self.options.clone()).await {
                 Ok(lock) => return Ok(self.hold(lock, claim)),
-                // The lease expired during the wait. With a new one, the lock waits again as the last one.
+                // The lease expired during the wait. Retry with a new lease, at the back of the queue.
                 Err(error) if *error.kind() == ErrorKind::LockLost && error.retry() == Retry::Safe => {}
                 Err(error) => return Err(error),
             }
@@ -188,7 +188,7 @@ impl ManagedLock {
             sender.send_replace(true);
         });
         let loss = LockLoss { is_lost: receiver, lock: Arc::downgrade(&lock) };
-        // An earlier lock of this object is lost by now.
+        // Any guard that this replaces has already lost its lock.
         drop(self.held.lock().replace(Held { lock, is_lost, task: task.abort_handle(), _claim: claim }));
         loss
     }

@@ -1,8 +1,8 @@
 //! Group membership (contract 13.10).
 //!
-//! Keys: each member has the key `<group>/<id>` with its data as the value, held by a [`super::PersistentLease`]. Timing
-//! and loss are those of a persistent lease. After a crash, a member leaves the group within its TTL (10 s by default) plus
-//! the slack of the store. After an interruption it comes back by itself.
+//! Each member has the key `<group>/<id>`, whose value is the member's data. A [`super::PersistentLease`] keeps the key
+//! alive and determines the timing and loss behaviour. A crashed member leaves the group within its TTL (10 s by
+//! default) plus the store's slack. After an interruption, a member rejoins automatically.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -125,7 +125,7 @@ impl Membership {
     }
 }
 
-/// Returns the member with this key. Keys further down are not members, nor is the folder key that Consul's UI creates.
+/// Converts a pair into a member. Returns `None` for nested keys, and for the folder key that Consul's UI creates.
 fn record(pair: &KvPair, directory: usize) -> Option<MemberRecord> {
     let id = pair.key.get(directory..)?;
     let member = || MemberRecord { id: id.to_owned(), data: pair.value.clone(), since: pair.created_index };

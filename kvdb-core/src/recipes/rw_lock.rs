@@ -1,14 +1,14 @@
 //! A reader-writer lock (contract 13.14).
 //!
-//! Keys: those of the lock with the same name, `<domain>/_kvdb/lock/<name>/_kvdb/<unique id>`. Each reader and writer has
-//! one while it holds the lock or waits for it, attached to the lease of its handle. A writer takes the plain lock, so
-//! [`crate::KvdbExt::lock`] with the same name waits in the same queue. It always uses the layout of kvdb, independent of
-//! the option `lock_layout`.
+//! Keys: an `RwLock` uses the keys of the lock with the same name, `<domain>/_kvdb/lock/<name>/_kvdb/<unique id>`. Each
+//! holder and waiter has one key, attached to its handle's lease. A writer acquires the plain lock, so
+//! [`crate::KvdbExt::lock`] with the same name waits in the same queue. An `RwLock` always uses kvdb's layout,
+//! regardless of the `lock_layout` option.
 //!
-//! Timing: taking a free one costs the same as a free lock. A waiter watches one key and sends nothing meanwhile: a reader
-//! watches the last writer before it, a writer the last waiter before it. When that one leaves, it reads the queue again,
-//! unless nobody else was before it. If a holder crashes, its lock is released within the TTL plus the slack and lock delay of the
-//! store.
+//! Timing: without contention, it costs the same as a plain lock. A waiter watches one blocker and sends no requests
+//! while it waits. A reader's blocker is the nearest writer ahead of it, and a writer's is its predecessor. When the
+//! blocker leaves, the waiter reads the queue again, unless only the blocker was ahead of it. If a holder crashes, its
+//! lock is released within the TTL plus the store's slack and lock delay.
 //!
 //! Loss: as for any lock. [`crate::LockGuard::lost`] reports it, and writes with the fence of a lost lock are refused.
 

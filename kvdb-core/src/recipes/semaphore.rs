@@ -1,12 +1,12 @@
 //! A semaphore: a lock with a limited number of holders (contract 13.15).
 //!
-//! Keys: those of the lock with the same name, `<domain>/_kvdb/lock/<name>/_kvdb/<unique id>`. Each holder and waiter has
-//! one, attached to the lease of its handle. It contains the number of permits. The first ones in the queue are the holders,
-//! as many as there are permits.
+//! Keys: a semaphore uses the keys of the lock with the same name, `<domain>/_kvdb/lock/<name>/_kvdb/<unique id>`. Each
+//! holder and waiter has one key, which records the number of permits and is attached to its handle's lease. With N
+//! permits, the first N entries in the queue are the holders.
 //!
-//! Timing: taking a free permit costs the same as a free lock. A waiter watches the queue and counts how many before it
-//! leave. It sends nothing meanwhile, but the store sends every arrival and departure to every waiter. After a crash of a
-//! holder, its permit is free within the TTL plus the slack and lock delay of the store.
+//! Timing: without contention, a permit costs the same as a plain lock. A waiter watches the queue and counts the
+//! earlier entries that leave. It sends no requests while it waits, but the store sends every arrival and departure to
+//! every waiter. If a holder crashes, its permit is released within the TTL plus the store's slack and lock delay.
 //!
 //! Loss: as for any lock. [`crate::LockGuard::lost`] reports it, and writes with the fence of a lost permit are refused.
 

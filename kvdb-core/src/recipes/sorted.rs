@@ -1,4 +1,4 @@
-//! Lists that continue after an interruption, and the comparison of two of them.
+//! Sorted listings that resume after an interruption, and a merge of two such listings.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -7,7 +7,7 @@ use std::ops::Bound;
 use crate::engine::for_recipes::directory;
 use crate::{ErrorKind, KvPair, Kvdb, ListOptions, Pages, Result, Retry, Revision, Target, key_text};
 
-/// The keys below a directory in order, page by page. So the memory is limited for any number of keys.
+/// Lists the keys below a directory in order, one page at a time, so memory use is bounded.
 pub(super) struct Sorted<'a> {
     kv: &'a dyn Kvdb,
     /// The bounds of the directory. `None` is the end of the domain.
@@ -15,7 +15,7 @@ pub(super) struct Sorted<'a> {
     end: Option<String>,
     /// The last key that was returned. A new list starts after it.
     after: Option<String>,
-    /// The revision to read at. `None`: each new list shows the state at its start.
+    /// The revision to read at. If `None`, each restarted list reads the latest state.
     at: Option<Revision>,
     keys_only: bool,
     pages: Option<Pages>,
@@ -31,7 +31,7 @@ impl<'a> Sorted<'a> {
         let start = stored_directory(kv, prefix);
         // In byte order, `0` follows `/`.
         let end = start.strip_suffix('/').map(|name| format!("{name}0"));
-        // `after` can be a key of another store, which has another name for the directory.
+        // `after` may come from another store that names the directory differently, so it can be out of range.
         let after = after.filter(|after| key_text::order(after, &start).is_ge());
         let ended = after.as_ref().is_some_and(|after| !after.starts_with(&start));
         let queue = VecDeque::new();
@@ -43,7 +43,7 @@ impl<'a> Sorted<'a> {
         Self { keys_only, ..self }
     }
 
-    /// Returns the revision that the list shows, after something was read.
+    /// Returns the revision of the listing. Unless `at` is set, it is only known after the first read.
     pub(super) fn revision(&self) -> Revision {
         self.at.unwrap_or(self.revision)
     }
@@ -76,8 +76,8 @@ impl<'a> Sorted<'a> {
         Ok(self.take())
     }
 
-    /// Reads a page. Some stores end a list after a while, and a connection may break. Then a new list continues after the
-    /// last key, as long as each list returns at least a page.
+    /// Reads a page. Some stores end a list after a while, and a connection may break. In either case, a new list
+    /// resumes after the last key, provided that the failed list returned at least one page.
     async fn read(&mut self) -> Result<()> {
         let begun = self.pages.is_some();
         match self.page().await {
@@ -86,7 +86,7 @@ impl<'a> Sorted<'a> {
         }
     }
 
-    /// Returns the range of a new list.
+    /// Returns the range of keys that remain to be listed.
     fn rest(&self) -> Target<'_> {
         let end = self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         match (&self.after, self.start.as_str()) {
@@ -117,7 +117,7 @@ impl<'a> Sorted<'a> {
                 self.pages.insert(self.kv.list_opts(self.rest(), options).await?)
             }
         };
-        // A list ends after an error, although keys remain. The next read must start a new one.
+        // An error ends the list even if keys remain, so the next read must start a new list.
         match pages.next().await.transpose().inspect_err(|_| self.pages = None)? {
             Some(page) => {
                 self.revision = page.revision;
@@ -130,7 +130,7 @@ impl<'a> Sorted<'a> {
     }
 }
 
-/// Returns the text with which the keys of a directory begin in the lists of this handle.
+/// Returns the prefix that a directory's keys have when this handle lists them.
 pub(super) fn stored_directory(kv: &dyn Kvdb, prefix: &str) -> String {
     directory(&kv.info().stored_name(prefix)).into_owned()
 }
@@ -139,7 +139,7 @@ fn may_go_on(kind: &ErrorKind, retry: Retry) -> bool {
     retry == Retry::Safe || matches!(kind, ErrorKind::Compacted { .. } | ErrorKind::Timeout)
 }
 
-/// A key of one or both of two sorted lists.
+/// One step in merging two sorted lists: a key that is in either list or in both.
 #[derive(Debug)]
 pub(super) enum Side {
     Left(KvPair),
@@ -147,7 +147,7 @@ pub(super) enum Side {
     Both(KvPair, KvPair),
 }
 
-/// Returns the next key of two lists.
+/// Removes and returns the smallest remaining key of the two lists.
 pub(super) async fn next(left: &mut Sorted<'_>, right: &mut Sorted<'_>) -> Result<Option<Side>> {
     let order = match (left.peek().await?, right.peek().await?) {
         (Some(left), Some(right)) => key_text::order(&left.key, &right.key),

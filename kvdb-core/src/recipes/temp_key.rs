@@ -1,14 +1,14 @@
 //! A key that shows that its owner is alive (contract 13.3).
 //!
-//! Keys: the named one with the value `1`, held by a [`super::PersistentLease`] with a TTL of 10 s, or the nearest one that
-//! the store grants. Timing and loss are those of a persistent lease.
+//! The key has the value `1`. A [`super::PersistentLease`] keeps it alive and determines the timing and loss behaviour.
+//! The TTL is 10 s, or the nearest TTL that the store grants.
 
 use std::time::Duration;
 
 use super::{PersistentLease, PersistentLeaseOptions, PersistentState};
 use crate::{Handle, Kvdb, Result};
 
-/// The value and TTL of hmetcd.
+/// The value and TTL match those that hmetcd uses.
 const VALUE: &str = "1";
 const TTL: Duration = Duration::from_secs(10);
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use crate::engine::for_recipes::directory;
 use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, KvdbExt, Result, txn};
 
-/// The most keys in one of several transactions. Small steps show progress, and an interruption loses little work.
+/// The maximum number of keys per transaction when a transfer is split. Small parts show progress, and an interruption
+/// loses little work.
 const PART: usize = 1_000;
 
 /// Copies or moves a key or a directory within a store.
@@ -159,7 +160,7 @@ impl Transfer {
         if !continues {
             match (self.apply(&pairs, step).await, old.first()) {
                 (Err(error), _) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => {}
-                // A small transaction leaves no part behind, so the key is not from an earlier run.
+                // A transfer this small is atomic, so the existing key cannot be left over from an interrupted run.
                 (Err(error), Some(pair)) if *error.kind() == ErrorKind::Modified => return Err(self.exists(pair)),
                 (applied, _) => return applied.map(|()| done(true)),
             }
@@ -179,8 +180,8 @@ impl Transfer {
         Error::new(ErrorKind::AlreadyExists, "this run wrote nothing").with_key(self.target(pair))
     }
 
-    /// Reads the keys, and checks all that can be checked before a write. The keys that have a copy come first, and their
-    /// number is returned.
+    /// Reads the source keys and runs every check that is possible before writing. Returns the pairs, with those that
+    /// have already been copied first, and the number of such pairs.
     async fn read(&self) -> Result<(Vec<KvPair>, usize)> {
         let (kv, from, to) = (&self.kv, &self.from, &self.to);
         if from == to || (self.is_tree && (from.starts_with(to) || to.starts_with(from))) {
@@ -190,7 +191,7 @@ impl Transfer {
         if pairs.is_empty() {
             return Err(Error::new(ErrorKind::NotFound, "there is nothing to copy").with_key(from));
         }
-        // The value is there if the key can count as a copy.
+        // Keep a target key's value only if the key could be a copy from an earlier run.
         let as_copy = |pair: KvPair| (pair.key, (self.resumes && pair.lease.is_none()).then_some(pair.value));
         let mut taken: HashMap<_, _> = match (self.overwrites, self.is_tree) {
             (true, _) => HashMap::new(),
@@ -245,14 +246,14 @@ impl Transfer {
         Err(Error::new(ErrorKind::Modified, "somebody wrote one of the keys meanwhile").with_key(&self.from))
     }
 
-    /// Halves the size of a transaction until the store takes it. `TooLarge` means that nothing was written.
+    /// Applies `step` in several transactions, halving their size on `TooLarge`, which guarantees that nothing was written.
     async fn in_parts(&self, mut rest: &[KvPair], all: usize, step: Step) -> Result<()> {
         let mut size = (self.kv.limits().batch_ops / 3).clamp(1, PART);
         while !rest.is_empty() {
             let (keys, done) = (all as u64, (all - rest.len()) as u64);
             let (copied, deleted) = if step == Step::Copy { (done, 0) } else { (keys, done) };
             (self.on_progress.0)(&TransferProgress { keys, copied, deleted });
-            // The caller can cancel here, also if the store never waits.
+            // Yield so that the caller can cancel, even if the store's calls always complete immediately.
             tokio::task::yield_now().await;
             let (part, later) = rest.split_at(size.min(rest.len()));
             match self.apply(part, step).await {

@@ -1,6 +1,7 @@
-//! The value of a key, decoded, now and after each change.
+//! Watches a key's decoded value.
 //!
-//! Keys: none of its own. Timing: one watch that delivers the current state first, and again after every interruption.
+//! It writes no keys. One watch delivers the current state at startup and after every interruption, followed by the
+//! changes.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -18,9 +19,10 @@ use crate::{Bytes, ErrorKind, Event, Handle, KvPair, KvdbExt, Operation, Result,
 #[must_use = "the watch must be read with `next`"]
 pub struct ValueWatch<T> {
     follow: Follow,
-    /// The current state, while it is received.
+    /// Buffers the key's current state until `Synced` arrives. The inner `None` means that the key is absent.
     current: Option<Option<KvPair>>,
-    /// The value that was returned last: after a restore, its revision can have another one. The inner `None` is an absent key.
+    /// The last revision and value returned. Both are compared, because after a restore the same revision can have a
+    /// different value. The inner `None` means that the key is absent.
     last: Option<Option<(Revision, Bytes)>>,
     decodes: PhantomData<fn() -> T>,
 }
@@ -149,7 +151,7 @@ impl Handle {
         Ok(self.keep_up_to_date(key, values, first, unusable, absent))
     }
 
-    /// Watches a key. Fails if the store is out of reach, where the watch alone would wait.
+    /// Reads the key, then watches it. The read fails if the store is unreachable, whereas the watch alone would wait.
     async fn values_now<T: DeserializeOwned>(&self, key: &str) -> Result<ValueWatch<T>> {
         self.get(key).await?;
         Ok(self.watch_value(key))
@@ -187,11 +189,11 @@ impl Handle {
                         latest.send_replace(value.unwrap_or_else(&absent));
                     }
                     Err(error) if error == ErrorKind::Closed => return,
-                    // The watch goes on after a pause. The same reason is logged once.
+                    // The watch restarts after a backoff. A repeated error is logged only once.
                     Err(error) => {
                         unusable = unusable.or_else(|| monitor.report("", Report::UnusableValue));
                         if error != ErrorKind::Serialization {
-                            // So the end of a refusal shows, also if the value has not changed.
+                            // Forget the last value, so that recovery is noticed even if the value has not changed.
                             values.last = None;
                         }
                         let text = error.to_string();

@@ -1,7 +1,7 @@
 //! Waits until a key meets a condition (contract 13.9).
 //!
-//! Keys: none of its own. Timing: one watch that delivers the current state first, and again after every interruption. So
-//! the wait survives a lost connection. It ends only because of data from the store.
+//! It writes no keys. One watch delivers the current state at startup and after every interruption, so the wait
+//! survives a lost connection. Only data from the store can satisfy the condition.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A candidate. Its task takes the lock of the election, reports when it leads, and takes the lock again after a loss.
+//! A candidate in an election. Its task acquires the election's lock, reports when it leads, and campaigns again after
+//! a loss.
 
 use std::fmt;
 use std::pin::Pin;
@@ -14,8 +15,8 @@ use crate::recipes::follow::is_temporary;
 use crate::types::{AbortOnDrop, Cancellation, Mutex};
 use crate::{Error, ErrorKind, Fence, Handle, Kvdb, LockGuard, LockOptions, Operation, Result, Revision};
 
-/// The most events between two waits: `Candidate`, `Leader`, `Lost`, and an error. The candidate waits for the lock again
-/// only after all of them were read.
+/// The maximum number of events in one round: `Candidate`, `Leader`, `Lost` and an error. The task starts the next
+/// round only after all of them have been read.
 const EVENTS: usize = 4;
 
 /// A change in a candidate's state. See [`Campaign`] for an example.
@@ -70,7 +71,7 @@ pub enum ElectionEvent {
 /// The campaign keeps running while the store is unreachable. It ends when you resign or drop it.
 #[must_use = "the candidate resigns when this is dropped"]
 pub struct Campaign {
-    /// An abort drops the lock call or the guard. Both leave the queue in the background.
+    /// Aborting the task drops its pending lock call or its guard, either of which leaves the lock queue in the background.
     _task: AbortOnDrop,
     kv: Handle,
     common: Arc<Common>,
@@ -89,9 +90,9 @@ pub struct Campaign {
 #[derive(Debug, Default)]
 struct Common {
     leads: Mutex<Option<Arc<LockGuard>>>,
-    /// A lost lock that keeps the next leader out while the app stops its work.
+    /// A lock that has been lost, but still blocks the next leader while the app stops its work.
     lost: Mutex<Option<Arc<LockGuard>>>,
-    /// The error of the last resignation.
+    /// The error, if any, from leaving the election after a resignation.
     left: Mutex<Option<Error>>,
 }
 
@@ -161,7 +162,8 @@ impl Campaign {
     /// If you drop the future, the candidate stays in the election, and the next call returns the fence.
     pub async fn elected(&mut self) -> Result<Fence> {
         loop {
-            // Also if the lease seems to have expired: if it has, `Lost` is the next event. A late renewal sends none.
+            // Return the fence even if the lease seems to have expired. If it really has, the next event is `Lost`. If
+            // it is renewed late, no event follows, so waiting for one would hang.
             if let Some(lock) = self.common.leads.lock().as_ref().filter(|_| self.is_elected) {
                 return Ok(lock.fence());
             }
@@ -250,7 +252,7 @@ impl fmt::Debug for Campaign {
     }
 }
 
-/// The data of the task.
+/// The state of the campaign's background task.
 struct Candidate {
     common: Arc<Common>,
     kv: Handle,
@@ -263,7 +265,7 @@ impl Candidate {
     async fn run(self) {
         let resigned = self.options.cancellation.clone();
         loop {
-            // An app that has not read the loss yet must not lead again without noticing.
+            // Wait until the app has read all events, so that the app cannot lead again without noticing the loss.
             let mut places = tokio::select! {
                 biased;
                 () = resigned.cancelled() => return,
@@ -309,7 +311,7 @@ impl Candidate {
         }
     }
 
-    /// Waits until it leads. Retries after temporary failures.
+    /// Waits until this candidate holds the lock, retrying after transient failures.
     async fn lead(&self) -> Result<LockGuard> {
         let mut backoff = Backoff::new();
         loop {

@@ -1,17 +1,18 @@
 //! Leader election (contract 13.13).
 //!
-//! Keys: those of the lock with the same name, `<domain>/_kvdb/lock/<name>/_kvdb/<unique id>`. Each candidate has one,
-//! attached to the lease of its handle. It contains the candidate's id and value. The leader is the candidate whose key was
-//! created first. So one key elects the leader, shows it and fences its writes: on every store, the record of a leader
-//! exists exactly as long as it leads.
+//! Keys: an election uses the keys of the lock with the same name, `<domain>/_kvdb/lock/<name>/_kvdb/<unique id>`. Each
+//! candidate has one key, which holds its id and value and is attached to its handle's lease. The candidate with the
+//! oldest key is the leader. The same key elects the leader, announces it and fences its writes, so on every store a
+//! leader's record exists exactly as long as it leads.
 //!
-//! Timing: each candidate watches only the one before it, and sends nothing meanwhile. If a leader resigns or is dropped,
-//! the next one leads at once. If it crashes, the next one leads within the TTL (16 s unless set) plus the slack and lock delay of the
-//! store. A leader considers itself lost when the store reports it, or when one TTL has passed since it sent its last
-//! successful keep-alive. That is before the next one can lead.
+//! Timing: each candidate watches only its predecessor, and sends no requests while it waits. If the leader resigns or
+//! is dropped, the next candidate takes over immediately. If the leader crashes, the takeover happens within the TTL
+//! (16 s by default) plus the store's slack and lock delay. A leader considers its leadership lost when the store
+//! reports the loss, or one TTL after it sent its last successful keep-alive. That is before the next candidate can
+//! take over.
 //!
-//! Loss: the campaign returns `Lost`. After it was read, the candidate enters the queue again, as the last one. A process
-//! that was suspended notices the loss late. So use the fence for everything that only the leader may write.
+//! Loss: the campaign yields `Lost`. Once the app has read that event, the candidate rejoins at the back of the queue.
+//! A suspended process notices the loss late, so every write that only the leader may make needs the fence.
 
 use std::fmt;
 use std::pin::Pin;
@@ -76,7 +77,7 @@ pub use term::Term;
 pub struct Election {
     kv: Handle,
     name: String,
-    /// What `id` and `ttl` have set.
+    /// The options set by `Election::id` and `Election::ttl`.
     defaults: ElectionOptions,
     address: String,
     drain: Duration,
@@ -133,7 +134,7 @@ impl ElectionOptions {
             timeout: self.timeout,
             value,
             wait: Some(Duration::MAX),
-            // There is no limit to how long one leads.
+            // A leader may hold the lock indefinitely.
             hold: Some(Duration::ZERO),
             purpose: crate::types::LockPurpose::Election,
             ..LockOptions::default()
@@ -225,7 +226,8 @@ impl Election {
         self.repeat_after_losses(value.into_value(), options, work).await
     }
 
-    /// Runs `work` in one term after another, until it ends in time with a result other than `LockLost`.
+    /// Runs `work` once per term, until it finishes while this process is still the leader, with a result other than
+    /// `LockLost`.
     async fn repeat_after_losses<T, W: IntoFuture<Output = Result<T>>>(
         &self,
         value: Bytes,
@@ -239,7 +241,7 @@ impl Election {
             let Some(lock) = campaign.lock() else { continue };
             let done = tokio::select! {
                 biased;
-                // After it was elected, the next event is the loss, or the error that ended the campaign.
+                // Once the candidate is elected, the next event is either `Lost` or the error that ended the campaign.
                 lost = campaign.next() => {
                     lost.transpose()?;
                     continue;
@@ -247,14 +249,14 @@ impl Election {
                 done = lock.while_held(work(fence).into_future().instrument(self.span())) => done,
             };
             let Ok(done) = done else { continue };
-            // Work that blocks the runtime also blocks the task that reports the loss.
+            // Check leadership directly, because work that blocks the runtime also blocks the task that reports a loss.
             let is_late = done.is_ok() && !campaign.is_leader();
             // If the store does not reply, the candidate's key is removed in the background.
             let _ = campaign.resign().await;
             if !is_late && !done.as_ref().is_err_and(|error| *error == ErrorKind::LockLost) {
                 return done;
             }
-            // Another lock of `work` may be the lost one.
+            // Back off, because the `LockLost` error may come from another lock that `work` uses.
             backoff.pause().await;
         }
     }

@@ -1,4 +1,4 @@
-//! A leader that keeps running (contract 13.32).
+//! Implements `Election::run_until`, which keeps campaigning for as long as a service runs (contract 13.32).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,28 +4,29 @@ use std::collections::BTreeMap;
 
 use crate::{Bytes, Key, KvPair, Limits, TxnOp};
 
-/// The most writes of one commit, fewer if the store takes less. After a crash, at most this many are repeated.
+/// The maximum number of writes in a commit, unless the store's limit is lower. After a crash, at most this many are
+/// repeated.
 const OPS: usize = 500;
-/// The most bytes of a commit with several changes.
+/// The maximum size in bytes of a commit with several changes.
 const BYTES: usize = 1 << 20;
-/// The most bytes that a position gains during a run, without its key.
+/// How many bytes a position can grow by during a run, excluding the last copied key.
 const POSITION: usize = 256;
 
-/// The room of one commit, without its conditions and the position.
+/// The capacity that a commit has for changes, after subtracting its conditions and the position.
 #[derive(Clone, Debug)]
 pub(super) struct Room {
     ops: usize,
-    /// The most bytes of a commit with several changes.
+    /// The maximum size in bytes of a commit with several changes.
     bytes: usize,
-    /// The most bytes of a commit with one change.
+    /// The maximum size in bytes of a commit with one change.
     most: usize,
     /// The bytes that the domain adds to a key.
     domain: usize,
 }
 
 impl Room {
-    /// Computes the room for a store with these limits. `guards` are the keys of the conditions, `note` is the key of the
-    /// position, and `position` is its size at the start of a copy.
+    /// Computes the capacity for a store with these limits. `guards` are the keys in the commit's conditions, `note` is
+    /// the position's key, and `position` is the position's size at the start of a copy.
     pub(super) fn new(limits: &Limits, domain: &str, guards: [&Key; 2], note: &Key, position: usize) -> Self {
         let taken = guards.iter().map(|key| key.len()).sum::<usize>() + note.len() + position + POSITION;
         let most = limits.batch_bytes.saturating_sub(taken);
@@ -43,12 +44,11 @@ impl Room {
 pub(super) struct Batch {
     changes: BTreeMap<String, Option<Bytes>>,
     bytes: usize,
-    /// The longest key. The position may contain it as JSON, with up to six characters for a control character.
+    /// The length of the longest key. The position may store that key as JSON, where a control character takes six bytes.
     longest: usize,
 }
 
 impl Batch {
-    /// Makes a batch with one change.
     pub(super) fn of(key: String, value: Option<Bytes>, room: &Room) -> Self {
         let mut batch = Self::default();
         batch.set(key, value, room);
@@ -59,13 +59,13 @@ impl Batch {
         self.changes.is_empty()
     }
 
-    /// Returns whether one commit has room for it.
+    /// Returns whether the batch fits in one commit.
     pub(super) fn fits(&self, room: &Room) -> bool {
         let most = if self.changes.len() == 1 { room.most } else { room.bytes };
         self.changes.len() <= room.ops && self.bytes + 6 * self.longest <= most
     }
 
-    /// Adds a change. It replaces an earlier one of the same key.
+    /// Adds a change, replacing any earlier change to the same key.
     pub(super) fn set(&mut self, key: String, value: Option<Bytes>, room: &Room) {
         self.bytes += room.bytes_of(&key, value.as_ref());
         self.longest = self.longest.max(key.len());
@@ -74,7 +74,8 @@ impl Batch {
         }
     }
 
-    /// Adds the later changes of `more` if one commit has room for all. Otherwise returns `more`.
+    /// Adds the newer changes in `more` if this batch is empty or both fit in one commit. Otherwise, returns `more` as
+    /// the error.
     pub(super) fn merge(&mut self, more: Self, room: &Room) -> Result<(), Self> {
         let together =
             Self { changes: BTreeMap::new(), bytes: self.bytes + more.bytes, longest: self.longest.max(more.longest) };
@@ -87,7 +88,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Splits it into parts that fit, in key order. A change that never fits becomes a part of its own.
+    /// Splits the batch, in key order, into parts that each fit in a commit. An oversized change gets its own part.
     pub(super) fn parts(self, room: &Room) -> Vec<Self> {
         if self.fits(room) {
             return vec![self];
@@ -132,7 +133,7 @@ impl Batch {
     }
 }
 
-/// Returns whether the target has what a mirror would write for the source's pair. Copies of leased keys are permanent.
+/// Returns whether `target` is an up-to-date copy of `source`. A copy never has a lease, even if its source does.
 pub(super) fn is_same(source: &KvPair, target: &KvPair) -> bool {
     source.value == target.value && target.lease.is_none()
 }

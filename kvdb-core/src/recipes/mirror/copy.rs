@@ -12,7 +12,7 @@ use super::{MirrorPreview, MirrorReason, MirrorStage};
 use crate::recipes::sorted::{Side, Sorted, next};
 use crate::{Kvdb, Result, Revision, Snapshot};
 
-/// After this many equal keys the position is written, although there is nothing to copy.
+/// After this many unchanged keys, the position is saved even if there is nothing to copy.
 const SAME: u64 = 5_000;
 
 pub(super) struct Comparison<'a> {
@@ -21,13 +21,13 @@ pub(super) struct Comparison<'a> {
     pub(super) begun: Option<Position>,
     /// The revision of the stored position, unless the source is already known to have lost data since then.
     pub(super) intact_at: Option<Revision>,
-    /// Why the comparison may only create keys.
+    /// If set, the comparison may only create keys, and this is the reason.
     pub(super) refusal: Option<&'a Refusal>,
 }
 
 impl Run {
-    /// Makes the target equal to the source at one revision. Returns the position from which the changes of the source must be
-    /// followed, and the copied snapshot if the source has no history.
+    /// Makes the target equal to the source at one revision. Returns the position from which to follow the source,
+    /// along with the copied snapshot if the source has no history.
     pub(super) async fn copy(
         &mut self,
         target: &mut Target,
@@ -55,7 +55,7 @@ impl Run {
             self.check_source(revision).await?;
         }
         if let Some(refusal) = refusal {
-            // This must read the state that will be copied, and not a later one.
+            // Preview the same state that will be copied, not a later one.
             let preview = match &snapshot {
                 Some(snapshot) => MirrorPreview::new(&self.route, snapshot, None, self.leased.skips),
                 None => MirrorPreview::new(&self.route, &from, Some(source.revision()), self.leased.skips),
@@ -83,7 +83,7 @@ impl Run {
             Some(begun) => begun,
             None => {
                 let position = self.route.begin(self.progress.revision);
-                // From now on, a restart continues this copy instead of anything older.
+                // Save the position first, so that a restart resumes this copy rather than an older position.
                 self.write(target, &Batch::default(), &position).await?;
                 self.is_whole = true;
                 position
@@ -92,7 +92,7 @@ impl Run {
         self.pending_comparison = None;
         let (mut batch, mut same) = (Batch::default(), 0);
         loop {
-            // A failure of the source is handled differently from one of the target.
+            // Read the source separately, because its errors are handled differently from the target's.
             source.peek().await.map_err(stop_for_source_error)?;
             let Some(side) = next(&mut source, &mut present).await? else { break };
             self.progress.read += u64::from(!matches!(side, Side::Right(_)));
@@ -119,7 +119,7 @@ impl Run {
         Ok((position, snapshot))
     }
 
-    /// Reads the names of the source from its snapshot, or else at this revision.
+    /// Reads the source's key names from `snapshot` if there is one, and otherwise at `revision`.
     pub(super) async fn names(&mut self, snapshot: Option<&Snapshot>, revision: Revision) -> Result<Names> {
         match snapshot {
             Some(snapshot) => Names::read(&self.route, snapshot, None, self.leased.skips).await,

@@ -6,14 +6,14 @@ use super::MirrorReason;
 use super::position::Position;
 use crate::{Error, ErrorKind};
 
-/// The CLI replaces the methods in a mirror's errors with its flags.
+/// The CLI replaces the method names in a mirror's error messages with its own flags.
 pub(super) const COMPARE_ADVICE: &str =
     "check with `preview()` which keys a comparison would delete, then run the mirror once with `compare()`";
 
 #[derive(Debug, Default)]
 pub(super) struct Facts<'a> {
     pub(super) stored: Stored<'a>,
-    /// The proof that the source has lost data since the position, in words.
+    /// A description of the proof that the source has lost data since the position was saved.
     pub(super) loss: Option<String>,
     /// Why the user or the previous pass has asked for a comparison.
     pub(super) pending_comparison: Option<MirrorReason>,
@@ -24,7 +24,7 @@ pub(super) struct Facts<'a> {
     pub(super) is_target_empty: bool,
 }
 
-/// What the target has in the key of the position.
+/// What the target holds under the position's key.
 #[derive(Debug, Default)]
 pub(super) enum Stored<'a> {
     #[default]
@@ -57,7 +57,7 @@ impl Refusal {
         }
     }
 
-    /// `damage` says which keys a comparison would delete or overwrite.
+    /// Builds the error. `damage` describes the keys that a comparison would delete or overwrite.
     pub(super) fn error(&self, damage: &str) -> Error {
         let message = match self {
             Self::Loss(proof) => format!(
@@ -89,7 +89,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision<'_> {
     } else if facts.is_target_empty {
         compare(MirrorReason::Emptied)
     } else if position.copied.is_some() && position.selection.is_none() && facts.target_trims {
-        // Releases up to 0.1.5 may have deleted copies in the part that they have compared.
+        // Start over, because releases up to 0.1.5 may have deleted copies in the key range that they already compared.
         compare(MirrorReason::Resumed)
     } else {
         Decision::Resume(position)

@@ -1,4 +1,5 @@
-//! Follows the changes of the source. Each portion is committed together with its position.
+//! Follows the source's changes. Each portion, a set of complete source transactions, is committed together with its
+//! position.
 
 use std::time::Duration;
 
@@ -12,12 +13,12 @@ use super::target::Target;
 use super::{MirrorReason, MirrorStage, loss};
 use crate::{Capabilities, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions, WatchStart};
 
-/// How often the position is written if the changes are outside of the mirrored directory. It must be more often than stores
-/// delete history, which takes minutes, and rare enough that the writes do not matter.
+/// How often the position is saved while all changes are outside the mirrored directory. This must be shorter than the
+/// time for which stores retain history (minutes), yet long enough that the writes are negligible.
 const KEEP: Duration = Duration::from_secs(10);
 
 impl Run {
-    /// Follows the changes after a position. With `once`, up to the current revision of the source, otherwise forever.
+    /// Applies the source's changes after `position`. With `once`, stops at the source's current revision.
     pub(super) async fn follow(
         &mut self,
         target: &mut Target,
@@ -26,7 +27,8 @@ impl Run {
         lock: &LockGuard,
     ) -> Result<(), Stop> {
         self.progress.revision = position.revision;
-        // All keys were copied as they were in this run. The source may have dropped the history since then.
+        // This run has just copied every key, which is all that `once` needs. The source may have compacted its history
+        // since.
         if self.settings.once && (snapshot.is_some() || self.is_whole) {
             return Ok(());
         }
@@ -40,7 +42,8 @@ impl Run {
         }
         let mut names = self.names(snapshot.as_ref(), position.revision).await.map_err(stop_for_names_error)?;
         self.enter(MirrorStage::Following);
-        // The source's last write may be to a hidden key, which causes no event. A run with `once` must still reach it.
+        // The source's last write may be to a hidden key and cause no event. Progress events let a `once` run reach
+        // that revision.
         let mut options = WatchOptions { progress: true, reports_every_batch: true, ..WatchOptions::default() };
         options.start = snapshot.map_or(WatchStart::After(position.revision), WatchStart::Snapshot);
         let watch = self

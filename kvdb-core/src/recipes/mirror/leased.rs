@@ -1,4 +1,4 @@
-//! The keys of the source that have a lease or a TTL.
+//! Tracks the source keys that have a lease or a TTL.
 
 use std::collections::HashSet;
 
@@ -8,9 +8,9 @@ use crate::recipes::sorted::Side;
 
 #[derive(Debug, Default)]
 pub(super) struct Leased {
-    /// Whether the mirror treats them as missing.
+    /// Whether the mirror treats leased keys as missing.
     pub(super) skips: bool,
-    /// Those that this run has read and that still exist, without the claims of queues.
+    /// The leased keys that this run has read and that still exist, excluding queue claims.
     keys: HashSet<String>,
 }
 
@@ -34,7 +34,7 @@ impl Leased {
         exists && !(is_leased && self.skips)
     }
 
-    /// Removes a skipped key of the source from a comparison.
+    /// Makes a skipped source key look absent in a comparison.
     pub(super) fn filter(&mut self, side: Side) -> Option<Side> {
         match side {
             Side::Left(ours) if !self.admit(&ours, true) => None,

@@ -1,15 +1,21 @@
-//! Keeps a directory of one store equal to that of another one, across crashes and outages of both.
+//! Keeps a directory in one store equal to the same directory in another, across crashes and outages of either store.
 //!
-//! Keys in the target, besides the copied ones (`D` is the domain of the target, `P` the directory):
+//! A *run* holds the lock and makes one or more *passes*. A pass either resumes from the saved position or starts with
+//! a *comparison*, which reads all keys in both stores and writes the differences. It then follows the source's
+//! changes.
 //!
-//! * `D/_kvdb/mirror/P/_kvdb` is the position: which source, and how much of it is in the target. It is written in the
-//!   same commit as the changes that it counts. So a crash at any time loses nothing and repeats nothing.
-//! * The lock `kvdb-mirror/P` is held by the mirror that writes. Its fence, and the last write of the position, guard every
-//!   commit. So two mirrors never write alternately, and one that was suspended writes nothing.
+//! Besides the copies, the mirror keeps these keys in the target (`D` is the target's domain, and `P` the directory):
 //!
-//! Timing: the TTL of the lock is 5 s, or the nearest one that the target grants. After a crash, the next mirror waits that
-//! long. A change is in the target one commit after the watch of the source delivers it. A position without changes is
-//! written at most every 10 s. If a store is out of reach, the mirror retries until there was no progress for a minute.
+//! * `D/_kvdb/mirror/P/_kvdb` holds the *position*, which identifies the source and records how much has been copied.
+//!   It is written in the same commit as the changes that it covers, so a crash neither loses nor repeats changes.
+//! * The active mirror holds the lock `kvdb-mirror/P`. Every commit is conditional on the lock's fence and on the
+//!   position's last write, so two mirrors never interleave their writes, and a mirror that lost the lock while
+//!   suspended writes nothing.
+//!
+//! Timing: the lock's TTL is 5 s, or the nearest TTL that the target grants. After a crash, the next mirror waits that
+//! long. A change reaches the target one commit after the source's watch delivers it. If there are no changes to copy,
+//! the position is written at most every 10 s. If a store is unreachable, the mirror retries until it has made no
+//! progress for a minute.
 
 use std::fmt;
 use std::time::Duration;
@@ -95,7 +101,7 @@ pub struct Mirror {
     on_progress: Option<OnProgress>,
 }
 
-/// The options of a mirror. Each has a method of [`Mirror`] with the same name.
+/// A mirror's options. Each is set by the [`Mirror`] method with the same name.
 #[derive(Debug, Default)]
 struct Settings {
     once: bool,

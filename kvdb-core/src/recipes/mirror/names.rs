@@ -1,7 +1,7 @@
-//! The names that the keys of the source have in a target with `trim_slashes`.
+//! Maps source keys to their names in a target that has `trim_slashes`.
 //!
-//! Trimming changes the order of names, so a merge of two sorted lists does not bring a key together with its copy. It can
-//! also give two keys one name. The mirror therefore reads all names of the source first, and keeps them in memory.
+//! Trimming changes the sort order, so merging the two sorted lists does not pair each key with its copy. It can also
+//! give two keys the same name. The mirror therefore reads all source key names first, and keeps them in memory.
 
 use std::collections::HashMap;
 
@@ -13,16 +13,16 @@ use crate::recipes::sorted::{Side, Sorted};
 use crate::types::Slashes;
 use crate::{Error, KvPair, Kvdb, KvdbExt as _, Result, Revision};
 
-/// If the target does not trim, this is empty and passes everything through.
+/// The name mapping. If the target does not trim, the mapping is empty and leaves all keys unchanged.
 #[derive(Default)]
 pub(super) struct Names {
     trims: bool,
-    /// The trimmed name of the mirrored directory. The copy of its folder key, such as `config/`, gets this name, and so
-    /// lies outside the directory.
+    /// The trimmed name of the mirrored directory. The directory's folder key, such as `config/`, is copied to this
+    /// name, which lies outside the directory.
     folder: String,
-    /// The key of the source for each name in the target.
+    /// Maps each name in the target to its source key.
     sources: HashMap<String, String>,
-    /// The target's pairs for the keys that trimming renames, by the key of the source.
+    /// The existing copies of the keys that trimming renames, indexed by source key.
     copies: HashMap<String, KvPair>,
     has_warned: bool,
 }
@@ -83,7 +83,7 @@ impl Names {
         Ok(())
     }
 
-    /// Returns the key of the source that gets this name by trimming.
+    /// Returns the source key that trimming renames to `name`.
     fn renamed_to(&self, name: &str) -> Option<&String> {
         self.sources.get(name).filter(|key| *key != name)
     }
@@ -93,13 +93,13 @@ impl Names {
         self.sources.contains_key(&self.folder).then_some(&self.folder)
     }
 
-    /// Suppresses the warning of skipped keys.
+    /// Suppresses the warning about skipped keys.
     pub(super) fn silence(&mut self) {
         self.has_warned = true;
     }
 
-    /// Corrects a step of the merge, so that a key of the source comes with its copy. Returns `None` for a key of the
-    /// target that is such a copy, or that the target cannot name.
+    /// Adjusts one step of the merge so that a renamed source key is paired with its copy. Returns `None` for a target
+    /// key that is such a copy, or that the target's handle cannot address.
     pub(super) fn pair_up(&mut self, side: Side) -> Option<Side> {
         let ours = match side {
             side if !self.trims => return Some(side),
@@ -114,7 +114,7 @@ impl Names {
         })
     }
 
-    /// Returns whether a key of the target must be left alone, because a write to it would change another key.
+    /// Returns whether a target key must be skipped, because trimming would redirect a write to another key.
     fn skips(&mut self, key: &str) -> bool {
         let is_skipped = Slashes::Trim.name(key) != key;
         if is_skipped && !self.has_warned {
@@ -129,13 +129,13 @@ impl Names {
         is_skipped
     }
 
-    /// Translates changes of the source to the names of the target. Returns `None` if a new key could overwrite the copy of
-    /// another key, or a key outside the directory. Only a comparison can decide that.
+    /// Rewrites source changes to use the target's names. Returns `None` if a new key could overwrite another key's
+    /// copy or a key outside the directory. Only a comparison can determine whether it would.
     pub(super) fn translate(&mut self, changes: Batch, room: &Room) -> Option<Batch> {
         if !self.trims {
             return Some(changes);
         }
-        // Deletions come first, because a move from `/a` to `a` frees the name that it takes.
+        // Apply deletions first, so that a move from `/a` to `a` frees the trimmed name before reusing it.
         let (deletions, puts): (Vec<_>, Vec<_>) = changes.into_changes().partition(|(_, value)| value.is_none());
         let mut batch = Batch::default();
         for (key, _) in deletions {

@@ -22,15 +22,15 @@ pub(super) struct Position {
     /// Releases up to 0.1.5 ignore this field, and drop it when they write the position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) selection: Option<Selection>,
-    /// The target's revision at the mirror's last commit, if this write has only added other fields. Otherwise that write
-    /// would make the keys that others have written since then look like copies.
+    /// The target's revision at the mirror's last real commit. It is set when a write only amends the position. Without
+    /// it, keys that others wrote between that commit and the amendment would look like the mirror's own copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) committed: Option<Revision>,
-    /// The target's option of this name. Releases up to 0.1.6 ignore and drop this field and the next one.
+    /// The target's `trim_slashes` option. Releases up to 0.1.6 ignore and drop both this field and `loss`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) trim_slashes: Option<bool>,
-    /// The proof that the source has lost data since `revision`, in words. It is stored because the proof disappears when the
-    /// source's revisions catch up. A comparison from the first key clears it.
+    /// A description of the proof that the source has lost data since `revision`. It is saved because the evidence
+    /// disappears once the source's revisions catch up. A comparison from the first key clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) loss: Option<String>,
 }
@@ -41,7 +41,7 @@ pub(super) struct Selection {
     /// The backend's options that select keys, such as a database.
     keyspace: String,
     compat: String,
-    /// With `trim_slashes`, the positions of `/a` and `a` have the same key.
+    /// The mirrored directory. It is needed because, with `trim_slashes`, the positions for `/a` and `a` share a key.
     directory: String,
 }
 
@@ -74,7 +74,8 @@ impl Position {
         }
     }
 
-    /// Reads a stored position. Returns `None` for another source or format: then all keys must be compared.
+    /// Parses a stored position. Returns `None` if it has a different source or format, in which case all keys must be
+    /// compared.
     pub(super) fn read(kept: &[u8], source: &str) -> Option<Self> {
         let position: Self = serde_json::from_slice(kept).ok()?;
         (position.form == FORM && position.source == source).then_some(position)
@@ -89,8 +90,8 @@ impl Position {
     }
 }
 
-/// Returns the identity of a source: the id of its store if it has one, otherwise its endpoints. Returns `None` if it has
-/// neither; then no stored position can be trusted.
+/// Returns a source's identity, based on its store id or, failing that, its endpoints. Returns `None` if it has
+/// neither, in which case no stored position can be trusted.
 pub(super) fn identity(info: &Info) -> Option<String> {
     let place = match (detail(info, details::STORE), detail(info, details::ENDPOINTS)) {
         (Some(store), _) => store.to_owned(),

@@ -77,7 +77,7 @@ impl Mirror {
     }
 }
 
-/// The keys of the target that a comparison must neither delete nor overwrite.
+/// Selects the target keys that a comparison must neither delete nor overwrite.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protected {
     Foreign,
@@ -121,9 +121,9 @@ impl<'a> MirrorPreview<'a> {
 
     /// Describes the protected keys that a comparison would delete or overwrite, if there are any.
     pub(super) async fn damage(mut self, protected: Protected) -> Result<Option<String>> {
-        /// The most keys that the error names.
+        /// The maximum number of keys to name in the error.
         const NAMED: usize = 3;
-        // The comparison that follows gives the warning.
+        // Leave the warning about skipped keys to the comparison that follows.
         self.names.silence();
         let mut deleted = 0_u64;
         let mut overwritten = 0_u64;
@@ -171,7 +171,7 @@ impl<'a> MirrorPreview<'a> {
     }
 }
 
-/// Returns whether any key of the target was written after this revision. Usually none was, which saves a comparison.
+/// Returns whether any target key was written after `revision`. Usually none was, so the caller can skip the preview.
 async fn has_keys_after(route: &Route, revision: Revision) -> Result<bool> {
     let mut target = Sorted::new(&route.to, &route.directory(), None, None)?;
     while let Some(pair) = target.pop().await? {

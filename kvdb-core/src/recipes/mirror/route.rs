@@ -9,7 +9,7 @@ use crate::{Capabilities, Handle, Kvdb as _, KvdbExt as _, Result, Revision};
 pub(super) struct Route {
     pub(super) from: Handle,
     pub(super) to: Handle,
-    /// The directory as the user spelled it. It names the lock and the position.
+    /// The directory as the user spelled it. The lock's name and the position's key are derived from it.
     pub(super) prefix: String,
     /// The identity of the source's server or file, and its domain.
     source: String,
@@ -17,12 +17,13 @@ pub(super) struct Route {
 
 impl Route {
     pub(super) fn new(from: &Handle, to: &Handle) -> Self {
-        // A source without an identity gets a random one, which no later run has.
+        // A source without an identity gets a random one, so that no later run trusts this run's position.
         let source = identity(&from.info()).unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
         Self { from: from.clone(), to: to.clone(), prefix: String::new(), source }
     }
 
-    /// Returns the directory as the source lists it. Copies are written by these names, so the target is read by it, too.
+    /// Returns the directory as it appears in the source's lists. Copies use the source's names, so this also applies
+    /// to the target.
     pub(super) fn directory(&self) -> String {
         stored_directory(&self.from, &self.prefix)
     }
@@ -55,7 +56,7 @@ impl Route {
         position
     }
 
-    /// Returns a stored position as the next commit writes it, with all fields of this release.
+    /// Converts a stored position into the form that the next commit writes, with all of this release's fields.
     pub(super) fn upgrade(&self, stored: &Position) -> Position {
         let mut position = self.begin(stored.revision);
         position.copied.clone_from(&stored.copied);
@@ -66,7 +67,8 @@ impl Route {
     pub(super) fn position(&self, kept: &[u8]) -> Option<Position> {
         Position::read(kept, &self.source).filter(|position| match &position.selection {
             Some(selection) => *selection == self.selection(),
-            // Its writer has looked for foreign keys below `prefix`, which is not always where it wrote the copies.
+            // Older releases checked for other writers' keys below `prefix`, which is not always where they wrote the
+            // copies. Trust their position only if the two directories are the same.
             None => stored_directory(&self.to, &self.prefix) == stored_directory(&self.to, &self.directory()),
         })
     }

@@ -26,16 +26,16 @@ pub(super) struct Run {
     pub(super) settings: Settings,
     on_progress: Option<OnProgress>,
     pub(super) leased: Leased,
-    /// Whether the source had a key when the run began, or may be empty.
+    /// Whether the check that refuses an empty source has passed.
     is_checked: bool,
     /// Why the next pass must compare all keys, whatever the position is.
     pub(super) pending_comparison: Option<MirrorReason>,
-    /// A proof that the source has lost data, until the position records it.
+    /// A proof that the source has lost data, kept here until it has been saved in the position.
     unrecorded_loss: Option<String>,
     has_warned_of_two_way: bool,
-    /// Whether this run began a copy at the first key. Its result is as new as the run.
+    /// Whether this run began a copy at the first key, in which case the copy is no older than the run.
     pub(super) is_whole: bool,
-    /// Since when the source is being followed.
+    /// When the mirror started following the source.
     pub(super) following: Option<Instant>,
     pub(super) progress: MirrorProgress,
 }
@@ -57,7 +57,8 @@ impl Run {
         }
     }
 
-    /// Runs to the end. If an error keeps the run from recording a loss, it reports the loss, which matters more.
+    /// Runs the mirror to completion. If an error prevents it from recording that the source has lost data, it reports
+    /// the data loss, which matters more than the error.
     pub(super) async fn finish(mut self) -> Result<MirrorProgress> {
         let result = self.retry_until_done().await;
         if let Err(error) = &result
@@ -86,7 +87,7 @@ impl Run {
                         patience = patience.renewed();
                     }
                     tracing::warn!(%error, "the mirror failed; it continues from its position");
-                    // If the run ended before it has recorded a loss, its successor might no longer find the proof.
+                    // Keep retrying until the data loss is recorded, because a later run might no longer find the proof.
                     let must_continue = self.unrecorded_loss.is_some() && !self.settings.once && !self.settings.delete;
                     match patience.pause(error).await {
                         Err(_) if must_continue => patience = patience.renewed(),
@@ -115,7 +116,8 @@ impl Run {
         Ok(())
     }
 
-    /// Fails if only the target has keys. A newly proven loss is left to the pass, which records it before it refuses.
+    /// Fails if the source is empty but the target is not. If there is new proof of data loss, this check succeeds, so
+    /// that the pass can record the loss before it fails.
     async fn refuse_empty_source(&mut self) -> Result<()> {
         if !self.route.is_source_empty().await? || self.route.is_target_empty().await? {
             return Ok(());
@@ -145,7 +147,7 @@ impl Run {
             self.settings.wait.unwrap_or(ttl.saturating_add(delay).saturating_mul(2).saturating_add(limits.ttl_slack));
         let name = Target::lock_name(&self.route.prefix);
         let options = |wait| LockOptions {
-            // Every write of a mirror carries the fence.
+            // The lock delay is unnecessary, because every write is fenced.
             skips_delay: true,
             id: self.settings.id.clone(),
             wait: Some(wait),
@@ -185,7 +187,7 @@ impl Run {
         }
     }
 
-    /// Mirrors from the stored position on, or from the first key.
+    /// Makes one pass, which either resumes from the stored position or starts at the first key.
     async fn pass(&mut self, target: &mut Target, lock: &LockGuard) -> Result<(), Stop> {
         let stored = target.read_position().await?;
         let position = stored.as_ref().and_then(|stored| self.route.position(stored));
@@ -242,7 +244,7 @@ impl Run {
         Ok(facts)
     }
 
-    /// Returns the proof of a loss that the position has recorded, that this run has seen, or that the source gives now.
+    /// Looks for proof of data loss in the position, then in this run's state, and finally by querying the source.
     async fn find_loss(&mut self, position: &Position) -> Result<Option<String>> {
         if position.loss.is_none() && self.unrecorded_loss.is_none() {
             self.unrecorded_loss = loss::since(&self.route, position.revision).await?;
@@ -250,8 +252,8 @@ impl Run {
         Ok(position.loss.clone().or_else(|| self.unrecorded_loss.clone()))
     }
 
-    /// Ends the pass if the source has lost data since this revision. Reads and watches are retried across an outage, so they
-    /// can reach another store than the previous check did.
+    /// Ends the pass if the source has lost data since `intact_at`. Reads and watches are retried during an outage, so
+    /// they may have reached a different store than the previous check did.
     pub(super) async fn check_source(&mut self, intact_at: Revision) -> Result<(), Stop> {
         match loss::since(&self.route, intact_at).await? {
             Some(proof) => Err(Stop::Loss(proof)),
@@ -299,7 +301,7 @@ impl From<Error> for Stop {
     }
 }
 
-/// Converts an error of the source. A gap in its history leads to a comparison.
+/// Converts an error from the source into a `Stop`. A gap in the source's history leads to a comparison.
 pub(super) fn stop_for_source_error(error: Error) -> Stop {
     if let Some(proof) = loss::in_error(&error) {
         return Stop::Loss(proof);
@@ -310,7 +312,8 @@ pub(super) fn stop_for_source_error(error: Error) -> Stop {
     }
 }
 
-/// Converts an error in reading the source's names at a past revision. A clash may have been resolved since then.
+/// Converts an error from reading the source's names at a past revision. A name clash leads to a new comparison,
+/// because the clash may have been resolved since that revision.
 pub(super) fn stop_for_names_error(error: Error) -> Stop {
     if error == ErrorKind::InvalidArgument {
         Stop::Compare(MirrorReason::NameClash)

@@ -1,4 +1,7 @@
-//! Reads the changes of the source in portions. No portion contains only a part of a transaction.
+//! Reads the source's changes in *portions*, each of which contains only complete transactions.
+//!
+//! With `ORDERED_UPDATES`, a transaction's events share a revision and arrive without a wait between them. Other stores
+//! send *groups* of events, each of which ends with a `Progress` event (contract 7.6).
 
 use futures_util::FutureExt as _;
 
@@ -10,9 +13,9 @@ use crate::{Error, ErrorKind, Event, Result, Revision, Watch};
 #[derive(Debug, Default)]
 pub(super) struct Portion {
     pub(super) batch: Batch,
-    /// The revision up to which it is complete. Zero if it is empty.
+    /// The revision up to which the portion is complete, or zero if it is empty.
     pub(super) reached: Revision,
-    /// The number of changes that were read for it.
+    /// The number of change events that were read into the portion.
     pub(super) read: u64,
 }
 
@@ -25,18 +28,18 @@ impl Portion {
 /// A watch that is read in portions.
 pub(super) struct Tail {
     watch: Watch,
-    /// Whether the store sends each revision separately. Otherwise a `Progress` event completes a group (contract 7.6).
+    /// Whether the store has `ORDERED_UPDATES`.
     ordered: bool,
     room: Room,
-    /// The first change after the revision that is being read.
+    /// An event that has been received but belongs to the next revision.
     peeked: Option<Event>,
     /// The revision or group that is being read.
     part: Portion,
-    /// The complete ones before it.
+    /// The complete revisions or groups that precede `part`.
     whole: Portion,
     /// The newest revision that the watch has reached.
     newest: Revision,
-    /// Whether the watch has bridged a gap. The reader resets it.
+    /// Whether the watch has resynchronized after a gap. The caller resets this flag.
     pub(super) has_resynced: bool,
 }
 
@@ -46,18 +49,18 @@ impl Tail {
         Self { watch, ordered, room: room.clone(), peeked: None, part, whole, newest, has_resynced: false }
     }
 
-    /// Waits for the first change. Returns it together with those that follow without a wait, as long as one commit has
-    /// room.
+    /// Waits for a change, and returns it along with any further changes that are ready and fit in the same commit.
     ///
     /// # Errors
-    /// The error of the watch.
+    /// Fails if the watch fails, ends or goes back to an older revision.
     ///
     /// # Cancel safety
     /// If the future is dropped, nothing is lost.
     pub(super) async fn next(&mut self, leased: &mut Leased) -> Result<Portion> {
         loop {
             let Some(event) = self.event().await? else {
-                // All events of a revision arrive without a wait between them, so it is complete. A group may not be.
+                // No event is ready. An ordered store sends a revision's events together, so the revision is complete.
+                // On other stores, the group may be incomplete.
                 let full = if self.ordered { self.close() } else { None };
                 return Ok(full.unwrap_or_else(|| std::mem::take(&mut self.whole)));
             };
@@ -109,7 +112,8 @@ impl Tail {
         }
     }
 
-    /// Appends the current revision, which is complete, to the portion. If there is no room for both, returns the portion.
+    /// Appends the completed `part` to `whole`. If they do not fit in one commit, returns `whole` and replaces it with
+    /// `part`.
     fn close(&mut self) -> Option<Portion> {
         let part = std::mem::take(&mut self.part);
         match self.whole.batch.merge(part.batch, &self.room) {

@@ -18,9 +18,9 @@ pub(super) struct Target {
     to: Handle,
     /// The fence of this mirror's lock.
     lock: Fence,
-    /// The key of the position and its last write. Zero if there is none.
+    /// The position's key and the revision of its last write, which is zero if the key does not exist.
     kept: Fence,
-    /// The value of that write.
+    /// The position's value as of that write.
     position: Bytes,
     room: Room,
 }
@@ -59,12 +59,13 @@ impl Target {
         self.commit(&Batch::default(), &position).await
     }
 
-    /// Writes changes together with their position, all or nothing. Changes that are too large for this are written before
-    /// the position. That is safe, because repeating them changes nothing.
+    /// Writes the changes and their position atomically. If they are too large for one commit, the changes are written
+    /// first and the position last. That is safe because the changes are idempotent.
     ///
     /// # Errors
-    /// `LockLost` if another mirror may write here. `Contention` if the stored position is not the last one of this mirror,
-    /// perhaps because of its own write that seemed to have failed. Read it and continue from there.
+    /// Returns `LockLost` if this mirror no longer holds the lock. Returns `Contention` if the stored position has
+    /// changed, perhaps through one of this mirror's writes that appeared to fail. The caller must then reread it and
+    /// continue from there.
     pub(super) async fn commit(&mut self, batch: &Batch, position: &Position) -> Result<()> {
         let mut ops = batch.ops();
         if !batch.fits(&self.room)
@@ -92,7 +93,8 @@ impl Target {
         }
     }
 
-    /// A backend rejects a transaction as a whole, but it also rejects a read of the key whose name is the cause.
+    /// Adds the offending key to `error`. A backend rejects a transaction as a whole, so this reads each key to find
+    /// one whose name is rejected.
     async fn name_rejected_key(&self, error: Error, ops: &[TxnOp]) -> Error {
         if let Some(key) = error.key().map(str::to_owned) {
             return rejected(error, &key);
@@ -110,7 +112,8 @@ impl Target {
         error
     }
 
-    /// Each write renews the position's key, so that an earlier one fails if it arrives late.
+    /// Commits `ops` and rewrites the position, even if it is unchanged, so that a delayed earlier write fails its
+    /// condition.
     async fn write(&mut self, ops: Vec<TxnOp>, position: Bytes) -> Result<()> {
         let txn = Txn {
             when: vec![Compare::Held(self.lock.clone()), Compare::Held(self.kept.clone())],
@@ -128,7 +131,7 @@ impl Target {
         Err(Error::new(ErrorKind::Contention, "the position of the mirror was changed; it continues from the new one"))
     }
 
-    /// Writes one large value. Fails if the key changes meanwhile.
+    /// Writes one oversized change without the position. A put fails if the key changes concurrently.
     async fn alone(&self, key: &str, value: Option<&Bytes>) -> Result<()> {
         let fence = Some(self.lock.clone());
         let Some(value) = value else {
@@ -154,7 +157,7 @@ impl Target {
         Err(Error::new(ErrorKind::LockLost, "another mirror may write here now; nothing was written"))
     }
 
-    /// Returns whether `other` is the same store. Then it contains our lock, too.
+    /// Returns whether `other` is the same store as the target, by checking whether it contains this mirror's lock.
     pub(super) async fn is_same_store(&self, other: &Handle) -> Result<bool> {
         let seen = other.engine().peek(&self.lock.key).await?;
         Ok(seen.is_some_and(|(_, token)| token == self.lock.written))
@@ -165,7 +168,8 @@ fn is_rejection(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::TooLarge { .. } | ErrorKind::InvalidArgument)
 }
 
-/// Correcting the source is not enough, because a run that resumes reads the same revision again.
+/// Adds the key and advice to `error`. Correcting the source is not enough, because a resumed run reads the same
+/// revision again.
 fn rejected(error: Error, key: &str) -> Error {
     error.with_key(key).with_advice(&format!("after you delete or correct this key in the source, {COMPARE_ADVICE}"))
 }

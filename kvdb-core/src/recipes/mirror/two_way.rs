@@ -4,11 +4,11 @@ use super::route::Route;
 use super::target::{RECIPE, Target};
 use crate::{LockLayout, Result};
 
-/// Returns whether a running mirror seems to write the source's directory from the target. This is only a guess, because two
-/// servers can have the same address, such as `localhost`.
+/// Returns whether another running mirror seems to be copying the target back to the source. This is a heuristic,
+/// because two different servers can have the same address, such as `localhost`.
 pub(super) async fn is_suspected(route: &Route) -> Result<bool> {
     let source = route.from.engine();
-    // If the user may not read positions, stop here: a list could warn of the keys that it hides.
+    // Fail early if the user may not read positions, because listing them could log a warning about hidden keys.
     source.peek(&source.note_key(RECIPE, &route.prefix)?).await?;
     let ours = route.directory();
     let mut reverse = Route::new(&route.to, &route.from);

@@ -1,14 +1,14 @@
 //! A key that exists as long as its owner runs (contract 13.7).
 //!
-//! Keys: the named one, attached to a lease of its own (default TTL 10 s).
+//! Keys: only the key that the user names, attached to its own lease (default TTL 10 s).
 //!
 //! Timing: the lease is kept alive every third of its TTL. It counts as lost when the store reports it, or when one TTL has
-//! passed since the last successful keep-alive was sent. A watch detects when the key is deleted or overwritten; it is then
-//! restored within one round trip. If others keep changing it, the pauses between attempts grow up to half a second. A lost
+//! passed since the last successful keep-alive was sent. A watch detects when the key is deleted or overwritten, and
+//! the key is restored within one round trip. If others keep changing it, the backoff grows to half a second. A lost
 //! lease is replaced as soon as the store grants a new one.
 //!
 //! After `close` has returned, the key is gone. After a drop it is deleted in the background. After a crash or a broken
-//! connection it is gone within the TTL plus the slack of the store.
+//! connection, it expires within the TTL plus the store's slack.
 
 use std::fmt;
 use std::sync::Arc;
@@ -123,12 +123,12 @@ impl PersistentLeaseOptions {
 /// stops it.
 #[must_use = "the key is deleted when its persistent lease is dropped"]
 pub struct PersistentLease {
-    /// After an abort, the key is deleted and the leases are ended in the background.
+    /// Aborting the task revokes its leases in the background, which deletes the key.
     _task: AbortOnDrop,
     common: Arc<Common>,
 }
 
-/// The part of a persistent lease that its task shares.
+/// The state shared between a `PersistentLease` and its task.
 struct Common {
     kv: Handle,
     key: String,
@@ -229,7 +229,7 @@ impl PersistentLease {
     #[must_use]
     pub fn state(&self) -> PersistentState {
         let state = self.common.status.borrow().state;
-        // The task notices a moment later that the handle was closed.
+        // Check the handle directly, because the task takes a moment to notice a closed handle.
         if !state.is_final() && self.common.kv.engine().is_closed() { PersistentState::Closed } else { state }
     }
 

@@ -7,24 +7,26 @@ use tokio::time::Instant;
 use crate::recipes::follow::Step;
 use crate::{Event, KvPair, Revision};
 
-/// How long the watch may take to deliver a write of our own.
+/// How long to wait for the watch to deliver our own write before reading the key again.
 const SHOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// The last known state of the key: from the watch, or from the result of our own calls.
 #[derive(Default)]
 pub(super) struct Observed {
     pub(super) pair: Option<KvPair>,
-    /// Older changes are ignored: they were seen before, or were overwritten.
+    /// The revision of the last known change. Older events are ignored, because they are duplicates or have been
+    /// superseded.
     at: Revision,
-    /// Whether the current state was delivered since the watch began.
+    /// Whether the watch has delivered its initial state.
     whole: bool,
-    /// When the key must be read again, because only the result of our own call has shown this pair. Without
-    /// ORDERED_UPDATES, a watch shows neither the pair nor its deletion if both happened between two events (contract 7.6).
+    /// When to read the key again. This is set if one of our calls has returned the pair but the watch has not
+    /// delivered it. Without `ORDERED_UPDATES`, a watch misses a put and its deletion if both happen between two events
+    /// (contract 7.6).
     unseen: Option<Instant>,
 }
 
 impl Observed {
-    /// Returns whether it is known if the key exists.
+    /// Returns whether the initial state has arrived, so that `pair` shows whether the key exists.
     pub(super) const fn is_whole(&self) -> bool {
         self.whole
     }

@@ -1,4 +1,6 @@
 //! Decides whether another owner of the key is alive, or has crashed and left the key behind.
+//!
+//! The owner is alive if it rewrites the key or renews its lease. A renewal shows as a rise in the lease's remaining time.
 
 use std::time::Duration;
 
@@ -11,18 +13,19 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Stores round the remaining time of a lease. etcd rounds down to whole seconds.
 const ROUNDING: Duration = Duration::from_secs(1);
 
-/// Another owner, whose key existed first.
+/// Tracks another owner that held the key before us.
 pub(super) struct OtherOwner {
     written: Revision,
     met: Instant,
-    /// The remaining time of its lease at `met`, if the store returns it.
+    /// The lease's remaining time at `met`, if the store reports it.
     left: Option<Duration>,
-    /// Whether it has risen once. A store restarts all leases when it elects a new leader or fails over, also those of owners
-    /// that crashed.
+    /// Whether the remaining time has already risen once. One rise proves nothing, because a store restarts all leases,
+    /// including those of crashed owners, after a leader election or failover.
     has_risen: bool,
     /// How many checks in a row have found the whole TTL remaining.
     full_readings: u32,
-    /// If the store does not return the remaining time: when the key is gone, unless somebody renews its lease.
+    /// When the key will have expired unless its lease is renewed. Used only if the store does not report the remaining
+    /// time.
     end: Instant,
 }
 
@@ -35,7 +38,7 @@ struct Reading {
 }
 
 impl OtherOwner {
-    /// Makes the first check. An owner that crashed and starts again had the same `ttl` before.
+    /// Makes the first check. It assumes that the other owner uses our `ttl`, as an earlier instance of this process would.
     pub(super) async fn meet(kv: &Handle, pair: &KvPair, ttl: Duration) -> Self {
         let reading = read_lease(kv, pair).await;
         let met = Instant::now();
@@ -54,7 +57,7 @@ impl OtherOwner {
         Instant::now() + CHECK_INTERVAL
     }
 
-    /// Returns whether somebody wrote the key since the first check, or renewed its lease twice.
+    /// Returns whether the key has been rewritten since the first check, or its lease has been renewed twice.
     pub(super) async fn is_alive(&mut self, kv: &Handle, pair: &KvPair) -> bool {
         if pair.modified_index != self.written {
             return true;
@@ -63,7 +66,7 @@ impl OtherOwner {
         match (self.left, read_lease(kv, pair).await) {
             (Some(first), Some(Reading { left: now, is_full })) => {
                 let has_stood_still = self.note_reading(is_full);
-                // Without a renewal, the remaining time falls as fast as time passes. At zero, the key is about to go.
+                // Without a renewal, the remaining time falls in step with the clock. At zero, the key is about to expire.
                 let has_risen = !now.is_zero() && now + (asked - self.met) > first + ROUNDING;
                 if has_risen || has_stood_still {
                     self.met = Instant::now();
@@ -79,8 +82,9 @@ impl OtherOwner {
         }
     }
 
-    /// Returns whether the remaining time may have stood still since the last check, which proves no renewal. It stands at the whole
-    /// TTL during Redis's recovery delay. A renewal gives such a reading too, but not twice in a row.
+    /// Records a reading, and returns whether the lease's countdown may have been paused, in which case a rise is no
+    /// proof of a renewal. During Redis's recovery delay, the remaining time stays at the full TTL. A renewal can also
+    /// produce a full reading, but not twice in a row.
     fn note_reading(&mut self, is_full: bool) -> bool {
         let before = self.full_readings;
         self.full_readings = if is_full { before.saturating_add(1) } else { 0 };

@@ -55,17 +55,17 @@ impl PersistentState {
 #[derive(Debug)]
 pub(super) struct Status {
     pub(super) state: PersistentState,
-    /// Rises with every state and every put.
+    /// Incremented on every state change and every put.
     pub(super) transitions: u64,
-    /// How many times the key was lost. It can be restored before a reader sees that state.
+    /// How many times the key has been lost. The key can be restored before a reader sees the `Lost` state.
     pub(super) losses: u64,
     /// The pair of the last put.
     pub(super) pair: Option<KvPair>,
-    /// The number of the value that it has.
+    /// The sequence number (`Wanted::number`) of the value in `pair`.
     pub(super) number: u64,
-    /// Why the last attempt failed, if waiting does not solve it; or the error that ended it.
+    /// The last attempt's error if it was not transient, or the error that ended the task.
     pub(super) refused: Option<Error>,
-    /// The error of deleting the key at the end.
+    /// The error, if any, from cleaning up on close.
     pub(super) left: Option<Error>,
 }
 
@@ -82,7 +82,7 @@ impl Status {
         }
     }
 
-    /// Changes the state. A final state stays.
+    /// Changes the state unless it is already final. Returns whether it changed.
     pub(super) fn enter(&mut self, state: PersistentState) -> bool {
         let moved = !self.state.is_final() && self.state != state;
         if moved {
@@ -100,7 +100,8 @@ impl Status {
         }
     }
 
-    /// Returns the result of `ready` for the value with this number, once there is one.
+    /// Returns what `PersistentLease::ready` should return for the value with this number, or `None` if it must keep
+    /// waiting.
     pub(super) fn ready(&self, number: u64) -> Option<crate::Result<KvPair>> {
         match (self.state, &self.pair, &self.refused) {
             (PersistentState::Closed, ..) => Some(Err(closed())),
@@ -111,7 +112,7 @@ impl Status {
     }
 }
 
-/// Returns the error of calls after a close.
+/// Returns the error for calls on a closed persistent lease.
 pub(super) fn closed() -> Error {
     Error::new(ErrorKind::Closed, "the persistent lease was closed; make a new one")
 }

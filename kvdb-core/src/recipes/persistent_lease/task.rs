@@ -17,16 +17,16 @@ use crate::{
     PutOptions, Result, Target,
 };
 
-/// The number of remembered leases. The store may still have some of the lost ones, each for one TTL at most.
+/// How many recent leases to remember. A lease that we consider lost may survive in the store for up to one TTL.
 const LEASES: usize = 4;
 
-/// Holds the key. If it is dropped with the task, it cleans up in the background.
+/// The task's state. If the task is aborted, dropping this revokes its leases in the background.
 pub(super) struct Owner {
     common: Arc<Common>,
-    /// The last one is in use. A key with any of them is ours.
+    /// Our recent leases, of which the last is in use. The key is ours if it is attached to any of them.
     leases: VecDeque<Held>,
     backoff: Backoff,
-    /// The owner that was first, until it is known whether it is alive.
+    /// An owner that held the key before us, tracked until we know whether it is alive.
     other: Option<OtherOwner>,
 }
 
@@ -77,7 +77,7 @@ impl Owner {
         });
     }
 
-    /// Holds the key with one lease after the other. Returns the error that ended it.
+    /// Keeps the key alive, replacing its lease whenever the lease is lost. Returns only on a fatal error.
     async fn hold(&mut self) -> Error {
         let common = Arc::clone(&self.common);
         loop {
@@ -118,7 +118,7 @@ impl Owner {
         }
     }
 
-    /// Keeps the key with its value until the lease is gone.
+    /// Keeps the key set to the wanted value until the lease is gone.
     async fn tend(&mut self, lease: &LeaseId) -> Result<()> {
         let common = Arc::clone(&self.common);
         let mut follow = Follow::new(&common.kv, Keys::Key(common.key.clone()));
@@ -166,7 +166,7 @@ impl Owner {
             }
             return Ok(Then::Wait);
         }
-        // If a new value was set just now, the old one is not lost.
+        // If the key differs only because the user has just set a new value, it has not been lost.
         let healing = state != PersistentState::Pending && !(current && number != wanted.number);
         if healing {
             self.lose();
@@ -258,8 +258,8 @@ impl Owner {
             .send_if_modified(|status| status.state == PersistentState::Present && status.enter(PersistentState::Lost));
     }
 
-    /// Handles a failed attempt. Returns the error if there must be no other attempt. An error that waiting does not solve is
-    /// reported, but there are further attempts: permissions and limits may change.
+    /// Handles a failed attempt, and returns an error only if the handle is closed. Other non-transient errors are
+    /// reported in the status but still retried, because permissions and limits may change.
     fn failed(&self, error: Error) -> Result<()> {
         if *error.kind() == ErrorKind::Closed {
             return Err(error);
@@ -276,7 +276,7 @@ impl Owner {
         let common = &self.common;
         let was_put = common.status.borrow().pair.is_some();
         if common.options.on_conflict == OnConflict::Reassert && was_put && !self.leases.is_empty() {
-            // This must happen before the lease ends: afterwards the key may belong to somebody who waited for it.
+            // Delete the key before revoking the lease, because afterwards the key may belong to another owner.
             match common.kv.delete_opts(Target::Key(&common.key), DeleteOptions::default()).await {
                 Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Closed) => return Err(error),
                 _ => {}
@@ -297,7 +297,7 @@ impl Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        // After an aborted task, nobody must wait for another state.
+        // Enter a final state even if the task was aborted, so that no caller waits forever.
         self.common.status.send_if_modified(|status| status.enter(PersistentState::Closed));
     }
 }

@@ -1,12 +1,12 @@
-//! The decoded and current content of a directory (contract 13.8).
+//! Maintains the current, decoded contents of a directory (contract 13.8).
 //!
-//! Keys: any keys below the directory. Timing: one watch that delivers the current state first, and again after every
-//! interruption. A task reads it and stores the records by their keys. The reader gets the newest state that it has not
-//! read yet. A state never shows a part of a transaction.
+//! One watch delivers the current state at startup and after every interruption, followed by the changes. A task
+//! decodes them into records, indexed by key. The reader gets the newest state, which never contains a partial
+//! transaction.
 //!
-//! Memory: two decoded values, or one error text, for each key, and a third one if the reader keeps a state. The cost
-//! of a change depends on its size, not the directory's. Two things copy all decoded values: a reader that keeps two states or
-//! more, and keys that decode to the same `K`.
+//! Memory: each key costs two decoded values or one error message, plus a third value if the reader keeps a state. The
+//! cost of a change depends on its size, not the directory's. All decoded values are copied only if the reader keeps
+//! two or more states, or if several keys decode to the same `K`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -57,7 +57,7 @@ pub struct PrefixWatch<K, V> {
 /// The data that the task and the reader share. The lock is held only to apply changes or to copy the records.
 struct Common<K, V> {
     stage: Mutex<Stage<K, V>>,
-    /// Counts the changes that the reader has not read yet.
+    /// Counts the published updates, and wakes the reader on each one.
     updates: watch::Sender<u64>,
 }
 
@@ -177,7 +177,6 @@ impl<K, V> fmt::Debug for PrefixWatch<K, V> {
     }
 }
 
-/// The stream that the reader reads.
 fn states<K, V>(
     common: Arc<Common<K, V>>,
     updates: watch::Receiver<u64>,
@@ -192,7 +191,8 @@ where
         updates.changed().await.ok()?;
         let read = {
             let mut stage = common.stage.lock();
-            // Updates are counted under this lock. Those since the wake-up are in this state, which must not come twice.
+            // Updates are counted under this lock, so this state includes those that arrived after the wake-up. Mark
+            // them as seen, so that the same state is not delivered twice.
             updates.mark_unchanged();
             match stage.ended.take() {
                 Some(error) => Err(error),

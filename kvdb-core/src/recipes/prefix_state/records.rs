@@ -12,8 +12,8 @@ pub(super) type Record<K, V> = Result<(K, V), String>;
 /// A decoded change. `None` is a deletion.
 pub(super) type Change<K, V> = (String, Revision, Option<Record<K, V>>);
 
-/// The records of the whole directory, by key. So a deletion does not need the old value, and two keys that decode to the
-/// same `K` do not replace each other.
+/// The directory's records, indexed by their key in the store. This way, a deletion does not need the old value, and
+/// two keys that decode to the same `K` do not replace each other.
 pub(super) struct Records<K, V> {
     valid: BTreeMap<String, (Revision, K, V)>,
     /// The errors of the keys that cannot be decoded.
@@ -30,7 +30,7 @@ impl<K, V> Default for Records<K, V> {
 }
 
 impl<K, V> Records<K, V> {
-    /// Adds a record of the present state. [`Records::build`] has to follow.
+    /// Adds a record of the initial state. Call [`Records::build`] after the last one.
     pub(super) fn load(&mut self, change: Change<K, V>) {
         self.replace(change);
     }
@@ -55,7 +55,6 @@ impl<K, V> Records<K, V> {
         }
     }
 
-    /// Returns the state for the reader.
     pub(super) fn state(&self, resynced: bool) -> PrefixState<K, V> {
         let invalid = self.invalid.iter().map(|(key, error)| (key.clone(), error.clone())).collect();
         PrefixState { tree: self.tree.share(), invalid, revision: self.revision, resynced }
@@ -63,7 +62,7 @@ impl<K, V> Records<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Records<K, V> {
-    /// Makes the tree from all records.
+    /// Rebuilds the tree from all records.
     pub(super) fn build(&mut self) {
         let mut newest: BTreeMap<&K, (Revision, &V)> = BTreeMap::new();
         for (revision, k, v) in self.valid.values() {
@@ -87,7 +86,7 @@ impl<K: Ord + Clone, V: Clone> Records<K, V> {
             if let Some((k, v)) = new {
                 self.tree.apply((k, Some(v)));
             }
-            // Another key has this name, too.
+            // Check whether the change has made two keys decode to the same `K`.
             shares = self.valid.len() > self.tree.len();
         }
         if shares {

@@ -12,19 +12,20 @@ use crate::backend::Gate;
 use crate::recipes::follow::{Follow, Keys, Step};
 use crate::{Capabilities, Error, ErrorKind, Event, Handle, KvPair, Kvdb, Result, Revision};
 
-/// The number of changes after which they are applied although more are ready. All changes of one transaction are ready at
-/// the same time and are always applied together.
+/// Once this many changes are pending, they are applied even if more are ready. A transaction's changes are ready at
+/// the same time, and are always applied together.
 const TOGETHER: usize = 1024;
 
 /// Changes that were received but not applied yet.
 struct Pending<K, V> {
-    /// While the current state is received: the new records. They replace all old ones.
+    /// Collects the records while the watch delivers the current state. They then replace all old records.
     fresh: Option<Records<K, V>>,
     changes: Vec<Change<K, V>>,
     reached: Revision,
 }
 
-/// The task's share of the state. Dropping it ends the reader's stream, even if the task is dropped with its runtime.
+/// The task's handle on the shared state. Dropping it ends the reader's stream, even if the task is dropped with its
+/// runtime.
 pub(super) struct Publisher<K, V> {
     pub(super) common: Arc<Common<K, V>>,
     pub(super) error: Option<Error>,
@@ -50,7 +51,7 @@ where
     let mut pending = Pending { fresh: Some(Records::default()), changes: Vec::new(), reached: Revision::ZERO };
     let error = loop {
         let step = match follow.next().now_or_never() {
-            // A group is applied at its end, and the current state when it is complete.
+            // Do not apply anything yet: a group of events ends with `Progress`, and the current state with `Synced`.
             None if grouped || pending.fresh.is_some() => follow.next().await,
             None => {
                 pending.apply(&common);
@@ -82,7 +83,7 @@ impl<K: Ord + Clone, V: Clone> Pending<K, V> {
             Step::Begin => {
                 // The old records stay until the new state is complete.
                 self.changes.clear();
-                // A replaced store counts from a lower revision.
+                // If the store has been replaced, its revisions may be lower than before.
                 self.reached = Revision::ZERO;
                 self.fresh = Some(Records::default());
             }

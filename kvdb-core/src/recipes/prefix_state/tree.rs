@@ -1,10 +1,10 @@
-//! The tree that readers get. It is changed without copying it.
+//! The map that readers receive. It is double-buffered, so that a change does not usually copy it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A reader usually keeps the last state until it has the next one. So there are two trees: while it reads one, the other one
-/// is changed.
+/// A reader usually keeps its last state until it receives the next one, so there are two trees. Changes go to one tree
+/// while the reader holds the other.
 pub(super) struct Tree<K, V> {
     newest: Arc<BTreeMap<K, V>>,
     earlier: Option<Earlier<K, V>>,
@@ -51,14 +51,15 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         if let Some((_, lacks)) = &mut self.earlier {
             lacks.push(change.clone());
             if lacks.len() > self.newest.len() {
-                // To copy the tree is cheaper than all these changes.
+                // Copying the tree is cheaper than replaying this many changes.
                 self.earlier = None;
             }
         }
         set(Arc::make_mut(&mut self.newest), change)
     }
 
-    /// Takes the earlier tree as the newest one. Copies the newest one if readers still have both.
+    /// Brings the earlier tree up to date and makes it the newest. If readers still hold both trees, copies the newest
+    /// instead.
     fn swap(&mut self) {
         let mut next = match self.earlier.take() {
             Some((tree, lacks)) if Arc::strong_count(&tree) == 1 => (tree, lacks),
@@ -83,7 +84,7 @@ fn set<K: Ord, V>(tree: &mut BTreeMap<K, V>, (key, value): Change<K, V>) -> bool
 mod tests {
     use super::*;
 
-    /// What a reader that keeps the last `kept` states sees. Returns the number of different trees in memory.
+    /// Simulates a reader that keeps the last `kept` states. Returns the number of distinct tree allocations that it saw.
     fn read(kept: usize, changes: usize) -> usize {
         let (mut tree, mut expected) = (Tree::default(), BTreeMap::new());
         let (mut held, mut places) = (std::collections::VecDeque::new(), std::collections::BTreeSet::new());
@@ -105,7 +106,7 @@ mod tests {
     #[test]
     fn a_reader_that_keeps_the_last_state_causes_no_copies() {
         assert_eq!((read(0, 500), read(1, 500)), (1, 2));
-        // Nothing changes below a reader that keeps more.
+        // Keeping more states forces copies, so that the kept states never change.
         assert!(read(5, 500) > 2);
     }
 
