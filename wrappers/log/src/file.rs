@@ -30,8 +30,8 @@ pub(crate) struct LogFile {
 /// Opens a log for appending. On Unix, only its owner can read it, because it contains keys. On Windows it has the
 /// permissions of its directory.
 pub(crate) fn open(path: &Path) -> Result<Sink> {
-    // If stderr is a file and were opened by its name, it would have two write positions that overwrite each other. If it is
-    // a socket, opening it would fail.
+    // Do not open stderr by name. If it is a file, the two descriptors would have separate offsets and overwrite each
+    // other's output. If it is a socket, opening it would fail.
     if path == Path::new("/dev/stderr") {
         return Ok(Sink::Stderr);
     }
@@ -41,7 +41,7 @@ pub(crate) fn open(path: &Path) -> Result<Sink> {
     })
 }
 
-/// Fails if the log is the store's own file, which its lines would corrupt.
+/// Fails if the log is the store's own file, which log lines would corrupt.
 pub(crate) fn check_is_not_store(log: &Path, store: &Path) -> Result<()> {
     if log.metadata().is_ok_and(|log| store.metadata().is_ok_and(|store| is_same_file(&log, &store))) {
         let message = format!("the log {} is the store's own file; name another one", log.display());
@@ -53,7 +53,7 @@ pub(crate) fn check_is_not_store(log: &Path, store: &Path) -> Result<()> {
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = open_private(path)?;
-        // The number of a descriptor can later belong to an unrelated file.
+        // Never reopen a path that names a file descriptor, because its number can be reused for an unrelated file.
         let is_descriptor = path.starts_with("/dev/fd") || path.starts_with("/proc");
         let can_rotate = file.metadata()?.is_file() && !is_descriptor;
         let path = std::path::absolute(path).ok().filter(|_| can_rotate);

@@ -45,7 +45,7 @@ fn make(options: &Options, base: &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>> {
     Ok(Arc::new(Metrics { store, recipes: Mutex::new(Some(recipes)) }))
 }
 
-/// This wrapper has no options: every name is an error.
+/// This wrapper has no options, so any option is rejected.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NoOptions {}
@@ -54,7 +54,7 @@ struct NoOptions {}
 #[derive(Debug)]
 struct Metrics {
     store: &'static str,
-    /// The handle reports to it until it is dropped.
+    /// The engine reports to this monitor until it is dropped, which happens when the wrapper is removed.
     recipes: Mutex<Option<Arc<RecipeMetrics>>>,
 }
 
@@ -91,7 +91,7 @@ impl Interceptor for Metrics {
     }
 }
 
-/// Counts in a gauge as long as it exists.
+/// Increments a gauge on creation, and decrements it on drop.
 struct Counted(Gauge);
 
 impl Counted {

@@ -42,7 +42,7 @@ impl RecipeMetrics {
         if matches!(recipe, "election" | "shards") {
             counter!("kvdb_work_failures_total", labels.clone()).increment(0);
         }
-        // `Once` loses a plain lock.
+        // `Once` uses a plain lock, so its losses are counted under the `lock` recipe.
         if recipe != "once" {
             counter!("kvdb_losses_total", labels).increment(0);
         }

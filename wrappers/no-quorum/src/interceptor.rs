@@ -19,7 +19,7 @@ kvdb_core::inventory::submit! { kvdb_core::wrapper::WrapperRegistration(&FACTORY
 /// Whether calls are refused.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
-    /// Calls pass. With `auto`, the start of the first call after the last reply.
+    /// Calls are allowed. In `auto` mode, this holds the start time of the first call since the last reply.
     Passing(Option<Instant>),
     Refusing,
     /// The wrapper was removed, or the handle closed. It never refuses calls again.
@@ -68,7 +68,7 @@ const fn passes(call: &Call<'_>) -> bool {
         || matches!(call.admin, Some(UpdateMember { .. } | HandOver | Defragment { .. }))
 }
 
-/// Returns whether a call with this result has reached the store. `None` if it may not have asked the store.
+/// Returns whether a call with this result reached the store, or `None` if it may not have contacted the store at all.
 fn reached(operation: Operation, error: Option<&Error>) -> Option<bool> {
     use ErrorKind::{Closed, InvalidArgument, NoQuorum, Timeout, TooLarge, TtlNotSupported, Unavailable, Unsupported};
     match error.map(Error::kind) {
@@ -93,10 +93,10 @@ impl Interceptor for NoQuorum {
     fn before<'a>(&'a self, call: &Call<'_>) -> Before<'a, ()> {
         const REFUSED: &str = "the store has no quorum; the wrapper `no-quorum` refuses the call until it is back";
         if call.operation == Close {
-            // Watches that wait must end, and from now on the store itself refuses calls.
+            // Release any waiting watches. The closed store rejects further calls itself.
             self.removed();
         }
-        // The time counts from here, because the call may take its whole timeout or be dropped.
+        // Start the clock before the call, because the call may take its whole timeout or be dropped.
         change(&self.state, State::Passing(None), State::Passing(Some(Instant::now())));
         match call.operation {
             _ if *self.state.borrow() != State::Refusing || passes(call) => Before::Go(()),
@@ -116,7 +116,7 @@ impl Interceptor for NoQuorum {
     }
 }
 
-/// Changes the state unless it differs from `from` by now.
+/// Sets the state to `to` if it is still `from`.
 fn change(state: &watch::Sender<State>, from: State, to: State) {
     state.send_if_modified(|state| {
         let changes = *state == from;
@@ -125,7 +125,7 @@ fn change(state: &watch::Sender<State>, from: State, to: State) {
     });
 }
 
-/// Takes the result of a call into account while calls pass.
+/// Updates the state from a call's result. Does nothing unless the state is `Passing`.
 fn record(state: &watch::Sender<State>, operation: Operation, error: Option<&Error>) {
     let Some(reached) = reached(operation, error) else { return };
     state.send_if_modified(|state| {
@@ -145,7 +145,7 @@ const SHORTEST_PROBE: Duration = Duration::from_millis(100);
 /// The reason why a [`Supervisor`] ends: the handle was dropped, or the wrapper was removed.
 struct Stopped;
 
-/// The background task of `auto` mode. It probes the store while calls get no reply, and starts and ends the refusals.
+/// The background task of `auto` mode. It probes the store while calls get no reply, and decides when to reject calls.
 ///
 /// A call without a reply doesn't prove an outage, because it may be waiting for a lock. A probe gets a reply in that case.
 struct Supervisor {
@@ -160,7 +160,7 @@ impl Supervisor {
         while self.step(&mut states).await.is_ok() {}
     }
 
-    /// Does the work of the present state, and returns when that state is over.
+    /// Performs one step for the current state.
     async fn step(&self, states: &mut watch::Receiver<State>) -> Result<(), Stopped> {
         let config = &self.config;
         let seen = *states.borrow_and_update();
@@ -181,8 +181,8 @@ impl Supervisor {
             }
             State::Refusing => {
                 tracing::warn!(target: "kvdb::no_quorum", "the store is unreachable: calls are refused until it is back");
-                // The patient probe accepts any store that is fast enough not to start the refusals. The quick probe finds a
-                // store that comes back while the patient one hangs.
+                // The patient probe accepts any store that is fast enough not to count as unreachable. The quick probe
+                // detects a store that recovers while the patient probe is hanging.
                 tokio::select! {
                     biased;
                     () = async { drop(states.wait_for(|state| *state == State::Removed).await) } => return Err(Stopped),

@@ -37,7 +37,7 @@ fn make(options: &Options, base: &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>> {
     Ok(Arc::new(Tracing { store: base.info().backend }))
 }
 
-/// This wrapper has no options: every name is an error.
+/// This wrapper has no options, so any option is rejected.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NoOptions {}
