@@ -10,7 +10,7 @@ impl Core {
     pub(super) async fn compact(&self, before: Revision, options: CallOptions) -> Result<()> {
         self.ensure_open()?;
         self.require(Capabilities::COMPACT)?;
-        // A second compaction is harmless, so one with an unknown outcome is retried like a read.
+        // Compaction is idempotent, so it is retried like a read if the outcome is unknown.
         self.deadline(options.timeout).read(|| self.backend.compact(before)).await
     }
 
@@ -54,7 +54,7 @@ impl Core {
         }
     }
 
-    /// The absolute prefixes that a grant covers. `a/*` is the same as `a/`, and `*` is the whole domain.
+    /// Returns the absolute prefixes that a grant covers. `a/*` is the same as `a/`, and `*` is the whole domain.
     fn subtrees(&self, prefix: &str) -> Result<Vec<String>> {
         let directory = prefix.strip_suffix('*').filter(|rest| rest.is_empty() || rest.ends_with('/'));
         let text = |prefix: Key| {
@@ -65,7 +65,7 @@ impl Core {
         self.domain.places(directory.unwrap_or(prefix))?.into_iter().map(text).collect()
     }
 
-    /// Keeps the grants that concern the domain, and names their directories.
+    /// Drops the grants that don't apply to this domain, and makes the other paths relative to it.
     fn inside(&self, grants: &mut Vec<UserGrant>) {
         grants.retain_mut(|grant| match self.domain.directory_at(&grant.subtree) {
             Some(directory) => {

@@ -24,21 +24,21 @@ use crate::{
     Revision, Target, WatchSpec,
 };
 
-/// One backend under one domain. The verbs on keys are methods of it, see [`super::keys`].
+/// A backend scoped to one domain. [`super::keys`] adds the methods that read and write keys.
 pub(crate) struct Core {
     pub(crate) name: &'static str,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) domain: Domain,
     pub(crate) compat: Compat,
     pub(crate) password_file: Option<std::path::PathBuf>,
-    /// The time limit of calls without a timeout of their own.
+    /// The default timeout for calls.
     pub(crate) timeout: Duration,
     /// The runtime in which the store was opened. Timers, tasks and connections belong to it.
     pub(crate) runtime: runtime::Handle,
     lifecycle: Arc<Lifecycle>,
-    /// Ends the task that watches the runtime.
+    /// Dropping this sender ends the task that owns [`RuntimeEnd`].
     _alive: Option<oneshot::Sender<Infallible>>,
-    /// The greatest revision in any reply, except those of [`crate::AtOnce`]: these are never lost.
+    /// The highest revision seen in any reply. [`crate::AtOnce`] replies are not tracked, because they cannot be lost.
     seen: AtomicU64,
     turns: Turns,
     pub(crate) random: Generator,
@@ -55,8 +55,8 @@ struct Lifecycle {
     runtime_ended: AtomicBool,
 }
 
-/// Closes the handle when its runtime ends, because the runtime then drops the task that owns this. Calls then return
-/// `Closed`, watches end, and `LockGuard::lost` resolves.
+/// Closes the handle when dropped. A task owns this value, so a runtime shutdown drops it. Calls then return `Closed`,
+/// watches end, and `LockGuard::lost` resolves.
 struct RuntimeEnd(Arc<Lifecycle>);
 
 impl Drop for RuntimeEnd {
@@ -100,7 +100,7 @@ impl Core {
         }
     }
 
-    /// The same domain over a backend that needs no runtime and outlives a close.
+    /// Returns a `Core` with the same domain for a backend that needs no runtime. Closing `self` doesn't close it.
     pub(crate) fn over(&self, backend: Arc<dyn Backend>) -> Self {
         Self {
             name: self.name,
@@ -148,7 +148,7 @@ impl Core {
         self.lifecycle.closed.wait().await;
     }
 
-    /// Runs a verb in the handle's runtime and adds operation, key and backend to its error.
+    /// Runs a call in the handle's runtime, and adds the operation, key and backend to any error.
     pub(crate) async fn call<T>(
         &self,
         operation: Operation,
@@ -159,17 +159,17 @@ impl Core {
         self.within_for(operation, timeout, verb).await.map_err(|error| self.explain(operation, key, error))
     }
 
-    /// As [`Core::within_for`], for a read with the handle's timeout.
+    /// Same as [`Core::within_for`], for a read with the default timeout.
     pub(crate) fn within<T>(&self, future: impl Future<Output = Result<T>>) -> impl Future<Output = Result<T>> {
         self.within_for(Operation::Get, None, future)
     }
 
-    /// Resolves when the handle's runtime has not run for the time of a timeout, while the caller has.
+    /// Resolves once the handle's runtime has been idle for a whole timeout while the caller kept running.
     pub(crate) async fn until_idle(&self, timeout: Option<Duration>) -> Error {
         super::idle::until_idle(&self.runtime, timeout.unwrap_or(self.timeout)).await
     }
 
-    /// Runs a future as if it were awaited in the handle's runtime: calls work on any thread, also outside of a runtime.
+    /// Polls a future in the context of the handle's runtime, so that calls work on any thread, even without a runtime.
     pub(crate) async fn within_for<T>(
         &self,
         operation: Operation,
@@ -179,7 +179,7 @@ impl Core {
         let mut idle = pin!(self.until_idle(timeout));
         let (mut future, mut begun) = (pin!(future), false);
         poll_fn(|context| {
-            // A runtime that ends wakes all of its timers, and each call has one. So this check is reached.
+            // Every call has a timer, and a runtime wakes all its timers on shutdown, so this check is always reached.
             if self.lifecycle.runtime_ended.load(Ordering::Acquire) {
                 let error = closed_error();
                 return Poll::Ready(Err(if begun { error.with_retry(Retry::Ambiguous) } else { error }));
@@ -191,14 +191,13 @@ impl Core {
             if polled.is_ready() {
                 return polled;
             }
-            // A task of the runtime may send the write when it runs again.
+            // A background task may still send the write once the runtime resumes.
             let retry = if operation.writes() { Retry::Ambiguous } else { Retry::Safe };
             idle.as_mut().poll(context).map(|error| Err(error.with_retry(retry)))
         })
         .await
     }
 
-    /// Adds the operation, the key and the backend to an error.
     pub(crate) fn explain(&self, operation: Operation, key: &str, error: Error) -> Error {
         let error = error.with_password_hint(self.password_file.as_deref());
         let error = error.with_operation(operation).with_backend(self.name);
@@ -217,7 +216,7 @@ impl Core {
         if self.has(capability) { Ok(()) } else { Err(Error::unsupported(capability)) }
     }
 
-    /// The range of a target. A key that bounds it must not be too long either (contract 1.7).
+    /// Returns a target's range, after checking its bounds against the key size limit (contract 1.7).
     pub(crate) fn target_range(&self, target: Target<'_>) -> Result<KeyRange> {
         self.checked_range(self.domain.range(target)?)
     }
@@ -244,7 +243,7 @@ impl Core {
         check_put_size(key, value, &self.backend.limits())
     }
 
-    /// Notes the revision of a reply.
+    /// Records the revision of a reply.
     pub(crate) fn saw(&self, revision: Revision) {
         self.seen.fetch_max(revision.get(), Ordering::Relaxed);
     }
@@ -254,8 +253,8 @@ impl Core {
         Revision::new(self.seen.load(Ordering::Relaxed))
     }
 
-    /// Registers a watch. A cluster member that lags behind the others refuses to begin at a revision that they have
-    /// reached; that is `Unavailable` and not `FutureRevision`, because the next attempt may succeed.
+    /// Opens a watch on the backend. A lagging cluster member rejects a start revision that the other members have
+    /// already reached. This is reported as `Unavailable` rather than `FutureRevision`, because a retry may succeed.
     pub(crate) async fn open_feed(&self, spec: &WatchSpec) -> Result<Feed> {
         let opened = self.backend.watch(spec).await;
         if let (Err(error), Some(after)) = (&opened, spec.after)
@@ -271,7 +270,7 @@ impl Core {
     }
 }
 
-/// A key inside a range. Reading it returns the store's revision, and needs no permission outside of the range.
+/// Returns a key for reading the store's revision without needing permissions outside `range`.
 pub(crate) fn key_inside(range: &KeyRange) -> Key {
     match &range.start {
         Bound::Included(start) | Bound::Excluded(start) if start.as_bytes().ends_with(b"/") => {

@@ -1,4 +1,4 @@
-//! The deadline of a call, and retries before it.
+//! Enforces a call's timeout, and retries failed attempts until it elapses.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -13,7 +13,7 @@ use crate::backend::{Backoff, Gate, sleep};
 use crate::{Error, ErrorKind, Result, Retry};
 
 tokio::task_local! {
-    /// The time limit of the running call, and its end if it has begun.
+    /// The current call's timeout, and its deadline if the timer has started.
     static CALL: (Duration, Option<Instant>);
 }
 
@@ -30,8 +30,8 @@ impl Gate {
     }
 }
 
-/// The time limit of a call. It begins when the call has to wait for the first time: a call that returns at once never
-/// reads a clock.
+/// A call's timeout. The timer starts when the call first has to wait, so a call that completes immediately never reads
+/// the clock.
 #[derive(Debug)]
 pub(crate) struct Deadline {
     limit: Duration,
@@ -46,12 +46,12 @@ impl Deadline {
         Self { limit, at: None, backoff: Backoff::new(), failed: None }
     }
 
-    /// A time limit that begins now, for work that does more than wait for calls.
+    /// Starts the timer immediately, for work that does more than wait for the store.
     pub(crate) fn from_now(limit: Duration) -> Self {
         Self { at: Some(later(limit)), ..Self::new(limit) }
     }
 
-    /// The same time limit from its beginning, for the next page or round trip.
+    /// Returns a fresh deadline with the same timeout, for the next page or round trip.
     pub(crate) const fn renewed(&self) -> Self {
         Self::new(self.limit)
     }
@@ -96,8 +96,8 @@ impl Deadline {
         }
     }
 
-    /// Runs a write that may be applied twice without harm. Retries while the store cannot be reached, also if the write
-    /// may have been sent; a timeout is ambiguous.
+    /// Runs an idempotent write. Retries while the store is unreachable, even if the write may have been sent. A
+    /// timeout is ambiguous.
     pub(crate) async fn harmless<T, F: Future<Output = Result<T>>>(
         &mut self,
         mut attempt: impl FnMut() -> F,
@@ -124,7 +124,7 @@ impl Deadline {
     }
 
     async fn once<T>(&mut self, over_time: Retry, future: impl Future<Output = Result<T>>) -> Result<T> {
-        // Calls that return at once would never let other tasks run, so every call takes a share of the budget.
+        // Consume tokio's cooperative budget, or calls that complete immediately would starve other tasks.
         consume_budget().await;
         let mut future = pin!(future);
         let call = (self.limit, self.at);
@@ -144,12 +144,12 @@ impl Deadline {
     }
 }
 
-/// Whether the call certainly did nothing and may succeed later.
+/// Returns whether the call definitely had no effect and may succeed later.
 pub(crate) fn is_safe_to_repeat(error: &Error) -> bool {
     error.retry() == Retry::Safe && is_out_of_reach(error)
 }
 
-/// Whether a read that failed may succeed later.
+/// Returns whether a failed read may succeed if retried.
 pub(crate) fn may_pass(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Contention) || is_safe_to_repeat(error)
 }
@@ -163,12 +163,12 @@ pub(crate) fn rounded(time: Duration) -> Duration {
     Duration::from_millis(time.as_millis().try_into().unwrap_or(u64::MAX))
 }
 
-/// The moment that much later than now, limited to what the clock can express.
+/// Returns the instant `limit` from now, capped to avoid overflow.
 pub(crate) fn later(limit: Duration) -> Instant {
     later_than(Instant::now(), limit)
 }
 
-/// The moment that much later than `start`, limited to what the clock can express.
+/// Returns `start + limit`, capped to avoid overflow.
 pub(crate) fn later_than(start: Instant, limit: Duration) -> Instant {
     const FAR: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
     start + limit.min(FAR)

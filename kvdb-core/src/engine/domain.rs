@@ -7,7 +7,7 @@ use crate::key_text::{self, LEAD};
 use crate::types::Slashes;
 use crate::{Error, Key, KeyRange, Result, Target};
 
-/// The segment that no user key may have. The library's own keys lie below one.
+/// kvdb stores its internal keys under this path segment, so user keys must not contain it.
 pub(super) const RESERVED: &str = "_kvdb";
 
 /// The prefix of all keys of a handle.
@@ -26,22 +26,22 @@ impl Domain {
         Ok(Self { prefix: directory(name).into_owned(), slashes: Slashes::Keep })
     }
 
-    /// A domain that trims the slashes of its own name and of all names in it (contract 1.8).
+    /// Creates a domain that trims slashes from its own name and from every key name (contract 1.8).
     pub(crate) fn trimmed(name: &str) -> Result<Self> {
         Ok(Self { slashes: Slashes::Trim, ..Self::new(&Slashes::Trim.name(name))? })
     }
 
-    /// Returns the same domain, in which names keep their slashes.
+    /// Returns the same domain with slash trimming disabled.
     pub(crate) fn untrimmed(&self) -> Self {
         Self { prefix: self.prefix.clone(), slashes: Slashes::Keep }
     }
 
-    /// A name that opens this domain, without the last slash where that is not needed.
+    /// Returns the name that opens this domain, omitting a redundant trailing slash.
     pub(crate) fn name(&self) -> &str {
         without_slash(&self.prefix)
     }
 
-    /// The absolute key of a user's key.
+    /// Converts a user's key to an absolute key.
     pub(crate) fn key(&self, text: &str) -> Result<Key> {
         let text = &*self.slashes.name(text);
         if text.is_empty() {
@@ -50,7 +50,6 @@ impl Domain {
         Ok(self.join(&[&stored(text)?]))
     }
 
-    /// The range of a user's target.
     pub(crate) fn range(&self, target: Target<'_>) -> Result<KeyRange> {
         match target {
             Target::Key(key) => self.key(key).map(KeyRange::single),
@@ -76,7 +75,7 @@ impl Domain {
         Ok(KeyRange::prefix(self.join(&[&stored(&directory(prefix))?]).as_bytes()))
     }
 
-    /// The keys below a directory in two ranges, between which the library's own keys are.
+    /// Returns the two ranges of a directory's keys that lie before and after its `_kvdb/` subdirectory.
     pub(crate) fn visible(&self, prefix: &str) -> Result<[KeyRange; 2]> {
         let prefix = &*self.slashes.name(prefix);
         let all = self.directory(prefix)?;
@@ -88,7 +87,7 @@ impl Domain {
         Ok([KeyRange { end: Bound::Excluded(first), ..all.clone() }, KeyRange { start: Bound::Included(next), ..all }])
     }
 
-    /// Every key of the domain. The key that equals the prefix is not one of them: its name would be empty.
+    /// Returns the whole domain's range. It excludes the prefix itself, whose relative name would be empty.
     fn whole(&self) -> KeyRange {
         let range = KeyRange::prefix(self.prefix.as_bytes());
         match range.start {
@@ -111,7 +110,8 @@ impl Domain {
         Ok(KeyRange { start: bound(start, whole.start)?, end: bound(end, whole.end)? })
     }
 
-    /// The directory of a lock's waiters. The reserved segment at its end cannot be part of another lock's name.
+    /// Returns the directory that holds a lock's waiters. It ends with the reserved segment, which no lock name can
+    /// contain.
     pub(crate) fn lock_directory(&self, name: &str) -> Result<String> {
         let name = &*self.slashes.name(name);
         if name.is_empty() {
@@ -128,13 +128,13 @@ impl Domain {
         format!("{}{RESERVED}/lock/", self.prefix)
     }
 
-    /// The name of the lock in whose directory an absolute key is.
+    /// Returns the name of the lock whose directory contains `key`.
     pub(crate) fn lock_name<'k>(&self, key: &'k Key) -> Option<&'k str> {
         let rest = std::str::from_utf8(key.as_bytes()).ok()?.strip_prefix(&self.all_locks())?;
         Some(rest.split_once(&format!("/{RESERVED}/"))?.0)
     }
 
-    /// If an absolute key is in the directory of a lock of any domain, that domain and the directory.
+    /// If `key` belongs to a lock in any domain, returns that domain and the lock's directory.
     pub(crate) fn of_lock(key: &Key) -> Option<(Self, String)> {
         let everything = Self { prefix: String::new(), slashes: Slashes::Keep };
         let prefix = std::str::from_utf8(everything.hiding_directory(key)?).ok()?.strip_suffix('/')?;
@@ -151,7 +151,7 @@ impl Domain {
         Ok(self.join(&[own, b"/", recipe.as_bytes(), b"/", &name, slash, own]))
     }
 
-    /// The absolute prefixes of a directory: of its keys, and of the locks in it.
+    /// Returns the absolute prefixes under which a directory's keys and locks are stored.
     pub(crate) fn places(&self, prefix: &str) -> Result<Vec<Key>> {
         let prefix = &*self.slashes.name(prefix);
         if prefix.is_empty() {
@@ -162,7 +162,8 @@ impl Domain {
         Ok(vec![self.join(&[&stored(&directory)?]), Key::from(locks)])
     }
 
-    /// The directory with this absolute prefix, `""` for the whole domain; `None` outside the domain and for locks.
+    /// Converts an absolute prefix to a directory name, or to `""` if it covers the whole domain. Returns `None` for
+    /// locks and for prefixes outside the domain.
     pub(crate) fn directory_at(&self, place: &str) -> Option<String> {
         if self.prefix.starts_with(place) {
             return Some(String::new());
@@ -171,7 +172,7 @@ impl Domain {
         self.relative(&place).filter(|prefix| prefix.ends_with('/')).map(|prefix| without_slash(&prefix).to_owned())
     }
 
-    /// The user's key of an absolute key; `None` for a key that users do not see.
+    /// Converts an absolute key to a user's key. Returns `None` if the key is hidden from users.
     pub(crate) fn relative<'k>(&self, key: &'k Key) -> Option<Cow<'k, str>> {
         let inside = key.as_bytes().strip_prefix(self.prefix.as_bytes()).filter(|inside| !inside.is_empty())?;
         if is_suspicious(inside) {
@@ -203,12 +204,12 @@ impl Domain {
     }
 }
 
-/// The prefix of a directory's keys: with a slash at its end; `""` is the whole domain.
+/// Appends a trailing slash if it is missing. `""` means the whole domain and stays empty.
 pub(crate) fn directory(prefix: &str) -> Cow<'_, str> {
     if prefix.is_empty() || prefix.ends_with('/') { Cow::Borrowed(prefix) } else { Cow::Owned(format!("{prefix}/")) }
 }
 
-/// The name of the directory with this prefix, without the last slash where that is not needed.
+/// Strips a redundant trailing slash from a directory's prefix.
 fn without_slash(prefix: &str) -> &str {
     match prefix.strip_suffix('/') {
         Some(name) if !name.is_empty() && !name.ends_with('/') => name,
@@ -226,7 +227,7 @@ pub(crate) fn relative_range(target: Target<'_>, slashes: Slashes) -> Result<Key
     Domain { prefix: String::new(), slashes }.range(target)
 }
 
-/// The bytes of a user's key, which must not have the reserved segment (contract 1.6).
+/// Converts a user's key to its stored bytes, and rejects the reserved segment (contract 1.6).
 fn stored(text: &str) -> Result<Cow<'_, [u8]>> {
     if !is_suspicious(text.as_bytes()) {
         return Ok(Cow::Borrowed(text.as_bytes()));
@@ -237,7 +238,7 @@ fn stored(text: &str) -> Result<Cow<'_, [u8]>> {
     key_text::to_bytes(text)
 }
 
-/// Whether a key may have a reserved segment or characters that stand for bytes.
+/// A quick check for whether a key may contain the reserved segment or escaped bytes.
 fn is_suspicious(key: &[u8]) -> bool {
     // No early return, so that the compiler can compare many bytes at once.
     key.iter().fold(false, |found, byte| found | (*byte == b'_') | (*byte == LEAD))

@@ -1,7 +1,7 @@
-//! The interface between recipes and the engine: everything that a recipe may use besides the verbs of [`crate::Kvdb`].
+//! The engine's interface for recipes, which supplements the methods of [`crate::Kvdb`].
 //!
-//! A recipe gets the engine by `Handle::engine`. Calls on the engine do not pass through wrappers, so they are only for
-//! keep-alives, clean-up and checks of arguments. Reads and writes of a user's keys go through the verbs of the handle.
+//! Recipes get the engine from `Handle::engine`. Calls on the engine bypass wrappers, so they are only for keep-alives,
+//! cleanup and argument validation. User keys must be read and written through the handle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,18 +53,17 @@ impl Engine {
         &self.core.random
     }
 
-    /// Returns the time of the wall clock.
     pub(crate) fn now(&self) -> SystemTime {
         self.core.now()
     }
 
-    /// Replaces the wall clock of periodic jobs, of queues and of the records of locks.
+    /// Replaces the wall clock used by periodic jobs, queues and lock records.
     #[doc(hidden)] // For the simulator.
     pub fn set_clock(&self, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
         let _ = self.core.clock.set(Box::new(clock));
     }
 
-    /// Sends the reports of recipes to `monitor` until it is dropped, unless the handle has another one.
+    /// Sends recipe reports to `monitor` until it is dropped. Does nothing if the handle already has a monitor.
     #[doc(hidden)] // For the wrapper `metrics`.
     pub fn set_monitor(&self, monitor: &Arc<dyn Monitor>) {
         self.core.monitor.fill(monitor);
@@ -79,13 +78,14 @@ impl Engine {
         self.core.backend.at_once().is_some()
     }
 
-    /// Calls `trace` each time a lock of this handle is acquired, released or lost: with that word, its name and its token.
+    /// Calls `trace` with the event (`acquired`, `released` or `lost`), name and token whenever one of this handle's
+    /// locks changes state.
     #[doc(hidden)] // For the timeline of the simulator.
     pub fn trace_locks(&self, trace: impl Fn(&str, &str, Revision) + Send + Sync + 'static) {
         let _ = self.locks.trace.set(Box::new(trace));
     }
 
-    /// Resolves when the handle's runtime has not run for this time, or for the handle's timeout.
+    /// Resolves once the handle's runtime has been idle for `timeout`, which defaults to the handle's timeout.
     pub(crate) async fn until_idle(&self, timeout: Option<Duration>) -> crate::Error {
         self.core.until_idle(timeout).await
     }
@@ -146,12 +146,13 @@ impl Engine {
         self.leases.held_keys.validity(ttl)
     }
 
-    /// Returns the store's recovery delay and its present epoch.
+    /// Returns the store's recovery delay and its current epoch.
     pub(crate) fn recovery(&self) -> Option<Recovery> {
         self.core.backend.recovery()
     }
 
-    /// Has the keep-alives of a lease check the key of a fence after a loss of writes. `epoch` is the one before its write.
+    /// Makes the lease's keep-alives recheck the fence's key whenever the store may have lost writes. `epoch` must have
+    /// been read before the key was written.
     pub(crate) async fn held_key(&self, lease: &LeaseId, fence: &Fence, epoch: u64) -> HeldKey {
         self.leases.held_keys.add(lease, &fence.key, fence.written, epoch, self.core.timeout).await
     }
@@ -185,12 +186,12 @@ impl Engine {
         self.keep_reporting(lease, ttl, sent, |_| ()).await;
     }
 
-    /// Returns the moment from which the TTL of a new lease counts. Its grant `began` earlier if it was retried.
+    /// Returns when a new lease's TTL starts counting. This is later than `began` if the grant was retried.
     pub(crate) fn grant_sent(&self, lease: &LeaseId, began: Instant) -> Instant {
         self.leases.grant_sent(lease, began)
     }
 
-    /// As [`Engine::keep_until_lost`]. `on_renewal` gets the earliest moment at which the lease can expire, whenever that moves.
+    /// Like [`Engine::keep_until_lost`], but calls `on_renewal` whenever the lease's earliest expiry time changes.
     pub(crate) async fn keep_reporting(
         &self,
         lease: &LeaseId,
@@ -207,7 +208,7 @@ impl Engine {
         self.leases.release_locks().await;
     }
 
-    /// Lets a lease expire by its TTL, also if the handle is closed before.
+    /// Lets a lease expire on its own: closing the handle will not revoke it.
     pub(crate) fn leave_to_expire(&self, lease: &LeaseId) {
         self.leases.leave_to_expire(lease);
     }
@@ -271,7 +272,7 @@ impl Engine {
         result.await.map_err(|error| self.core.explain(Operation::Get, &key.to_string(), error))
     }
 
-    /// Reads all notes of a recipe, by their directories.
+    /// Reads all of a recipe's notes, keyed by directory.
     pub(crate) async fn notes(&self, recipe: &str) -> Result<BTreeMap<String, Bytes>> {
         let root = self.note_key(recipe, "")?;
         let prefix = root.as_bytes().strip_suffix(RESERVED.as_bytes()).unwrap_or(root.as_bytes());
@@ -285,8 +286,8 @@ impl Engine {
 
     /// Returns the revision of the whole store if it is provably below `limit`. It needs no permission outside `directory`.
     ///
-    /// The revision of a read can depend on what the handle has seen. So this opens a feed beyond that revision, which the
-    /// backend must check against the whole store.
+    /// The revision that a read returns can depend on what the handle has already seen. This method therefore opens a
+    /// feed at a higher revision, which the backend must validate against the whole store.
     pub(crate) async fn revision_below(&self, directory: &str, limit: Revision) -> Result<Option<Revision>> {
         let key = key_inside(&self.core.target_range(Target::Tree(directory))?);
         let seen = async || self.core.fetch(&key, &mut self.core.deadline(None)).await.map(|read| read.revision);

@@ -1,7 +1,7 @@
-//! Detects that the runtime of a handle does not run (contract 10.12).
+//! Detects when a handle's runtime is not being driven (contract 10.12).
 //!
-//! A current-thread runtime drives its timers, tasks and connections only inside of `block_on`. A call that is awaited
-//! elsewhere would wait for ever, because its timeout is such a timer.
+//! A current-thread runtime drives its timers, tasks and connections only inside `block_on`. A call awaited elsewhere
+//! would hang forever, because its timeout is one of those timers.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) fn can_be_idle(runtime: &Handle) -> bool {
         && Handle::try_current().map_or(true, |current| current.id() != runtime.id())
 }
 
-/// Resolves when the runtime has not started a task for the time `limit`.
+/// Resolves once the runtime has failed to run a spawned task within `limit`.
 pub(super) async fn until_idle(runtime: &Handle, limit: Duration) -> Error {
     if !can_be_idle(runtime) {
         return std::future::pending().await;

@@ -1,5 +1,5 @@
-//! The ids of a queue's jobs: the time at which the job is due, in microseconds, and 32 further bits. Both are hexadecimal, so ids
-//! sort by their times.
+//! Generates job ids for queues. An id is the job's due time in microseconds followed by 32 more bits. Both parts are
+//! hexadecimal, so ids sort by due time.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,14 +7,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::Engine;
 
-/// The time of the last id of this process.
+/// The timestamp of the last id that this process generated.
 static LAST_TIME: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug, Default)]
 pub(crate) struct JobIds {
-    /// Replaces [`LAST_TIME`] for a handle with a clock of its own.
+    /// Replaces [`LAST_TIME`] if the handle has its own clock.
     last_time: AtomicU64,
-    /// Counts the jobs with a given time, from a random number on.
+    /// A counter for jobs scheduled at an explicit time. It starts at a random value.
     serial: OnceLock<AtomicU64>,
 }
 
@@ -27,20 +27,21 @@ pub(crate) fn unix_microseconds(time: SystemTime) -> u64 {
 }
 
 impl Engine {
-    /// Returns an id that is greater than all earlier ones of this process with the same delay.
+    /// Returns an id that is greater than every earlier id that this process generated with the same delay.
     pub(crate) fn job_id_after(&self, delay: Duration) -> String {
         let last_time = if self.core.clock.get().is_some() { &self.core.job_ids.last_time } else { &LAST_TIME };
         let now = unix_microseconds(self.now());
         let last = last_time.fetch_max(now, Ordering::Relaxed);
         let rising = if last < now { now } else { last_time.fetch_add(1, Ordering::Relaxed) + 1 };
-        // After a step back of the clock, `rising` lies in the future. That must not prolong a delay.
+        // If the clock has jumped back, `rising` is in the future, and using it would lengthen the delay.
         let time = if delay.is_zero() || rising - now < 100_000 { rising } else { now };
         format!("{:016x}-{:08x}", time.saturating_add(microseconds(delay)), self.random().within(0..=u32::MAX))
     }
 
-    /// Returns an id that is greater than all earlier ones of this handle with the same time.
+    /// Returns an id that is greater than every earlier id that this handle generated for the same time.
     ///
-    /// Among 100,000 jobs for one midnight, 32 random bits would repeat. So a serial number fills them, and adds up to 2 ms.
+    /// 32 random bits would collide among 100,000 jobs due at the same midnight, so this uses a serial number. Its high
+    /// bits add up to 2 ms to the time.
     pub(crate) fn job_id_at(&self, time: SystemTime) -> String {
         let serial = self.core.job_ids.serial.get_or_init(|| AtomicU64::new(self.random().within(1 << 32..1 << 43)));
         let serial = serial.fetch_add(1, Ordering::Relaxed);

@@ -2,16 +2,17 @@
 //!
 //! Each part owns its state and uses only the parts before it:
 //!
-//! 1. `core`: the backend, the domain, and whether the handle is open. `deadline` has the time limits of calls and
-//!    retries before them. `retries` counts them. `slot` lets calls share a request. `idle` detects a runtime that does
-//!    not run.
-//! 2. `keys`: reads and writes. **`keys::settle` handles lost replies; on Consul, the backend's `commit.rs` does so first.**
+//! 1. `core`: the backend, the domain, and whether the handle is open. `deadline` handles timeouts and retries,
+//!    `retries` counts the retries, `slot` lets calls share a request, and `idle` detects a runtime that is not being
+//!    driven.
+//! 2. `keys`: reads and writes. **`keys::settle` handles lost replies; on Consul, the backend's `commit.rs` does so
+//!    first.**
 //! 3. `feed`: watches. **`feed::resume` continues a watch after a broken connection.**
 //! 4. `lease`: leases, keep-alives, and clean-up in the background.
 //! 5. `lock`: locks. **The loss of a lock is detected in two places: `lease::session` notices that its lease was lost, and
 //!    `lock::guard` that its key is gone. `lock::guard` reports both.**
 //!
-//! `kvdb` has the trait, and `verbs` implements it by these parts.
+//! `kvdb` defines the trait, and `verbs` implements it by delegating to these parts.
 //!
 //! A [`snapshot`] is a `Core` over a store that does not change. Recipes use the engine through [`for_recipes`].
 
@@ -86,11 +87,11 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Takes over a connected backend.
+    /// Creates an engine from a connected backend.
     ///
     /// # Errors
-    /// `InvalidConfig` for invalid options or an invalid domain, or outside a tokio runtime; `Unsupported` for a lock
-    /// layout that the store does not have.
+    /// Returns `InvalidConfig` if the options or domain are invalid or there is no tokio runtime, and `Unsupported` if
+    /// the store doesn't support the lock layout.
     pub(crate) fn open(
         name: &'static str,
         backend: Arc<dyn Backend>,
@@ -124,7 +125,7 @@ impl Engine {
         })
     }
 
-    /// Makes the checks of [`Engine::open`] that need no backend, because connecting can create a store.
+    /// Runs the checks from [`Engine::open`] that need no backend. Call this before connecting, which can create a store.
     pub(crate) fn check_options(name: &'static str, domain_name: &str, options: &Options) -> Result<()> {
         let checked = options.common().and_then(|common| Self::domain(name, domain_name, &common));
         checked.map(drop).map_err(|error| error.with_operation(Operation::Connect).with_backend(name))

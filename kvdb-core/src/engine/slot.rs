@@ -1,7 +1,8 @@
-//! The place of something that several calls share, such as a lease or a feed. Only the first call asks the store for it.
+//! A slot holds a resource that several calls share, such as a lease or a feed. Only the first call requests it from
+//! the store.
 //!
-//! The other calls can spend their whole timeout waiting for that call. Without its error, they would take a store that is
-//! down for one that is silent (contract 10.1).
+//! The other calls can time out while waiting for the first. The slot records the first call's error so that they can
+//! report that the store is down, rather than just a timeout (contract 10.1).
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Slot<T> {
-    /// Locked while a call asks the store for it.
+    /// Locked while a call is requesting the value from the store.
     pub(super) value: tokio::sync::Mutex<T>,
     /// Boxed, because there is a slot for each watched key.
     refusal: Mutex<Option<Box<Refusal>>>,
@@ -30,18 +31,18 @@ struct Refusal {
 }
 
 impl<T> Slot<T> {
-    /// Locks the value. The call that has it has its own deadline; waiting for that call must not add up with this one.
+    /// Locks the value. The wait counts against `deadline`, so that the timeouts of queued calls don't add up.
     pub(super) async fn enter(&self, deadline: &mut Deadline) -> Result<tokio::sync::MutexGuard<'_, T>> {
         let lock = async {
             let Ok(value) = self.value.try_lock() else { return Ok(self.value.lock().await) };
-            // The call that was refused has ended before this one.
+            // The slot was free, so any recorded error is from a call that has already ended.
             *self.refusal.lock() = None;
             Ok(value)
         };
         deadline.one(lock).await.map_err(|error| self.explain(error, deadline))
     }
 
-    /// Notes the result of one attempt to get the value.
+    /// Records the result of one attempt to get the value.
     pub(super) fn note<R>(&self, result: &Result<R>) {
         *self.refusal.lock() = match result {
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NoQuorum) => {
@@ -52,7 +53,7 @@ impl<T> Slot<T> {
         };
     }
 
-    /// Replaces the timeout of a call with the refusal that another call has got meanwhile.
+    /// Replaces a timeout error with the error that another call has received in the meantime, if any.
     pub(super) fn explain(&self, error: Error, deadline: &Deadline) -> Error {
         let oldest = deadline.limit().saturating_add(LONGEST_PAUSE);
         match self.refusal.lock().as_deref() {

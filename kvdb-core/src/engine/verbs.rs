@@ -1,4 +1,4 @@
-//! The verbs. Each one calls the part of the engine that implements it.
+//! Implements `Kvdb` by delegating each method to the responsible part of the engine.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,7 +18,7 @@ use crate::{
     Result, Revision, Snapshot, SnapshotOptions, Target, Txn, TxnOp, TxnReply, WatchOptions,
 };
 
-/// The return type that `async_trait` gives an async verb, for verbs that return a future of their own.
+/// The return type that `async_trait` generates, for methods that build their future by hand.
 type Call<'f, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'f>>;
 
 #[async_trait]
@@ -135,7 +135,7 @@ impl Kvdb for Engine {
     async fn close(&self) -> Result<()> {
         let close = async {
             self.core.ensure_open()?;
-            // The close runs in a task of its own, so that it finishes even if the caller drops it.
+            // Close in a separate task, so that closing finishes even if the caller drops this future.
             let task = self.core.runtime.spawn(close(Arc::clone(&self.core), Arc::clone(&self.leases)));
             let unfinished = |source| Error::new(ErrorKind::Internal, "the close did not finish").with_source(source);
             tokio::select! {
@@ -148,7 +148,7 @@ impl Kvdb for Engine {
     }
 }
 
-/// Revokes the leases of the handle, then closes the backend, also if a lease could not be revoked: it expires.
+/// Revokes the handle's leases, then closes the backend even if that failed. Any remaining leases expire.
 async fn close(core: Arc<Core>, leases: Arc<Leases>) -> Result<()> {
     if !core.close() {
         return Err(closed_error());

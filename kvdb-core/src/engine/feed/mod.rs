@@ -1,5 +1,7 @@
-//! Watches. [`resume`] has the loop that opens a feed, follows it and resumes it after a break; watches and observers of
-//! locks read it. [`shared`] gives all watches of a range one feed. [`reader`] turns a feed into the events of a [`watch`].
+//! Watches. A *feed* is a backend's stream of changes for a range, and a *step* is one item of that stream.
+//!
+//! [`resume`] reopens broken feeds for watches and lock observers. [`shared`] lets all watches of a range share one
+//! feed. [`reader`] turns a feed into the events of a [`watch`].
 
 mod reader;
 mod resume;

@@ -9,42 +9,43 @@ use crate::engine::core::Core;
 use crate::engine::deadline::{Deadline, may_pass};
 use crate::{Capabilities, Changes, Error, ErrorKind, Feed, KeyRange, OnGap, Result, Revision, WatchSpec};
 
-/// What a feed returns: everything that happened after `from`.
+/// One item of a feed, covering the changes after `from`.
 #[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) from: Revision,
     pub(crate) changes: Changes,
 }
 
-/// Everything that happens in a range, however often the connection breaks.
+/// A feed of a range's changes that survives broken connections.
 ///
-/// After a break it resumes behind the last change that it returned. Where that is impossible, because the store keeps no
-/// history or has compacted it, it returns the present state as [`Changes::Resync`].
+/// It resumes after the last change that it returned. If the store keeps no history or has compacted it, the feed
+/// returns the current state as [`Changes::Resync`] instead.
 pub(crate) struct ResumingFeed {
     core: Arc<Core>,
-    /// Every change at or below `spec.after` was returned. `None`: the next step is the present state.
+    /// Every change up to `spec.after` has been returned. If that is `None`, the next step is the current state.
     spec: WatchSpec,
     /// With `Fail`, lost history is an error. (A store without history always resyncs.)
     on_gap: OnGap,
-    /// After a break it reads the present state, also if it could resume.
+    /// Whether to reread the current state after a disconnect, even if resuming is possible.
     rereads: bool,
     feed: Option<Feed>,
     backoff: Backoff,
 }
 
 impl ResumingFeed {
-    /// A feed of everything after `spec.after`, or of the present state and everything after it. It is opened by the first
-    /// [`ResumingFeed::next`].
+    /// Creates a feed that starts after `spec.after`, or with the current state if that is `None`. The first call to
+    /// [`ResumingFeed::next`] opens it.
     pub(crate) fn new(core: &Arc<Core>, spec: WatchSpec, on_gap: OnGap) -> Self {
         Self { core: Arc::clone(core), spec, on_gap, rereads: false, feed: None, backoff: Backoff::new() }
     }
 
-    /// A feed of the present state and everything after it, which does not resume: that could miss a restore of the store.
+    /// Creates a feed that starts with the current state and rereads it after a disconnect. Resuming could miss that
+    /// the store was restored.
     pub(crate) fn rereading(core: &Arc<Core>, range: KeyRange) -> Self {
         Self { rereads: true, ..Self::new(core, WatchSpec::new(range, None, false), OnGap::Resync) }
     }
 
-    /// Opens a feed before the deadline, by default of everything from now on. Lost history is an error.
+    /// Opens a feed within the deadline. It starts at the current revision by default. Lost history is an error.
     pub(crate) async fn open(core: &Arc<Core>, spec: WatchSpec, deadline: &mut Deadline) -> Result<Self> {
         let feed = deadline.read(|| core.open_feed(&spec)).await?;
         Ok(Self::from_feed(core, spec, feed))
@@ -64,14 +65,14 @@ impl ResumingFeed {
     /// Returns the next step.
     ///
     /// # Errors
-    /// An error that does not go away by waiting. Another call tries again; it is safe to do so in a loop.
+    /// Returns only errors that are not transient. Calling this again retries, and is safe to do in a loop.
     pub(crate) async fn next(&mut self) -> Result<Step> {
         loop {
             let mut broken = None;
             if let Some(feed) = &mut self.feed {
                 match feed.changes.next().await {
-                    // The feed of a store without history is opened before the present state is read, and repeats a part
-                    // of it.
+                    // Without history, the feed is opened before the state is read, so it can repeat changes that the
+                    // read included.
                     Some(Ok(Changes::Batch { revision, .. })) if Some(revision) <= self.spec.after => {
                         // The next step begins here.
                         feed.revision = revision;
@@ -80,7 +81,7 @@ impl ResumingFeed {
                     Some(Ok(changes)) => {
                         let revision = revision_of(&changes);
                         let from = std::mem::replace(&mut feed.revision, revision);
-                        // Only a restored store goes back.
+                        // The revision decreases only if the store was restored.
                         let is_resync = matches!(changes, Changes::Resync { .. });
                         self.spec.after = Some(if is_resync { revision } else { revision.max(self.position()) });
                         return Ok(Step { from, changes });
@@ -101,7 +102,7 @@ impl ResumingFeed {
         self.feed = None;
         loop {
             if let Some(error) = broken {
-                // There is always a pause, because a server may accept every watch and close it at once.
+                // Always back off, because a server may accept every watch and close it immediately.
                 self.backoff.pause().await;
                 if !may_pass(&error) {
                     let is_final = matches!(error.kind(), ErrorKind::Closed | ErrorKind::StoreGone);

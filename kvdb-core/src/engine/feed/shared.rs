@@ -13,20 +13,19 @@ use crate::engine::slot::Slot;
 use crate::types::{AbortOnDrop, Mutex};
 use crate::{Capabilities, Change, Changes, Entry, Error, ErrorKind, KeyRange, Result, Revision, WatchSpec};
 
-/// How many steps the slowest watch may be behind before it has to catch up by itself (contract 7.11). All watches share
-/// the steps.
+/// How many steps a watch may lag before it has to catch up by itself (contract 7.11). All watches share the buffered
+/// steps.
 const BACKLOG: usize = 1024;
 
-/// The same for a single key. There can be very many such watches, and a backlog allocates 40 bytes for each step from
-/// the start.
+/// The backlog for a single key. Such watches can be very numerous, and a backlog preallocates 40 bytes per step.
 const BACKLOG_OF_A_KEY: usize = 32;
 
-/// The same for a store without ORDERED_UPDATES, where each step may be as large as the range. A watch that is behind
-/// compares the present state instead, and misses nothing by that (contract 7.6).
+/// The backlog on a store without ORDERED_UPDATES, where a step can be as large as the whole range. A lagging watch
+/// diffs against the current state instead, which loses nothing (contract 7.6).
 const BACKLOG_OF_STATES: usize = 32;
 
-/// A step with more bytes of keys and values is not kept in the backlog if watches can read it from the history. So the
-/// backlog stays below 64 MiB.
+/// Steps whose keys and values exceed this size are left out of the backlog if watches can read them from the history.
+/// This keeps the backlog below 64 MiB.
 const LARGE: usize = 64 << 10;
 
 /// What a shared feed sends to its watches.
@@ -46,8 +45,8 @@ pub(super) enum Message {
 /// The watches of a handle.
 pub(crate) struct Watches {
     pub(super) core: Arc<Core>,
-    /// The feeds by range and by whether changes carry the previous entry. The map is never locked across an await. A slot
-    /// is locked while its feed is being opened, so that two watches share one.
+    /// The feeds, indexed by range and by whether changes include the previous entry. The map is never locked across an
+    /// await. A slot stays locked while its feed is opening, so that concurrent watches share the feed.
     feeds: Mutex<HashMap<(KeyRange, bool), FeedSlot>>,
 }
 
@@ -59,11 +58,12 @@ struct SharedFeed {
     channel: Arc<Channel>,
 }
 
-/// The position and the messages behind it. The position is locked while a message is sent.
+/// Broadcasts a feed's messages and tracks its position. The position stays locked while a message is sent.
 struct Channel {
     position: Mutex<Position>,
     messages: broadcast::Sender<Arc<Message>>,
-    /// The error that ended the feed, if the store was restored. A watch that is behind never gets it as a message.
+    /// The error that ended the feed, if the store was restored. Kept here because a lagging watch never receives it as
+    /// a message.
     restored: OnceLock<Error>,
 }
 
@@ -84,13 +84,14 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
-    /// The error that ended the feed, if the store was restored. Its revisions may stand for other changes now.
+    /// Returns the error that ended the feed if the store was restored, in which case its revisions may refer to
+    /// different changes.
     pub(super) fn restored(&self) -> Option<Error> {
         self.feed.channel.restored.get().map(Error::duplicate)
     }
 
-    /// The last revision at which the range is known to be the same as at `revision`. If nothing has changed in it for
-    /// long, the store's history may reach back only to that one.
+    /// Returns the latest revision up to which the range is known to be unchanged since `revision`. If the range has
+    /// been quiet for a long time, the earlier history may have been compacted.
     pub(super) fn unchanged_since(&self, revision: Revision) -> Revision {
         let (begin, end) = self.feed.channel.position.lock().quiet;
         if (begin..end).contains(&revision) { end } else { revision }
@@ -110,7 +111,7 @@ impl Channel {
                 position.quiet = (begin, *revision);
                 position.revision = *revision;
             }
-            // A restored store goes back.
+            // The revision can decrease if the store was restored.
             Message::Step(Step { changes: Changes::Resync { revision, .. }, .. }) => {
                 (position.revision, position.quiet) = (*revision, Default::default());
             }
@@ -123,11 +124,10 @@ impl Channel {
                 }
             }
         }
-        // It fails without subscriptions; the task is then about to end.
+        // Sending fails only if there are no subscribers, in which case the task is about to end.
         let _ = self.messages.send(Arc::new(message));
     }
 
-    /// Sends everything that the feed returns.
     async fn run(self: Arc<Self>, mut feed: ResumingFeed, has_history: bool) {
         loop {
             let message = match feed.next().await {
@@ -169,7 +169,7 @@ impl Watches {
 
     fn slot(&self, key: (KeyRange, bool)) -> FeedSlot {
         let mut slots = self.feeds.lock();
-        // Removing ended feeds when the map would grow keeps it no larger than twice the living ones.
+        // Purge ended feeds before the map grows, which bounds it to twice the number of live feeds.
         if slots.len() == slots.capacity() {
             slots.retain(|_, slot| {
                 Arc::strong_count(slot) > 1 || slot.value.try_lock().is_ok_and(|feed| feed.strong_count() > 0)
@@ -178,8 +178,8 @@ impl Watches {
         Arc::clone(slots.entry(key).or_default())
     }
 
-    /// Subscribes to the shared feed of a range, and opens it if there is none. Also returns whether it was opened:
-    /// then every write since the beginning of this call comes after the subscription's position.
+    /// Subscribes to a range's shared feed, opening it if necessary. Also returns whether this call opened the feed. If
+    /// so, every write made since the call began comes after the subscription's position.
     pub(super) async fn subscribe(
         &self,
         range: &KeyRange,

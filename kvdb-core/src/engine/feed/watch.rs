@@ -74,7 +74,7 @@ impl Watch {
         Self { events, revision, attached: Vec::new() }
     }
 
-    /// Keeps what a wrapper attaches until this is dropped.
+    /// Keeps a wrapper's attachment alive until the watch is dropped.
     pub(crate) fn keep(&mut self, attachment: Option<Attachment>) {
         self.attached.extend(attachment);
     }

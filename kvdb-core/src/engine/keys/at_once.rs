@@ -1,6 +1,7 @@
-//! Get and put as futures without an allocation, a clock or a timer, for stores in this process that reply at once.
+//! A fast path for get and put on in-process stores that reply synchronously. It avoids the general path's boxed
+//! future, clock and timer.
 //!
-//! Measured with callgrind on memory, 20,000 keys: a get took 4,400 instructions through the general path.
+//! On the general path, a get took 4,400 instructions (callgrind, memory store, 20,000 keys).
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -18,7 +19,7 @@ use crate::{
     Batch, Capabilities, Fence, GetOptions, KvAction, KvPair, Op, OpResult, Operation, Outcome, PutOptions, Result,
 };
 
-/// The call through the general path, once it was needed.
+/// The fallback call through the general path.
 type Slow<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 /// Lets other tasks run from time to time, because calls that never wait would block them.
@@ -39,7 +40,7 @@ impl<'a> GetCall<'a> {
         Self { core, name, options, slow: None }
     }
 
-    /// The result, if the store has it at once.
+    /// Returns the result if the store can reply synchronously.
     fn at_once(&mut self) -> Option<Result<Option<KvPair>>> {
         let core = self.core;
         let store = core.backend.at_once()?;
@@ -99,8 +100,8 @@ impl<'a> PutCall<'a> {
         Self { core, name, value, options, operation, slow: None }
     }
 
-    /// The pair, if the store wrote it at once. In every other case, also when the store refused it, nothing was written;
-    /// the general path then finds the reason again and reports it.
+    /// Returns the pair if the store wrote it synchronously. On `None`, nothing was written. If the store rejected the
+    /// write, the general path repeats it and reports the reason.
     fn at_once(&mut self) -> Option<KvPair> {
         let core = self.core;
         let store = core.backend.at_once()?;

@@ -13,9 +13,10 @@ pub(crate) enum Plan {
     Absent,
     /// The key must be present.
     Present,
-    /// The key's last write must be this one. One guard expresses that.
+    /// The key must have this modification revision, which a single guard can check.
     Unchanged(Revision),
-    /// No guard expresses it: read the key, check it, and commit guarded by the revision that was read.
+    /// No single guard can check the condition. Read the key, check it, and guard the commit with the revision that was
+    /// read.
     Examine,
 }
 
@@ -45,7 +46,7 @@ impl Plan {
         })
     }
 
-    /// The guard of the key; `None` for [`Plan::Free`], and for [`Plan::Examine`] until the key was read.
+    /// Returns the key's guard. [`Plan::Free`] needs none, and [`Plan::Examine`] has none until the key has been read.
     pub(crate) fn guard(&self, key: &Key) -> Option<Guard> {
         match self {
             Self::Free | Self::Examine => None,
@@ -101,7 +102,7 @@ pub(crate) fn not_found() -> Error {
     Error::new(ErrorKind::NotFound, "nothing is stored under it; check the key and the domain")
 }
 
-/// Names sizes only: an error never contains a value.
+/// Reports only the sizes, because errors must never contain values.
 fn mismatch(wanted: &Bytes, found: &Bytes) -> Error {
     Error::new(
         ErrorKind::ValueMismatch,

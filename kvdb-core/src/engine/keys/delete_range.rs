@@ -13,11 +13,11 @@ use crate::{
 };
 
 impl Core {
-    /// Deletes every key that users see in a range (contract 3.9). That is one atomic step if the store has DELETE_RANGE
-    /// and the range has no more reserved directories than a batch has writes; otherwise each page is atomic.
+    /// Deletes all user-visible keys in a range (contract 3.9). This is atomic if the store has DELETE_RANGE and the
+    /// reserved directories in the range don't outnumber the writes allowed per batch. Otherwise each page is atomic.
     ///
-    /// A handle whose domain lies inside the range may take a lock after the reserved directories were listed and before
-    /// the deletion. That lock is then lost: its holder is notified, and its fence refuses writes.
+    /// A handle whose domain lies inside the range may acquire a lock after we list the reserved directories but before
+    /// we delete. That lock is lost: its holder is notified, and its fence rejects writes.
     pub(crate) async fn delete_range(self: &Arc<Self>, target: Target<'_>, options: DeleteOptions) -> Result<Deleted> {
         self.ensure_open()?;
         if !options.when.is_none() {
@@ -54,14 +54,14 @@ impl Core {
         }
     }
 
-    /// Removes the keys that users do not see from the last of `ranges`. `names` are its next keys, in order.
+    /// Splits the last of `ranges` to exclude hidden keys. `names` must be the next keys in that range, in order.
     pub(super) fn cut_out_hidden(&self, ranges: &mut Vec<KeyRange>, names: &[Key]) {
         for key in names.iter().filter(|key| self.domain.relative(key).is_none()) {
-            // The key is gone from the last range if its directory was cut out before.
+            // The last range doesn't contain the key if its directory has already been excluded.
             let Some(last) = ranges.pop_if(|last| last.contains(key.as_bytes())) else { continue };
             match self.domain.hiding_directory(key) {
                 Some(reserved) => ranges.extend(last.without_prefix(reserved)),
-                // No reserved directory contains it: this single key stays.
+                // The key is not inside a reserved directory, so exclude only the key itself.
                 None => {
                     let sides = [last.beyond(key.clone(), true), last.beyond(key.clone(), false)];
                     ranges.extend(sides.into_iter().filter(|side| !side.is_empty()));

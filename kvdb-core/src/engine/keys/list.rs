@@ -109,9 +109,10 @@ impl Core {
         } else {
             self.target_range(target)?
         };
-        // Names are counted here: the store's own count would include keys that users do not see.
+        // Count the names here, because the store's count would include hidden keys.
         let names_only = options.keys_only || options.count_only;
-        // A store without past revisions may have to be read again for a limit. That pays only if it saves values.
+        // Without reads at past revisions, a limited list may have to start over. That is only worthwhile if the limit
+        // avoids fetching values.
         let at_once = options.limit.filter(|_| !self.has(Capabilities::REVISION_READS));
         let scan = Scan {
             read: Read { at: options.at, consistency: options.consistency },
@@ -134,7 +135,7 @@ impl Core {
         Ok(Pages { stream: Box::pin(explained) })
     }
 
-    /// The backend's pages. Each has its own deadline; the first is retried while the store cannot be reached.
+    /// Streams the backend's pages, each with its own deadline. The first page is retried while the store is unreachable.
     pub(crate) fn raw_pages(
         self: &Arc<Self>,
         range: &KeyRange,
@@ -147,7 +148,7 @@ impl Core {
             let next = async move {
                 let mut page_deadline = deadline.renewed();
                 let (page, pages) = match pages {
-                    // A page that failed ends the list: only a new list could show one revision again.
+                    // Don't retry a later page, because only a new listing could return a consistent revision.
                     Some(mut pages) => {
                         let next = async { pages.next().await.transpose() };
                         (page_deadline.one(next).await?, pages)
@@ -199,23 +200,23 @@ impl Core {
     }
 }
 
-/// A list with a limit. Keys that users do not see do not count, so it may have to continue behind them.
+/// Applies a list's limit. Hidden keys don't count toward the limit, so it may have to fetch more keys.
 struct Lister {
     core: Arc<Core>,
     range: KeyRange,
     scan: Scan,
     pages: BoxStream<'static, Result<Page>>,
     per_page: Deadline,
-    /// The limit of the list until it is read, on a store without past revisions.
+    /// The limit to pass to `read_at_once`, on a store that cannot read past revisions. Cleared by the first read.
     at_once: Option<usize>,
-    /// Keys that the backend returned for the present limit, and how many of them users do not see.
+    /// How many keys the backend has returned for the current limit, and how many of them are hidden.
     returned: usize,
     hidden: usize,
 }
 
 impl Lister {
-    /// Returns the pages of a limited list on a store without past revisions. The rest of the range would show a later state, so if
-    /// hidden keys used up a part of the limit, the list begins again with a higher one.
+    /// Reads a limited list from a store that cannot read past revisions. If hidden keys use up part of the limit, the
+    /// list restarts with a higher limit, because continuing it would read a later state.
     async fn read_at_once(&mut self, limit: usize) -> Result<Vec<Page>> {
         let mut asked = limit;
         loop {
@@ -263,8 +264,7 @@ impl Lister {
             if self.hidden == 0 || self.scan.limit != Some(self.returned) {
                 return Ok(None);
             }
-            // Hidden keys used up a part of the limit. As many more are read from the rest of the range, at the same
-            // revision.
+            // Hidden keys used up part of the limit, so read that many more keys at the same revision.
             self.scan.limit = Some(self.hidden);
             (self.returned, self.hidden) = (0, 0);
             self.pages = self.core.raw_pages(&self.range, &self.scan, self.per_page.renewed());

@@ -1,4 +1,4 @@
-//! Reads and writes of keys: what [`super::core::Core`] does with a backend's `get`, `list` and `commit`.
+//! Implements [`super::core::Core`]'s reads and writes on top of a backend's `get`, `list` and `commit`.
 
 mod at_once;
 mod condition;

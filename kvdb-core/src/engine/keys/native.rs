@@ -1,5 +1,5 @@
-//! Writes whose conditions no single guard expresses, as a transaction of a store that checks them itself: one round trip,
-//! also if the write is refused.
+//! Sends a conditional write as a native transaction when no single guard can express its conditions. This takes one
+//! round trip, even if the write is rejected.
 
 use super::condition::check;
 use super::write::{Applied, Attempt, KeyWrite, Request, fence_holds, mismatched_reply};
@@ -10,8 +10,8 @@ use crate::{
 };
 
 impl Core {
-    /// If the conditions and the fence hold, the transaction writes; otherwise it reads what the error has to name. `None` if
-    /// the store has no such transactions, or not of this size.
+    /// Builds a transaction that writes if the conditions and fences hold, and otherwise reads the keys needed for the
+    /// error. Returns `None` if the store has no native transactions or this one would be too large.
     pub(super) fn native_attempt(&self, write: &KeyWrite<'_>) -> Option<Attempt> {
         self.require(Capabilities::NATIVE_TXN).ok()?;
         let mut compares = compares_of(write.key, &write.when);
@@ -66,7 +66,7 @@ fn compares_of(key: &Key, when: &Precondition) -> Vec<NativeCompare> {
         compares.push(equal(key, NativeSubject::Value(value.clone())));
     }
     if let Some(created) = when.created {
-        // No key was created at revision 0, but an absent key compares equal to it. So this never holds.
+        // An absent key compares equal to revision 0, but no key is created at 0. Use a comparison that is always false.
         let comparison = if created == Revision::ZERO { Comparison::Less } else { Comparison::Equal };
         compares.push(NativeCompare { comparison, ..equal(key, NativeSubject::Created(created)) });
     }

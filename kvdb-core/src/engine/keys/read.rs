@@ -31,13 +31,13 @@ impl Core {
         Ok(fetched)
     }
 
-    /// The pair of an entry; `None` for a key that users do not see.
+    /// Converts an entry to a pair. Returns `None` for a hidden key.
     pub(crate) fn pair(&self, entry: Entry, action: KvAction, index: Revision) -> Option<KvPair> {
         let key = self.domain.relative(&entry.key)?.into_owned();
         Some(pair(entry, key, action, index))
     }
 
-    /// The pair of a deletion: the old pair with the deletion's revision.
+    /// Returns the deleted pair, stamped with the deletion's revision.
     pub(crate) fn deleted_pair(&self, key: &Key, old: Option<Entry>, at: Revision, action: KvAction) -> Option<KvPair> {
         let mut pair = match old {
             Some(old) => self.pair(old, action, at)?,
@@ -47,7 +47,7 @@ impl Core {
         Some(pair)
     }
 
-    /// The event of a change; `None` for a key that users do not see.
+    /// Converts a change to an event. Returns `None` for a hidden key.
     pub(crate) fn event(&self, change: &Change, index: Revision, previous: bool) -> Option<Event> {
         let before = |entry: &Option<Entry>| {
             let entry = entry.as_ref().filter(|_| previous)?;
@@ -75,7 +75,6 @@ pub(crate) fn action_of(entry: &Entry) -> KvAction {
     if entry.created == entry.modified { KvAction::Create } else { KvAction::Set }
 }
 
-/// The pair of an entry whose relative key is known.
 pub(crate) fn pair(entry: Entry, key: String, action: KvAction, index: Revision) -> KvPair {
     KvPair {
         key,

@@ -1,4 +1,4 @@
-//! Reads the counts and the next names of several directories in one request.
+//! Counts and lists keys in several directories with a single request.
 
 use std::ops::Bound;
 
@@ -21,7 +21,7 @@ pub(crate) struct DirectoryScan<const N: usize> {
     pub(crate) span_keys: Vec<String>,
 }
 
-/// The first keys from `start` on, up to `end`, which is not included.
+/// The first `limit` keys in `start..end`.
 #[derive(Debug)]
 pub(crate) struct KeySpan {
     pub(crate) start: String,
@@ -29,7 +29,6 @@ pub(crate) struct KeySpan {
     pub(crate) limit: usize,
 }
 
-/// A directory to scan.
 #[derive(Debug)]
 pub(crate) struct ScannedDirectory<'a> {
     /// It ends with a slash.
@@ -41,20 +40,20 @@ pub(crate) struct ScannedDirectory<'a> {
 /// One directory of a scan.
 #[derive(Debug, Default)]
 pub(crate) struct DirectoryPage {
-    /// How many keys it has up to the given name, including that one.
+    /// The number of keys up to and including the name `after`.
     pub(crate) count_before: u64,
     /// The next names, sorted and relative to the directory.
     pub(crate) names: Vec<String>,
-    /// Whether the limit has cut the list short. Keys that users do not see count against it, too.
+    /// Whether the list reached its limit. Hidden keys count toward the limit.
     pub(crate) is_full: bool,
 }
 
 impl Engine {
-    /// Counts the keys of each directory up to the name `after`, and returns at most `limit` names behind it. The `lock` has
-    /// the layout `Kvdb`.
+    /// For each directory, counts the keys up to `after` and returns at most `limit` names after it. `lock` must use
+    /// the `Kvdb` layout.
     ///
     /// # Errors
-    /// The errors of a list; `Unsupported` without NATIVE_TXN.
+    /// Fails if the read fails. Returns `Unsupported` without NATIVE_TXN.
     pub(crate) async fn scan_directories<const N: usize>(
         &self,
         directories: &[ScannedDirectory<'_>; N],
@@ -121,10 +120,10 @@ impl Engine {
         core.within(scanning).await.map_err(|error| core.explain(Operation::List, name, error))
     }
 
-    /// Returns the keys of a directory, or none if each of them has a lease.
+    /// Returns a directory's keys, or an empty list if they all have leases.
     ///
     /// # Errors
-    /// The errors of a transaction; `Unsupported` without NATIVE_TXN.
+    /// Fails if the transaction fails. Returns `Unsupported` without NATIVE_TXN.
     pub(crate) async fn list_unless_leased(&self, directory: &str) -> Result<Vec<KvPair>> {
         let core = &self.core;
         let list = async {

@@ -1,11 +1,12 @@
-//! What a write returns if its reply was lost (contract 10.4). On Consul, the backend's `commit.rs` tries to prove it first.
+//! Determines the outcome of a write whose reply was lost (contract 10.4). On Consul, the backend's `commit.rs` tries
+//! first.
 //!
-//! A plain put, without conditions, returns `Ambiguous` at once: a second attempt could apply it twice. So does every
-//! write whose time is over.
+//! An unconditional put returns `Ambiguous` immediately, because a retry could apply it twice. So does any write that
+//! has timed out.
 //!
-//! A write under conditions can often be finished: it returns its result if the key proves that it was applied, or is sent
-//! again. A read cannot prove that the first attempt will not still be applied. So the write is only sent again if at most
-//! one of both attempts can be applied:
+//! A conditional write can often be completed: we return its result if the key proves that it was applied, or else
+//! resend it. A read cannot prove that the first attempt won't be applied later, so we resend only if at most one of
+//! the two attempts can succeed:
 //!
 //! - If the guard names a revision, it no longer holds once one attempt was applied.
 //! - If the key must be absent, the attempt also requires that its *cancel key* `<key>/_kvdb/void/<unique id>` does not
@@ -26,13 +27,13 @@ use crate::{
     Revision, WatchSpec,
 };
 
-/// How long a cancel key exists: far longer than a server keeps a request to which it has not replied.
+/// A cancel key's lifetime, which is far longer than a server keeps an unanswered request.
 const TTL: Duration = Duration::from_secs(600);
 
 /// How many bytes longer a cancel key is than its key: `/_kvdb/void/` and the id.
 const ADDED: usize = 12 + 32;
 
-/// The guards and operations of a batch with a cancel key: the guards of key and cancel key, and the write. Each fence
+/// The size of a batch with a cancel key: one guard each for the key and the cancel key, plus the write. Each fence
 /// adds a guard.
 const PARTS: usize = 3;
 
@@ -51,17 +52,18 @@ pub(super) enum Settled {
 }
 
 impl Unknown {
-    /// The error of a write. An earlier attempt may still be applied: that a later one failed does not change that.
+    /// Returns the earlier attempt's error if there is one, because that attempt may still be applied even though a
+    /// later one failed.
     pub(super) fn or(earlier: Option<Self>, error: Error) -> Error {
         earlier.map_or(error, |earlier| earlier.error)
     }
 }
 
 impl Core {
-    /// Finds out what became of an attempt. `before` is a revision that the store had reached before it.
+    /// Determines an attempt's outcome. `before` is a revision that the store had reached before the attempt.
     ///
     /// # Errors
-    /// `error`, if the outcome stays unknown.
+    /// Returns `error` if the outcome remains unknown.
     pub(super) async fn settle(
         &self,
         write: &KeyWrite<'_>,
@@ -105,7 +107,7 @@ impl Core {
         Err(error)
     }
 
-    /// The cancel key of an attempt; `None` if the store could not create it or read the history.
+    /// Returns a new cancel key for an attempt, or `None` if the store cannot create one or cannot read the history.
     pub(super) fn cancel_key(&self, write: &KeyWrite<'_>) -> Option<Key> {
         if !self.has(Capabilities::WATCH_RESUME | Capabilities::LEASES) {
             return None;
@@ -125,8 +127,8 @@ impl Core {
         deadline.harmless(|| self.backend.commit(&batch)).await.map(drop)
     }
 
-    /// Whether the history of the key after one revision up to another certainly does not contain the write. False also if
-    /// the history is gone, the store was restored, or it does not reply in time.
+    /// Returns whether the key's history in `(after, until]` proves that the write was not applied. Returns false if
+    /// the history is gone, the store was restored, or the read times out.
     async fn was_not_applied(
         &self,
         write: &KeyWrite<'_>,
@@ -138,7 +140,7 @@ impl Core {
             // If both are the same, nothing was written in between.
             return after == until;
         }
-        // Without ORDERED_UPDATES the history leaves out writes that were overwritten: any change may hide this one.
+        // Without ORDERED_UPDATES, the history omits overwritten writes, so any change could be hiding ours.
         let ordered = self.has(Capabilities::ORDERED_UPDATES);
         let read = async {
             let spec = WatchSpec::new(KeyRange::single(write.key.clone()), Some(after), false);
@@ -172,7 +174,6 @@ impl KeyWrite<'_> {
             .then(|| (entry.modified, OpResult::Put { entry: entry.clone(), previous: attempt.read.clone() }))
     }
 
-    /// The number of bytes in the value.
     pub(super) fn value_len(&self) -> usize {
         match &self.op {
             Op::Put { value, .. } => value.len(),

@@ -1,4 +1,4 @@
-//! If/then/else in one atomic step (contract 4.1): by the store itself if it has such transactions, otherwise emulated.
+//! Runs atomic if/then/else transactions (contract 4.1), natively if the store supports them and by emulation otherwise.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -157,10 +157,10 @@ impl Core {
         Ok(lowered)
     }
 
-    /// Runs a transaction while the lock of the fence is held.
+    /// Runs a transaction, provided that the fence's lock is still held.
     ///
     /// # Errors
-    /// `LockLost` if it is not; then neither branch ran.
+    /// Returns `LockLost`, without running either branch, if the lock is no longer held.
     pub(crate) async fn run_txn(
         &self,
         mut txn: NativeTxn,
@@ -190,8 +190,8 @@ impl Core {
         self.reply(&txn, reply)
     }
 
-    /// A transaction without writes is retried like a read. Others are never sent twice: that would need the outcome of
-    /// the first attempt for every key that decided about the branch.
+    /// Retries a read-only transaction like a read. Other transactions are never sent twice, because we would need to
+    /// know the first attempt's outcome for every key that determined the branch.
     async fn run_natively(&self, txn: &NativeTxn, deadline: &mut Deadline) -> Result<NativeReply> {
         let writes = writes(txn);
         let ask = || self.backend.native_txn(txn);
@@ -200,7 +200,6 @@ impl Core {
         Ok(reply)
     }
 
-    /// Converts the store's reply to the user's.
     fn reply(&self, txn: &NativeTxn, reply: NativeReply) -> Result<TxnReply> {
         let branch = if reply.succeeded { &txn.then } else { &txn.otherwise };
         if branch.len() != reply.results.len() {
@@ -224,7 +223,7 @@ impl Core {
                 let pairs = page.entries.into_iter().filter_map(|entry| self.pair(entry, KvAction::Get, revision));
                 Ok(TxnResult::List(pairs.collect()))
             }
-            // The deletion of a span is nested, too, but has no conditions.
+            // A span deletion is also a nested transaction, but has no conditions.
             (NativeOp::Txn(nested), NativeResult::Txn(reply)) if !nested.compares.is_empty() => {
                 self.reply(nested, NativeReply { revision, ..reply }).map(TxnResult::Nested)
             }
@@ -248,7 +247,8 @@ fn writes(txn: &NativeTxn) -> bool {
     })
 }
 
-/// The conditions that the lock of each fence is held. Revision 0 means that the key does not exist: a mirror begins so.
+/// Returns conditions that check that each fence's lock is held. Revision 0 requires the key to be absent, which is how
+/// a mirror starts.
 fn are_held(fences: &Fence) -> impl Iterator<Item = NativeCompare> {
     Fence::each(Some(fences)).map(|fence| equal(&fence.key, NativeSubject::Modified(fence.written)))
 }

@@ -1,5 +1,5 @@
-//! If/then/else on a store that has no such transactions: read, choose a branch, and commit it guarded by the entries
-//! that decided (contract 4.3).
+//! Emulates transactions on stores without native ones (contract 4.3). We read the keys, choose a branch, and commit it
+//! with guards on the entries that determined the choice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use crate::{
 struct View {
     found: BTreeMap<Key, Option<Entry>>,
     revision: Revision,
-    /// All entries were read at one revision.
+    /// Whether all entries were read at the same revision.
     consistent: bool,
-    /// The key of the first compare that fails. It alone decides for the other branch.
+    /// The key of the first failed comparison. This key alone selects the `otherwise` branch.
     failed: Option<Key>,
 }
 
-/// The chosen branch, and the batch that writes it as long as the entries that decided have not changed.
+/// The chosen branch, and a batch that applies it only if the deciding entries are unchanged.
 struct Choice<'a> {
     succeeded: bool,
     branch: &'a [NativeOp],
@@ -48,8 +48,8 @@ impl Core {
             };
             let first = guessed.is_some();
             let choice = guessed.unwrap_or_else(|| choose(txn, fence, &view));
-            // The same batch is applied at most once. A different one means that a key was written since, perhaps by
-            // the first attempt: then the other branch must not run as well.
+            // An identical batch is applied at most once. If the batch differs, a key has been written since, perhaps
+            // by the first attempt, so we must not also run the other branch.
             if let Some((error, _)) = unknown.take_if(|(_, sent)| *sent != choice.batch) {
                 return Err(error);
             }
@@ -74,8 +74,7 @@ impl Core {
                     if let Some((error, _)) = unknown {
                         return Err(error);
                     }
-                    // The first attempt has read nothing. The next one finds out which condition fails, and needs no
-                    // pause.
+                    // An attempt without reads needs no backoff. The next attempt finds out which condition failed.
                     if !first {
                         let contention = "others kept writing its keys; try again later";
                         deadline.pause(Error::new(ErrorKind::Contention, contention)).await?;
@@ -114,7 +113,8 @@ impl Core {
             self.entry(key, &mut view, deadline).await?;
         }
         if view.found.is_empty() {
-            // A transaction that neither reads nor writes still returns a revision. The user may have rights only on its keys.
+            // Even a transaction that reads nothing returns a revision. Prefer one of its own keys for this read,
+            // because the user may not have access to others.
             let own_key = txn.otherwise.iter().find_map(|op| match op {
                 NativeOp::Write(write) => written_key(write).cloned(),
                 _ => None,
@@ -150,7 +150,7 @@ impl Core {
         Ok(())
     }
 
-    /// The entry of a key as it was read for this attempt; reads it if that was not done yet.
+    /// Returns a key's entry from `view`, fetching it first if necessary.
     async fn entry<'a>(&self, key: &Key, view: &'a mut View, deadline: &mut Deadline) -> Result<Option<&'a Entry>> {
         if !view.found.contains_key(key) {
             let fetched = self.fetch(key, deadline).await?;
@@ -162,8 +162,9 @@ impl Core {
         Ok(view.found.get(key).and_then(Option::as_ref))
     }
 
-    /// Whether a batch with an unknown outcome was certainly not applied: a key that it guards and writes still has the
-    /// revision that the guard names. (An absent key proves nothing: it may have been created and deleted.)
+    /// Returns whether a batch with an unknown outcome has definitely not been applied, because a key that it both
+    /// guards and writes still has the guarded revision. An absent key proves nothing: it may have been created and
+    /// deleted.
     async fn untouched(&self, batch: &Batch, deadline: &mut Deadline) -> bool {
         let witness = batch.ops.iter().find_map(|op| {
             let key = written_key(op)?;
@@ -182,8 +183,8 @@ impl Core {
     }
 }
 
-/// The batch of a transaction that only writes and whose compares can all be guards, such as a `Tx` commits. Its keys are
-/// read only after it was refused.
+/// Builds the batch without reading first, if the branch only writes and every comparison can be a guard, as in a `Tx`
+/// commit. The keys are read only if this batch is rejected.
 fn without_reads<'a>(txn: &'a NativeTxn, fence: Option<&Fence>) -> Option<Choice<'a>> {
     let mut guards: BTreeMap<&Key, Guard> = BTreeMap::new();
     for compare in &txn.compares {
@@ -198,7 +199,7 @@ fn without_reads<'a>(txn: &'a NativeTxn, fence: Option<&Fence>) -> Option<Choice
     (!batch.ops.is_empty()).then_some(Choice { succeeded: true, branch: &txn.then, batch })
 }
 
-/// Chooses the branch; guards are the keys that decided and the keys that the branch reads.
+/// Chooses the branch, and guards both the deciding keys and the keys that the branch reads.
 fn choose<'a>(txn: &'a NativeTxn, fence: Option<&Fence>, view: &View) -> Choice<'a> {
     let succeeded = view.failed.is_none();
     let branch = if succeeded { &txn.then } else { &txn.otherwise };
@@ -215,7 +216,7 @@ fn choose<'a>(txn: &'a NativeTxn, fence: Option<&Fence>, view: &View) -> Choice<
 }
 
 impl Choice<'_> {
-    /// The results of the branch in its order. A read behind a write of the same key returns what was written.
+    /// Returns the branch's results in order. A read that follows a write to the same key returns the written value.
     fn reply(
         &self,
         revision: Revision,

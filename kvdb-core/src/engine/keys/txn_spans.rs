@@ -42,7 +42,7 @@ impl Core {
     }
 }
 
-/// Checks that no deleted span of a branch has a key that the branch writes, too.
+/// Checks that a branch doesn't write a key inside a span that it deletes.
 pub(super) fn check_deleted_spans(branch: &[NativeOp], written: &BTreeSet<Key>) -> Result<()> {
     for op in branch {
         if let NativeOp::Write(Op::DeleteRange { range }) = op
@@ -56,7 +56,7 @@ pub(super) fn check_deleted_spans(branch: &[NativeOp], written: &BTreeSet<Key>) 
     Ok(())
 }
 
-/// Returns how many keys the parts of a span had.
+/// Sums the keys deleted from each part of a span.
 pub(super) fn count_deleted(parts: &NativeReply) -> Result<u64> {
     let count = |part: &NativeResult| match part {
         NativeResult::Written(OpResult::Deleted { removed, .. }) => Ok(*removed),

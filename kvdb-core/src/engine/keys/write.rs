@@ -1,5 +1,5 @@
-//! Writes one key under conditions: [`Core::write_key`] is the loop, and [`super::settle`] finds out what became of an attempt
-//! whose reply was lost.
+//! Conditional writes to a single key. [`Core::write_key`] is the retry loop, and [`super::settle`] determines the
+//! outcome of an attempt whose reply was lost.
 
 use bytes::Bytes;
 
@@ -13,20 +13,18 @@ use crate::{
     NativeTxn, Op, OpResult, Outcome, Precondition, PutOptions, Result, Retry, Revision,
 };
 
-/// The write of one key.
 pub(super) struct KeyWrite<'a> {
     pub(super) key: &'a Key,
     pub(super) op: Op,
     pub(super) when: Precondition,
     pub(super) fence: Option<&'a Fence>,
-    /// A lease that was granted for this write alone. An entry that has it proves that the write was applied.
+    /// A lease granted for this write alone. If the key has this lease, the write was applied.
     pub(super) own_lease: Option<&'a LeaseId>,
 }
 
 /// The result of a write, and its revision.
 pub(super) type Applied = (Revision, OpResult);
 
-/// One attempt to write.
 pub(super) struct Attempt {
     pub(super) request: Request,
     /// The guard of the key; `None` if there is none, or if the store checks the conditions itself.
@@ -43,7 +41,6 @@ pub(super) enum Request {
     Txn(NativeTxn),
 }
 
-/// The result of an attempt.
 #[expect(clippy::large_enum_variant, reason = "lives for one call, and most are of the largest variant")]
 enum Attempted {
     Applied(Applied),
@@ -64,7 +61,7 @@ impl Core {
         self.put_key(&key, value, options).await
     }
 
-    /// Puts an absolute key. A TTL in the options means that their lease was granted for this put alone.
+    /// Puts an absolute key. If `options.ttl` is set, `options.lease` must have been granted for this put alone.
     pub(crate) async fn put_key(&self, key: &Key, value: Bytes, options: PutOptions) -> Result<KvPair> {
         let own_lease = options.ttl.and(options.lease.as_ref());
         let op = Op::Put { key: key.clone(), value, lease: options.lease.clone(), previous: options.previous };
@@ -100,10 +97,11 @@ impl Core {
         }
     }
 
-    /// Writes a key under its conditions: one round trip if one guard expresses them or the store checks them itself.
+    /// Writes a key if its conditions hold. This takes one round trip if a single guard or a native transaction can
+    /// check them.
     ///
-    /// A write whose outcome stays unknown is `Ambiguous`, also if a later attempt fails with certainty. It never becomes
-    /// `Modified` or `AlreadyExists`, which may be due to the write itself (contract 10.4).
+    /// If an attempt's outcome remains unknown, the error is `Ambiguous` even if a later attempt definitely fails. It
+    /// never becomes `Modified` or `AlreadyExists`, which the write itself could have caused (contract 10.4).
     async fn write_key(&self, mut write: KeyWrite<'_>, deadline: &mut Deadline) -> Result<Applied> {
         let plan = Plan::of(&mut write.when)?;
         let before = self.last_seen();
@@ -113,8 +111,8 @@ impl Core {
                 Ok(attempt) => attempt,
                 Err(error) => return Err(Unknown::or(unknown, error)),
             };
-            // Only with the same guard at most one of two attempts is applied. If the guard has changed, the key was written
-            // since, and nobody knows by whom.
+            // Two attempts exclude each other only if they have the same guard. A different guard means that the key
+            // has been written since, possibly by our first attempt.
             if let Some(unknown) = unknown.take_if(|unknown| Some(&unknown.guard) != attempt.guard.as_ref()) {
                 return Err(unknown.error);
             }
@@ -197,7 +195,7 @@ impl Core {
         }
     }
 
-    /// Reads whether the lock of each fence is still held.
+    /// Checks with the store that each fence's lock is still held.
     pub(super) async fn check_fence(&self, fences: Option<&Fence>, deadline: &mut Deadline) -> Result<()> {
         for fence in Fence::each(fences) {
             fence_holds(fence, self.fetch(&fence.key, deadline).await?.entry.as_ref())?;
@@ -206,7 +204,7 @@ impl Core {
     }
 }
 
-/// The guard that holds until a key changes, by its present entry.
+/// Returns a guard that holds as long as the key still matches `entry`.
 pub(super) fn unchanged(key: &Key, entry: Option<&Entry>) -> Guard {
     match entry {
         Some(entry) => Guard::Unchanged(key.clone(), entry.modified),
@@ -214,7 +212,7 @@ pub(super) fn unchanged(key: &Key, entry: Option<&Entry>) -> Guard {
     }
 }
 
-/// Checks by the present entry of a fence's key that its lock is held.
+/// Checks that a fence's lock is held, given the current entry of the fence's key.
 pub(super) fn fence_holds(fence: &Fence, entry: Option<&Entry>) -> Result<()> {
     if entry.is_some_and(|entry| entry.modified == fence.written) {
         return Ok(());

@@ -1,6 +1,6 @@
-//! The claims that a handle has written and not yet deleted; `lock/delay.rs` says what they are for.
+//! Tracks the claims that a handle has written and not yet deleted. See `lock/delay.rs` for their purpose.
 //!
-//! No lease deletes a claim. So a handle that ends a lease on purpose deletes the claims of that lease, too.
+//! Claims have no lease, so when a handle revokes a lease, it must delete the corresponding claims itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ struct Claim {
     portworx_key: Option<Key>,
 }
 
-/// The claims by the keys of their waiters. The lock is never held across an await.
+/// The claims, indexed by waiter key. The mutex is never held across an await.
 #[derive(Debug, Default)]
 pub(crate) struct Claims(Mutex<BTreeMap<Key, Claim>>);
 
@@ -51,7 +51,7 @@ impl Claims {
         self.0.lock().values().map(|claim| claim.lease.clone()).collect()
     }
 
-    /// Deletes a waiter and its claim without a condition, so its id must not be used again.
+    /// Deletes a waiter and its claim unconditionally, so its id must not be reused.
     pub(crate) async fn delete(&self, backend: &dyn Backend, waiter: &Key) -> Result<()> {
         let Some(claim) = self.0.lock().get(waiter).cloned() else { return Ok(()) };
         self.delete_together(backend, &[(waiter.clone(), claim)]).await
@@ -78,10 +78,10 @@ impl Claims {
         try_join_all(batches.map(|batch| self.delete_together(backend, batch))).await.map(drop)
     }
 
-    /// Ends a lease so that no lock stays delayed. It is fine if it has ended before.
+    /// Revokes a lease without leaving any lock delayed. Succeeds even if the lease has already ended.
     pub(crate) async fn revoke(&self, backend: &dyn Backend, lease: &LeaseId) -> Result<()> {
         for (waiter, claim) in self.of(lease) {
-            // The next holder needs this very key, so it must be gone before the lease ends.
+            // The next holder needs this same key, so delete it first. Revoking the lease would put it into the lock delay.
             let Some(key) = claim.portworx_key else { continue };
             let found = backend.get(&key, &Read::default()).await?.entry;
             if let Some(ours) = found.filter(|entry| entry.lease.as_ref() == Some(lease)) {
@@ -92,7 +92,7 @@ impl Claims {
         }
         match backend.revoke(lease).await {
             Err(error) if *error.kind() != ErrorKind::LeaseNotFound => Err(error),
-            // Only now can no further claim of the lease be written.
+            // Once the lease has ended, no more of its claims can be written.
             _ => self.delete_all(backend, lease).await,
         }
     }

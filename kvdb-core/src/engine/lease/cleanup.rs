@@ -1,4 +1,4 @@
-//! Clean-up in the background: what a drop, a cancelled call or an unreachable store left behind.
+//! Cleans up in the background after drops, cancelled calls and outages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,22 +17,22 @@ use crate::{Backend, Batch, ErrorKind, Key, LeaseId};
 /// The time limit of one attempt.
 const ATTEMPT: Duration = Duration::from_secs(10);
 
-/// A job that is repeated until the store can be reached. Doing it twice is harmless.
+/// An idempotent job that is retried until the store is reachable.
 #[derive(Debug)]
 enum Job {
     Commit(Batch),
     Revoke(LeaseId),
-    /// Has one attempt: the lease expires anyway, and holds no key.
+    /// Attempted only once, because the lease has no keys and expires anyway.
     RevokeIfUnused(TtlLease),
     DeleteClaim(Key),
 }
 
-/// Sends jobs to the clean-up task. That never blocks and never fails, also from a thread without a runtime. If the runtime
-/// has ended, the leases remove what is left.
+/// Sends jobs to the cleanup task. Sending never blocks or fails, even on a thread without a runtime. If the runtime
+/// has shut down, lease expiry removes what is left.
 #[derive(Debug)]
 pub(crate) struct Cleanup {
     jobs: mpsc::UnboundedSender<(Job, watch::Receiver<()>)>,
-    /// Has a receiver for each job that is not done.
+    /// Each unfinished job holds one receiver.
     open: watch::Sender<()>,
 }
 
@@ -64,7 +64,7 @@ impl Cleanup {
         self.send(Job::DeleteClaim(waiter));
     }
 
-    /// Ends a lease that a later write has replaced, unless somebody uses it.
+    /// Revokes a lease that a later write has replaced, unless it is still in use.
     pub(super) fn revoke_if_unused(&self, lease: TtlLease) {
         self.send(Job::RevokeIfUnused(lease));
     }
@@ -111,7 +111,8 @@ async fn until_done(backend: Arc<dyn Backend>, claims: &Claims, (job, _open): (J
         let Err(error) = result else { return };
         match error.kind() {
             ErrorKind::Closed | ErrorKind::StoreGone | ErrorKind::LeaseNotFound => return,
-            // This lease is no longer renewed, so it expires. A waiter's key does not while other locks share its lease.
+            // The lease is no longer renewed, so it will expire. Other jobs must retry, because other locks can keep a
+            // waiter's lease alive.
             ErrorKind::PermissionDenied if matches!(job, Job::Revoke(_)) => return,
             _ => {}
         }

@@ -1,7 +1,8 @@
-//! The keys that make a process a holder, on a store that can lose writes (contract 8.18).
+//! Rechecks the keys of held locks and jobs on stores that can lose writes (contract 8.18).
 //!
-//! Locks share leases, and workers reuse them. So a lease can survive a loss that takes a newer key on it, and its keep-alives
-//! still succeed. In a new epoch, a keep-alive therefore counts only when these keys were read again.
+//! Locks share leases and workers reuse them, so the store can lose a key while its older lease survives and
+//! keep-alives still succeed. The backend starts a new *epoch* whenever it may have lost writes. In a new epoch, a
+//! keep-alive only counts once the lease's keys have been reread.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -58,14 +59,15 @@ impl HeldKeys {
         self.backend.recovery().map_or(ttl, |recovery| ttl.min(recovery.delay))
     }
 
-    /// Returns the epoch, for [`HeldKeys::add`].
+    /// Returns the current epoch, to pass to [`HeldKeys::add`].
     pub(crate) fn epoch(&self) -> u64 {
         self.backend.recovery().map_or(0, |recovery| recovery.epoch)
     }
 
-    /// Checks a key that was just written, until the result is dropped. `epoch` is the one before the write was sent.
+    /// Tracks a newly written key until the result is dropped. `epoch` must have been read before the write was sent.
     ///
-    /// If an epoch has begun since, keep-alives may have counted without the key. So it is read now, and is lost if that fails.
+    /// If a new epoch has begun since then, keep-alives may have succeeded without checking this key. In that case the
+    /// key is read immediately, and counts as lost if the read fails.
     pub(crate) async fn add(
         &self,
         lease: &LeaseId,
@@ -98,7 +100,7 @@ impl HeldKeys {
         HeldKey(Some(checked))
     }
 
-    /// As [`Backend::keep_alive`]. When it succeeds, each held key of the lease is either present or marked as lost.
+    /// Like [`Backend::keep_alive`]. On success, each of the lease's held keys is either present or marked as lost.
     pub(super) async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
         let granted = self.backend.keep_alive(lease).await?;
         let Some(recovery) = self.backend.recovery() else { return Ok(granted) };
@@ -110,7 +112,7 @@ impl HeldKeys {
 
     async fn check(&self, checked: &Checked, epoch: u64) -> Result<()> {
         let found = self.backend.get(&checked.key, &Read::default()).await?.entry;
-        // An earlier holder's key can have come back under the same name.
+        // Compare revisions, because an earlier holder's key may have reappeared under the same name.
         if found.is_none_or(|entry| entry.modified != checked.written) {
             checked.lost.set();
         }

@@ -1,4 +1,4 @@
-//! Leases: those of users, those of writes with a TTL, and the sessions that locks are attached to.
+//! Manages leases for users, for writes with a TTL, and for lock sessions.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -31,7 +31,7 @@ pub(crate) use session::{LeaseSession, SessionUse};
 use session::{Sessions, renew, until_due};
 pub(crate) use strays::delete_stray;
 
-/// How long a call tries to delete the key and the claim of a lost lock. The store is often out of reach then.
+/// How long a call tries to delete a lost lock's key and claim. The store is often unreachable after a loss.
 pub(crate) const AFTER_LOSS: Duration = Duration::from_secs(1);
 
 /// The leases of a handle.
@@ -62,12 +62,12 @@ impl Granted {
     /// Notes that a lease lives for at most this long from now on.
     fn note(&self, lease: LeaseId, ttl: Duration, sent: Instant) {
         let mut granted = self.0.lock();
-        // Removing expired leases when the map would grow keeps it no larger than twice the living ones.
+        // Purge expired leases before the map grows, which bounds it to twice the number of live leases.
         if granted.len() == granted.capacity() {
             let now = Instant::now();
             granted.retain(|_, lifetime| lifetime.until > now);
         }
-        // Twice the TTL, because the store may end a lease one TTL later than this clock.
+        // Double the TTL, because the store may expire a lease up to one TTL later than our clock suggests.
         granted.insert(lease, Lifetime { sent, until: later(ttl.saturating_mul(2)) });
     }
 
@@ -109,7 +109,7 @@ impl Leases {
         let (id, granted, sent) = self.grant(ttl, &mut self.core.deadline(options.timeout)).await?;
         self.granted.note(id.clone(), granted, sent);
         if self.core.is_closed() {
-            // The close may have run before the lease was noted.
+            // `close` may have run before the lease was recorded.
             self.cleanup.revoke(id);
             return Err(closed_error());
         }
@@ -135,7 +135,7 @@ impl Leases {
         self.granted.remove(lease);
         // A session that is being granted at this moment has another lease, so a timeout here loses nothing.
         if deadline.one(self.sessions.lose(lease).map(Ok)).await.is_ok() {
-            // What is left ends with its lock delay.
+            // Any claim that we fail to delete stops blocking when its lock delay ends.
             let _ = deadline.harmless(|| self.claims.delete_all(&*self.core.backend, lease)).await;
         }
         Ok(())
@@ -153,8 +153,9 @@ impl Leases {
         Ok(info)
     }
 
-    /// Grants a lease with the TTL that was asked for, up to rounding. One that the store shortened or prolonged is revoked
-    /// again (contract 6.2). Also returns when the successful attempt was sent: the TTL does not begin before that.
+    /// Grants a lease with the requested TTL, allowing for rounding. If the store grants a different TTL, the lease is
+    /// revoked (contract 6.2). Also returns when the successful attempt was sent, which is the earliest start of the
+    /// TTL.
     async fn grant(&self, ttl: Duration, deadline: &mut Deadline) -> Result<(LeaseId, Duration, Instant)> {
         self.grant_by(ttl, deadline, || self.core.backend.grant(ttl)).await
     }
@@ -170,7 +171,7 @@ impl Leases {
             sent = Instant::now();
             grant()
         };
-        // If a reply is lost, nobody knows its lease: it expires.
+        // Retrying is safe: if a reply is lost, its lease is never used and expires.
         let (lease, granted) = deadline.harmless(attempt).await?;
         let limits = self.core.backend.limits();
         if granted < ttl || granted >= ttl.saturating_add(limits.ttl_granularity.max(Duration::from_nanos(1))) {
@@ -189,8 +190,9 @@ impl Leases {
         Ok(())
     }
 
-    /// Keeps a user's lease alive that was requested at `sent`. Resolves when it is lost: the store reports it, or a TTL
-    /// has passed since the last successful keep-alive was sent. `on_renewal` gets that deadline each time it is set.
+    /// Keeps a user's lease alive. `sent` is when the lease was requested. Resolves when the store reports the lease
+    /// lost, or one TTL after the last successful keep-alive was sent. Calls `on_renewal` each time that deadline is
+    /// set.
     pub(crate) async fn keep_until_lost(
         &self,
         lease: &LeaseId,
@@ -210,7 +212,7 @@ impl Leases {
         }
     }
 
-    /// Returns when the grant that `began` then was last sent. It may have been retried during an outage.
+    /// Returns when the successful grant was sent. This is later than `began` if an outage caused retries.
     pub(crate) fn grant_sent(&self, lease: &LeaseId, began: Instant) -> Instant {
         self.granted.sent(lease).map_or(began, |last| last.max(began))
     }

@@ -1,7 +1,8 @@
-//! The leases of keys that are written again and again with a TTL (contract 6.11).
+//! Revokes the old leases of keys that are repeatedly written with a TTL (contract 6.11).
 //!
-//! Each write has a new lease, and the one before stays until it expires. But every reader of the key has seen its id and
-//! may use it. So a lease is only revoked several writes later, and only if the store shows that it is unused.
+//! Each write gets a new lease, and the previous lease would linger until it expires. Any reader of the key may have
+//! seen that lease's id and be using it, so we revoke it only several writes later, and only if the store shows that it
+//! is unused.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -14,10 +15,10 @@ use crate::engine::deadline::later;
 use crate::types::Mutex;
 use crate::{Backend, Capabilities, KvPair, LeaseId, Result, Revision};
 
-/// How many leases of a key stay untouched: the present one and eight before it.
+/// How many of a key's leases are kept: the current one and the eight before it.
 const KEPT: usize = 9;
 
-/// How many keys a generation has. A key is forgotten after one to two times as many others were written.
+/// The number of keys per generation. A key is forgotten after `KEYS` to `2 * KEYS` other keys have been written.
 const KEYS: usize = 16_384;
 
 /// How far the clocks of store and client may differ before a lease counts as renewed.
@@ -28,7 +29,7 @@ const TOLERANCE: Duration = Duration::from_millis(100);
 pub(super) struct TtlLease {
     id: LeaseId,
     written: Revision,
-    /// It has no time left then, unless somebody renews it.
+    /// When the lease expires unless it is renewed.
     until: Instant,
 }
 
@@ -41,8 +42,8 @@ impl TtlLease {
     }
 }
 
-/// The last leases of the keys that were written last, by the hash of the key. Two keys with one hash do no harm, because
-/// the store is asked before a revoke. The lock is never held across an await.
+/// The latest leases of recently written keys, indexed by key hash. Collisions are harmless, because we check with the
+/// store before revoking. The mutex is never held across an await.
 #[derive(Debug, Default)]
 pub(super) struct TtlLeases {
     hasher: RandomState,
@@ -51,7 +52,7 @@ pub(super) struct TtlLeases {
 }
 
 impl TtlLeases {
-    /// Notes a lease of a key. Returns the key's oldest lease if it has too many now.
+    /// Records a key's lease. Returns the key's oldest lease if it has more than [`KEPT`].
     fn push(&self, key: &str, lease: TtlLease) -> Option<TtlLease> {
         let key = self.hasher.hash_one(key);
         let mut generations = self.generations.lock();

@@ -1,6 +1,6 @@
 //! Lease sessions: leases that are kept alive in the background, because locks are attached to them.
 //!
-//! All locks of one TTL share a session. A lock whose layout other programs know has a dedicated one, see
+//! All locks with the same TTL share a session. A lock in another program's layout gets a dedicated one. See
 //! [`crate::engine::lock`].
 
 use std::collections::BTreeMap;
@@ -23,19 +23,19 @@ use crate::engine::slot::Slot;
 use crate::types::Mutex;
 use crate::{Error, ErrorKind, Key, LeaseId, Result};
 
-/// After this many cancel keys, new locks get a new lease. The keys end only with their lease, which one long-lived holder keeps
-/// alive, and stores limit the keys of a lease.
+/// After this many cancel keys, new locks get a new lease. Stores limit the keys per lease, and cancel keys last as
+/// long as their lease, which a single long-lived holder can keep alive.
 const MAX_CANCEL_KEYS: usize = 256;
 
 /// A lease that is kept alive.
 ///
-/// It is lost when the store reports that, or when a TTL has passed since the last successful keep-alive was *sent*: the
-/// store may have given the lock to another waiter by then.
+/// The lease counts as lost when the store reports it gone, or one TTL after the last successful keep-alive was *sent*,
+/// because by then the store may have given the lock to another waiter.
 pub(crate) struct LeaseSession {
     pub(crate) lease: LeaseId,
     /// How long a keep-alive protects the locks: the TTL, or the lock delay or recovery delay if that is shorter.
     ttl: Duration,
-    /// Whether the lease has a lock delay. Its waiters write claims then.
+    /// Whether the lease has a lock delay, in which case its waiters write claims.
     pub(crate) has_delay: bool,
     /// Whether the session belongs to a single lock.
     pub(crate) is_dedicated: bool,
@@ -46,16 +46,16 @@ pub(crate) struct LeaseSession {
     keys: Arc<LeaseKeys>,
 }
 
-/// The sessions of a handle by TTL and number: 0 is shared, 1 is shared and has a lock delay, any other is dedicated
-/// or retired. A retired session keeps its locks, but gets no new ones.
-/// The map is never locked across an await.
-/// A slot is locked while its lease is being granted, so that two locks share one grant.
+/// A handle's sessions, indexed by TTL and number. Number 0 is the shared session, 1 is the shared session with a lock
+/// delay, and all others are dedicated or retired. A retired session keeps its locks but gets no new ones.
+///
+/// The map is never locked across an await. A slot stays locked during its grant, so that concurrent locks share one grant.
 #[derive(Default)]
 pub(super) struct Sessions(Mutex<BTreeMap<(Duration, u64), SessionSlot>>);
 
 type SessionSlot = Arc<Slot<Option<Arc<LeaseSession>>>>;
 
-/// The use of a session by one lock. A session that nobody uses for a whole TTL ends.
+/// One lock's reference to a session. A session ends once it has been unused for a whole TTL.
 pub(crate) struct SessionUse {
     session: Arc<LeaseSession>,
     released: AtomicBool,
@@ -65,7 +65,7 @@ pub(crate) struct SessionUse {
 }
 
 impl SessionUse {
-    /// Creates a use that `users` counts already.
+    /// Wraps a session whose `users` count the caller has already incremented.
     fn counted(session: Arc<LeaseSession>) -> Self {
         Self { session, released: AtomicBool::new(false), key: None, held_key: HeldKey::default() }
     }
@@ -178,18 +178,19 @@ impl LeaseSession {
     }
 }
 
-/// Waits until the next keep-alive is due: when two thirds of the TTL are left. After a slow reply that is at once.
+/// Waits until the next keep-alive is due, which is when two thirds of the TTL remain. After a slow reply, it may
+/// already be due.
 pub(super) async fn until_due(ttl: Duration, expires: Instant) {
     sleep(expires.saturating_duration_since(Instant::now()).saturating_sub(ttl / 3 * 2)).await;
 }
 
-/// Sends keep-alives until one succeeds, and returns when the lease expires then: a TTL after that one was sent. `None` if
-/// the lease is lost or `expires` has passed.
+/// Sends keep-alives until one succeeds, and returns the new expiry time: one TTL after that keep-alive was sent.
+/// Returns `None` if the lease is lost or `expires` has passed.
 ///
-/// If a reply is late, the connection may be stalled, so another keep-alive is sent. The earlier ones stay open, because
-/// the store may only be slow.
+/// If a reply is late, the connection may be stalled, so another keep-alive is sent. Earlier requests are not
+/// cancelled, because the store may just be slow.
 pub(super) async fn renew(keys: &HeldKeys, lease: &LeaseId, ttl: Duration, expires: Instant) -> Option<Instant> {
-    // Leaves time for several attempts, also for a holder that stops early (`LockGuard::valid_until`).
+    // Leave time for several attempts, even if the holder stops early (`LockGuard::valid_until`).
     let late = (ttl / 6).max(Duration::from_secs(1)).min(ttl / 3);
     let mut attempts = FuturesUnordered::new();
     let mut next = Instant::now();
@@ -211,7 +212,7 @@ pub(super) async fn renew(keys: &HeldKeys, lease: &LeaseId, ttl: Duration, expir
         match reply.as_ref().map_err(Error::kind) {
             Ok(expires) => return Some(*expires),
             Err(ErrorKind::LeaseNotFound | ErrorKind::StoreGone | ErrorKind::Closed) => return None,
-            // No growing backoff: the number of attempts before the lease expires matters here.
+            // Retry at a fixed interval instead of backing off, to fit enough attempts in before the lease expires.
             Err(_) => next = next.min(later(ttl / 20)),
         }
     }
@@ -220,7 +221,7 @@ pub(super) async fn renew(keys: &HeldKeys, lease: &LeaseId, ttl: Duration, expir
 impl Sessions {
     fn slot(&self, ttl: Duration, number: u64) -> SessionSlot {
         let mut slots = self.0.lock();
-        // Removes empty slots that only this map has: their TTLs are not used any more.
+        // Remove empty slots that nothing else references, because their TTLs are no longer in use.
         slots.retain(|_, slot| {
             Arc::strong_count(slot) > 1 || slot.value.try_lock().is_ok_and(|session| session.is_some())
         });
@@ -245,7 +246,7 @@ impl Sessions {
         }
     }
 
-    /// Removes all sessions and returns their leases, for the end of the handle.
+    /// Removes all sessions and returns their leases, when the handle shuts down.
     pub(super) fn drain(&self) -> Vec<LeaseId> {
         let slots = std::mem::take(&mut *self.0.lock());
         slots.into_values().filter_map(|slot| Some(slot.value.try_lock().ok()?.take()?.lease.clone())).collect()
@@ -253,8 +254,8 @@ impl Sessions {
 }
 
 impl Leases {
-    /// The shared session of this TTL; its lease is granted now if there is none. `delay` is the longest lock delay, if
-    /// the lease is to have one.
+    /// Returns the shared session for this TTL, granting a lease if necessary. `delay` is the maximum lock delay, if
+    /// the lease needs one.
     pub(crate) async fn session(
         self: &Arc<Self>,
         ttl: Duration,
@@ -264,7 +265,6 @@ impl Leases {
         self.session_in(self.sessions.slot(ttl, u64::from(delay.is_some())), false, ttl, delay, deadline).await
     }
 
-    /// A new session for one lock alone.
     pub(crate) async fn dedicated_session(
         self: &Arc<Self>,
         ttl: Duration,
@@ -322,7 +322,7 @@ impl Leases {
         drop(place);
         let session = SessionUse::counted(session);
         if self.core.is_closed() {
-            // `close` skips a slot that is locked, so this revokes the lease.
+            // `close` skips locked slots, so revoke the lease here.
             let _ = deadline.write(|| self.core.backend.revoke(&session.lease)).await;
             return Err(closed_error());
         }

@@ -1,9 +1,9 @@
-//! Stray keys: keys that this handle has deleted, and that came back because the store has lost its last writes
+//! Deletes *stray* keys, which this handle had deleted but which reappeared because the store lost its latest writes
 //! (contract 8.17).
 //!
-//! A stray key does not expire while the handle renews its lease for other keys, and no other client can know that the key is
-//! unused. No store reports every loss of writes. So after the first release on a lease, the handle compares the keys of that
-//! lease with the keys in use, once per TTL.
+//! A stray doesn't expire while the handle renews its lease for other keys, and other clients cannot tell that it is
+//! unused. No store reports every loss of writes, so after a lease's first release, the handle compares the lease's
+//! keys with the keys in use once per TTL.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -17,10 +17,10 @@ use crate::engine::lock::claim_of;
 use crate::types::Mutex;
 use crate::{Batch, Capabilities, Entry, ErrorKind, Guard, Key, KeyRange, Lease, LeaseId, Op, Result, key_text};
 
-/// Without LEASE_INFO, at most so many directories are listed one by one. Beyond that, the whole scope is listed.
+/// Without LEASE_INFO, up to this many directories are listed individually. Beyond that, the whole scope is listed.
 const DIRECTORIES: usize = 8;
 
-/// The keys that are in use on a lease which serves one key after another.
+/// Tracks which keys are in use on a lease that is reused for many keys.
 #[derive(Debug)]
 pub(super) struct LeaseKeys {
     lease: LeaseId,
@@ -34,13 +34,14 @@ pub(super) struct LeaseKeys {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The numbers of users. The next waiter can get an id before the last one with that id has ended.
+    /// Each key's reference count. A waiter can reuse an id before the previous waiter has detached it.
     in_use: HashMap<Key, usize>,
-    /// The directories in which a key was given up; at most one more than [`DIRECTORIES`].
+    /// The directories of released keys. Holds at most [`DIRECTORIES`] + 1 entries.
     directories: BTreeSet<Vec<u8>>,
-    /// The keys that were given up and are not in use again, such as by a waiter with the same id. Only these can be strays.
+    /// Keys that were released and have not been reused, for example by a waiter with the same id. Only these can be
+    /// strays.
     given_up: BTreeSet<Key>,
-    /// Whether there were too many of them to keep.
+    /// Whether too many keys were released to track in `given_up`.
     has_given_up_many: bool,
 }
 
@@ -63,7 +64,7 @@ impl LeaseKeys {
         *state.in_use.entry(key).or_default() += 1;
     }
 
-    /// Notes that a user of a key has ended.
+    /// Releases one reference to a key.
     pub(super) fn detach(&self, key: &Key) {
         let mut state = self.state.lock();
         match state.in_use.get_mut(key) {
@@ -92,7 +93,8 @@ impl LeaseKeys {
             match self.delete_strays(&core).await {
                 Ok(()) => {}
                 Err(error) if *error.kind() == ErrorKind::StoreGone => return,
-                // Also after `LeaseNotFound`: the store can lose the end of the lease before a keep-alive has noticed that end.
+                // Continue even after `LeaseNotFound`: the store can lose the write that ended the lease before a
+                // keep-alive notices.
                 Err(error) => tracing::debug!(%error, "the keys of a lease cannot be checked; trying again later"),
             }
         }
@@ -100,8 +102,8 @@ impl LeaseKeys {
 
     async fn delete_strays(&self, core: &Arc<Core>) -> Result<()> {
         for entry in self.candidates(core).await? {
-            // Checked after the read: a key is attached before it is written, so the user of this entry has ended. A later
-            // user of the key has another revision.
+            // Check after the read. Keys are attached before they are written, so if this key is not in use, its writer
+            // has finished. A later writer's entry has a different revision.
             if entry.lease.as_ref() == Some(&self.lease) && self.is_stray(&entry.key) {
                 let batch = delete_stray(&entry, self.has_claims);
                 core.deadline(None).harmless(|| core.backend.commit(&batch)).await?;
@@ -110,7 +112,7 @@ impl LeaseKeys {
         Ok(())
     }
 
-    /// Reads entries that include all strays. Sends nothing if no key can be one.
+    /// Returns a superset of the strays. Does not contact the store if there cannot be any.
     async fn candidates(&self, core: &Arc<Core>) -> Result<Vec<Entry>> {
         let mut directories = self.state.lock().suspect_directories();
         let mut entries = Vec::new();
@@ -133,7 +135,7 @@ impl LeaseKeys {
     }
 }
 
-/// Deletes a stray and its claim, unless the key was written since it was read.
+/// Returns a batch that deletes a stray and its claim, unless the key has been written since it was read.
 pub(crate) fn delete_stray(stray: &Entry, has_claim: bool) -> Batch {
     let keys = [stray.key.clone()].into_iter().chain(has_claim.then(|| claim_of(&stray.key)));
     Batch {
@@ -149,9 +151,10 @@ fn directory_of(key: &Key) -> &[u8] {
 }
 
 impl Engine {
-    /// Deletes the strays of a recipe's lease in the directory of `key`, until the returned function is dropped. The recipe
-    /// calls that function with the name of a key in the directory before it writes the key, and with `None` once the
-    /// key is deleted. The lease has one key at a time.
+    /// Deletes strays on a recipe's lease, in the directory of `key`, until the returned closure is dropped.
+    ///
+    /// The lease has one key at a time. The recipe must call the closure with a key's name, relative to the directory,
+    /// before writing the key, and with `None` after deleting it.
     pub(crate) fn sweep(&self, lease: &Lease, key: &str) -> Result<impl FnMut(Option<&str>) + Send + Sync + use<>> {
         let scope = Key::copy_from(directory_of(&self.core.domain.key(key)?));
         let (keys, mut task) = (LeaseKeys::new(lease.id.clone(), scope, false), JoinSet::new());

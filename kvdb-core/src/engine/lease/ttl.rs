@@ -120,8 +120,7 @@ impl Leases {
         result
     }
 
-    /// Runs grant and write in a task of their own. So a caller that drops its call does not leave a lease without its
-    /// key.
+    /// Runs the grant and the write in a separate task, so that dropping the call cannot leave a lease without its key.
     async fn to_the_end<T: Send + 'static>(
         &self,
         write: impl Future<Output = Result<T>> + Send + 'static,

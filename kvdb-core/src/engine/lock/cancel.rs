@@ -1,4 +1,4 @@
-//! A lock call that the caller has dropped runs to its end, so that its waiter's key is deleted.
+//! Runs a lock call to completion even if the caller drops it, so that its waiter key gets deleted.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -11,11 +11,11 @@ use tokio::sync::oneshot;
 /// Resolves when the caller has dropped its [`ToTheEnd`].
 pub(crate) type Dropped = oneshot::Receiver<Infallible>;
 
-/// A call that always runs to its end. The caller polls it, so it costs no task and no wake-up of another thread. If the
-/// caller drops it, a task of the handle continues it, and [`Dropped`] resolves.
+/// A call that always runs to completion. The caller polls it, which avoids spawning a task and waking another thread.
+/// If the caller drops it, it moves to a background task and [`Dropped`] resolves.
 pub(crate) struct ToTheEnd<F: Future<Output: Send> + Send + 'static> {
     runtime: runtime::Handle,
-    /// `None` once it has ended.
+    /// `None` once the call has completed.
     call: Option<Pin<Box<F>>>,
     caller: Option<oneshot::Sender<Infallible>>,
 }
@@ -33,7 +33,7 @@ impl<F: Future<Output: Send> + Send + 'static> Future for ToTheEnd<F> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
         let Some(call) = &mut this.call else { return Poll::Pending };
-        // Its timers belong to the handle's runtime: the caller's may end before the call.
+        // Register timers with the handle's runtime, because the caller's runtime may shut down first.
         let _entered = this.runtime.enter();
         let output = ready!(call.as_mut().poll(context));
         this.call = None;

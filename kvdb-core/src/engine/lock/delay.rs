@@ -1,8 +1,9 @@
 //! The lock delay: a holder keeps its place in the queue for a while if its lease ends early.
 //!
-//! On a store with [`Backend::lock_delay`](crate::Backend::lock_delay), a waiter writes a *claim* together with its key:
-//! `<directory>/hold/<id>`, without a lease. It deletes both when it leaves. If its lease ends first, the claim becomes an
-//! *orphan*. That stands in for the waiter as long as the store delays the waiter's key; then a later waiter deletes it.
+//! On a store with [`Backend::lock_delay`](crate::Backend::lock_delay), a waiter writes a *claim* together with its
+//! key. The claim is stored at `<directory>/hold/<id>` and has no lease. The waiter deletes both keys when it leaves.
+//! If its lease ends first, the claim becomes an *orphan*, which keeps the waiter's position while the store delays the
+//! waiter's key. After that, a later waiter deletes the orphan.
 //!
 //! The delay begins after the last successful keep-alive, so it ends after `valid_until`. No clocks are compared.
 
@@ -14,10 +15,10 @@ use crate::engine::deadline::Deadline;
 use crate::engine::lease::LeaseSession;
 use crate::{Entry, Key, Op, Outcome, Result, Revision};
 
-/// As long as `void/`, so that a claim is no longer than a cancel key.
+/// Has the same length as `void/`, so that a claim's key is no longer than a cancel key.
 pub(super) const CLAIMS: &str = "hold/";
 
-/// How often a waiter behind an orphan asks for the end of the delay, which no watch reports.
+/// How often a waiter behind an orphan polls for the end of the delay, which watches don't report.
 const POLL: Duration = Duration::from_secs(1);
 
 /// The key of a waiter's claim.
@@ -28,7 +29,7 @@ pub(in crate::engine) fn claim_of(waiter: &Key) -> Key {
 }
 
 impl Locks {
-    /// Deletes the orphans before a waiter whose delay is over, and puts the others in the places of their waiters.
+    /// Handles the orphans ahead of `waiter`: deletes those whose delay is over, and inserts the rest into the queue.
     pub(super) async fn settle_orphans(
         &self,
         directory: &Directory,
@@ -80,7 +81,7 @@ impl Locks {
             return deadline.harmless(|| claims.delete(backend, key)).await;
         }
         claims.forget(key);
-        // After the end of the session, another deletion of these keys may be on its way.
+        // If the session has ended, another deletion of these keys may still be in flight.
         if session.is_alive() {
             self.waiter_ids.give_back(key, written);
         }

@@ -1,4 +1,4 @@
-//! Logs and counts what happens to locks and leaders. A set of shards reports its own locks.
+//! Logs and counts lock and leadership events. `Shards` reports its own locks.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::monitor::Report;
 use crate::types::{Attachment, LockPurpose};
 use crate::{Revision, Scan};
 
-/// A wait is logged after this time, which is longer than the failover of a lock with the default TTL on most stores.
+/// A wait is logged after this long. On most stores, a lock with the default TTL fails over sooner.
 const LONG_WAIT: Duration = Duration::from_secs(30);
 
-/// The most keys that are read to name the holder. Otherwise many waiters would cost quadratic time.
+/// The maximum number of keys read to identify the holder. Without a limit, the cost would be quadratic in waiters.
 const MOST_KEYS_READ: usize = 64;
 
 #[derive(Clone, Copy)]
@@ -67,10 +67,10 @@ impl Locks {
         }
     }
 
-    /// Logs a long wait once, with the holder. A periodic job logs none while another of its replicas holds the lock.
+    /// Logs a long wait once, naming the holder. A periodic job stays silent while one of its replicas holds the lock.
     pub(super) async fn report_long_wait(&self, name: &str, directory: &Directory, purpose: LockPurpose) -> Infallible {
         let is_job = purpose == LockPurpose::Job;
-        // A job has to know the holder, however many replicas wait.
+        // A periodic job must identify the holder, no matter how many replicas are waiting.
         let scan = Scan { limit: (!is_job).then_some(MOST_KEYS_READ), ..Scan::default() };
         let mut waited = Duration::ZERO;
         let holder = loop {

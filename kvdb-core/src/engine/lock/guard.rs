@@ -1,4 +1,7 @@
-//! A held lock, its release, and the detection of its loss.
+//! Holds and releases a lock, and detects when it is lost.
+//!
+//! A lock starts in the state `Held` and leaves it exactly once: when it is released, when it is lost, or when the
+//! handle is closed.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,9 +23,8 @@ use crate::engine::lease::{AFTER_LOSS, SessionUse};
 use crate::types::{Attachment, LockPurpose, Mutex};
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Fence, Key, KvPair, Kvdb, Operation, Result, Revision};
 
-/// How long a lock is held before its key is watched. Many locks are held for a few round trips only, and a watch would
-/// cost them two more. A loss in that time is reported up to 50 ms late, but the fence refuses writes
-/// from the first moment.
+/// How long a lock is held before its key is watched. Many locks are held for only a few round trips, and a watch would
+/// add two more. A loss during this period is reported up to 50 ms late, but the fence rejects writes immediately.
 const UNWATCHED: Duration = Duration::from_millis(50);
 
 /// A guard that holds a distributed lock until the lock is released or lost, or the guard is dropped.
@@ -55,28 +57,28 @@ pub struct LockGuard {
     handle: OnceLock<Arc<dyn Kvdb>>,
 }
 
-/// The part of a guard that its task shares.
+/// The state that a guard shares with its loss detection task.
 pub(super) struct Held {
     locks: Arc<Locks>,
-    /// The key that represents the lock for all processes, and its revision: the waiter's key, or the Go library's.
+    /// The lock's key and its revision. This is the waiter's key, or the Go library's key in the `portworx` layout.
     key: (Key, Revision),
-    /// The waiter's key and its revision, where `key` is the Go library's.
+    /// The waiter's key and its revision, if `key` is the Go library's key.
     queue_key: Option<(Key, Revision)>,
     session: SessionUse,
     pair: KvPair,
     hold: Option<Duration>,
     since: Instant,
-    /// The waiter became the holder because others left, but it was not checked whether its own key still exists.
+    /// Whether the waiter inferred that it holds the lock from its blockers leaving, without rechecking its own key.
     is_deduced: bool,
     pub(super) purpose: LockPurpose,
-    /// A task runs [`Held::detect_loss`].
+    /// Whether a task is running [`Held::detect_loss`].
     is_watched: AtomicBool,
-    /// The lock has a claim, and its deletion has not begun. A claim outlasts the loss of the lock.
+    /// Whether the lock has a claim that still needs deleting. A claim survives the loss of the lock.
     has_claim: AtomicBool,
-    /// The lease was given up, so the key may still exist: a store that was down starts the TTL again.
+    /// Whether the key may still exist although we gave up on the lease. A store restarts TTLs after an outage.
     has_stale_key: AtomicBool,
     state: watch::Sender<State>,
-    /// What wrappers attached. Empty once the lock is no longer held.
+    /// Values attached by wrappers. Cleared once the lock is no longer held.
     attached: Mutex<Vec<Attachment>>,
 }
 
@@ -126,7 +128,7 @@ impl Held {
     }
 
     fn token(&self) -> Revision {
-        // Processes that do not use the Go library's key have only the queue in common with this one.
+        // Take the token from the queue, which is all we share with processes that don't use the Go library's key.
         self.queue_key.as_ref().map_or(self.key.1, |(_, written)| *written)
     }
 
@@ -139,7 +141,7 @@ impl Held {
         self.has_claim.swap(false, Ordering::AcqRel)
     }
 
-    /// Returns whether a release has to delete keys. That is true for one release at most.
+    /// Returns whether this release must delete the lock's keys. At most one release gets `true`.
     fn must_leave(&self, was_held: bool) -> bool {
         let is_lost = *self.state.borrow() == State::Lost;
         let has_claim = (was_held || is_lost) && self.take_claim();
@@ -147,14 +149,16 @@ impl Held {
         (was_held || has_claim || has_stale_key) && !self.locks.core.is_closed()
     }
 
-    /// Returns whether the key of a lock with a claim was deleted while its lease lives. Nothing is delayed then.
+    /// Called once the key is gone. Returns whether the lock has a claim and its lease is still alive, which means that
+    /// the key was deleted and no delay applies.
     async fn is_broken(&self) -> bool {
         if !self.has_claim.load(Ordering::Acquire) {
             return false;
         }
         let renewed = Deadline::new(AFTER_LOSS).one(self.locks.core.backend.keep_alive(&self.session.lease)).await;
         if renewed.as_ref().is_err_and(|error| *error == ErrorKind::LeaseNotFound) {
-            // If the store loses the end of the lease, the search for stray keys must not delete the reserved key.
+            // Stop the stray key sweep, which would delete the reserved key if the store lost the write that ended the
+            // lease.
             self.session.lose();
         }
         renewed.is_ok()
@@ -167,7 +171,7 @@ impl Held {
         }
     }
 
-    /// Ends the hold and notifies those who wait for that. Returns false if it had ended before.
+    /// Leaves the `Held` state and notifies subscribers. Returns false if the lock was no longer held.
     fn end(&self, state: State) -> bool {
         let was_held = self.end_silently(state);
         if was_held {
@@ -190,9 +194,9 @@ impl Held {
             let has_expired = next == State::Released && !self.session.is_alive() && !self.locks.core.is_closed();
             self.report(if next == State::Lost || has_expired { Transition::Lost } else { Transition::Released });
         }
-        // The guard may exist for long after the release; its lease need not.
+        // Release the session here, because the guard may live long after the lock has ended.
         self.session.release();
-        // Taken out first: dropping them runs code of wrappers.
+        // Drop the attachments outside the mutex, because their destructors run wrapper code.
         let attached = std::mem::take(&mut *self.attached.lock());
         drop(attached);
         was_held
@@ -233,7 +237,7 @@ impl Held {
                 }
                 is_broken = &mut key_gone => break is_broken,
                 Some(()) = timer => {
-                    // A release notifies this task only when the store has replied.
+                    // Check the state, because a release notifies this task only after the store has replied.
                     if let Some((hold, _)) = too_long.take().filter(|_| *self.state.borrow() == State::Held) {
                         let message = format!("held for longer than {hold:?}; it stays held");
                         tracing::warn!(event = "lock_held_too_long", lock = name, "a lock is {message}");
@@ -247,14 +251,14 @@ impl Held {
         };
         if !core.is_closed() && self.end(State::Lost) {
             if is_broken || (self.session.is_dedicated && !self.session.has_delay) {
-                // The keys that are left would block others.
+                // Delete the remaining keys, which would block other waiters.
                 self.locks.leave_later(self.written(), &self.session);
             }
             self.locks.fatal(core.explain(Operation::Lock, name, lost())).await;
         }
     }
 
-    /// Resolves at the local deadline if the task that reports it may not run, because the handle's runtime is idle.
+    /// Resolves at the lease's local deadline if the handle's runtime may be idle and unable to run the detection task.
     async fn until_expired_unnoticed(&self) {
         while can_be_idle(&self.locks.core.runtime) && *self.state.borrow() == State::Held {
             let left = self.session.valid_until().saturating_duration_since(Instant::now());
@@ -268,7 +272,7 @@ impl Held {
 
     /// Resolves when a key of the lock was deleted or overwritten.
     async fn until_key_gone(&self) {
-        // The member of a set watches all its shards together.
+        // A `Shards` member uses one watch for all its shards.
         if self.purpose == LockPurpose::Shard {
             return std::future::pending().await;
         }
@@ -302,8 +306,8 @@ fn lost() -> Error {
     )
 }
 
-/// The locks that are held for less than [`UNWATCHED`], the oldest first. One task starts to watch all of them, so a lock
-/// that is released earlier costs no task.
+/// Newly acquired locks that are not watched yet, oldest first. A single task starts each lock's watch after
+/// [`UNWATCHED`], so a lock that is released sooner needs no task.
 #[derive(Debug, Default)]
 pub(super) struct Recent(Mutex<RecentLocks>);
 
@@ -314,7 +318,7 @@ struct RecentLocks {
 }
 
 impl Recent {
-    /// Returns when the oldest lock is due. If there is none, the task that called this must end.
+    /// Returns when the oldest lock needs its watch. On `None`, the calling task must exit.
     fn next_due(&self) -> Option<Instant> {
         let mut locks = self.0.lock();
         let next = locks.due.front().map(|(due, _)| *due);
@@ -358,10 +362,10 @@ impl LockGuard {
         Self { held, id, handle: OnceLock::new() }
     }
 
-    /// Keeps what a wrapper attaches as long as the lock is held.
+    /// Keeps a wrapper's attachment alive while the lock is held.
     pub(crate) fn keep(&self, attachment: Option<Attachment>) {
         let mut attached = self.held.attached.lock();
-        // Checked under the mutex: the end of the lock empties the list only after it has changed the state.
+        // Check under the mutex. `end_silently` changes the state before it clears the list, so nothing can leak.
         if *self.held.state.borrow() == State::Held {
             attached.extend(attachment);
         }
@@ -424,7 +428,7 @@ impl LockGuard {
     /// ```
     #[must_use]
     pub fn valid_until(&self) -> Option<std::time::Instant> {
-        // Read first: a keep-alive marks a lost key before it moves the deadline.
+        // Read the deadline first, because a keep-alive marks a key as lost before it extends the deadline.
         let deadline = self.held.session.valid_until().into_std();
         self.is_held().then_some(deadline)
     }
@@ -488,7 +492,7 @@ impl LockGuard {
     /// Runs `work` until it ends or the lock is lost.
     pub(crate) async fn while_held<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         let mut work = std::pin::pin!(work);
-        // After a freeze of the process, the work can wake before the task that reports the loss.
+        // If the process was suspended, `work` can wake up before the task that reports the loss.
         let checked = std::future::poll_fn(|context| {
             self.ensure_held().inspect_err(|_| self.mark_lost())?;
             work.as_mut().poll(context).map(Ok)
@@ -535,7 +539,7 @@ impl Locks {
                 "the lock was taken through another handle; release it there",
             ));
         }
-        // The task that detects the loss is notified last: it has a watch to end, which must not delay the release.
+        // Notify the loss detection task last, so that tearing down its watch doesn't delay the release.
         let was_held = held.end_silently(State::Released);
         let mut release = Release { held, has_left: !held.must_leave(was_held) };
         if !release.has_left && !was_held {

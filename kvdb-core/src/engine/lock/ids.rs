@@ -1,8 +1,8 @@
-//! The ids of a handle's waiters. An id is used again once the store has confirmed that its waiter has left. If the store
-//! loses that write, the next waiter with the id finds the old key, deletes it, and takes another id.
+//! Allocates waiter ids. An id is reused once the store has confirmed that its waiter has left. If the store loses that
+//! write, the next waiter with the id finds the old key, deletes it, and takes another id.
 //!
-//! A store with history keeps deleted keys in its index, and passes them when it lists a queue. On etcd, taking a lock that
-//! had been taken 1,500 times took 160 us longer with a new id each time than with the same id.
+//! Reuse matters because a store with history keeps deleted keys in its index, and has to skip them when listing a
+//! queue. On etcd, after 1,500 acquisitions, acquiring a lock took 160 us longer with fresh ids than with a reused id.
 
 use std::ops::Bound;
 
@@ -10,13 +10,13 @@ use crate::random::Generator;
 use crate::types::Mutex;
 use crate::{Key, KeyRange, Revision};
 
-/// How many ids are kept. More waiters at a time belong to hundreds of locks, each with a short queue.
+/// The maximum number of free ids. If a handle has more waiters, they are spread over hundreds of locks with short queues.
 const KEPT: usize = 256;
 
-/// The ids of 0.1.4 and later begin with this. Those of earlier releases are random throughout.
+/// The prefix of ids from version 0.1.4 onward. Earlier versions use fully random ids.
 const GENERATION: &str = "00000001";
 
-/// Returns whether a process of 0.1.3 or earlier has written this key of a waiter.
+/// Returns whether this waiter key was written by version 0.1.3 or earlier.
 pub(super) fn is_of_older_release(waiter: &Key) -> bool {
     waiter.as_bytes().rsplit(|byte| *byte == b'/').next().is_some_and(|id| !id.starts_with(GENERATION.as_bytes()))
 }
@@ -29,11 +29,11 @@ pub(crate) fn waiter_keys(directory: &str) -> KeyRange {
 #[derive(Debug)]
 pub(super) struct WaiterId {
     pub(super) id: String,
-    /// The revision of the last waiter with this id. A key up to that revision is not the next waiter's own.
+    /// The revision of this id's previous waiter. A key created at or before it doesn't belong to the next waiter.
     pub(super) used: Revision,
 }
 
-/// Ids that no waiter of this handle uses, and with which no write is on its way to the store.
+/// Free ids: no waiter is using them, and no write for them is in flight.
 #[derive(Debug, Default)]
 pub(super) struct WaiterIds(Mutex<Vec<WaiterId>>);
 
@@ -44,7 +44,7 @@ impl WaiterIds {
         self.0.lock().pop().unwrap_or_else(|| WaiterId { id: new(), used: Revision::ZERO })
     }
 
-    /// Makes the id of a waiter available. The store must have confirmed that it entered and that it left.
+    /// Frees a waiter's id. The store must have confirmed both the creation and the deletion of its key.
     pub(super) fn give_back(&self, waiter: &Key, used: Revision) {
         let id = waiter.as_bytes().rsplit(|byte| *byte == b'/').next().and_then(|id| std::str::from_utf8(id).ok());
         let mut free = self.0.lock();

@@ -1,4 +1,4 @@
-//! All locks of a domain, and breaking one (contract 8.14).
+//! Lists a domain's locks and breaks locks (contract 8.14).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl Engine {
-    /// Returns a text that says which locks a list has, and how to list the others.
+    /// Returns a hint that explains which locks a listing covers and how to list the others.
     pub(crate) fn lock_scope(&self) -> String {
         let domain = match self.core.domain.name() {
             "" => "outside of all domains".to_owned(),
@@ -44,7 +44,7 @@ impl Locks {
         }
     }
 
-    /// Returns the lock in whose directory an entry is, and whether that has the layout `etcd`.
+    /// Returns the name of the lock that an entry belongs to, and whether the lock uses the `etcd` layout.
     fn lock_of(&self, entry: &Entry) -> Option<(String, bool)> {
         if let Some(name) = self.core.domain.lock_name(&entry.key) {
             return Some((name.to_owned(), false));
@@ -53,7 +53,7 @@ impl Locks {
         Some((key.strip_suffix(&format!("/{lease:x}"))?.to_owned(), true))
     }
 
-    /// Returns all locks, or the one with this name in the layout of the handle.
+    /// Returns all locks, or only the named lock in the handle's layout.
     pub(crate) async fn states(&self, name: Option<&str>) -> Result<Vec<LockState>> {
         self.core.ensure_open()?;
         if let Some(name) = name {
@@ -97,18 +97,18 @@ impl Locks {
         Ok(found.into_iter().collect())
     }
 
-    /// Returns whether a key is a claim whose lock delay runs.
+    /// Returns whether a key is a claim whose lock delay is still in effect.
     async fn is_delayed(&self, directory: &Directory, claim: &Key) -> Result<bool> {
         let Some(waiter) = directory.waiter_of(claim) else { return Ok(false) };
         match self.core.deadline(None).read(|| self.core.backend.is_delayed(&waiter)).await {
-            // On Consul the question needs the right to write. Without a reply, the lock must not be shown as free.
+            // On Consul this check needs write permission. If we cannot tell, don't show the lock as free.
             Err(error) if error == ErrorKind::PermissionDenied => Ok(true),
             delayed => delayed,
         }
     }
 
     async fn state(&self, name: String, is_foreign: bool, entries: Vec<Entry>) -> Result<Option<LockState>> {
-        // A name that this handle cannot use, as with `trim_slashes`, has no waiters in its directory.
+        // If this handle cannot use the name, for example because of `trim_slashes`, its directory has no waiters.
         let Ok(directory) = self.directory(&name, if is_foreign { LockLayout::Etcd } else { LockLayout::Kvdb }) else {
             return Ok(None);
         };
@@ -126,7 +126,7 @@ impl Locks {
         delayed.sort_by_key(|former| former.token);
         let mut holders: Vec<LockHolder> = queue.waiters.iter().map(describe).collect();
         let holds = |(waiter, holder): &(&Entry, &LockHolder)| {
-            // A waiter without a claim may not know of claims.
+            // A waiter without a claim may come from a client that ignores claims.
             let has_claim = queue.claims.iter().any(|claim| claim.created == waiter.created);
             let queue = if has_claim { &with_delayed } else { &queue };
             matches!(queue.position(&directory, &waiter.key, holder.mode), Ok(Position::Holder))
@@ -143,7 +143,7 @@ impl Locks {
         Ok((!with_delayed.waiters.is_empty()).then_some(LockState { name, holders, waiters, delayed }))
     }
 
-    /// Has an item at its start, and whenever a lock may have changed.
+    /// Returns a stream that yields once initially, and then whenever a lock may have changed.
     pub(crate) fn changes(self: &Arc<Self>) -> BoxStream<'static, Result<()>> {
         let start = (Arc::clone(self), None::<ResumingFeed>);
         let next = |(locks, feed): (Arc<Self>, Option<ResumingFeed>)| async move {
@@ -161,11 +161,12 @@ impl Locks {
         stream::try_unfold(start, next).boxed()
     }
 
-    /// Deletes the keys of the holder with this token, and returns the lock as it was. `None` if there is no such holder.
+    /// Deletes the keys of the holder with this token, and returns the lock's previous state, or `None` if there is no
+    /// such holder.
     pub(crate) async fn remove_holder(&self, name: &str, token: Revision) -> Result<Option<LockState>> {
         self.core.ensure_open()?;
         let mut deadline = self.core.deadline(None);
-        // A semaphore has the layout `kvdb` in every handle.
+        // Semaphores always use the `kvdb` layout, regardless of the handle's layout.
         for layout in [LockLayout::Kvdb].into_iter().chain((self.layout == LockLayout::Etcd).then_some(self.layout)) {
             let queue = self.queue(&self.directory(name, layout)?, deadline.renewed()).await?;
             let Some(waiter) = queue.waiters.iter().find(|waiter| waiter.created == token) else { continue };
@@ -186,7 +187,8 @@ impl Locks {
         Ok(None)
     }
 
-    /// The Go library's key, if this waiter has it: its fence is on that key, whatever the layout of this handle is.
+    /// Returns the Go library's key if this waiter owns it. The waiter's fence checks that key, regardless of this
+    /// handle's layout.
     async fn portworx_key_of(&self, name: &str, waiter: &Entry) -> Result<Option<Entry>> {
         if !self.core.has(Capabilities::PORTWORX_LOCKS) {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! Locks, for reading in this order:
+//! Distributed locks. Each caller adds a *waiter* key to the lock's queue, and holds the lock once no earlier waiter
+//! blocks it. Read the modules in this order:
 //!
 //! - [`queue`]: the records in the store, their order, and the position of a waiter. Pure functions.
 //! - [`acquire`]: the steps of a call through the queue, and what happens if a reply is lost or the caller gives up.
@@ -12,10 +13,10 @@
 //! - [`inspect`]: all locks of a domain, and breaking one.
 //! - [`portworx`]: the additional key of the Go library portworx/kvdb.
 //!
-//! Locks in kvdb's layout share a lease session per TTL. Locks in a layout that other programs know have a dedicated one:
-//! its end deletes everything that the lock has in the store, and a write that is still on its way cannot be applied any
-//! more. So a release is one call, and nothing else cleans up after an unknown outcome. Two such locks of one name also
-//! exclude each other within a handle; on etcd a shared lease would give both the same key.
+//! Locks in kvdb's layout share one lease session per TTL. A lock in another program's layout gets a dedicated session.
+//! Ending that session deletes all the lock's keys and makes any in-flight write fail, so a release is a single call
+//! and an unknown outcome needs no other cleanup. It also lets two such locks with the same name exclude each other
+//! within a handle: on etcd, a shared lease would give both the same key.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub use guard::LockGuard;
 use queue::{Directory, Queue};
 pub(crate) use tree::ChangedLocks;
 
-/// The locks of a handle. No field is locked across an await, and never two at a time.
+/// A handle's locks. No field's mutex is held across an await, and no two are held at once.
 pub(crate) struct Locks {
     core: Arc<Core>,
     leases: Arc<Leases>,
@@ -104,13 +105,12 @@ impl Locks {
         Ok(directory)
     }
 
-    /// Reads the present queue.
     async fn queue(&self, directory: &Directory, deadline: Deadline) -> Result<Queue> {
         let (entries, revision) = self.core.present(&directory.range(), deadline).await?;
         Ok(Queue::new(directory, entries, revision))
     }
 
-    /// Deletes the key of a waiter or holder, or ends its dedicated lease. It is fine if that happened before.
+    /// Deletes a waiter's or holder's key, or revokes its dedicated lease. This is idempotent.
     async fn leave(
         &self,
         (key, written): (&Key, Revision),
@@ -130,7 +130,7 @@ impl Locks {
         Ok(())
     }
 
-    /// As [`Locks::leave`], but in the background, however long the store cannot be reached.
+    /// Like [`Locks::leave`], but runs in the background and retries for as long as the store is unreachable.
     fn leave_later(&self, (key, written): (&Key, Revision), session: &LeaseSession) {
         if session.is_dedicated {
             self.end_later(session);
@@ -160,7 +160,7 @@ impl Locks {
     }
 }
 
-/// Deletes a key unless somebody else has written it since.
+/// Returns a batch that deletes `key` only if its revision is still `written`.
 fn delete_if_ours(key: &Key, written: Revision) -> Batch {
     Batch {
         guards: vec![Guard::Unchanged(key.clone(), written)],

@@ -17,23 +17,22 @@ use crate::{
     Revision, WatchSpec,
 };
 
-/// Follows the queue of a lock by a watch, and needs no other call.
+/// Tracks a lock's queue with a watch. Only the `portworx` layout needs additional reads.
 struct Holders {
     locks: Arc<Locks>,
     name: String,
     directory: Directory,
     /// Changes of the queue, and of the Go library's key in the layout `portworx`.
     changes: stream::SelectAll<BoxStream<'static, Result<Step>>>,
-    /// The waiters and their claims, by the changes so far.
+    /// The waiters and their claims, built from the changes received so far.
     waiters: BTreeMap<Key, Entry>,
-    /// The revision of the holder that was returned last: `Some(None)` if that was nobody.
+    /// The revision of the last holder returned, or `Some(None)` if the lock was free.
     returned: Option<Option<Revision>>,
 }
 
 impl Locks {
-    /// Returns the holder of a lock now, and then whenever it changes; `None` is nobody. A slow reader gets only the
-    /// newest. It continues however often the watch breaks. It only ends after an error that does not go away by
-    /// waiting.
+    /// Returns a stream that yields a lock's current holder and then each new one, or `None` while the lock is free. A
+    /// slow reader only gets the latest. The stream survives broken watches, and ends only on an unrecoverable error.
     pub(crate) fn holders(self: &Arc<Self>, name: &str) -> Result<BoxStream<'static, Result<Option<LockHolder>>>> {
         let explain = |locks: &Self, name: &str, error| locks.core.explain(Operation::LockHolder, name, error);
         let holders = Holders::new(self, name).map_err(|error| explain(self, name, error))?;
@@ -57,7 +56,7 @@ impl Holders {
             ranges.push(KeyRange::single(locks.portworx_lock(name, "")?.0));
         }
         let changes = ranges.into_iter().map(|range| {
-            // It begins with the present state.
+            // The feed starts with the current state.
             let feed = ResumingFeed::new(&locks.core, WatchSpec::new(range, None, false), OnGap::Resync);
             stream::unfold(feed, |mut feed| async move { Some((feed.next().await, feed)) }).boxed()
         });
@@ -83,7 +82,7 @@ impl Holders {
                 _ => {
                     let queue = Queue::new(&self.directory, self.waiters.values().cloned().collect(), Revision::new(0));
                     let first = queue.holder(&self.directory);
-                    // A candidate of the Go package may change its value while it leads.
+                    // A candidate using the Go package may change its value while it is the leader.
                     let revision = first.map(|first| first.modified);
                     if self.returned.replace(revision) == Some(revision) {
                         continue;
@@ -101,9 +100,9 @@ impl Holders {
     fn apply(&mut self, Step { from, changes }: Step) {
         match changes {
             Changes::Batch { changes, .. } => {
-                // Without ORDERED_UPDATES these are the differences to the state at `from`. They leave out a waiter
-                // that came and left since then, although the present state may have shown it. Those that are still
-                // there follow as writes.
+                // Without ORDERED_UPDATES, a batch is a diff against the state at `from`. It omits a waiter that has
+                // come and gone since then, which we may have seen in a listing. Drop all newer waiters: the batch
+                // re-adds those that remain.
                 if !self.locks.core.has(Capabilities::ORDERED_UPDATES) {
                     self.waiters.retain(|_, waiter| waiter.modified <= from);
                 }
@@ -129,7 +128,7 @@ impl Holders {
     }
 }
 
-/// Reads both places that name the holder: their feeds do not show one revision.
+/// Reads the queue and the Go library's key directly, because their two feeds may be at different revisions.
 async fn portworx_holder(locks: &Locks, name: &str) -> Result<Option<LockHolder>> {
     let mut backoff = Backoff::new();
     loop {

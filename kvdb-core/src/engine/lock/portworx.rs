@@ -1,8 +1,8 @@
-//! The layout `portworx`: the additional key by which the Go library portworx/kvdb holds a lock.
+//! The `portworx` layout, which adds the key that the Go library portworx/kvdb uses as its lock.
 //!
-//! A waiter first becomes the first one in the queue, then it creates this key under the same lease. A Go process waits for
-//! the key alone, and a process with the layout `kvdb` waits in the queue alone, so there is no deadlock. The fence
-//! compares this key, because it excludes all of them; the lock is lost when the key is gone.
+//! A waiter first reaches the front of the queue, then creates this key with the same lease. A Go process waits only
+//! for the key, and a process using the `kvdb` layout waits only in the queue, so they cannot deadlock. The fence
+//! checks this key, because its owner excludes both kinds of process. The lock is lost if the key disappears.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::{
 };
 
 impl Locks {
-    /// Creates the Go library's key once it does not exist. Without `wait` that is tried once.
+    /// Waits until the Go library's key is absent, then creates it.
     ///
     /// # Errors
-    /// `LockTimeout` with the holder's id, without `wait`.
+    /// Returns `LockTimeout` with the holder's id if the key is taken and `wait` is false.
     pub(super) async fn create_portworx_key(
         &self,
         name: &str,

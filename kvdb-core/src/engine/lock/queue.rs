@@ -1,4 +1,4 @@
-//! The queue of a lock: where its waiters are stored, in which order they come, and whom each of them waits for.
+//! A lock's queue: where waiters are stored, how they are ordered, and which waiters block each other.
 //!
 //! | layout | a waiter's key | its value |
 //! |---|---|---|
@@ -8,9 +8,9 @@
 //! The queue is ordered by creation revision, and the first waiter holds the lock. Nobody can overtake, so a waiter only
 //! waits for earlier waiters to leave.
 //!
-//! The layout `etcd` is that of the Go package `go.etcd.io/etcd/client/v3/concurrency`. Every key below `<name>/` is a
-//! waiter there, at any depth. Its value is empty for a `Mutex` of that package and for `etcdctl lock`, and the proclaimed
-//! value for an `Election`.
+//! The `etcd` layout matches the Go package `go.etcd.io/etcd/client/v3/concurrency`, where every key below `<name>/` is
+//! a waiter, at any depth. The value is empty for that package's `Mutex` and for `etcdctl lock`. For an `Election`, it
+//! is the proclaimed value.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -40,7 +40,7 @@ struct WaiterRecord {
         deserialize_with = "from_base64"
     )]
     value: Bytes,
-    /// Absent if the value implies it. Older versions ignore it.
+    /// Omitted if `value` implies it. Older versions ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     purpose: Option<LockPurpose>,
 }
@@ -85,7 +85,7 @@ impl WaiterRecord {
 #[derive(Clone, Debug)]
 pub(super) struct WaiterKeys {
     pub(super) waiter: Key,
-    /// While this key exists, the attempt fails however late it arrives. The store has it below `void/`.
+    /// Creating this key, below `void/`, makes the attempt fail no matter how late it reaches the store.
     pub(super) cancel: Key,
 }
 
@@ -100,17 +100,15 @@ impl WaiterKeys {
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     prefix: String,
-    /// Other programs add waiters here: the layout is `etcd`.
+    /// Whether the layout is `etcd`, in which other programs also add waiters.
     is_foreign: bool,
 }
 
 impl Directory {
-    /// A directory in kvdb's layout.
     pub(super) const fn kvdb(prefix: String) -> Self {
         Self { prefix, is_foreign: false }
     }
 
-    /// A directory in the layout `etcd`.
     pub(super) const fn etcd(prefix: String) -> Self {
         Self { prefix, is_foreign: true }
     }
@@ -140,7 +138,7 @@ impl Directory {
         self.is_foreign || key.as_bytes().get(self.prefix.len()..).is_some_and(|rest| !rest.contains(&b'/'))
     }
 
-    /// If a key in the directory is a claim, the key of its waiter.
+    /// Returns the waiter key that a claim belongs to, or `None` if the key is not a claim.
     pub(super) fn waiter_of(&self, claim: &Key) -> Option<Key> {
         let id = claim.as_bytes().get(self.prefix.len()..)?.strip_prefix(CLAIMS.as_bytes())?;
         (!self.is_foreign).then(|| Key::new([self.prefix.as_bytes(), id].concat()))
@@ -166,7 +164,7 @@ impl Directory {
         if self.is_foreign { LockMode::Exclusive } else { WaiterRecord::mode(waiter) }
     }
 
-    /// Describes a waiter as the holder that it is or will be.
+    /// Decodes a waiter's entry as a `LockHolder`, whether or not it holds the lock yet.
     pub(super) fn holder(&self, waiter: &Entry) -> Result<LockHolder> {
         match WaiterRecord::decode(waiter) {
             Err(_) if self.is_foreign => {
@@ -185,13 +183,13 @@ impl Directory {
         self.holder(waiter).is_ok_and(|holder| holder.purpose == LockPurpose::Job)
     }
 
-    /// As [`Directory::holder`], for a list: one record that cannot be read must not hide all locks.
+    /// Like [`Directory::holder`], but never fails, so that one unreadable record doesn't break a whole listing.
     pub(super) fn holder_or_unknown(&self, waiter: &Entry) -> LockHolder {
         self.holder(waiter)
             .unwrap_or_else(|_| LockHolder::foreign("(unknown)".to_owned(), waiter.created, Bytes::new()))
     }
 
-    /// A waiter's id, and its name in a message.
+    /// Returns a waiter's id and a description for use in messages.
     pub(super) fn describe(&self, waiter: Option<&Entry>) -> (Option<String>, String) {
         let id = waiter.and_then(|waiter| self.holder(waiter).ok()).map(|holder| holder.id);
         let text = match (waiter, &id) {
@@ -220,17 +218,16 @@ pub(super) struct Queue {
     pub(super) revision: Revision,
 }
 
-/// The position of a waiter.
 #[derive(Debug)]
 pub(super) enum Position {
     /// It holds the lock.
     Holder,
-    /// It waits until its blockers have left. `then_holder`: it holds the lock then, without another look at the queue.
+    /// The waiter must wait for `blockers` to leave. If `then_holder` is set, it then holds the lock without rereading
+    /// the queue.
     Behind { blockers: Blockers, then_holder: bool },
 }
 
 impl Queue {
-    /// The queue by the entries of its directory.
     pub(super) fn new(directory: &Directory, mut entries: Vec<Entry>, revision: Revision) -> Self {
         let claims = entries.extract_if(.., |entry| directory.waiter_of(&entry.key).is_some()).collect();
         entries.retain(|entry| directory.is_waiter(&entry.key));
@@ -238,7 +235,7 @@ impl Queue {
         Self { waiters: entries, claims, revision }
     }
 
-    /// The claims before a waiter whose own waiters are gone.
+    /// Returns the claims ahead of `waiter` whose own waiters are gone.
     pub(super) fn orphans_before(&self, waiter: &Entry) -> Vec<Entry> {
         self.claims.iter().filter(|claim| claim.created < waiter.created && self.is_orphan(claim)).cloned().collect()
     }
@@ -252,7 +249,8 @@ impl Queue {
         self.waiters.insert(self.waiters.partition_point(|other| other.created < orphan.created), orphan);
     }
 
-    /// The first waiter, unless it waits for an orphan. One without a claim may not know of claims, and counts as holder.
+    /// Returns the first waiter, unless an orphan blocks it. A waiter without a claim may be unaware of claims, so it
+    /// always counts as the holder.
     pub(super) fn holder(&self, directory: &Directory) -> Option<&Entry> {
         let first = self.waiters.first()?;
         if !self.claims.iter().any(|claim| claim.created == first.created) {
@@ -266,13 +264,13 @@ impl Queue {
 
     /// The position of a waiter that takes the lock in this mode.
     ///
-    /// - An exclusive waiter waits for all earlier ones and watches only the last of them, so that a release wakes one.
-    /// - A shared waiter waits for the earlier exclusive ones and watches only the last of these.
-    /// - A waiter of a semaphore may enter when any earlier one leaves. It watches the whole queue and counts.
+    /// - An exclusive waiter waits for all earlier waiters but watches only the last, so that a release wakes one waiter.
+    /// - A shared waiter waits for the earlier exclusive waiters, and watches only the last of these.
+    /// - A semaphore waiter may get a permit when any earlier waiter leaves, so it watches the whole queue.
     ///
     /// # Errors
-    /// `LockLost` if the waiter is not in the queue; `InvalidLock` if an earlier one uses the lock in another way, such as
-    /// a semaphore.
+    /// Returns `LockLost` if the waiter is not in the queue, and `InvalidLock` if an earlier waiter uses an
+    /// incompatible mode, such as a semaphore.
     pub(super) fn position(&self, directory: &Directory, waiter: &Key, mine: LockMode) -> Result<Position> {
         let index = self.waiters.iter().position(|other| other.key == *waiter).ok_or_else(lease_lost)?;
         let earlier: Vec<(&Entry, LockMode)> =

@@ -1,14 +1,15 @@
 //! The tail of a queue: a waiter and the few before it. A waiter far back reads only these, so that its cost does not
 //! depend on the length of the queue.
 //!
-//! A tail can show that a waiter must wait, never that it holds the lock. With `n` permits, a waiter cannot hold one while
-//! the `n` waiters before it are all there. So it watches these, and reads again when one has left.
+//! A tail can prove that a waiter must wait, but never that it holds the lock. With `n` permits, a waiter cannot get
+//! one while all `n` waiters directly ahead of it remain. It therefore watches those waiters, and rereads when one
+//! leaves.
 
 use super::queue::{Directory, Position, Queue};
 use super::wait::Blockers;
 use crate::{Entry, LockMode, Result, Revision, Scan};
 
-/// With more permits, a waiter has one watch of the whole queue instead of one for each permit.
+/// Above this many permits, a waiter watches the whole queue instead of opening one watch per permit.
 const MOST_WATCHES: usize = 8;
 
 /// How much of its queue a waiter reads.
@@ -18,7 +19,7 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Returns `None` if waiters of this mode read the whole queue. The blocker of a shared one can be anywhere in it.
+    /// Returns `None` if waiters in this mode must read the whole queue. A shared waiter's blocker can be anywhere in it.
     pub(super) fn of(mode: LockMode) -> Option<Self> {
         let permits = match mode {
             LockMode::Exclusive => 1,
@@ -28,25 +29,26 @@ impl Tail {
         (permits <= MOST_WATCHES).then_some(Self { permits })
     }
 
-    /// The waiter, its blockers, and one more key. If that one is missing, the tail begins at the front of the queue.
+    /// Counts the waiter, its blockers and one extra key. If the extra key is missing, the tail reaches the front of
+    /// the queue.
     const fn keys(self) -> usize {
         self.permits + 2
     }
 
-    /// Lists the tail that ends with the key that was created at this revision.
+    /// Returns a scan for the tail that ends with the key created at revision `created`.
     pub(super) fn scan(self, created: Revision) -> Scan {
         Scan { newest: Some((self.keys(), created)), ..Scan::default() }
     }
 
-    /// Returns whether earlier keys may be missing in a list. A store that ignores the hint has returned all keys.
+    /// Returns whether `listed` may omit earlier keys. A store that ignores the `newest` hint returns all keys.
     fn is_partial(self, listed: &[Entry], waiter: &Entry) -> bool {
         listed.len() == self.keys() && listed.iter().all(|entry| entry.created <= waiter.created)
     }
 
-    /// Returns the waiters of whom one must leave first. `None` if only the whole queue can show the position.
+    /// Returns the blockers, at least one of which must leave first, or `None` if the whole queue has to be read.
     ///
     /// # Errors
-    /// As [`Queue::position`].
+    /// Same as [`Queue::position`].
     pub(super) fn blockers(
         self,
         tail: &Queue,
@@ -65,7 +67,7 @@ impl Tail {
 /// What a waiter has read of its queue.
 #[derive(Debug)]
 pub(super) enum View {
-    /// Has every earlier waiter.
+    /// Includes every earlier waiter.
     Complete(Queue),
     /// Earlier waiters may be missing.
     Partial(Tail, Queue),

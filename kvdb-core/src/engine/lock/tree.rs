@@ -14,7 +14,7 @@ use crate::engine::feed::{ResumingFeed, Step, revision_of};
 use crate::types::LockState;
 use crate::{Capabilities, Change, Changes, Entry, Key, KeyRange, LockLayout, Operation, Result, Revision};
 
-/// The locks that have changed, in their state at one revision. `holders` has only the first holder.
+/// The state of the changed locks at one revision. `holders` contains only the first holder.
 pub(crate) struct ChangedLocks {
     pub(crate) revision: Revision,
     pub(crate) locks: Vec<LockState>,
@@ -22,7 +22,7 @@ pub(crate) struct ChangedLocks {
 
 struct Tree {
     locks: Arc<Locks>,
-    /// The waiters and their claims, by the changes so far.
+    /// The waiters and their claims, built from the changes received so far.
     entries: BTreeMap<Key, Entry>,
 }
 
@@ -38,7 +38,7 @@ impl Engine {
         self.core.within(read).await.map_err(|error| self.core.explain(Operation::ListLocks, name, error))
     }
 
-    /// Returns the same locks, and then their changes. It continues through outages, and ends after any other error.
+    /// Streams the locks below `name/` and then their changes. The stream survives outages, and ends on any other error.
     pub(crate) fn follow_locks_below(&self, name: &str) -> BoxStream<'static, Result<ChangedLocks>> {
         let tree = Tree { locks: Arc::clone(&self.locks), entries: BTreeMap::new() };
         let feed = ResumingFeed::rereading(&self.core, self.range_below(name));
@@ -66,7 +66,7 @@ impl Tree {
         let mut touched = Vec::new();
         match changes {
             Changes::Batch { changes, .. } => {
-                // Without ORDERED_UPDATES these are the differences to the state at `from`, see `Holders::apply`.
+                // Without ORDERED_UPDATES, a batch is a diff against the state at `from`. See `Holders::apply`.
                 if !self.locks.core.has(Capabilities::ORDERED_UPDATES) {
                     touched.extend(self.entries.values().filter(|it| it.modified > from).map(|it| it.key.clone()));
                     self.entries.retain(|_, entry| entry.modified <= from);

@@ -1,7 +1,8 @@
-//! Waits until earlier waiters have left the queue, by a watch.
+//! Watches a lock's queue until earlier waiters have left.
 //!
-//! A watch that broke is not resumed: the present state is read instead. The store may have been restored meanwhile. If it
-//! has passed the revision of the watch again, a resumed watch misses deletions and reports no gap.
+//! If a watch breaks, we read the current state instead of resuming, because the store may have been restored in the
+//! meantime. Once a restored store has passed the watch's revision again, a resumed watch would miss deletions without
+//! reporting a gap.
 
 use futures_util::StreamExt;
 
@@ -17,9 +18,9 @@ pub(super) struct Blockers {
     range: KeyRange,
     /// The keys that still exist, with their revisions: a key with another revision belongs to another waiter.
     present: Vec<(Key, Revision)>,
-    /// How many of them may stay.
+    /// How many blockers may remain.
     allowed: usize,
-    /// One of them has left, but its deletion was not seen.
+    /// Whether a blocker has left and we missed its deletion.
     is_unclear: bool,
 }
 
@@ -28,17 +29,16 @@ pub(super) struct Blockers {
 pub(super) enum Cleared {
     /// The deletions were seen.
     Deleted,
-    /// Not all of them were seen, or the waiter's own key is gone: the queue must be read again.
+    /// A deletion was missed, or the waiter's own key is gone, so the queue must be read again.
     Unclear,
 }
 
 impl Blockers {
-    /// A single blocker.
     pub(super) fn one(key: Key, written: Revision) -> Self {
         Self { range: KeyRange::single(key.clone()), present: vec![(key, written)], allowed: 0, is_unclear: false }
     }
 
-    /// Several waiters of a queue, of whom `allowed` may stay.
+    /// Waits for several waiters in a queue, until at most `allowed` of them remain.
     pub(super) fn several(directory: &str, present: Vec<(Key, Revision)>, allowed: usize) -> Self {
         Self { range: KeyRange::prefix(directory.as_bytes()), present, allowed, is_unclear: false }
     }
@@ -52,7 +52,7 @@ impl Blockers {
         (self.present.len() <= self.allowed).then_some(cleared)
     }
 
-    /// Removes those that have left.
+    /// Removes the blockers that have left.
     fn apply(&mut self, changes: &Changes) {
         match changes {
             Changes::Batch { changes, .. } => changes.iter().for_each(|change| match change {
@@ -82,7 +82,7 @@ impl Locks {
         self.until_cleared(Blockers::one(key.clone(), written), after, None).await;
     }
 
-    /// As [`Locks::until_changed`], but also resolves when its watch breaks.
+    /// Like [`Locks::until_changed`], but also resolves if the watch breaks.
     pub(super) async fn until_changed_or_unknown(&self, key: &Key, written: Revision, after: Revision) {
         let _ = self.follow(&mut Blockers::one(key.clone(), written), Some(after), None).await;
     }
@@ -109,7 +109,7 @@ impl Locks {
         }
     }
 
-    /// Follows the blockers with one watch, until that breaks. `after` is `None` if an earlier watch broke.
+    /// Follows the blockers with a single watch until it breaks. `after` is `None` if an earlier watch broke.
     async fn follow(
         &self,
         blockers: &mut Blockers,
@@ -120,7 +120,7 @@ impl Locks {
         core.ensure_open()?;
         let resumed = after.filter(|_| core.has(Capabilities::WATCH_RESUME));
         let spec = WatchSpec::new(blockers.range.clone(), resumed, false);
-        // If the store refuses the watch for good, the read below still shows whether the blockers have left.
+        // If the store rejects the watch permanently, the read below still shows whether the blockers have left.
         let feed = match core.deadline(None).one(core.open_feed(&spec)).await {
             Err(error) if may_pass(&error) => return Err(error),
             feed => feed,
@@ -141,9 +141,9 @@ impl Locks {
         let mut feed = feed?;
         while let Some(changes) = feed.changes.next().await.transpose()? {
             match &changes {
-                // The watch was opened before the present state was read, and repeats a part of it.
+                // The watch was opened before the read, so it can repeat changes that the read included.
                 Changes::Batch { revision, .. } if *revision <= known => continue,
-                // A restored store goes back.
+                // The revision can decrease if the store was restored.
                 Changes::Resync { revision, .. } => {
                     known = *revision;
                     if self.is_gone(waiter).await? {
@@ -206,7 +206,7 @@ mod tests {
         let mut blockers = three();
         blockers.apply(&batch(vec![deleted("q/a"), put("q/a", 10), deleted("q/x"), put("q/b", 2)]));
         assert_eq!(blockers.cleared(), None);
-        // The same key again, of a later waiter.
+        // A later waiter has reused the key.
         blockers.apply(&batch(vec![deleted("q/a")]));
         assert_eq!(blockers.cleared(), None);
         blockers.apply(&batch(vec![deleted("q/c")]));

@@ -198,7 +198,7 @@ impl Backend for Frozen {
         Box::pin(stream::once(pages).try_flatten())
     }
 
-    /// Allows only the check of a transaction that reads: its entries cannot have changed.
+    /// Accepts only batches without writes. Their guards always hold, because a snapshot's entries cannot change.
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         match batch.ops.is_empty() {
             true => Ok(Outcome::Committed { revision: self.0.revision, results: Vec::new() }),
@@ -223,7 +223,6 @@ impl Backend for Frozen {
     }
 }
 
-/// Splits a list into pages.
 fn pages_of(entries: &[Entry], count: u64, revision: Revision, scan: &Scan) -> Vec<Page> {
     let count = (scan.total || scan.count_only).then_some(count);
     let blank = Page { count, revision, ..Page::default() };

@@ -13,8 +13,8 @@ mod frozen;
 
 use frozen::{Base, Frozen, cover_of, read_only, within, without_overlaps};
 
-/// The bytes of a page while the store is copied. The whole copy is in memory anyway, and some stores count the rest of
-/// the range again for each page. etcd returns 16,000 keys in one page.
+/// The page size in bytes for copying the store. Pages are large because the whole copy is in memory anyway, and some
+/// stores recount the rest of the range for each page. etcd returns 16,000 keys in one page.
 const COPIED_PAGE: usize = 16 << 20;
 
 /// A read-only [`Kvdb`](crate::Kvdb) that shows the store as it was at one revision.
@@ -40,7 +40,7 @@ pub struct Snapshot {
     revision: Revision,
     /// The ranges that were read after `revision`. Only a snapshot that is not consistent has any.
     later_reads: Vec<LaterRead>,
-    /// The store of portworx/kvdb whose spelling of keys `snap_put` follows.
+    /// The portworx/kvdb store whose key format `snap_put` follows.
     go_store: GoStore,
     frozen: Frozen,
     store: Arc<Core>,
@@ -48,7 +48,7 @@ pub struct Snapshot {
     core: Arc<OnceLock<Arc<Core>>>,
 }
 
-/// A range of a snapshot that also has the writes up to a later revision.
+/// A snapshot range that was read at a later revision than the snapshot's own.
 #[derive(Clone, Debug)]
 pub(crate) struct LaterRead {
     pub(crate) range: KeyRange,
@@ -116,7 +116,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// All entries of a range as the store had them, hidden keys included: a watch continues from them.
+    /// Returns a range's entries as the store had them, including hidden keys, as the starting state for a watch.
     pub(crate) async fn entries(&self, range: &KeyRange) -> Result<Vec<Entry>> {
         self.frozen.entries(range).await
     }
@@ -162,8 +162,9 @@ impl Core {
         Ok(Snapshot { revision, later_reads, go_store: GoStore::Other, frozen, store, core: Arc::default() })
     }
 
-    /// Reads all ranges at one revision: at a past revision if the store can read those, otherwise in one list that covers
-    /// all ranges. Without `consistent`, each range is read as it is by then, and the first read gives the revision.
+    /// Copies all ranges at one revision, using reads at a past revision if the store supports them, or else one list
+    /// that covers all ranges. Without `consistent`, each range is read at the latest revision, and the first read
+    /// determines the snapshot's revision.
     async fn copy(self: &Arc<Self>, ranges: &[KeyRange], options: &SnapshotOptions) -> Result<Copied> {
         let reads_past = self.has(Capabilities::REVISION_READS);
         let cover;

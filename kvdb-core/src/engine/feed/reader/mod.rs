@@ -1,5 +1,8 @@
-//! The state behind a [`Watch`](crate::Watch), and the events that it delivers. [`start`] has the ways to start, and
-//! [`recover`] the ways to continue after a gap or an error.
+//! Turns feeds into the events of a [`Watch`](crate::Watch). [`start`] positions a new watch, and [`recover`] continues
+//! after a gap or an error.
+//!
+//! A watch normally reads the shared feed. It opens its *own feed* to catch up from the history, or to watch a single
+//! key in an in-process store.
 
 mod recover;
 mod start;
@@ -19,12 +22,12 @@ use crate::backend::Known;
 use crate::engine::snapshot::LaterRead;
 use crate::{Change, Changes, Entry, ErrorKind, Event, Key, KeyRange, KvAction, OnGap, Page, Result, Revision};
 
-/// A watch with `progress` reports its position after this many batches at the latest (contract 7.14). If it did so after every
-/// batch, an app that saves the position among the watched keys would write forever.
+/// The maximum number of batches between progress events (contract 7.14). If we reported after every batch, an
+/// application that saves its position in the watched range would write forever.
 const BATCHES_PER_PROGRESS: usize = 100;
 
-/// The state of a watch. It delivers, in this order: queued events, the present state if one is being listed, its own feed,
-/// and the shared feed.
+/// The state of a watch. It delivers from these sources, in order of priority: queued events, a listing in progress,
+/// its own feed, and the shared feed.
 struct Reader {
     watches: Arc<Watches>,
     /// The target, for errors.
@@ -37,7 +40,7 @@ struct Reader {
     /// How many batches were delivered since the last `Progress`.
     unreported_batches: usize,
     on_gap: OnGap,
-    /// The store has ORDERED_UPDATES. Without it, a step is the difference between two states.
+    /// Whether the store has ORDERED_UPDATES. If not, each step is a diff between two states.
     ordered: bool,
     /// The store has WATCH_RESUME.
     has_history: bool,
@@ -45,16 +48,16 @@ struct Reader {
     delivered: Revision,
     /// Events at or below this revision are dropped: the watch starts at a revision that the store has not reached yet.
     begins: Revision,
-    /// The changes in these ranges up to their revisions are dropped: the snapshot at which the watch starts has them.
+    /// Ranges that the starting snapshot read at a later revision. Their changes up to that revision are dropped.
     in_snapshot: Vec<LaterRead>,
-    /// `None` for a watch that has its own feed for good.
+    /// `None` if the watch uses only its own feed.
     subscription: Option<Subscription>,
-    /// The watch's own feed: until it has reached the subscription's position, or for good.
+    /// The watch's own feed. If there is a subscription, this feed is dropped on reaching the subscription's position.
     own: Option<ResumingFeed>,
     /// The present state while it is being listed.
     listing: Option<Listing>,
-    /// The state at `delivered`, if differences to it may be needed: after a gap, and where a step of the shared feed
-    /// begins before `delivered`.
+    /// The state at `delivered`, kept if a diff may be needed: after a gap, or when a shared step begins before
+    /// `delivered`.
     known: Option<Known>,
     queue: VecDeque<Event>,
 }
@@ -70,7 +73,7 @@ struct Listing {
 /// What a watch receives from the shared feed.
 enum Received {
     Message(Arc<Message>),
-    /// The backlog did not hold everything, or the feed has ended.
+    /// The backlog has overflowed, or the feed has ended.
     Behind,
 }
 
@@ -111,8 +114,8 @@ impl Reader {
             if let Some(event) = self.queue.pop_front() {
                 return Ok(event);
             }
-            // Messages that are ready are read without `until_closed`, whose lock all watches share: with a thousand of
-            // them it took most of their time.
+            // Read ready messages without `until_closed`, which takes a lock that all watches share. With a thousand
+            // watches, that lock took most of their time.
             let event = match self.try_receive() {
                 Some(received) => {
                     consume_budget().await;
@@ -134,7 +137,7 @@ impl Reader {
         }
     }
 
-    /// The next message of the shared feed, if this watch reads that now and the message is ready.
+    /// Returns the shared feed's next message if it is ready and the watch is currently reading that feed.
     fn try_receive(&mut self) -> Option<Received> {
         if self.listing.is_some() || self.own.is_some() {
             return None;
@@ -146,8 +149,8 @@ impl Reader {
         }
     }
 
-    /// Reads a page of the present state, a step of the own feed, or a message of the shared one. Returns its first event,
-    /// if there is one, and queues the others.
+    /// Reads a listing page, a step from the watch's own feed, or a message from the shared feed. Returns the first
+    /// resulting event, if any, and queues the rest.
     async fn read(&mut self) -> Result<Option<Event>> {
         if let Some(listing) = &mut self.listing {
             let closing = listing.closing;
@@ -188,8 +191,8 @@ impl Reader {
             Received::Behind => return self.recover(Recovery::CatchUp).await.map(|()| None),
         };
         match message.as_ref() {
-            // This watch has listed a newer state itself, or the store was restored to an older one. Only the present state
-            // shows which.
+            // Either this watch has listed a newer state, or the store was restored to an older one. Only reading the
+            // current state can tell which.
             Message::Step(Step { changes: Changes::Resync { revision, .. }, .. }) if *revision < self.delivered => {
                 self.recover(Recovery::Resync(*revision)).await?;
             }
@@ -239,13 +242,13 @@ impl Reader {
         self.queue.extend(differences.iter().filter_map(|change| core.event(change, revision, self.previous)));
     }
 
-    /// Returns the first event of what has happened after `from`, if there is one, and queues the others. So a single change
-    /// never allocates a queue.
+    /// Delivers the changes after `from`. Returns the first event and queues the rest, so that a single change never
+    /// allocates the queue.
     fn deliver(&mut self, changes: &Changes, from: Revision) -> Result<Option<Event>> {
         match changes {
             Changes::Batch { revision, changes: list } if *revision > self.delivered => {
                 let rest = match &mut self.known {
-                    // The step begins before `delivered`: a part of it was delivered.
+                    // The step begins before `delivered`, so part of it has already been delivered.
                     Some(known) if !self.ordered && from < self.delivered => {
                         Some(known.rest(list, from, self.delivered, *revision))
                     }

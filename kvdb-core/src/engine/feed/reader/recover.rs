@@ -13,16 +13,16 @@ use crate::{
 /// How a watch continues when it cannot read the next step.
 pub(super) enum Recovery {
     CatchUp,
-    /// After an error of its own feed.
+    /// The watch's own feed has failed.
     Gap(Error),
     /// The history before this revision is gone.
     Resync(Revision),
-    /// After an error while the present state was listed.
+    /// Listing the current state has failed.
     ListAgain(Error, Closing),
 }
 
 impl Reader {
-    /// Continues in another way, however long the store is out of reach.
+    /// Carries out a recovery, retrying for as long as the store is unreachable.
     pub(super) async fn recover(&mut self, recovery: Recovery) -> Result<()> {
         let core = Arc::clone(&self.watches.core);
         let recovered = async {
@@ -49,11 +49,11 @@ impl Reader {
                 }
             }
         };
-        // Boxed, because it happens rarely and every watch has room for its largest future.
+        // Boxed, because recovery is rare and every watch reserves memory for its largest future.
         Box::pin(core.within(recovered)).await
     }
 
-    /// Subscribes again, and reads what lies between from the history or from the present state.
+    /// Resubscribes, and fills the gap from the history or the current state.
     async fn catch_up(&mut self) -> Result<()> {
         if let Some(error) = self.subscription.as_ref().and_then(Subscription::restored).filter(|_| self.has_history) {
             return self.resync_restored(error).await;
@@ -73,7 +73,7 @@ impl Reader {
         if self.ordered {
             return self.resync(position).await;
         }
-        // The differences to the present state are what such a store delivers anyway (contract 7.6).
+        // Such a store delivers only diffs anyway, so diff against the current state (contract 7.6).
         let (present, revision) = core.present(&self.range, core.deadline(None)).await?;
         if revision < self.delivered {
             return self.resync(revision).await;
@@ -83,7 +83,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Continues from the present state, and delivers the differences; or fails, if the user asked for that.
+    /// Delivers a diff against the current state and continues from there. With `OnGap::Fail`, fails instead.
     async fn resync(&mut self, oldest: Revision) -> Result<()> {
         if self.on_gap == OnGap::Fail {
             return Err(compacted(oldest));
@@ -94,7 +94,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Does the same after a restore. It delivers every key, because a known revision may have another value now.
+    /// Resyncs after a restore. Delivers every key, because a known revision may refer to a different value afterwards.
     async fn resync_restored(&mut self, error: Error) -> Result<()> {
         if self.on_gap == OnGap::Fail {
             return Err(error);
@@ -130,7 +130,7 @@ impl Reader {
         Ok((present, revision))
     }
 
-    /// Continues a broken list behind its last page, if the store still has that revision.
+    /// Resumes a failed listing after its last page, if the store can still read that revision.
     fn continue_list(&mut self, error: &Error) -> bool {
         let core = &self.watches.core;
         if !may_pass(error) || !core.has(Capabilities::REVISION_READS) {
@@ -143,7 +143,7 @@ impl Reader {
         true
     }
 
-    /// Delivers the rest of the present state as differences to what was delivered of it.
+    /// Restarts a failed listing, and delivers only what differs from the entries already delivered.
     async fn list_again(&mut self, closing: Closing) -> Result<()> {
         let core = &self.watches.core;
         let (present, revision) = core.present(&self.range, core.deadline(None)).await?;

@@ -23,8 +23,8 @@ impl Watches {
         let on_gap = options.on_gap.unwrap_or(if has_history { OnGap::Fail } else { OnGap::Resync });
         let mut deadline = core.deadline(options.timeout);
         let before = core.last_seen();
-        // A store in this process has cheap feeds, and few watches read the same key. Measured with 100,000 watches of
-        // different keys: 4.7 KB each with a shared feed, 1.6 KB without.
+        // For an in-process store, feeds are cheap and few watches share a key, so skip the shared feed. With 100,000
+        // watches of different keys, each took 4.7 KB with a shared feed and 1.6 KB without.
         let has_own = range.as_single().is_some()
             && core.backend.at_once().is_some()
             && matches!(options.start, WatchStart::Now | WatchStart::Current);
@@ -59,7 +59,7 @@ impl Watches {
         };
         match options.start {
             WatchStart::Now => {
-                // A new feed begins behind everything that was written before the call, unless a lagging member opened it.
+                // A new feed starts after all earlier writes, unless a lagging cluster member opened it.
                 let is_current = is_new && reader.delivered >= before;
                 reader.start_now(is_current, &mut deadline).await?;
             }
@@ -82,7 +82,7 @@ impl Watches {
 }
 
 impl Reader {
-    /// Starts with the next write. `is_current`: `delivered` is the store's present revision.
+    /// Starts with the next write. `is_current` means that `delivered` is already the store's current revision.
     async fn start_now(&mut self, is_current: bool, deadline: &mut Deadline) -> Result<()> {
         if self.known.is_some() {
             return self.note_present(deadline).await;
@@ -95,13 +95,14 @@ impl Reader {
     }
 
     async fn start_after(&mut self, revision: Revision, deadline: &mut Deadline) -> Result<()> {
-        // A store without history opens the feed only if nothing has changed since `revision`. Then nothing has changed
-        // since this state was read, either.
+        // A store without history opens the feed only if nothing has changed since `revision`. If opening succeeds, the
+        // state that we read here is therefore still current.
         if self.known.is_some() && !self.has_history {
             self.note_present(deadline).await?;
         }
         let position = std::mem::replace(&mut self.delivered, revision);
-        // An own feed leads from the history to the subscription's position; the store also refuses invalid revisions.
+        // Use a separate feed to replay the history up to the subscription's position. Opening it also validates
+        // `revision`.
         let spec = WatchSpec::new(self.range.clone(), Some(revision), self.previous);
         let opened = match ResumingFeed::open(&self.watches.core, spec, deadline).await {
             Ok(feed) if self.known.is_some() && self.has_history => {
@@ -128,7 +129,7 @@ impl Reader {
         }
     }
 
-    /// Starts at a snapshot: by the history if the store has one, otherwise by the differences to the snapshot.
+    /// Starts at a snapshot. Replays the history if the store has one, and diffs against the snapshot otherwise.
     async fn start_from(&mut self, snapshot: &Snapshot, deadline: &mut Deadline) -> Result<()> {
         if self.has_history {
             self.in_snapshot = snapshot.later_reads().to_vec();
@@ -144,8 +145,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Delivers the present state first. Its first page is read now: what is written after the call has returned is a change
-    /// and not a part of the state.
+    /// Starts by delivering the current state. The first page is read immediately, so that writes made after the call
+    /// returns arrive as changes rather than as part of the state.
     async fn list(&mut self, closing: Closing, deadline: &Deadline) -> Result<()> {
         let mut pages = self.watches.core.raw_pages(&self.range, &Scan::default(), deadline.renewed());
         let first = pages.next().await.transpose()?;

@@ -1,4 +1,7 @@
-//! Entering the queue of a lock, and settling each attempt that has no clear outcome.
+//! Adds a waiter to a lock's queue.
+//!
+//! Each *attempt* writes a waiter key. If the reply is lost, we either find the key in the store or cancel the attempt,
+//! so that a late write cannot leave an abandoned waiter in the queue.
 
 use super::{Request, Waiter};
 use crate::engine::deadline::Deadline;
@@ -14,14 +17,14 @@ use crate::{
     NativeOp, NativeResult, NativeSubject, NativeTxn, Op, OpResult, Outcome, Result, Retry, Revision, Scan,
 };
 
-/// How often a shared lease may expire before the waiter's key is written. A TTL shorter than a round trip never lasts.
+/// How many shared leases may expire before we give up on writing the key. A TTL shorter than a round trip never suffices.
 const LEASES: u32 = 3;
 
 /// Where a call waits.
 pub(super) enum Place {
-    /// `view` is the queue, if the store has listed it in the same step.
+    /// In the queue. `view` is set if the store listed the queue in the same transaction.
     InQueue { waiter: Waiter, view: Option<View> },
-    /// Outside of this queue, which has only its holder.
+    /// On standby outside this queue, which contains only the holder.
     Beside(Queue),
 }
 
@@ -29,7 +32,7 @@ pub(super) enum Place {
 struct Attempt {
     session: SessionUse,
     keys: WaiterKeys,
-    /// The revision of the last waiter with this id.
+    /// The revision of this id's previous waiter.
     used: Revision,
 }
 
@@ -39,15 +42,15 @@ enum Entering {
         entry: Entry,
         view: Option<View>,
     },
-    /// The attempt wanted an empty directory, which has these newest keys instead.
+    /// The attempt required an empty directory, but found these keys (the newest ones).
     Occupied(Queue),
     /// A key with this id exists already.
     IdInUse,
-    /// It has failed with a lease of its own.
+    /// The attempt used a dedicated lease and failed.
     FailedWithOwnLease(Error),
     /// The shared lease has expired.
     LeaseExpired,
-    /// It got no reply, and may still be on its way.
+    /// No reply arrived, and the write may still be in flight.
     Unknown(Error),
     Refused(Error),
 }
@@ -86,7 +89,8 @@ impl Request {
 
     /// Returns the value of the waiter's claim, if the lock has a delay.
     fn claim(&self) -> Result<Option<Bytes>> {
-        // A claim has the released form: no value and no purpose. That of a shard has one, so that lists can group it.
+        // For compatibility with published versions, a claim has no value or purpose. A shard's claim does include its
+        // purpose, so that listings can group it.
         let purpose = Some(self.purpose).filter(|purpose| *purpose == LockPurpose::Shard).unwrap_or_default();
         let record = || self.directory.record(&self.id, self.mode, purpose, &Bytes::new(), self.locks.core.now());
         self.delay.map(|_| record()).transpose()
@@ -130,7 +134,7 @@ impl Request {
             self.commit(&batch, deadline).await?
         };
         match entering {
-            // No earlier waiter had the keys of a new lease.
+            // A dedicated lease is new, so no earlier waiter can have used its keys.
             Entering::IdInUse if session.is_dedicated => Err(mismatched_reply()),
             entering => Ok(entering),
         }
@@ -174,12 +178,13 @@ impl Request {
         }
     }
 
-    /// Returns whether another replica of a periodic job is alone in the queue. Waiting outside of a longer one could take for ever.
+    /// Returns whether the only waiter is another replica of a periodic job. Standing by outside a longer queue could
+    /// take forever.
     fn has_only_a_job(&self, attempt: &Attempt, queue: &Queue) -> bool {
         matches!(&queue.waiters[..], [holder] if holder.key != attempt.keys.waiter && self.directory.is_job(holder))
     }
 
-    /// Names the outcome of a failed write, and forgets its claim if that was not written.
+    /// Classifies a failed write, and forgets the claim if it was definitely not written.
     fn classify(&self, attempt: &Attempt, error: Error) -> Entering {
         if error.retry() != Retry::Ambiguous {
             self.locks.leases.claims.forget(&attempt.keys.waiter);
@@ -192,7 +197,8 @@ impl Request {
         }
     }
 
-    /// No other client knows the keys of an attempt. So the store has lost the release of the last waiter with this id.
+    /// Deletes the leftover key of this id's previous waiter. No other client knows our keys, so a conflict means that
+    /// the store has lost that waiter's release.
     async fn remove_stray(&self, attempt: &Attempt, deadline: &mut Deadline) -> Result<()> {
         let Locks { core, leases, .. } = &*self.locks;
         leases.claims.forget(&attempt.keys.waiter);
@@ -204,7 +210,8 @@ impl Request {
         deadline.pause(Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe)).await
     }
 
-    /// Without its lease the attempt fails, also if it is still on its way. Returns the error unless another attempt can help.
+    /// Revokes the attempt's dedicated lease, which makes the write fail even if it is still in flight. Returns `error`
+    /// unless a retry can help.
     async fn end_own_lease(&self, attempt: &Attempt, error: Error, deadline: &mut Deadline) -> Result<()> {
         self.locks.end_later(&attempt.session);
         match (error.kind(), error.retry()) {
@@ -214,12 +221,12 @@ impl Request {
         }
     }
 
-    /// Returns the waiter's entry if an attempt without a reply was applied. Otherwise it cancels the attempt.
+    /// Resolves an attempt whose reply was lost. Returns the waiter's entry if it was applied, and cancels it otherwise.
     async fn settle(&self, attempt: &Attempt, error: Error, deadline: &mut Deadline) -> Result<Option<Entry>> {
         let Locks { core, leases, .. } = &*self.locks;
         let Attempt { session, keys, used } = attempt;
         let has_time = error != ErrorKind::Timeout;
-        // An older entry, or one with another record, is that of an earlier waiter, whose release the store has lost.
+        // An entry that is older or has a different record belongs to an earlier waiter whose release the store has lost.
         if has_time
             && let Ok(Fetched { entry: Some(entry), .. }) = core.fetch(&keys.waiter, deadline).await
             && entry.value == self.record
@@ -227,23 +234,23 @@ impl Request {
         {
             return Ok(Some(entry));
         }
-        // The attempt may still be on its way. Its cancel key makes it fail; the next one has other keys.
+        // The write may still be in flight, so create its cancel key. The next attempt uses different keys.
         session.keep_cancel_key(keys.cancel.clone());
         leases.cleanup.commit(cancel(keys.clone(), session));
-        // That fails if the lease has ended, which leaves the claim.
+        // That commit fails if the lease has ended, which would leave the claim behind.
         leases.cleanup.delete_claim(keys.waiter.clone());
         if has_time { deadline.pause(error).await.map(|()| None) } else { Err(error) }
     }
 }
 
-/// Gives up a shared lease that has expired, so that the next attempt gets a new one. Returns the deadline of that attempt.
+/// Abandons an expired shared lease, so that the next attempt gets a new one. Returns that attempt's deadline.
 fn replace_lease(attempt: &Attempt, expiries: u32, deadline: Deadline) -> Result<Deadline> {
     attempt.session.lose();
     if expiries == LEASES { Err(lease_lost()) } else { Ok(deadline.renewed()) }
 }
 
-/// Creates the cancel key of an attempt to enter, and deletes the waiter's key if the attempt was applied. The cancel key
-/// ends with the waiter's lease: without that lease, the attempt fails anyway.
+/// Returns a batch that creates an attempt's cancel key, and deletes the waiter's key in case the attempt was applied.
+/// The cancel key shares the waiter's lease, because the attempt fails anyway once that lease has ended.
 fn cancel(keys: WaiterKeys, session: &SessionUse) -> Batch {
     let put = Op::Put { key: keys.cancel, value: Bytes::new(), lease: Some(session.lease.clone()), previous: false };
     let claim = session.has_delay.then(|| claim_of(&keys.waiter));

@@ -29,7 +29,6 @@ use crate::{
     Scan,
 };
 
-/// One waiter in the queue.
 struct Waiter {
     entry: Entry,
     session: SessionUse,
@@ -39,13 +38,13 @@ struct Waiter {
 enum Acquired {
     /// The queue was read, and the waiter was first.
     Read,
-    /// Its blockers have left, but it was not checked whether its own key still exists.
+    /// The blockers have left, but the waiter has not checked that its own key still exists.
     Deduced,
     /// The waiter was first, and has created the Go library's key.
     WithPortworxKey(Entry),
 }
 
-/// A checked lock call. It runs to its end, so a caller that drops it leaves nothing behind.
+/// A validated lock call. It runs to completion, so dropping it leaves nothing behind in the store.
 pub(crate) struct Request {
     locks: Arc<Locks>,
     name: String,
@@ -76,7 +75,7 @@ impl Locks {
         ToTheEnd::new(&self.core.runtime, |dropped| request.run(dropped)).await
     }
 
-    /// Checks a lock call without asking the store.
+    /// Validates a lock call without contacting the store.
     pub(crate) fn request(self: &Arc<Self>, name: &str, options: LockOptions) -> Result<Request> {
         self.core.ensure_open()?;
         self.core.require(Capabilities::LEASES)?;
@@ -95,7 +94,8 @@ impl Locks {
             (options.wait.unwrap_or(settings.wait), options.hold.or(settings.hold).filter(|hold| !hold.is_zero()))
         };
         let id = options.id.unwrap_or_else(|| self.core.random.unique_id());
-        // A call that does not wait names the holder, and a claim can be anywhere in the queue.
+        // Read the whole queue if the call doesn't wait, because its error names the holder, or if the store has
+        // claims, which can be anywhere in the queue.
         let reads_tail = !wait.is_zero() && self.core.backend.lock_delay().is_none();
         let request = Request {
             locks: Arc::clone(self),
@@ -147,7 +147,7 @@ impl Request {
             () = waiter.session.until_lost() => Err(lease_lost()),
             acquired = self.acquire(&waiter, queue) => acquired,
             () = tokio::time::sleep_until(self.until) => self.check_at_deadline(&waiter).await,
-            // Boxed, so that a lock without a wait does not pay for its size.
+            // Boxed to keep this large future out of calls that don't have to wait.
             never = async { Box::pin(self.locks.report_long_wait(&self.name, &self.directory, self.purpose)).await },
                 if matches!(self.purpose, LockPurpose::Lock | LockPurpose::Job) => match never {},
         };
@@ -162,7 +162,8 @@ impl Request {
         }
     }
 
-    /// Waits until the holder has left, without a place in the queue. No lease would end that wait, so a broken watch does.
+    /// Waits for the holder to leave, without joining the queue. No lease bounds this wait, so it also ends if the
+    /// watch breaks.
     async fn stand_by(&self, queue: &Queue, dropped: &mut Dropped) -> Error {
         let Some(holder) = queue.waiters.first() else { return self.taken(queue) };
         tokio::select! {
@@ -185,7 +186,7 @@ impl Request {
         }
     }
 
-    /// Waits for the end of a recovery delay, as for a holder. Returns every other error.
+    /// Waits out a recovery delay as if another process held the lock. Any other error is returned unchanged.
     async fn wait_for_recovery(&self, error: Error, dropped: &mut Dropped) -> Result<()> {
         let ErrorKind::Recovering { left } = *error.kind() else { return Err(error) };
         if Instant::now() >= self.until {
@@ -281,8 +282,7 @@ impl Request {
         }
     }
 
-    /// Reads the queue again when the time to wait is over. The error names the holder, or the reason why the store
-    /// cannot be reached.
+    /// Rereads the queue when the wait times out. The error names the holder or explains why the store is unreachable.
     async fn check_at_deadline(&self, waiter: &Waiter) -> Result<Acquired> {
         let mut limit = self.timeout.min(Duration::from_secs(2));
         // A call that does not wait is limited only by its timeout. On some stores this is its first read of the queue.
