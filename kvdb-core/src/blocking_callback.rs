@@ -1,14 +1,15 @@
-//! Functions of the app that the library calls. They may block, and must not stop other tasks by that.
+//! Runs the app's callbacks, which may block, without stalling other tasks.
 
 use std::panic::resume_unwind;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{block_in_place, spawn_blocking};
 
-/// Calls a function of the app, on another thread if the runtime has only one. Returns `None` if the runtime ends before.
+/// Runs a callback that may block. On a single-threaded runtime, the callback runs on the blocking thread pool, and the
+/// result is `None` if the runtime shuts down first.
 ///
 /// # Panics
-/// If the function panics.
+/// Panics if the callback panics.
 pub(crate) async fn run_blocking_callback<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
         return Some(block_in_place(call));

@@ -38,6 +38,6 @@ pub use types::{
 };
 pub use wrapper::Handle;
 
-// For backends and the `inventory` macro, so that all crates use the same version.
+// Re-exported so that backends and the `inventory` macro use the same versions as this crate.
 pub use bytes::Bytes;
 pub use inventory;

@@ -1,4 +1,4 @@
-//! What recipes report to the `metrics` wrapper. It is not an API for apps.
+//! Lets recipes report their activity to the `metrics` wrapper. This module is not an API for apps.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -10,48 +10,48 @@ use crate::types::{Attachment, Mutex};
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Report {
-    /// This process takes part in an election.
+    /// This process has started campaigning in an election.
     Campaigns,
-    /// It leads until the attachment is dropped.
+    /// This process is the leader until the returned attachment is dropped.
     Leads,
-    /// It joins a set of this many shards.
+    /// This process is joining a set with this many shards.
     Joins(u32),
-    /// It owns one more shard until the attachment is dropped.
+    /// This process owns one more shard until the returned attachment is dropped.
     OwnsShard,
-    /// It begins to run the jobs of this kind of recipe.
+    /// This process has started running jobs for the given kind of recipe.
     Works(&'static str),
-    /// The work of a leader or of a shard has failed, in this kind of recipe.
+    /// A leader's or shard owner's work has failed. The field is the kind of recipe.
     Failed(&'static str),
-    /// It has lost something of this kind of recipe.
+    /// This process has lost a lock, leadership, shard or job. The field is the kind of recipe.
     Lost(&'static str),
-    /// An attempt of a job has ended.
+    /// An attempt to run a job has ended.
     Attempt {
         /// `queue` or `once`.
         recipe: &'static str,
-        /// How it has ended.
+        /// How the attempt ended.
         outcome: &'static str,
         /// `None` if the work ran elsewhere.
         duration: Option<Duration>,
     },
     /// A periodic job has this period.
     Period(Duration),
-    /// The oldest period that is not done begins at this Unix time. `None`: the schedule has ended.
+    /// The oldest unfinished period begins at this Unix time. `None` means that the schedule has ended.
     Due(Option<Duration>),
     /// Some replica has finished the job at this time.
     Succeeded(SystemTime),
-    /// A live value cannot be used, until the attachment is dropped.
+    /// A watched value is unusable until the returned attachment is dropped.
     UnusableValue,
-    /// Whether the store replies.
+    /// Whether the store is reachable.
     Reachable(bool),
 }
 
-/// Gets the reports of one handle.
+/// Receives one handle's reports.
 pub trait Monitor: Send + Sync {
-    /// `name` is that of the recipe. It is empty for a plain lock and for the store.
+    /// Records a report. `name` is the recipe's name, which is empty for a plain lock and for the store itself.
     fn report(&self, name: &str, report: Report) -> Option<Attachment>;
 }
 
-/// The monitor of a handle, while its wrapper keeps it.
+/// A weak reference to a handle's monitor. The wrapper owns the monitor, so reports stop when the wrapper is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct MonitorSlot {
     monitor: Mutex<Option<Weak<dyn Monitor>>>,

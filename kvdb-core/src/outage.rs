@@ -1,4 +1,7 @@
-//! Detects that a store is out of reach, by how its calls end.
+//! Detects outages by observing the results of a handle's calls to the store.
+//!
+//! An outage starts with a call that goes unanswered, and ends with the next reply from the store. It is reported as
+//! `Began` only once it has lasted for `REPORT_AFTER`, and as `Over` only if `Began` was reported.
 
 use std::fmt;
 use std::future::Future;
@@ -14,10 +17,10 @@ use crate::monitor::{MonitorSlot, Report};
 use crate::types::Mutex;
 use crate::{Error, ErrorKind, Result};
 
-/// How long a store must be out of reach before it is reported. The election of a new leader takes less.
+/// How long a store must be unreachable before the outage is reported. A leader election takes less time than this.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
-/// How often a pending call is checked. A call that is cancelled earlier proves nothing about the store.
+/// How often a pending call is checked. A call that is cancelled before its first check does not count as unanswered.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An event passed to the [`Options::on_outage`](crate::Options::on_outage) callback.
@@ -58,7 +61,7 @@ impl fmt::Display for Outage<'_> {
 /// A callback that is notified of outages. See [`Options::on_outage`](crate::Options::on_outage).
 pub type OutageCallback = Arc<dyn Fn(&Outage<'_>) + Send + Sync>;
 
-/// The outage detection of one handle.
+/// One handle's outage detector.
 pub(crate) struct Outages {
     store: &'static str,
     callback: Option<OutageCallback>,
@@ -67,9 +70,9 @@ pub(crate) struct Outages {
     timeout: Duration,
     /// Locked briefly, and never while the callback runs.
     state: Mutex<State>,
-    /// Starts to probe the store, until it replies.
+    /// Starts a task that probes the store until it replies.
     probe: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// For the next connect with the same options, if this one fails in an outage.
+    /// Set if connecting fails during a reported outage, so that the next connect with the same options continues that outage.
     goes_on: Arc<AtomicBool>,
 }
 
@@ -79,14 +82,15 @@ struct State {
     /// When the current outage began.
     since: Option<Instant>,
     reported: bool,
-    /// The callback is running with `Began`.
+    /// Whether the callback is currently handling `Began`.
     reporting: bool,
-    /// How long that outage lasted, if it ended meanwhile. `Over` is reported when the callback has returned.
+    /// The outage's duration, if it ended while the callback was handling `Began`. `Over` is reported once the callback returns.
     ended: Option<Duration>,
 }
 
 impl Outages {
-    /// `timeout`: how long a call is retried. `goes_on`: an earlier connect has reported an outage that is not over.
+    /// Creates a detector. If `goes_on` is set, an earlier connect has reported an outage that is not over, so the detector
+    /// starts in that outage.
     pub(crate) fn new(
         store: &'static str,
         callback: Option<OutageCallback>,
@@ -106,10 +110,10 @@ impl Outages {
         }
     }
 
-    /// Sets how the store is probed during an outage. Otherwise nobody would notice the end if the app makes no calls, for
-    /// example because it gets no requests while it is not ready.
+    /// Sets the function that probes the store during an outage. Without a probe, the end of an outage would go unnoticed
+    /// if the app makes no calls, for example because it receives no requests while it is not ready.
     pub(crate) fn set_probe(&self, probe: impl Fn() + Send + Sync + 'static) {
-        // Fails the second time: a handle is opened once.
+        // `set` fails only on a second call, and a handle is opened only once.
         let _ = self.probe.set(Box::new(probe));
         let began = self.state.lock().reported;
         if began {
@@ -124,7 +128,7 @@ impl Outages {
         }
     }
 
-    /// Checks the connect. If it succeeds, that proves nothing: only the first call needs a server.
+    /// Observes a connect. Success does not count as a reply, because a backend may not contact a server until its first call.
     pub(crate) async fn connecting<T>(&self, connect: impl Future<Output = Result<T>>) -> Result<T> {
         let result = self.check_while_pending(connect).await;
         if let Err(error) = &result {
@@ -143,7 +147,7 @@ impl Outages {
         result
     }
 
-    /// Waits for a call. Counts it as unanswered after each second without a reply.
+    /// Awaits `call`. Once it has been pending for `REPORT_AFTER`, every check counts it as unanswered.
     async fn check_while_pending<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         let now = Instant::now();
         let mut pending = Pending { outages: self, since: now, checked: now, replied: false };
@@ -163,7 +167,7 @@ impl Outages {
             Ok(()) => self.replied(),
             Err(error) => match error.kind() {
                 ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::Timeout => self.unanswered(began, error),
-                // These errors come from a server. Others may have been returned without asking one.
+                // These errors prove that a server replied. Other errors may have been raised without contacting a server.
                 ErrorKind::LeaseNotFound
                 | ErrorKind::Compacted { .. }
                 | ErrorKind::FutureRevision { .. }
@@ -195,7 +199,7 @@ impl Outages {
         }
     }
 
-    /// Counts a call without a reply. It started at `began`.
+    /// Records that a call which started at `began` got no reply, and reports the outage if it has lasted long enough.
     fn unanswered(&self, began: Instant, error: &Error) {
         let lasted = {
             let mut state = self.state.lock();
@@ -241,7 +245,7 @@ impl Outages {
     }
 }
 
-/// A call that waits for its reply. If it is dropped while it waits, it counts as timed out.
+/// Tracks a call that is waiting for its reply. If the caller drops the call after its first check, it counts as timed out.
 struct Pending<'a> {
     outages: &'a Outages,
     /// The start of the caller's uninterrupted wait.
@@ -261,8 +265,8 @@ impl Pending<'_> {
         }
     }
 
-    /// Returns whether the caller still waits. Nobody polls for the next page of a list while the last one is processed;
-    /// that does not mean that the store is silent.
+    /// Returns whether the caller is still polling the call. For example, the next page of a listing is not polled while
+    /// the app processes the previous page, and that gap does not mean that the store is unreachable.
     fn is_awaited(&self) -> bool {
         self.checked.elapsed() < 2 * CHECK_INTERVAL
     }

@@ -1,7 +1,7 @@
 //! The engine's random numbers. The simulator can seed them, so that a run can be repeated.
 //!
-//! A handle keeps the generator with which it was opened. So tasks that are left from an earlier simulation take no numbers from
-//! the next one.
+//! A handle keeps the generator that it was opened with, so tasks left over from an earlier simulation do not consume
+//! numbers from the next one.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -19,7 +19,7 @@ thread_local! {
 pub struct Generator(Option<Arc<Mutex<StdRng>>>);
 
 impl Generator {
-    /// Starts the sequence of a seed.
+    /// Creates a generator that is seeded with `seed`.
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
         Self(Some(Arc::new(Mutex::new(StdRng::seed_from_u64(seed)))))
@@ -41,7 +41,7 @@ impl Generator {
         result
     }
 
-    /// Returns a random number of a range that is not empty.
+    /// Returns a random number in `range`, which must not be empty.
     pub fn within<T: SampleUniform>(&self, range: impl SampleRange<T>) -> T {
         match &self.0 {
             Some(generator) => generator.lock().unwrap_or_else(PoisonError::into_inner).random_range(range),
@@ -49,7 +49,7 @@ impl Generator {
         }
     }
 
-    /// Returns 128 random bits as text: no two are ever equal.
+    /// Returns 128 random bits in hexadecimal, which is enough to rule out collisions in practice.
     pub(crate) fn unique_id(&self) -> String {
         format!("{:032x}", self.within(0..=u128::MAX))
     }
@@ -61,14 +61,14 @@ struct Sequence {
     generator: Generator,
 }
 
-/// Keeps the random numbers of a thread seeded until it is dropped.
+/// A guard that keeps the thread's generator seeded until the guard is dropped.
 #[derive(Debug)]
 pub struct Seeded {
     _sequence: Arc<Sequence>,
 }
 
-/// Seeds the random numbers of this thread. A thread that has this seed already continues its sequence, because a second
-/// start would repeat ids that are in use.
+/// Seeds this thread's generator. If the thread already uses this seed, its sequence continues, because restarting it would
+/// repeat ids that are in use.
 #[must_use]
 pub fn seed_thread(seed: u64) -> Seeded {
     SEEDED.with_borrow_mut(|seeded| {
@@ -80,12 +80,13 @@ pub fn seed_thread(seed: u64) -> Seeded {
     })
 }
 
-/// Returns a random number of a range that is not empty, from the generator of this thread.
+/// Returns a random number in `range`, which must not be empty, using this thread's generator.
 pub fn within<T: SampleUniform>(range: impl SampleRange<T>) -> T {
     Generator::of_thread().within(range)
 }
 
-/// Returns the share of a pause that is waited. A pause belongs to no handle, so in a simulation the share is fixed.
+/// Returns the factor, between 0.5 and 1, by which to scale a backoff delay. A backoff has no handle whose generator it
+/// could use, so the factor is fixed in a simulation.
 pub(crate) fn jitter() -> f64 {
     if Generator::of_thread().0.is_some() { 0.75 } else { rand::random_range(0.5..1.0) }
 }

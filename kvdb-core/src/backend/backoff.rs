@@ -1,4 +1,4 @@
-//! Growing pauses between attempts.
+//! Exponential backoff, and sleeps that work outside a tokio runtime.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use crate::{Error, ErrorKind};
 
-/// The default backoff of the engine.
+/// The engine's default backoff grows from `FIRST` to `LONGEST`.
 const FIRST: Duration = Duration::from_millis(5);
 const LONGEST: Duration = Duration::from_millis(500);
 
-/// If an attempt lasted this long, it did not fail at once. The next failure then begins with the shortest pause again.
+/// If an attempt runs this long before it fails, the backoff restarts at its shortest delay.
 const LASTED: Duration = Duration::from_secs(5);
 
 /// Exponential backoff with jitter, for use between retries.
@@ -44,7 +44,7 @@ impl Backoff {
         self.pause = self.first;
     }
 
-    /// Returns the next pause, which begins now.
+    /// Returns the next delay, and records that it starts now.
     pub(crate) fn next(&mut self) -> Duration {
         let now = Instant::now();
         if self.until.is_some_and(|until| now.saturating_duration_since(until) >= LASTED) {
@@ -56,7 +56,7 @@ impl Backoff {
         pause
     }
 
-    /// As [`Backoff::next`], but after a refusal the pause lasts until the recovery delay ends.
+    /// Like [`Backoff::next`], but if `error` is `Recovering`, the delay lasts at least until the store's recovery delay ends.
     pub(crate) fn next_after(&mut self, error: &Error) -> Duration {
         let pause = self.next();
         let ErrorKind::Recovering { left } = *error.kind() else { return pause };
@@ -64,12 +64,12 @@ impl Backoff {
         pause.max(left)
     }
 
-    /// Whether the last pause is not over yet.
+    /// Returns whether the most recent delay is still running.
     pub(crate) fn is_pausing(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// The end of the last pause.
+    /// Returns when the most recent delay ends.
     pub(crate) fn until(&self) -> Instant {
         self.until.unwrap_or_else(Instant::now)
     }
@@ -90,7 +90,7 @@ impl Backoff {
     }
 }
 
-/// Sleeps, also on a thread without a runtime: recipes and transactions may be awaited there, too.
+/// Sleeps for `time`. This works on a thread without a tokio runtime, because apps may await recipes and transactions there.
 pub(crate) async fn sleep(time: Duration) {
     if runtime::Handle::try_current().is_ok() {
         return tokio::time::sleep(time).await;
@@ -98,12 +98,12 @@ pub(crate) async fn sleep(time: Duration) {
     sleep_outside(time).await;
 }
 
-/// Sleeps on a timer that belongs to no runtime of the app. Its one thread starts with the first call.
+/// Sleeps on kvdb's own timer runtime, independently of the app's runtimes. The first call starts that runtime's only thread.
 pub(crate) async fn sleep_outside(time: Duration) {
     static TIMERS: LazyLock<std::io::Result<runtime::Runtime>> = LazyLock::new(|| {
         runtime::Builder::new_multi_thread().worker_threads(1).thread_name("kvdb-timers").enable_time().build()
     });
-    // Building this runtime does no I/O, so it has no error to return.
+    // Building this runtime does no I/O, so it is not expected to fail.
     let Ok(timers) = &*TIMERS else { return std::future::pending().await };
     let timer = {
         let _entered = timers.enter();

@@ -1,4 +1,4 @@
-//! What a store adds to the registry besides its factory: how its URIs and its environment are read, and its help.
+//! Describes a backend's URI syntax, environment variables and help text, which it registers alongside its factory.
 
 use std::collections::BTreeMap;
 use std::fmt;

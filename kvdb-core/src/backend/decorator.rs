@@ -9,7 +9,7 @@ use super::{
     WatchSpec,
 };
 
-/// Defines `Decorator`, and `Backend` for each decorator, from one list of the methods.
+/// Generates the `Decorator` trait and its blanket `Backend` implementation from a single list of methods.
 macro_rules! decorator {
     (
         { $(fn $plain:ident($($input:ident: $input_type:ty),*) -> $output:ty;)* }

@@ -1,4 +1,4 @@
-//! The names of those [details](super::Backend::details) that other crates act on. Apps can read these names from `info()`, so
+//! Names of the [details](super::Backend::details) that other crates rely on. Apps can read these names from `info()`, so
 //! they must not change.
 
 /// A next step for an operator, which `kvdb status` prints.
@@ -7,9 +7,9 @@ pub const ADVICE: &str = "advice";
 pub const CREATED_REVISION: &str = "created_revision";
 /// The servers, separated by commas. They identify a mirror's source if it has no [`STORE`].
 pub const ENDPOINTS: &str = "endpoints";
-/// How many lists may lack keys that the user isn't allowed to see. `kvdb export` warns of them.
+/// How many listings may have omitted keys that the user isn't allowed to see. `kvdb export` warns about them.
 pub const FILTERED_LISTS: &str = "filtered_lists";
-/// The options that select one of a server's sets of keys. A mirror records them in its position.
+/// The options that select a keyspace on the server, such as a database. A mirror records them in its position.
 pub const KEYSPACE: &str = "keyspace";
 /// The store's file, which the log wrapper refuses to write to.
 pub const PATH: &str = "path";

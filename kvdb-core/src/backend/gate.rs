@@ -39,7 +39,7 @@ impl Gate {
     /// Sets up outage reporting from the handle's options. [`Gate::note`] has no effect until you call this.
     pub fn observe(&self, options: &Options) {
         if let Some(outages) = options.outages() {
-            // Fails the second time: a handle is opened once.
+            // `set` fails only on a second call, and a handle is opened only once.
             let _ = self.outages.set(outages);
         }
     }

@@ -10,7 +10,7 @@ use crate::{Change, Changes, Entry, Key, Revision};
 /// If a store cannot report what has changed, you can list the range and compare the result with these entries.
 #[derive(Debug)]
 pub struct Known {
-    /// Each with a hash of its value: after a restore, the same revision can have another one.
+    /// Each entry is stored with a hash of its value, because after a restore the same revision can have a different value.
     entries: BTreeMap<Key, (Entry, u64)>,
     values: bool,
 }
@@ -28,7 +28,7 @@ impl Known {
         self.insert(entry);
     }
 
-    /// Returns the hash of the value.
+    /// Adds or replaces an entry, and returns the hash of its value.
     fn insert(&mut self, entry: &Entry) -> u64 {
         let mut hasher = DefaultHasher::new();
         hasher.write(&entry.value);
@@ -40,7 +40,7 @@ impl Known {
         hash
     }
 
-    /// Applies an item of a feed.
+    /// Applies the changes in a feed's `Batch` item. Other items are ignored.
     pub(crate) fn follow(&mut self, changes: &Changes) {
         if let Changes::Batch { changes, .. } = changes {
             for change in changes {
@@ -52,12 +52,14 @@ impl Known {
         }
     }
 
-    /// Returns the changes in `differences` that are newer than the entries, which have the state at the revision `at`.
-    /// `differences` are those between the states at `from` and `revision`, where `from` is older than `at`.
+    /// Advances the known entries from revision `at` to `revision`, and returns the changes that it applied.
     ///
-    /// The result has the writes above `at`, each with its known previous entry, then the deletions of known keys in
-    /// order of the keys. Keys that were created after `from` and deleted again are not in `differences`, but their deletions
-    /// are in the result. Afterwards the entries are those at `revision`.
+    /// `differences` leads from the state at `from` to the state at `revision`. Because `from` is older than `at`, the
+    /// known entries already reflect some of it.
+    ///
+    /// The result lists the writes after `at`, each with its known previous entry, followed by the deletions of known keys
+    /// in key order. A known key that was created after `from` and then deleted does not appear in `differences`, but its
+    /// deletion is returned too.
     pub(crate) fn rest(
         &mut self,
         differences: &[Change],

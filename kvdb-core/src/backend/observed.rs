@@ -12,21 +12,21 @@ use crate::{
     Result, Revision, Scan, WatchSpec,
 };
 
-/// A backend whose calls are checked by [`Outages`].
+/// A backend decorator that reports the results of calls to [`Outages`].
 #[derive(Debug)]
 struct Observed {
     inner: Arc<dyn Backend>,
     outages: Arc<Outages>,
 }
 
-/// Checks how every call of a backend ends, including keep-alives and watches. A store in this process is never out of
-/// reach.
+/// Wraps `inner` so that its calls, including keep-alives and watches, feed outage detection. An in-process store is never
+/// unreachable, so it is returned unwrapped.
 pub(crate) fn observed(inner: Arc<dyn Backend>, outages: Arc<Outages>) -> Arc<dyn Backend> {
     if inner.at_once().is_some() { inner } else { Arc::new(Observed { inner, outages }) }
 }
 
-/// Does not check `get_together`, which may return without asking a server, and `admin`, which may take long or concern a
-/// member that is down.
+/// Two methods are deliberately not observed. `get_together` may return without contacting a server, and `admin` may take a
+/// long time or address a member that is down.
 impl Decorator for Observed {
     fn inner(&self) -> &dyn Backend {
         &*self.inner

@@ -1,4 +1,4 @@
-//! What a store that can lose acknowledged writes reports to the engine.
+//! The state that a store reports to the engine if it can lose acknowledged writes.
 
 use std::time::Duration;
 

@@ -129,7 +129,7 @@ pub fn find(name: &str, linked: &[&'static BackendFactory]) -> Result<&'static B
     match (found.next(), found.next()) {
         (Some(factory), None) => Ok(factory),
         (Some(one), Some(other)) => Err(clash(name, one, other)),
-        // A URI may have a password, so the message does not repeat it.
+        // A URI may contain a password, so the message does not quote `name`.
         (None, _) if name.contains([':', '@', '=']) => Err(Error::new(
             ErrorKind::UnknownBackend,
             "the name of a store is a word such as `etcdv3`, not a URI; `kvdb::connect` takes a URI",

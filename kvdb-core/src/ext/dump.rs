@@ -1,4 +1,4 @@
-//! Writes a whole domain as JSON, and reads it back (contract 9.7 to 9.10).
+//! Serializes a whole domain as a JSON dump, and parses such dumps (contract 9.7 to 9.10).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::{
 
 /// The value of `format` in each dump.
 const FORMAT: &str = "kvdb-dump";
-/// The newest format that this version reads, and the one it writes.
+/// The format version that kvdb writes, which is also the newest one it can read.
 const VERSION: u32 = 1;
 
 /// The first fields, which are the same in every version of the format.
@@ -33,21 +33,21 @@ struct Pair {
     key: String,
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     value: Bytes,
-    // The aliases are the names in older dumps.
+    // Older dumps use the aliases as field names.
     #[serde(alias = "created_index")]
     created_revision: Revision,
     #[serde(alias = "modified_index")]
     modified_revision: Revision,
     #[serde(skip_serializing_if = "Option::is_none", default)]
     version: Option<u64>,
-    /// Milliseconds. Only for a key with a TTL that the list returned.
+    /// The TTL in milliseconds. It is present only if the listing reported a TTL for the key.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     ttl: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none", default)]
     lease: Option<String>,
 }
 
-/// A pair as portworx/kvdb writes it. Its dump is an array of them.
+/// A pair in the format of portworx/kvdb, whose dump is an array of these pairs.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", expecting = "an object with `Key` and `Value`")]
 struct PortworxPair {
@@ -57,7 +57,7 @@ struct PortworxPair {
     value: Option<Bytes>,
     #[serde(default)]
     action: u32,
-    /// Seconds.
+    /// The TTL in seconds.
     #[serde(rename = "TTL", default)]
     ttl: i64,
     #[serde(rename = "KVDBIndex", default)]
@@ -66,11 +66,11 @@ struct PortworxPair {
     created_index: Revision,
     #[serde(default)]
     modified_index: Revision,
-    /// The lease in an array of Consul's HTTP API.
+    /// The key's lease, if the array came from Consul's HTTP API.
     #[serde(default, skip_serializing)]
     session: Option<String>,
-    /// Other fields are allowed: Consul's HTTP API returns such an array, too. `flatten` also keeps serde from reading
-    /// an array such as `["env", "prod"]` as a pair.
+    /// Unknown fields are accepted, because Consul's HTTP API returns a similar array with additional fields. `flatten`
+    /// also keeps serde from reading an array such as `["env", "prod"]` as a pair.
     #[serde(flatten, skip_serializing)]
     others: BTreeMap<String, IgnoredAny>,
 }
@@ -84,7 +84,7 @@ fn from_base64_or_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Byte
     STANDARD.decode(text.unwrap_or_default()).map(|value| Some(value.into())).map_err(de::Error::custom)
 }
 
-/// Returns the whole domain as JSON. It shows one revision if the store has ATOMIC_LIST.
+/// Returns the whole domain as JSON. The dump reflects a single revision if the store has `ATOMIC_LIST`.
 pub(crate) async fn serialize<K: Kvdb + ?Sized>(kv: &K) -> Result<Vec<u8>> {
     let listing = kv.list_opts(Target::Tree(""), ListOptions::default()).await?.collect().await?;
     let write = || {
@@ -157,7 +157,7 @@ impl<W: Write> DumpWriter<W> {
     }
 }
 
-/// Returns the pairs as the array that `Deserialize` of portworx/kvdb reads.
+/// Serializes the pairs as the JSON array that portworx/kvdb's `Deserialize` reads.
 pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
     let pairs = pairs.into_iter().map(|pair| PortworxPair {
         key: pair.key,
@@ -191,7 +191,7 @@ pub fn deserialize(dump: &[u8]) -> Result<Vec<KvPair>> {
     let mut pairs = Vec::new();
     let is_own = dump.trim_ascii_start().starts_with(b"{");
     let revision = read(serde_json::Deserializer::from_slice(dump), is_own, &mut |pair| pairs.push(pair));
-    // A tool may have moved the header behind the pairs.
+    // A tool may have reordered the JSON so that the header follows the pairs, so apply and check the header afterwards.
     match revision {
         Ok(revision) if is_own => pairs.iter_mut().for_each(|pair| pair.kvdb_index = revision),
         Ok(_) => {}
@@ -229,10 +229,11 @@ pub fn deserialize_from(dump: impl Read, mut each: impl FnMut(KvPair)) -> Result
     read(serde_json::Deserializer::from_reader(dump), is_own, &mut each).map(drop)
 }
 
-/// Editors on Windows add it.
+/// Some Windows editors add this to the start of a file.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Reads a dump of kvdb, or else one of portworx/kvdb. Returns the revision of the first kind.
+/// Parses a dump in kvdb's format if `is_own` is set, and in portworx/kvdb's format otherwise. Returns the revision in the
+/// header, or zero for portworx/kvdb's format, which has no header.
 fn read<'de, R: serde_json::de::Read<'de>>(
     mut json: serde_json::Deserializer<R>,
     is_own: bool,
@@ -272,7 +273,7 @@ struct Reader<'a> {
     each: &'a mut dyn FnMut(KvPair),
     is_own: bool,
     revision: Revision,
-    /// Why valid JSON was refused. The errors of serde hold only text.
+    /// The reason why well-formed JSON was rejected. It is kept here because a serde error can only carry a string.
     refusal: Option<Error>,
 }
 
@@ -315,7 +316,7 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
     }
 }
 
-/// Visits the array of pairs. Go writes an empty one as `null`.
+/// Visits the array of pairs. Go serializes an empty array as `null`.
 struct Pairs<'r, 'a>(&'r mut Reader<'a>);
 
 impl<'de> DeserializeSeed<'de> for Pairs<'_, '_> {
@@ -370,7 +371,7 @@ fn own_pair(dumped: Pair, revision: Revision) -> KvPair {
 }
 
 fn from_portworx(dumped: PortworxPair) -> Result<KvPair> {
-    // `Lock` is the only field of portworx/kvdb that is not read. Any other may hold the value.
+    // `Lock` is the only portworx/kvdb field that kvdb ignores. Any other unknown field may be a misnamed `Value`.
     if let (None, Some(field)) = (&dumped.value, dumped.others.keys().find(|field| *field != "Lock")) {
         let [key, field] = [&dumped.key, field].map(|text| key_text::escape(&key_text::short(text)).into_owned());
         let message =

@@ -1,7 +1,7 @@
 //! A lease that is renewed in the background.
 //!
-//! Keys: none of its own. Timing: a keep-alive after a third of the TTL. Loss: reported when the store no longer has
-//! the lease, or one TTL after the last successful keep-alive was sent.
+//! A task sends a keep-alive after a third of the TTL, and writes no keys. The lease counts as lost when the store no
+//! longer has it, or one TTL after the last successful keep-alive was sent.
 
 use std::fmt;
 use std::ops::Deref;
@@ -40,7 +40,7 @@ pub struct KeptLease {
     is_lost: watch::Receiver<bool>,
     expires: watch::Receiver<Instant>,
     task: AbortHandle,
-    /// Whether dropping this leaves the lease as it is.
+    /// If set, `Drop` does not revoke the lease.
     ended: bool,
 }
 
@@ -69,7 +69,7 @@ impl KeptLease {
     /// This happens if the lease is revoked, the store is unreachable for too long, or the handle is closed. By then,
     /// the lease's keys have been deleted, or will be soon if the store was unreachable.
     pub async fn lost(&self) {
-        // An error means that the runtime of the store has ended, and the keep-alives with it.
+        // An error means that the store's runtime has shut down, which also stops the keep-alives.
         let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;
     }
 
@@ -79,12 +79,12 @@ impl KeptLease {
         *self.is_lost.borrow() || self.task.is_finished() || *self.expires.borrow() <= Instant::now()
     }
 
-    /// Returns the earliest moment at which the lease can expire; `None` once it is lost.
+    /// Returns the earliest time at which the lease can expire, or `None` if it is already lost.
     pub(crate) fn valid_until(&self) -> Option<std::time::Instant> {
         (!self.is_lost()).then(|| self.expires.borrow().into_std())
     }
 
-    /// Sets whether the lease ends at once when this is dropped. Otherwise it expires.
+    /// Sets whether dropping this value revokes the lease. If it doesn't, the lease expires after its TTL.
     pub(crate) const fn revoke_on_drop(&mut self, revoke: bool) {
         self.ended = !revoke;
     }
@@ -100,7 +100,7 @@ impl KeptLease {
     pub async fn close(mut self) -> Result<()> {
         self.task.abort();
         match self.kv.lease_revoke(&self.lease, CallOptions::default()).await {
-            // Closing the handle has ended the lease.
+            // `Closed` counts as success, because closing the handle has already ended the lease.
             Err(error) if !matches!(error.kind(), ErrorKind::LeaseNotFound | ErrorKind::Closed) => Err(error),
             _ => {
                 self.ended = true;

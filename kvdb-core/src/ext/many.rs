@@ -1,17 +1,17 @@
-//! Reads and writes of many keys, in as few transactions as the store allows (contract 3.14).
+//! Reads and writes many keys in as few transactions as the store allows (contract 3.14).
 
 use std::collections::BTreeMap;
 
 use crate::engine::for_recipes::check_put;
 use crate::{Bytes, CallOptions, ErrorKind, KvPair, Kvdb, Result, Txn, TxnResult, txn};
 
-/// The most keys in one transaction. Fewer if the store takes less.
+/// The maximum number of keys in a transaction. The store's own limits may reduce it.
 const KEYS_AT_ONCE: usize = 1_000;
 
-/// Room for what a store adds to each key, such as the framing of its protocol.
+/// An allowance in bytes for the store's per-key overhead, such as protocol framing.
 const OVERHEAD: usize = 64;
 
-/// Returns how many of the first items fit into one transaction: at least one.
+/// Returns how many of the leading items fit into one transaction. The result is at least 1.
 fn fitting<K: Kvdb + ?Sized>(kv: &K, sizes: impl Iterator<Item = usize>) -> usize {
     let (limits, each) = (kv.limits(), kv.info().domain.len() + OVERHEAD);
     let totals = sizes.take(limits.batch_ops.min(KEYS_AT_ONCE)).scan(0, |total, size| {
@@ -27,7 +27,7 @@ pub(super) async fn get<K: Kvdb + ?Sized>(kv: &K, keys: Vec<String>) -> Result<V
         let count = fitting(kv, rest.iter().take(most).map(String::len));
         let reads = Txn { then: rest.iter().take(count).map(txn::get).collect(), ..Txn::default() };
         match kv.txn_opts(reads, CallOptions::default()).await {
-            // The size of a reply is not known beforehand.
+            // The reply's size is not known in advance, so retry with half as many keys.
             Err(error) if count > 1 && matches!(error.kind(), ErrorKind::TooLarge { .. }) => most = count / 2,
             reply => found.extend(reply?.results.into_iter().map(|result| match result {
                 TxnResult::Get(pair) => pair,
@@ -52,7 +52,7 @@ pub(super) async fn put<K: Kvdb + ?Sized>(kv: &K, pairs: Vec<(String, Bytes)>) -
         let count = fitting(kv, last.iter().take(most).map(|(key, value)| key.len() + value.len()));
         let then = last.iter().take(count).map(|(key, value)| txn::put(key, value.clone())).collect();
         match kv.txn_opts(Txn { then, ..Txn::default() }, CallOptions::default()).await {
-            // A store may also limit the bytes of the values that one transaction replaces.
+            // A store may also limit the total size of the values that a transaction overwrites.
             Err(error) if count > 1 && matches!(error.kind(), ErrorKind::TooLarge { .. }) => most = count / 2,
             reply => {
                 reply?.or_err()?;

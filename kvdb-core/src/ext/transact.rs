@@ -1,4 +1,7 @@
-//! Runs a closure until its transaction commits (contract 4.7 and 4.11).
+//! Retries a closure until its transaction commits (contract 4.7 and 4.11).
+//!
+//! A *run* is one execution of the closure. After a conflict, the call queues for a *turn* on the keys involved, so that
+//! conflicting calls on one handle run one at a time. See `types/turns.rs` for how turns are granted and taken over.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -13,17 +16,18 @@ use crate::engine::for_recipes::Deadline;
 use crate::types::{Turn, Turns};
 use crate::{Error, ErrorKind, Fence, Kvdb, Result};
 
-/// How long a closure is repeated by default.
+/// The default time limit for retrying a closure.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After this many turns that were taken over, a call gets the time that its own runs need. So quick calls cannot starve it.
+/// Once other calls have taken over this many of a call's turns, its turns are extended by twice the duration of its last
+/// run. This keeps fast calls from starving a slow one.
 const LOST_TURNS: u32 = 2;
 
-/// A call whose timeout leaves room for fewer runs cannot afford to lose a turn, so it gets that time immediately.
+/// If a call has time left for fewer runs than this, it cannot afford to lose a turn, so its turns are extended right away.
 const LAST_RUNS: u32 = 4;
 
 tokio::task_local! {
-    /// Whether a closure around the running code has a turn.
+    /// Whether the running code is inside the closure of a transaction that holds a turn.
     static HAS_TURN: bool;
 }
 
@@ -54,7 +58,7 @@ where
         let may_join = is_first && !is_nested && Turns::exist();
         let failure = match outcome {
             Ok(result) if tx.has_ended() => return Ok(result),
-            // A commit now would overtake the waiting calls. A task that does so in a loop would starve them.
+            // Committing now would overtake the queued calls, and a task that did so in a loop would starve them.
             Ok(_) if may_join && kv.info().turns.is_contended(&tx.read_names(true)) => None,
             Ok(result) => match tx.commit().await {
                 Ok(_) => {
@@ -64,16 +68,17 @@ where
                 Err(error) if error == ErrorKind::Modified => Some(error),
                 Err(error) => return Err(error.into()),
             },
-            // The closure committed by itself and returned the resulting error.
+            // The closure called `commit` itself, got a conflict and returned an error.
             Err(_) if tx.has_conflicted() => Some(conflict()),
-            // The closure may have failed because its reads were inconsistent. So its error counts only if they were not.
+            // The closure may have failed because it saw inconsistent data. Return its error only if its reads are still valid.
             Err(error) => match tx.check_reads().await {
                 Err(stale) if stale == ErrorKind::Modified => Some(stale),
                 _ => return Err(error),
             },
         };
         let run = began.elapsed();
-        // The first runs of many calls slow each other down, so they can use up the time before any call has had a turn.
+        // Restart the default timeout after the first run. Many concurrent first runs slow each other down, and could use
+        // up the time before any call has had a turn.
         if std::mem::take(&mut is_first) && timeout.is_none() && !is_nested {
             deadline = Deadline::from_now(TIMEOUT);
         }
@@ -101,13 +106,13 @@ where
     }
 }
 
-/// Starts the turns again, with `extra` time. Returns whether the call still has all of them.
+/// Restarts each turn, extending it by `extra`. Returns whether the call still holds all of them.
 fn renew(turns: &[Turn], extra: Duration) -> bool {
     turns.iter().filter(|turn| turn.renew(extra)).count() == turns.len()
 }
 
-/// Waits for the turn at each name. All calls take them in the same order, so none waits for a call that waits for it.
-/// Returns no turn at the deadline.
+/// Waits for a turn on each name. All calls take their turns in the same order, so they cannot deadlock. Returns an empty
+/// list if the deadline passes.
 async fn take_turns(
     all: &Turns,
     names: &BTreeSet<String>,
@@ -119,8 +124,8 @@ async fn take_turns(
         let turn = all.join(name, run);
         let joined = Instant::now();
         while let Some(left) = turn.try_take() {
-            // A call that has waited long checks less often. That keeps a long queue cheap, and lets a new call take over
-            // first: it is the likely one that the stalled call waits for.
+            // The longer a call has waited, the less often it checks. This keeps a long queue cheap. It also lets a new
+            // call take over first, which helps because a stalled holder is most likely waiting for that new call.
             let wait = left + (joined.elapsed() / 4).min(Duration::from_secs(1));
             let wait = deadline.as_mut().map_or(wait, |deadline| deadline.left().min(wait));
             if wait.is_zero() {

@@ -1,4 +1,4 @@
-//! Options from the maps and configuration files of an app.
+//! Builds `Options` from an app's maps and configuration files.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -9,7 +9,7 @@ use super::Options;
 
 impl From<HashMap<String, String>> for Options {
     fn from(map: HashMap<String, String>) -> Self {
-        // Sorted, so that the same one wins each time if an option has both its names.
+        // Sort the entries, so that the result is deterministic if an option is set under both of its names.
         BTreeMap::from_iter(map).into()
     }
 }
@@ -28,7 +28,7 @@ impl<'de> Deserialize<'de> for Options {
     }
 }
 
-/// The value of an option, as text.
+/// An option's value, converted to a string.
 struct Scalar(String);
 
 impl<'de> Deserialize<'de> for Scalar {

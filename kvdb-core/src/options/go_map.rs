@@ -1,14 +1,17 @@
-//! A program of portworx/kvdb gives one map of options to every store, and each store takes what it knows (contract 13.20).
+//! Handles options that were set under their portworx/kvdb names (contract 13.20).
+//!
+//! A Go program passes the same option map to every store, and each store ignores the entries it doesn't know.
 
 use super::Options;
 
-/// Returns the field of a config that gets this option, or `None` to ignore it. The config refuses a field that it lacks.
+/// Returns the name of the config field that receives this option, or `None` if the option should be ignored. If the config
+/// has no field with the returned name, it rejects the option.
 pub(super) fn field<'n>(options: &Options, name: &'n str, value: &str, fields: Option<&[&str]>) -> Option<&'n str> {
-    // The password of a user may come from the environment.
+    // If the username was set under its Go name, treat the password alike, because it may come from the environment.
     let from_go = options.from_go.contains(name) || (name == "password" && options.from_go.contains("username"));
     let Some(fields) = fields.filter(|_| from_go) else { return Some(name) };
     match name {
-        // Go reads an absent entry as an empty text, so both mean the same.
+        // Go reads a missing map entry as an empty string, so an empty value means that the option is unset.
         _ if value.is_empty() => None,
         _ if fields.contains(&name) => Some(name),
         _ if options.is_local => None,

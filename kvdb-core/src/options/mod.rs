@@ -23,7 +23,7 @@ mod parse;
 /// kvdb calls it at most once per event and without holding any internal lock, so it may call back into kvdb.
 pub type FatalCallback = Arc<dyn Fn(&Error) + Send + Sync>;
 
-/// The option names of portworx/kvdb, and ours.
+/// Maps portworx/kvdb's option names to kvdb's.
 const ALIASES: &[(&str, &str)] = &[
     ("Username", "username"),
     ("Password", "password"),
@@ -41,7 +41,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("KvUseInterface", "KvUseInterface"),
 ];
 
-/// Options with credentials. A store without users refuses them as `Unsupported`.
+/// Options that carry credentials. A store without users rejects them with `Unsupported`.
 const CREDENTIALS: &[&str] = &["username", "password", "password_file", "acl_token", "acl_token_file"];
 
 /// Returns `true` if the option holds a secret, meaning that its name ends with `password` or `token` (ignoring case).
@@ -74,7 +74,7 @@ pub fn warn_of_conflict(used: &str, ignored: &str) {
     tracing::warn!(target: "kvdb::notice", "the options `{used}` and `{ignored}` disagree, and `{used}` is used: remove one");
 }
 
-/// Options of every store.
+/// The options that all stores accept.
 const COMMON: &[&str] =
     &["timeout", "connect_wait", "lock_ttl", "lock_wait", "lock_hold", "lock_layout", "trim_slashes", "compat"];
 
@@ -100,20 +100,20 @@ const COMMON: &[&str] =
 #[derive(Clone, Default)]
 pub struct Options {
     map: BTreeMap<String, String>,
-    /// Our names of the options that were set by their names in portworx/kvdb.
+    /// The options that were set under their portworx/kvdb names, listed by their kvdb names.
     from_go: BTreeSet<String>,
     /// The names that [`Options::except`] has removed.
     read_elsewhere: BTreeSet<&'static str>,
-    /// The reader of these options makes no connection.
+    /// Whether these options are for a backend or wrapper that makes no network connections.
     is_local: bool,
     /// The file from which the password was read.
     password_file: Option<PathBuf>,
     on_fatal: Option<FatalCallback>,
     on_outage: Option<OutageCallback>,
-    /// The callback has received `Began` for an outage in which a connect failed. The next connect with these options
-    /// reports its end.
+    /// Set if a connect failed during an outage for which the callback has received `Began`. The next connect with these
+    /// options then reports the end of that outage.
     outage_goes_on: Arc<AtomicBool>,
-    /// Outage detection of the handle that is being opened.
+    /// The outage detector of the handle that is being opened.
     outages: Option<Arc<Outages>>,
 }
 
@@ -306,14 +306,14 @@ impl Options {
         self.on_outage.clone()
     }
 
-    /// Returns the outage detection of a new handle; `None` if there is no callback.
+    /// Creates the outage detector for a new handle.
     pub(crate) fn detect_outages(&self, store: &'static str) -> Arc<Outages> {
-        // The engine refuses wrong options later.
+        // Invalid options can be ignored here, because the engine rejects them later.
         let timeout = self.common().unwrap_or_default().timeout;
         Arc::new(Outages::new(store, self.outage_callback(), timeout, Arc::clone(&self.outage_goes_on)))
     }
 
-    /// Adds the outage detection of the handle that is being opened, for its backend.
+    /// Attaches the new handle's outage detector, so that the backend can report to it.
     pub(crate) fn observed(mut self, outages: Arc<Outages>) -> Self {
         self.outages = Some(outages);
         self
@@ -363,7 +363,7 @@ impl Options {
     /// a similar name if there is one.
     pub fn backend_config<T: DeserializeOwned>(&self) -> Result<T> {
         let fields = parse::fields::<T>();
-        // Every store accepts `batch`, so that an app has the same options in its tests.
+        // Every store accepts `batch`, so that an app can use the same options with a different store in its tests.
         let ignores_batch = fields.is_some_and(|fields| !fields.contains(&"batch"));
         let (ignored, own): (Vec<_>, Vec<_>) = self.map.iter().partition(|(name, _)| ignores_batch && *name == "batch");
         parse::read::<BTreeMap<String, bool>>(ignored.into_iter(), &[])?;
@@ -386,7 +386,7 @@ impl Options {
         Self { is_local: true, ..self.clone() }
     }
 
-    /// Reads the options that every store has.
+    /// Parses the options that all stores accept.
     pub(crate) fn common(&self) -> Result<Common> {
         parse::read(self.map.iter().filter(|(name, _)| COMMON.contains(&name.as_str())), &[])
     }
@@ -429,8 +429,8 @@ pub(crate) struct Common {
 }
 
 impl Default for Common {
-    /// 10 s for each call ([contract 10.1](crate::contract#10.1)). Locks as in portworx/kvdb: 16 s TTL, 300 s wait, no hold
-    /// limit.
+    /// Calls time out after 10 s ([contract 10.1](crate::contract#10.1)). The lock defaults match portworx/kvdb: a TTL of
+    /// 16 s, a wait of 300 s and no hold limit.
     fn default() -> Self {
         Self {
             timeout: Duration::from_secs(10),
@@ -451,7 +451,7 @@ pub mod duration {
 
     use serde::{Deserialize, Deserializer};
 
-    /// The longest duration: a thousand years. A deadline can be computed from it without an overflow.
+    /// Durations are capped at a thousand years, so that computing a deadline cannot overflow.
     const MOST: Duration = Duration::from_secs(1_000 * 365 * 24 * 3600);
 
     /// Parses a duration, capping it at a thousand years.
@@ -501,7 +501,7 @@ fn unknown_option(name: &str, known: &[&str]) -> Error {
     }
     let typed = name.to_lowercase().replace('-', "_");
     let distance = |field: &str| strsim::damerau_levenshtein(field, &typed);
-    // A slip of a few letters, or a part of the name, such as `token` for `acl_token`.
+    // Suggest an option if the name is a typo of it or a part of it, such as `token` for `acl_token`.
     let is_close =
         |field: &str| distance(field) <= (typed.len() / 3).max(1) || (typed.len() > 2 && field.contains(&typed));
     let meant = known.iter().filter(|field| is_close(field)).min_by_key(|field| distance(field));

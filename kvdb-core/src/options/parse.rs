@@ -1,4 +1,4 @@
-//! Reads a map of texts into a config struct, as a serde deserializer.
+//! A serde deserializer that reads a map of strings into a config struct.
 
 use std::cell::Cell;
 use std::fmt;
@@ -10,7 +10,7 @@ use serde::forward_to_deserialize_any;
 use super::unknown_option;
 use crate::{Error, ErrorKind, Result};
 
-/// Reads the pairs into `T`. `known` has all names that the error for an unknown one offers.
+/// Deserializes the pairs into `T`. `known` lists the names to suggest if an option is unknown.
 pub(super) fn read<'a, T: DeserializeOwned>(
     pairs: impl Iterator<Item = (&'a String, &'a String)>,
     known: &[&str],
@@ -25,7 +25,7 @@ pub(super) fn read<'a, T: DeserializeOwned>(
     })
 }
 
-/// Returns the names of the fields of `T`; `None` if it does not name them, as a map does not.
+/// Returns `T`'s field names, or `None` if `T` declares none, for example because it is a map.
 pub(super) fn fields<T: DeserializeOwned>() -> Option<&'static [&'static str]> {
     let fields = Cell::new(None);
     drop(T::deserialize(Fields(&fields)));
@@ -58,7 +58,7 @@ impl de::Error for Problem {
     }
 }
 
-/// Stores the field names of a struct, and reads nothing.
+/// A deserializer that only captures a struct's field names, and then fails.
 struct Fields<'f>(&'f Cell<Option<&'static [&'static str]>>);
 
 impl<'de> Deserializer<'de> for Fields<'_> {
@@ -84,7 +84,7 @@ impl<'de> Deserializer<'de> for Fields<'_> {
     }
 }
 
-/// The name of an option. It becomes the current one when it is read.
+/// An option's name. Deserializing it stores the name in `current`, so that an error about the value can name the option.
 struct Name<'a, 'c> {
     name: &'a str,
     current: &'c Cell<&'a str>,

@@ -195,7 +195,7 @@ pub trait Controller: Kvdb {
                 return Err(unexpected());
             };
             if Dialect::of(self).is_go() {
-                // A member that replies keeps its URLs in Go, even if it has an alarm or no leader.
+                // In Go, a member that responds keeps its URLs, even if it has an alarm or no leader.
                 let dead = members.values_mut().filter(|member| !member.healthy && member.latency.is_none());
                 dead.for_each(|member| member.client_urls.clear());
             }

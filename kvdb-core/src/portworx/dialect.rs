@@ -1,4 +1,4 @@
-//! What the option `compat=portworx` changes in lists and watches. The Go library differs from store to store.
+//! Defines how `compat=portworx` changes lists and watches. The Go library's behaviour differs from store to store.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,7 @@ use super::key::{covers, stored_in};
 use crate::types::{Compat, GoStore};
 use crate::{Info, Kvdb, Target};
 
-/// The rules of one handle.
+/// The compatibility rules that apply to one handle.
 #[derive(Debug)]
 pub(super) struct Dialect(Info);
 
@@ -23,12 +23,14 @@ impl Dialect {
         self.0.compat == Compat::Portworx
     }
 
-    /// On ZooKeeper, a prefix of the Go library names a znode.
+    /// Returns whether prefixes are matched as plain strings. ZooKeeper is the exception, because there the Go library
+    /// treats a prefix as a znode's name.
     pub(super) fn has_text_prefixes(&self) -> bool {
         self.is_go() && self.store() != GoStore::ZooKeeper
     }
 
-    /// Returns a prefix as it is stored. A text keeps its last slash also with `trim_slashes`, or it would cover more.
+    /// Returns the stored form of a prefix. A string prefix keeps its trailing slash even with `trim_slashes`, because it
+    /// would otherwise match more keys.
     pub(super) fn prefix<'p>(&self, prefix: &'p str) -> Cow<'p, str> {
         let mut name = stored_in(&self.0, prefix);
         if self.has_text_prefixes() && prefix.ends_with('/') && !name.is_empty() && !name.ends_with('/') {
@@ -58,7 +60,7 @@ impl Dialect {
             }
     }
 
-    /// Returns the first argument of a watch's callback. On etcd and Consul, that of the Go library includes the domain.
+    /// Returns the first argument for a watch's callback. On etcd and Consul, the Go library includes the domain in it.
     pub(super) fn watched(&self, name: &str) -> String {
         let domain = &self.0.domain;
         if !self.is_go() || domain.is_empty() || !matches!(self.store(), GoStore::Etcd | GoStore::Consul) {

@@ -87,7 +87,7 @@ pub fn wrapped_kvdb(kvdb: &Handle) -> Option<Handle> {
 #[allow(non_snake_case, reason = "this is the name in the Go library")]
 pub fn LogFatalErrorCB(error: &Error) {
     tracing::error!(%error, "fatal error");
-    // The program may have no subscriber. A closed stderr must not prevent the exit.
+    // Also write to stderr, because the program may have no tracing subscriber. A closed stderr must not prevent the exit.
     let _ = writeln!(std::io::stderr(), "kvdb: fatal error: {error}");
     std::process::exit(2);
 }

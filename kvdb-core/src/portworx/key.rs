@@ -1,4 +1,4 @@
-//! Keys as the Go library stores them, so that both libraries can share them.
+//! Normalizes key names as the Go library does, so that both libraries can share keys.
 
 use std::borrow::Cow;
 
@@ -21,7 +21,7 @@ pub(super) fn stored_in<'k>(info: &Info, key: &'k str) -> Cow<'k, str> {
     }
 }
 
-/// Whether a tree of the Go library contains a key: the one with the tree's name, and all below it.
+/// Returns whether `key` belongs to `tree`. In the Go library, a tree includes the key with its own name and all keys below it.
 pub(super) fn covers(tree: &str, key: &str) -> bool {
     let is_directory = tree.is_empty() || tree.ends_with('/');
     key.strip_prefix(tree).is_some_and(|rest| is_directory || rest.is_empty() || rest.starts_with('/'))

@@ -586,7 +586,7 @@ async fn write<K: Kvdb + ?Sized>(kv: &K, key: &str, value: Value, ttl: u64, opti
     kv.put_opts(&stored(kv, key), value, PutOptions { ttl, ..options }).await
 }
 
-/// Reads page by page, so that only the selected data stays in memory.
+/// Lists the pairs below a prefix and applies `pick` to each. It reads page by page, so only the selected data stays in memory.
 async fn select_pairs<K: Kvdb + ?Sized, T>(
     kv: &K,
     prefix: &str,

@@ -1,4 +1,4 @@
-//! The watches of the Go library. A tree there also covers the key with the tree's name.
+//! Implements the Go library's watches, where watching a tree also covers the key with the tree's name.
 
 use std::future::ready;
 use std::ops::Bound;
@@ -29,18 +29,18 @@ pub(super) async fn watch<K: Kvdb + ?Sized, O: Send + 'static>(
     call_back(watch, move |change| callback(&watched, &opaque, change))
 }
 
-/// Opens the watch of a collector. It has the events of `watch_tree`.
+/// Opens a collector's watch, which delivers the same events as `watch_tree`.
 pub(super) async fn collected<K: Kvdb + ?Sized>(kv: &K, target: Target<'_>, start_index: Revision) -> Result<Watch> {
     let watch = match open(kv, target, start_index).await {
-        // A user with permissions for the directory alone cannot watch the key with its name.
+        // The user may have access to the directory but not to the key with the same name, so watch only the directory.
         Err(error) if error == ErrorKind::PermissionDenied => return kv.watch_opts(target, after(start_index)).await,
         watch => watch?,
     };
     if start_index == Revision::ZERO || kv.capabilities().contains(Capabilities::WATCH_RESUME) {
         return Ok(watch);
     }
-    // A store without history reports a gap if any key of the range has changed, including a neighbour of the tree. If the
-    // directory itself is unchanged, no deletion in it was missed.
+    // A store without history reports a gap if any key in the watched range has changed, even one outside the tree. If a
+    // watch on just the directory finds no gap, no deletion in the directory was missed, so the gap can be hidden.
     let directory = WatchOptions { on_gap: Some(OnGap::Fail), ..after(start_index) };
     if kv.watch_opts(target, directory).await.is_err() {
         return Ok(watch);
@@ -62,7 +62,7 @@ fn after(index: Revision) -> WatchOptions {
 async fn open<K: Kvdb + ?Sized>(kv: &K, target: Target<'_>, index: Revision) -> Result<Watch> {
     let dialect = Dialect::of(kv);
     let name = target.name().to_owned();
-    // The first text after all keys below the name: in byte order, `0` follows `/`.
+    // `0` follows `/` in byte order, so this is the exclusive upper bound of the keys below `name`.
     let end = format!("{name}0");
     let range = match target {
         Target::Tree(tree) if !tree.is_empty() && !tree.ends_with('/') => {
@@ -72,14 +72,14 @@ async fn open<K: Kvdb + ?Sized>(kv: &K, target: Target<'_>, index: Revision) -> 
     };
     let watch = kv.watch_opts(range, after(index)).await?;
     let revision = watch.revision();
-    // The range also has keys such as `a-b`, which is between `a` and `a/b`. A store without history delivers its whole
-    // state if anything has changed since the index.
+    // Filter out two kinds of event. The range includes keys outside the tree, such as `a-b`, which sorts between `a` and
+    // `a/b`. And a store without history delivers unchanged keys too if anything has changed since `index`.
     let is_change = move |pair: &KvPair| pair.modified_index > index && dialect.covers(&name, &pair.key);
     let events = watch.try_filter(move |event| ready(event.pair().is_none_or(&is_change)));
     Ok(Watch::new(events.map_ok(with_action_of_write).boxed(), revision))
 }
 
-/// Gives a pair of the listed state the action of its last write. The Go library's watches never deliver `KVGet`.
+/// Replaces the `Get` action of a listed pair with `Create` or `Set`, because the Go library's watches never deliver `KVGet`.
 fn with_action_of_write(mut event: Event) -> Event {
     if let Event::Put(pair) = &mut event
         && pair.action == KvAction::Get

@@ -248,7 +248,7 @@ impl AdminRequest {
         }
     }
 
-    /// Returns the operation and the key that logs and errors name.
+    /// Returns the operation and key that identify this request in logs and errors.
     pub(crate) fn subject(&self) -> (Operation, &str) {
         match self {
             Self::ListLocks { name, .. } => (Operation::ListLocks, name.as_deref().unwrap_or_default()),
@@ -258,7 +258,7 @@ impl AdminRequest {
         }
     }
 
-    /// Returns whether the request can be repeated without harm after a lost reply.
+    /// Returns whether the request is safe to retry after a lost reply.
     #[must_use]
     pub(crate) const fn repeats(&self) -> bool {
         matches!(

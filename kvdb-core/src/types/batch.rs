@@ -1,4 +1,4 @@
-//! What a backend reads and commits.
+//! The types that a backend uses for reads and commits.
 
 use std::time::Duration;
 

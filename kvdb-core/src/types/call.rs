@@ -1,4 +1,4 @@
-//! The options of calls, and the results that are plain data.
+//! Options for calls, and the results that are plain data.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -91,7 +91,7 @@ pub struct ListOptions {
     pub limit: Option<usize>,
     /// The timeout for each page. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
-    /// Whether the bounds are names that a list has returned, which `trim_slashes` must not change.
+    /// Whether the bounds are names returned by an earlier listing, in which case `trim_slashes` must not change them.
     pub(crate) has_listed_bounds: bool,
 }
 
@@ -213,16 +213,16 @@ pub struct LockOptions {
     /// two holders at the same time.
     pub skips_delay: bool,
     pub(crate) purpose: super::LockPurpose,
-    /// A wait that ends in a recovery delay returns `Recovering` instead of `LockTimeout`.
+    /// Whether to return `Recovering` instead of `LockTimeout` if the wait times out during a recovery delay.
     pub(crate) reports_recovery: bool,
-    /// If a periodic job holds the lock alone, the call waits outside of the queue, and returns `LockTimeout` when that holder has
-    /// left. It queues as usual in every other case, and without NATIVE_TXN.
+    /// Whether to wait outside the queue if a periodic job holds the lock alone. The call then returns `LockTimeout` once
+    /// that holder has left. In every other case, and on stores without `NATIVE_TXN`, the call queues as usual.
     pub(crate) stands_by: bool,
-    /// Is raised when the waiter directly before this one runs 0.1.3 or earlier.
+    /// The call sets this flag if the waiter directly ahead of it runs kvdb 0.1.3 or earlier.
     pub(crate) behind_older_release: Signal,
 }
 
-/// A flag that a call raises for its caller.
+/// A flag that a call can set to notify its caller while it is still running.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Signal(pub(crate) Option<tokio::sync::watch::Sender<bool>>);
 

@@ -64,7 +64,7 @@ impl fmt::Display for Capabilities {
     }
 }
 
-/// What a store cannot do without a capability, and what to do instead.
+/// For each capability, explains what a store cannot do without it and what to do instead.
 const MISSING: &[(Capabilities, &str)] = &[
     (Capabilities::ORDERED_UPDATES, "a watch may skip writes that were overwritten soon"),
     (Capabilities::LEASES, "it has no leases"),
@@ -87,7 +87,7 @@ const MISSING: &[(Capabilities, &str)] = &[
 ];
 
 impl Capabilities {
-    /// Returns what the store cannot do without this capability, and its name, for error messages.
+    /// Returns the error message for a store that lacks this capability.
     pub(crate) fn missing_message(self) -> String {
         let known = MISSING.iter().find(|(capability, _)| *capability == self);
         known.map_or_else(|| format!("it lacks {self}"), |(_, message)| format!("{message} ({self})"))

@@ -1,10 +1,11 @@
-//! What errors, options and the engine need of portworx/kvdb: the option `compat`, its stores and its error names.
+//! The portworx/kvdb definitions that errors, options and the engine depend on: the `compat` option, and the Go library's
+//! stores and error names.
 
 use std::borrow::Cow;
 
 use super::{Capabilities, Error, ErrorKind, Event, KvAction, KvPair};
 
-/// The option `compat`: the library whose behaviour a handle follows.
+/// The `compat` option, which selects the library whose behaviour a handle follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Compat {
@@ -13,7 +14,8 @@ pub(crate) enum Compat {
 }
 
 impl Compat {
-    /// Returns the event as this library sends it. portworx/kvdb declares `KVExpire`, but sends `KVDelete` for an expired key.
+    /// Converts an event to match the selected library. portworx/kvdb declares `KVExpire`, but sends `KVDelete` for an
+    /// expired key.
     pub(crate) fn adapt(self, event: Event) -> Event {
         match event {
             Event::Expire(pair) if self == Self::Portworx => Event::Delete(KvPair { action: KvAction::Delete, ..pair }),
@@ -22,9 +24,10 @@ impl Compat {
     }
 }
 
-/// The store of portworx/kvdb that a backend stands for.
+/// The portworx/kvdb store that a backend corresponds to.
 ///
-/// Backends do not register this: `Handle::open` has only a name, and the name alone must select the same keys.
+/// This is derived from the backend's name instead of being registered by the backend. `Handle::open` receives a name but
+/// no factory, and must still map names to the same stored keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GoStore {
     Etcd,

@@ -433,8 +433,10 @@ impl Error {
 }
 
 impl Error {
-    /// Adds to a refused login that the password in its file has a blank at one end, which an editor does not show.
-    /// Reads the file now, because backends use its newest password. A pipe is not read again.
+    /// Adds a hint to an `Unauthenticated` error if the password in `file` begins or ends with whitespace, which is
+    /// invisible in an editor.
+    ///
+    /// The file is read again, because backends use its latest contents. Anything but a regular file, such as a pipe, is skipped.
     pub(crate) fn with_password_hint(mut self, file: Option<&std::path::Path>) -> Self {
         let file = file.filter(|file| self.0.kind == ErrorKind::Unauthenticated && file.is_file());
         let Some(Ok(password)) = file.map(crate::Secret::from_file) else { return self };
@@ -455,7 +457,7 @@ impl Error {
         self
     }
 
-    /// Copies the error for several readers of one failure. The source becomes part of the message.
+    /// Copies the error so that several callers can receive it. The source cannot be cloned, so its text is added to the message.
     pub(crate) fn duplicate(&self) -> Self {
         let inner = &self.0;
         Self(Box::new(Inner {

@@ -1,4 +1,4 @@
-//! Fences: what lets a store reject the writes of a holder that has lost its lock.
+//! Fences let a store reject writes from a holder that has lost its lock.
 
 use std::fmt;
 use std::str::FromStr;
@@ -26,10 +26,10 @@ use crate::{Error, Result};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     pub(crate) key: Key,
-    /// The revision of the last write to the key. If it changes, the lock is lost.
+    /// The revision at which the holder's key was last written. If the key's revision differs, the lock has been lost.
     pub(crate) written: Revision,
     pub(crate) token: Revision,
-    /// The other fences of the same call. They differ from each other and from this one, and have no further fences.
+    /// The call's other fences. The list is flat (their own `further` is empty) and contains neither duplicates nor this fence.
     further: Vec<Self>,
 }
 
@@ -45,7 +45,7 @@ impl Fence {
         self.token
     }
 
-    /// Adds this fence to those that a call already has.
+    /// Merges this fence into a call's `fences`, skipping duplicates.
     pub(crate) fn add_to(mut self, fences: &mut Option<Self>) {
         let Some(first) = fences else {
             *fences = Some(self);
@@ -59,12 +59,12 @@ impl Fence {
         }
     }
 
-    /// Returns each fence of a call. A write must check all of them.
+    /// Iterates over a call's fences. A write must check all of them.
     pub(crate) fn each(fences: Option<&Self>) -> impl Iterator<Item = &Self> {
         fences.into_iter().flat_map(|first| std::iter::once(first).chain(&first.further))
     }
 
-    /// Returns a guard for each fence of a call: the holder's key has not changed since the lock was taken.
+    /// Returns one guard per fence, which checks that the holder's key has not changed since the lock was acquired.
     pub(crate) fn guards(fences: Option<&Self>) -> impl Iterator<Item = Guard> {
         Self::each(fences).map(|fence| Guard::Unchanged(fence.key.clone(), fence.written))
     }
@@ -76,7 +76,7 @@ impl Fence {
 
     fn parse_single(text: &str) -> Result<Self> {
         let mut parts = text.splitn(3, ':');
-        // With revision 0 the fence would hold while its key is absent.
+        // Reject revision 0, because such a fence would hold while its key is absent.
         let mut revision = || parts.next()?.parse().ok().filter(|number| *number > 0).map(Revision::new);
         match (revision(), revision(), parts.next()) {
             (Some(token), Some(written), Some(key)) if !key.is_empty() => {

@@ -1,4 +1,4 @@
-//! Bytes as base64 text, for JSON.
+//! Serde helpers that represent bytes as base64 strings in JSON.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -27,10 +27,10 @@ use std::fmt::Write as _;
 
 use crate::{Error, Result};
 
-/// The character that stands for the byte 0; only the bytes from 0x80 on need one.
+/// A byte is represented by the code point `FIRST` plus its value. Only bytes from 0x80 up need such a stand-in character.
 const FIRST: u32 = 0x10_ee00;
 
-/// The first byte in UTF-8 of every character that can stand for a byte.
+/// The first UTF-8 byte of every stand-in character.
 pub(crate) const LEAD: u8 = 0xf4;
 
 /// Converts a stored key to a string, replacing each byte that is not valid UTF-8 with a private-use character.
@@ -153,7 +153,7 @@ pub fn visible(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// Unicode's `Default_Ignorable_Code_Point`, the separators of lines and paragraphs, and the annotation characters.
+/// Matches Unicode's `Default_Ignorable_Code_Point`, the line and paragraph separators, and the annotation characters.
 const fn is_invisible(char: char) -> bool {
     matches!(char,
         '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}'..='\u{1160}' | '\u{17b4}'..='\u{17b5}' | '\u{180b}'..='\u{180f}'
@@ -184,7 +184,7 @@ pub fn unescape(text: &str) -> Cow<'_, str> {
     Cow::Owned(from_bytes(&bytes).into_owned())
 }
 
-/// The order in which stores list two keys: by their bytes.
+/// Compares two keys by their stored bytes, which is the order in which stores list them.
 pub(crate) fn order(one: &str, other: &str) -> Ordering {
     if one.as_bytes().contains(&LEAD) || other.as_bytes().contains(&LEAD) {
         return stored(one).cmp(&stored(other));
@@ -192,7 +192,7 @@ pub(crate) fn order(one: &str, other: &str) -> Ordering {
     one.cmp(other)
 }
 
-/// The bytes of a text, whether or not `from_bytes` would return it.
+/// Converts a string to stored bytes, without checking that `from_bytes` could have produced the string.
 fn stored(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     for char in text.chars() {
@@ -204,12 +204,12 @@ fn stored(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// The byte that a character stands for.
+/// Returns the byte that `char` represents, or `None` if it is not a stand-in character.
 fn byte_of(char: char) -> Option<u8> {
     u32::from(char).checked_sub(FIRST).and_then(|byte| u8::try_from(byte).ok()).filter(|byte| !byte.is_ascii())
 }
 
-/// The byte that a text begins with in the form `\xNN`.
+/// Returns the escaped byte if `text` starts with `\xNN`.
 fn escaped_byte(text: &str) -> Option<u8> {
     let digits = text.strip_prefix("\\x")?.get(..2)?;
     // `from_str_radix` also accepts a sign, which is not a digit.
@@ -220,7 +220,7 @@ fn escaped_byte(text: &str) -> Option<u8> {
 mod tests {
     use super::*;
 
-    /// Every string of up to four of these bytes: parts of characters, whole ones, private ones and escapes.
+    /// Yields every sequence of four pieces. The pieces include partial and whole characters, stand-ins and parts of escapes.
     fn hostile() -> impl Iterator<Item = Vec<u8>> {
         const PIECES: &[&[u8]] = &[
             b"a",
@@ -262,7 +262,7 @@ mod tests {
         let stand_in = |byte: u8| char::from_u32(FIRST + u32::from(byte)).unwrap();
         assert!(to_bytes(&[0xc3, 0xa4].map(stand_in).iter().collect::<String>()).is_err(), "that is `ä`");
         for bytes in hostile() {
-            // Every byte from 0x80 on as its private character, whether it needs one or not.
+            // Replace every byte from 0x80 up with its stand-in character, even if the byte is part of valid UTF-8.
             let text: String =
                 bytes.iter().map(|byte| if byte.is_ascii() { char::from(*byte) } else { stand_in(*byte) }).collect();
             if let Ok(stored) = to_bytes(&text) {

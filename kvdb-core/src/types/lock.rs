@@ -30,7 +30,7 @@ impl LockMode {
         *self == Self::Exclusive
     }
 
-    /// Returns whether both can be in the same queue.
+    /// Returns whether waiters with these two modes can share a queue.
     pub(crate) fn goes_with(self, other: Self) -> bool {
         match (self, other) {
             (Self::Permits(mine), Self::Permits(theirs)) => mine == theirs,
@@ -39,7 +39,7 @@ impl LockMode {
         }
     }
 
-    /// Returns the mode for error messages.
+    /// Describes the mode for use in error messages.
     pub(crate) fn describe(self) -> String {
         match self {
             Self::Exclusive => "as an exclusive lock".to_owned(),
@@ -116,25 +116,26 @@ impl fmt::Display for LockLayout {
     }
 }
 
-/// What a lock is used for. A list of locks shows it.
+/// What a lock is used for, as shown in lock listings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LockPurpose {
     Election,
-    /// The idle workers of a queue take turns to watch for jobs.
+    /// The lock with which a queue's idle workers take turns watching for jobs.
     Worker,
-    /// A shard, or the members of its set. The owner detects a deleted key by its one watch of the whole set.
+    /// A shard's lock, or the membership lock of a set of shards. The owner detects a deleted key through its single watch
+    /// on the whole set.
     Shard,
     /// A periodic job. Its replicas expect to wait for each other.
     Job,
-    /// Also stands for a purpose that only a newer version knows.
+    /// A plain lock. Purposes that only a newer version knows are also decoded as this variant.
     #[default]
     #[serde(other)]
     Lock,
 }
 
 impl LockPurpose {
-    /// Returns the purpose of a record that names none.
+    /// Infers the purpose from the holder's value, for records that don't store a purpose.
     pub(crate) const fn implied_by(value: &Bytes) -> Self {
         if value.is_empty() { Self::Lock } else { Self::Election }
     }
@@ -197,7 +198,7 @@ pub struct LockHolder {
 }
 
 impl LockHolder {
-    /// A holder without a record of this library.
+    /// Creates a holder for a lock key that has no kvdb record.
     pub(crate) fn foreign(id: String, token: Revision, value: Bytes) -> Self {
         Self { id, since: None, token, mode: LockMode::Exclusive, purpose: LockPurpose::implied_by(&value), value }
     }

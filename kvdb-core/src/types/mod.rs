@@ -1,4 +1,5 @@
-//! The data: keys, pairs, revisions, batches, events and errors. All other modules use it, and it uses none of them.
+//! The crate's data types: keys, pairs, revisions, batches, events and errors. All other modules depend on this one, and it
+//! depends on none of them.
 
 mod admin;
 mod attachment;

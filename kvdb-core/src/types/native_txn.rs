@@ -1,4 +1,4 @@
-//! Transactions as a backend with NATIVE_TXN evaluates them.
+//! The transactions that the engine passes to a backend with the `NATIVE_TXN` capability.
 
 use bytes::Bytes;
 
@@ -48,7 +48,7 @@ impl NativeCompare {
         }
     }
 
-    /// Returns the guard that is equivalent, if there is one.
+    /// Returns the equivalent guard, if there is one.
     pub(crate) fn as_guard(&self) -> Option<Guard> {
         let key = self.range.as_single()?.clone();
         match (&self.subject, self.comparison) {
@@ -66,7 +66,7 @@ impl From<&Guard> for NativeCompare {
         let (comparison, subject) = match guard {
             Guard::Absent(_) => (Comparison::Equal, NativeSubject::Created(Revision::ZERO)),
             Guard::Present(_) => (Comparison::NotEqual, NativeSubject::Created(Revision::ZERO)),
-            // It never holds. An absent key would compare equal.
+            // This guard never holds. `Equal` would be true for an absent key, so use a comparison that is always false.
             Guard::Unchanged(_, Revision::ZERO) => (Comparison::Less, NativeSubject::Modified(Revision::ZERO)),
             Guard::Unchanged(_, revision) => (Comparison::Equal, NativeSubject::Modified(*revision)),
         };

@@ -57,7 +57,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns whether it changes something that an app must check after a lost reply.
+    /// Returns whether the operation makes a change that the app must check for if the reply is lost.
     pub(crate) const fn writes(self) -> bool {
         match self {
             Self::Put

@@ -135,7 +135,7 @@ impl KvPair {
     }
 }
 
-/// Decodes a value as JSON. `key` names it in the error.
+/// Decodes a value as JSON. `key` is used only in errors.
 pub(crate) fn from_json<T: DeserializeOwned>(value: &[u8], key: &str) -> Result<T> {
     if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = value {
         let message = "not JSON: the value begins with the byte order mark of UTF-16; store it as UTF-8";
@@ -146,7 +146,8 @@ pub(crate) fn from_json<T: DeserializeOwned>(value: &[u8], key: &str) -> Result<
         .map_err(|error| Error::new(ErrorKind::Serialization, mismatch::<T>(value, &error)).with_key(key))
 }
 
-/// Adds the methods `text` and `json` to a type with a value and a name for its errors.
+/// Adds `text` and `json` methods to a type. `$value` is the field to decode, and `$name` is the field that errors use as
+/// the key.
 macro_rules! reads_value {
     ($type:ty, $value:ident, $name:ident) => {
         impl $type {
@@ -169,9 +170,10 @@ macro_rules! reads_value {
 }
 pub(crate) use reads_value;
 
-/// Returns the expected type and its place, such as "expected u16 in `ports[1]` at line 1 column 35". Leaves out the
-/// part of the value that the parser's own error quotes. Parses the value again to find the name of the field, so only
-/// invalid values take this time.
+/// Describes the expected type and its location, such as "expected u16 in `ports[1]` at line 1 column 35". Unlike the
+/// parser's own error, the result never quotes the value.
+///
+/// The value is parsed a second time to find the field's name, so that only invalid values pay for tracking it.
 fn mismatch<T: DeserializeOwned>(value: &[u8], error: &serde_json::Error) -> String {
     let named = serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(value));
     let field = named.err().map(|error| error.path().to_string()).filter(|path| path != ".");
@@ -179,12 +181,12 @@ fn mismatch<T: DeserializeOwned>(value: &[u8], error: &serde_json::Error) -> Str
     format!("{}{field} at line {} column {}", expected(error), error.line(), error.column())
 }
 
-/// Returns the parser's message without any part of the value. It can contain names of fields.
+/// Returns the parser's message with any quoted part of the value removed. The result can still contain field names.
 fn expected(error: &serde_json::Error) -> String {
     const ABOUT_FIELDS: [&str; 3] = ["missing field", "unknown field", "duplicate field"];
     let message = error.to_string();
     let message = message.rsplit_once(" at line ").map_or(&*message, |(message, _)| message);
-    // Only errors about the type quote what they found.
+    // Only data errors, such as a type mismatch, quote the value.
     if error.classify() != serde_json::error::Category::Data {
         return format!("not JSON: {message}");
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::{Error, ErrorKind, Result};
 
-/// The most bytes of a secret's file. A device or a wrong path must not fill the memory.
+/// The maximum size of a secret's file, so that reading a device or the wrong file cannot exhaust memory.
 const MAX_BYTES: u64 = 1 << 20;
 
 /// A string, such as a password or token, that never appears in `Debug` output, logs or errors.
@@ -86,11 +86,11 @@ fn decode(bytes: Vec<u8>) -> Option<String> {
         _ => return String::from_utf8(bytes).ok(),
     };
     let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok()?;
-    // UTF-32 begins with the same mark, and has zeros.
+    // UTF-32 starts with the same byte order mark, but yields NUL characters when it is decoded as UTF-16.
     (rest.is_empty() && !text.contains('\0')).then_some(text)
 }
 
-/// Cuts a text at the first line break that only blanks and line breaks follow.
+/// Removes trailing line breaks and blank lines, but keeps the trailing spaces of the last non-blank line.
 fn without_blank_end(text: &str) -> &str {
     let end = text.trim_end_matches([' ', '\t', '\r', '\n']).len();
     let line_break = text.match_indices(['\r', '\n']).find(|(at, _)| *at >= end);

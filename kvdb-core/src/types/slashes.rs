@@ -1,4 +1,4 @@
-//! The option `trim_slashes`.
+//! Implements the `trim_slashes` option.
 
 use std::borrow::Cow;
 
@@ -19,7 +19,8 @@ impl Slashes {
         }
     }
 
-    /// Returns the bound of a range. Only leading slashes are trimmed: `a` and `a/` have different keys before them.
+    /// Normalizes a range bound. Only leading slashes are trimmed, because `a` and `a/` are different bounds: `a-b` sorts
+    /// between them.
     pub(crate) fn bound(self, bound: &str) -> &str {
         match self {
             Self::Keep => bound,

@@ -21,7 +21,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Aborts a task when it is dropped. Make it the first field of its owner, so that it is dropped before the task's channels.
+/// Aborts a task on drop. Declare it as its owner's first field, so that the task is aborted before its channels are dropped.
 pub(crate) struct AbortOnDrop(pub(crate) AbortHandle);
 
 impl Drop for AbortOnDrop {
@@ -30,7 +30,7 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Returns the runtime of a store that is opened now, or `InvalidConfig` outside a runtime.
+/// Returns the current runtime for a store that is being opened. Fails with `InvalidConfig` outside a runtime.
 pub(crate) fn present_runtime() -> Result<runtime::Handle> {
     runtime::Handle::try_current().map_err(|source| {
         Error::new(ErrorKind::InvalidConfig, "open the store inside a tokio runtime").with_source(source)

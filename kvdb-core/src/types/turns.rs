@@ -1,7 +1,11 @@
-//! The order in which the transactions of one handle run after a conflict (contract 4.11).
+//! Orders a handle's transactions after a conflict (contract 4.11).
 //!
-//! A turn only saves runs; the commit's conditions keep the data right. The call that has the turn may not be polled, or may
-//! wait for a call in the queue. So a turn is short, and then one waiting call takes it over.
+//! A *run* is one execution of a transaction's closure. Calls that conflict on a key join that key's queue, and the call
+//! that holds the *turn* runs while the others wait.
+//!
+//! Turns only avoid wasted runs; the commit's conditions are what keeps the data correct. The holder of a turn may stall,
+//! because it is not being polled or is waiting for a call in the queue. A turn therefore expires after a short time, and
+//! one waiting call then takes it over.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -14,19 +18,19 @@ use tokio::time::Instant;
 
 use super::Mutex;
 
-/// A turn lasts as long as this many usual runs, within the two bounds below.
+/// A turn lasts as long as this many typical runs, clamped to the range from `SHORTEST` to `LONGEST`.
 const RUNS: u32 = 4;
 const SHORTEST: Duration = Duration::from_millis(25);
 const LONGEST: Duration = Duration::from_secs(5);
 
-/// The number of queues of all handles.
+/// The number of queues across all handles.
 static QUEUES: AtomicUsize = AtomicUsize::new(0);
 
-/// A queue for each key on which transactions have had a conflict. It exists while one of them runs or waits.
+/// A handle's queues, one for each key on which transactions have conflicted. A queue exists while a call runs or waits in it.
 #[derive(Clone, Default)]
 pub(crate) struct Turns(Arc<Mutex<HashMap<String, Weak<KeyQueue>>>>);
 
-/// The calls that want to write one key, by the numbers that they got when they joined.
+/// The calls that want to write one key, ordered by the sequence numbers they received when they joined.
 struct KeyQueue(Mutex<Calls>);
 
 struct Calls {
@@ -34,15 +38,16 @@ struct Calls {
     waiting: BTreeMap<u64, Arc<Notify>>,
     /// The call that has the turn. `None` only if no call waits.
     running: Option<u64>,
-    /// When its turn is over.
+    /// When the current turn expires.
     until: Instant,
     /// How long a run usually takes.
     usual_run: Duration,
-    /// How often the turn was taken over since the last commit. Each time makes the turns longer: the store may be stalled.
+    /// How many times the turn has been taken over since the last commit. Each takeover makes later turns longer, because
+    /// the store itself may be stalled.
     takeovers: u32,
 }
 
-/// The place of a call in the queue of one key. The call leaves the queue when this is dropped.
+/// A call's position in one key's queue. Dropping it removes the call from the queue.
 pub(crate) struct Turn {
     queue: Arc<KeyQueue>,
     number: u64,
@@ -51,7 +56,8 @@ pub(crate) struct Turn {
 }
 
 impl Turns {
-    /// Returns whether any handle has a queue. Asking a handle for its queues would add a tenth to a transaction on memory.
+    /// Returns whether any handle has a queue. This is a fast path: fetching a handle's queues would make a transaction on
+    /// the memory store about 10% slower.
     pub(crate) fn exist() -> bool {
         QUEUES.load(Ordering::Relaxed) > 0
     }
@@ -62,7 +68,7 @@ impl Turns {
         keys.iter().any(|key| all.get(key).is_some_and(|queue| queue.strong_count() > 0))
     }
 
-    /// Joins the queue of a key. `run` is how long the last run of the call has taken.
+    /// Joins a key's queue. `run` is the duration of the call's last run.
     pub(crate) fn join(&self, key: &str, run: Duration) -> Turn {
         let mut all = self.0.lock();
         let queue = all.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -88,7 +94,7 @@ impl Turns {
 }
 
 impl Calls {
-    /// Starts the turn of a call, or starts it again, with `extra` time on top of the usual time.
+    /// Starts or restarts a call's turn, adding `extra` to its normal length.
     fn start(&mut self, number: u64, extra: Duration) {
         let usual = self.usual_run.saturating_mul(RUNS).max(SHORTEST).saturating_mul(self.takeovers + 1);
         self.running = Some(number);
@@ -97,7 +103,8 @@ impl Calls {
 }
 
 impl Turn {
-    /// Takes the turn if it is free, given to this call, or over. Otherwise returns the time until it is over.
+    /// Takes the turn if it is free, has been passed to this call, or has expired, and returns `None`. Otherwise, registers
+    /// the call as a waiter and returns the time until the current turn expires.
     pub(crate) fn try_take(&self) -> Option<Duration> {
         let mut calls = self.queue.0.lock();
         if calls.running.is_some_and(|running| running != self.number) {
@@ -113,7 +120,7 @@ impl Turn {
         None
     }
 
-    /// Starts the turn again, with `extra` time. Returns false if another call has taken it over.
+    /// Restarts the turn, extending it by `extra`. Returns `false` if another call has taken it over.
     pub(crate) fn renew(&self, extra: Duration) -> bool {
         let mut calls = self.queue.0.lock();
         let is_ours = calls.running == Some(self.number);
@@ -123,10 +130,11 @@ impl Turn {
         is_ours
     }
 
-    /// Notes how long the run that committed has taken.
+    /// Updates the typical run time from the duration of a run that committed.
     pub(crate) fn committed(&self, run: Duration) {
         let mut calls = self.queue.0.lock();
-        // If no call that took the turn over was quicker, runs have become slow. Otherwise this run may have been held up.
+        // If the turn was taken over and yet no call committed sooner, runs really have become slow, so accept the
+        // measurement. Otherwise this run may be an outlier, so limit how much the estimate can grow.
         let longest = if calls.takeovers > 0 { run } else { calls.usual_run.max(SHORTEST / RUNS).saturating_mul(2) };
         calls.usual_run = run.min(longest);
         calls.takeovers = 0;
@@ -154,7 +162,7 @@ impl Drop for KeyQueue {
     }
 }
 
-/// [`Info`](super::Info) carries the turns through wrappers. They are no part of what it describes.
+/// All values compare equal. [`Info`](super::Info) only carries the turns through wrappers, so they must not affect its equality.
 impl PartialEq for Turns {
     fn eq(&self, _: &Self) -> bool {
         true

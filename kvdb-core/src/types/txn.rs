@@ -1,4 +1,4 @@
-//! Transactions as apps write them (contract 4.1).
+//! The transactions that apps build (contract 4.1).
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -97,7 +97,8 @@ pub enum TxnOp {
     List(Span),
     /// Deletes all keys in a span. The same branch must not write any of them. Requires the `NATIVE_TXN` capability.
     DeleteAll(Span),
-    /// Runs a transaction with conditions of its own, which fail alone (NATIVE_TXN). Its deletions return no pairs.
+    /// Runs a nested transaction. If its conditions fail, the outer transaction is unaffected. Its deletions return no
+    /// pairs. Requires the `NATIVE_TXN` capability.
     #[doc(hidden)] // For the batches of a queue.
     #[non_exhaustive]
     Nested(Box<Txn>),
@@ -139,7 +140,7 @@ impl TxnOp {
         }
     }
 
-    /// Returns the bytes of the values that the operation can write.
+    /// Returns the total size in bytes of the values that the operation can write.
     pub(crate) fn value_bytes(&self) -> usize {
         match self {
             Self::Put { value, .. } => value.len(),

@@ -39,12 +39,12 @@ pub struct Handle {
 struct Inner {
     outages: Arc<Outages>,
     base: Arc<Engine>,
-    /// The store with all wrappers. Read without a lock, changed under `changing`.
+    /// The store with all its wrappers. Readers take no lock, and writers must hold `changing`.
     stack: ArcSwap<Stack>,
     changing: Mutex<()>,
 }
 
-/// The wrappers in the order in which they were added, and the engine with all of them around it.
+/// The engine wrapped in all of the handle's wrappers, and the list of those wrappers in the order they were added.
 #[derive(Debug)]
 pub(super) struct Stack {
     pub(super) kvdb: Arc<dyn Kvdb>,
@@ -59,7 +59,7 @@ impl Stack {
         Self { kvdb, wrappers }
     }
 
-    /// Returns the names of the wrappers. The first one is the nearest to the store.
+    /// Returns the wrappers' names, starting with the one closest to the store.
     pub(super) fn names(&self) -> Vec<&'static str> {
         let mut wrappers: Vec<_> = self.wrappers.iter().collect();
         wrappers.sort_by_key(|wrapper| wrapper.placement());
@@ -95,12 +95,13 @@ impl Handle {
         domain: &str,
         options: &Options,
     ) -> Result<Self> {
-        // Without a runtime, a client of a network store would panic.
+        // A network store's client would panic without a runtime.
         present_runtime()?;
         Engine::check_options(factory.name, domain, options)?;
         let outages = options.detect_outages(factory.name);
         let connecting = (factory.connect)(endpoints, options.clone().observed(Arc::clone(&outages)));
-        // Reading a large file takes a while, which is no outage for the log.
+        // Opening a large file can take a while, which must not be logged as an outage. Observe the connect only if there
+        // is a callback.
         let backend = match options.outage_callback() {
             Some(_) => outages.connecting(connecting).await,
             None => connecting.await,
@@ -122,7 +123,7 @@ impl Handle {
     /// # Cancel safety
     /// This function is cancel safe. If you drop the future, no connection is left open.
     pub async fn version_of(factory: &BackendFactory, endpoint: &str, options: Options) -> Result<String> {
-        // Without a runtime, a client of a network store would panic.
+        // A network store's client would panic without a runtime.
         present_runtime()?;
         let version = (factory.version)(endpoint.to_owned(), options.clone()).await;
         version.map_err(|error| error.with_password_hint(options.password_file()))
@@ -316,7 +317,7 @@ impl Handle {
         &self.inner.base
     }
 
-    /// Returns a handle of the same engine without the outermost wrapper; `None` if there is no wrapper.
+    /// Returns a handle to the same engine without the outermost wrapper, or `None` if there is no wrapper.
     pub(crate) fn below_outermost(&self) -> Option<Self> {
         let mut wrappers = self.top().wrappers.clone();
         wrappers.sort_by_key(|wrapper| wrapper.placement());
@@ -336,8 +337,8 @@ impl Handle {
         self.inner.stack.load_full()
     }
 
-    /// Returns the store with its present wrappers, unless one of them changes what is stored. Such a wrapper would miss the values
-    /// inside a [`TxnOp::Nested`](crate::TxnOp::Nested), which the reference does not document.
+    /// Returns the store with its current wrappers, or `None` if one of them transforms stored data. Such a wrapper would
+    /// miss the values inside a [`TxnOp::Nested`](crate::TxnOp::Nested), because that variant is hidden from the API docs.
     pub(crate) fn for_nested_txns(&self) -> Option<Arc<dyn Kvdb>> {
         let stack = self.inner.stack.load();
         let transforms = stack.wrappers.iter().any(|wrapper| wrapper.placement() == Placement::Transform);
@@ -345,7 +346,7 @@ impl Handle {
     }
 }
 
-/// Probes the store until it replies. The probe reports the end of the outage, as any other call does.
+/// Probes the store until it replies. Like any other call, a successful probe ends the outage.
 async fn until_reachable(store: Weak<Engine>) {
     const INTERVAL: Duration = Duration::from_secs(1);
     loop {

@@ -92,7 +92,8 @@ impl<I: Interceptor> Kvdb for Intercepted<I> {
     }
 
     async fn list_opts(&self, target: Target<'_>, options: ListOptions) -> Result<Pages> {
-        // The store gets no request before the stream is read. So the first page is read here: it shows the result.
+        // The store receives no request until the stream is polled. Read the first page here, so that the interceptor sees
+        // the result.
         let first_page = async {
             let mut pages = self.inner.list_opts(target, options).await?;
             Ok((pages.next().await.transpose()?, pages))

@@ -34,7 +34,8 @@ impl Kvdb for Handle {
         self.top().kvdb.limits()
     }
 
-    // `get` and `put` are called most. Without a wrapper they return the engine's future, so it is boxed only once.
+    // `get` and `put` are the most frequent calls. If there is no wrapper, they return the engine's future directly, which
+    // avoids boxing it twice.
     fn get_opts<'s, 'k, 'f>(&'s self, key: &'k str, options: GetOptions) -> CallFuture<'f, Option<KvPair>>
     where
         's: 'f,

@@ -181,15 +181,15 @@ impl<'a, K: Kvdb + ?Sized> Keys<'a, K> {
     }
 }
 
-/// Returns the name of a key on the first level: up to the first separator after its first character. So `/a/b` becomes
-/// `/a`, and no name is empty. Returns `None` if nothing is left of the key.
+/// Returns the first level of `rest`, which ends at the first separator after the first character. For example, `/a/b`
+/// yields `/a`, so a name is never empty. Returns `None` if `rest` is empty.
 fn first_name<'k>(rest: &'k str, separator: &str) -> Option<&'k str> {
     let first = rest.chars().next()?.len_utf8();
     let end = rest.get(first..)?.find(separator).map_or(rest.len(), |at| first + at);
     rest.get(..end)
 }
 
-/// Returns the bound after all keys that begin with `prefix`.
+/// Returns the exclusive upper bound of the keys that begin with `prefix`, or `None` if they have no upper bound.
 fn after_prefix(prefix: &str) -> Result<Option<String>> {
     Ok(match KeyRange::prefix(&key_text::to_bytes(prefix)?).end {
         Bound::Excluded(end) => Some(end.to_string()),

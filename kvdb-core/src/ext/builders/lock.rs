@@ -135,7 +135,7 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
         let lock = self.await?;
         let working = AssertUnwindSafe(async { work(lock.fence()).await }).catch_unwind();
         let done = lock.while_held(working).await.unwrap_or_else(|lost| Ok(Err(lost.into())));
-        // Work that blocks the runtime also blocks the task that reports the loss.
+        // If `work` blocked the runtime, the task that reports a lost lock could not run either, so check the lock again.
         let done = done.map(|done| done.and_then(|value| Ok(lock.ensure_held().map(|()| value)?)));
         if let Err(error) = lock.release().await {
             tracing::warn!(%error, "the lock stays held until the store is back, or until its TTL is over");

@@ -11,12 +11,12 @@ use crate::{Error, Result};
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
-/// Returns a future with an error that is known before anything is sent.
+/// Returns a future that fails immediately, for errors that are detected before contacting the store.
 fn refused<'a, T: Send + 'a>(error: Error) -> Boxed<'a, T> {
     Box::pin(std::future::ready(Err(error)))
 }
 
-/// Sets a condition on a property of a key. Fails if the call already requires another value, because both cannot hold.
+/// Sets `condition` to `wanted`. Fails if it is already set to a different value, because both could never hold.
 fn require<T: PartialEq>(condition: &mut Option<T>, wanted: T, property: &str) -> Result<()> {
     if condition.as_ref().is_some_and(|earlier| *earlier != wanted) {
         return Err(Error::invalid(format!("the conditions require two different {property}s of the key; remove one")));
@@ -35,7 +35,7 @@ macro_rules! shown {
     )*};
 }
 
-/// Makes a builder awaitable. The closure returns the boxed future of its call.
+/// Implements `IntoFuture` for a builder. The closure takes the builder and returns the call's boxed future.
 macro_rules! awaited {
     ($builder:ident, $output:ty, |$this:ident| $call:expr) => {
         impl<'a, K: Kvdb + ?Sized> IntoFuture for $builder<'a, K> {
@@ -148,7 +148,7 @@ macro_rules! conditions {
             self.unless_refused(added)
         }
 
-        /// Keeps the first error of a setter, which the call returns when it is awaited.
+        /// Records the first error from a setter, so that the builder can return it when awaited.
         fn unless_refused(mut self, setter: Result<()>) -> Self {
             if let Err(error) = setter {
                 self.refusal.get_or_insert(error.with_key(self.key));

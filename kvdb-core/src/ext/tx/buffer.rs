@@ -1,4 +1,4 @@
-//! What a [`Tx`](super::Tx) has read and written so far.
+//! Records what a [`Tx`](super::Tx) has read and written so far.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +11,21 @@ use crate::{
 
 /// The reads and writes of a transaction. All keys are stored names, relative to the domain.
 ///
-/// The first read of a key counts, whether it came from a get or from a list. No key of `writes` is in a deleted span, and
-/// no deleted span is inside another one, because stores reject a transaction that writes a key twice.
+/// Only the first read of a key is recorded, whether it came from a get or a list.
+///
+/// Stores reject a transaction that writes a key twice. Therefore no key in `writes` lies in a deleted span, and no deleted
+/// span lies inside another.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
     pub(super) reads: BTreeMap<String, Option<KvPair>>,
-    /// The directories that were listed, with the revisions of the lists.
+    /// The directories that have been listed, each with the revision of its listing.
     lists: BTreeMap<String, Revision>,
     /// Puts and deletions of single keys.
     pub(super) writes: BTreeMap<String, TxnOp>,
     deleted_spans: Vec<DeletedSpan>,
     pub(super) fence: Option<Fence>,
     pub(super) ended: bool,
-    /// Another writer prevented its commit.
+    /// Whether the commit failed because of a conflict with another writer.
     pub(super) conflicted: bool,
 }
 
@@ -38,7 +40,7 @@ fn contains(range: &KeyRange, key: &str) -> bool {
 }
 
 impl Buffer {
-    /// Returns whether a list has shown this key or directory, or has shown that it does not exist.
+    /// Returns whether `name` lies in a directory that has been listed, in which case its contents or absence are known.
     pub(super) fn is_listed(&self, name: &str) -> bool {
         self.lists.keys().any(|directory| name.starts_with(directory))
     }
@@ -63,7 +65,7 @@ impl Buffer {
         self.lists.insert(directory.to_owned(), listing.revision);
     }
 
-    /// Adds the put or the deletion of one key, in place of an earlier write to that key.
+    /// Buffers a put or deletion of one key, replacing any earlier write to that key.
     pub(super) fn write_key(&mut self, key: String, op: TxnOp) -> Result<()> {
         if !self.is_in_deleted_span(&key) {
             self.writes.insert(key, op);
@@ -75,7 +77,7 @@ impl Buffer {
         Ok(())
     }
 
-    /// Adds the deletion of a span, in place of the earlier writes that it covers.
+    /// Buffers the deletion of a span, replacing any earlier writes inside it.
     pub(super) fn delete_span(&mut self, span: Span, range: KeyRange) {
         if self.deleted_spans.iter().any(|earlier| range.is_inside(&earlier.range)) {
             return;
@@ -103,7 +105,7 @@ impl Buffer {
         read.cloned()
     }
 
-    /// Returns the pairs of a directory that was listed, as the transaction's own writes leave them.
+    /// Returns the pairs in a listed directory, with the transaction's own writes applied.
     pub(super) fn listed_pairs(&self, directory: &str) -> Vec<KvPair> {
         let known = self.reads.keys().chain(self.writes.keys());
         let mut keys: Vec<&String> = known.filter(|key| key.starts_with(directory)).collect();
@@ -112,7 +114,8 @@ impl Buffer {
         keys.into_iter().filter_map(|key| self.known(key).flatten()).collect()
     }
 
-    /// Returns the keys and directories that were read, or with `written` only those that are also written.
+    /// Returns the keys and directories that were read. If `written` is set, returns only those that the transaction also
+    /// writes to.
     pub(super) fn read_names(&self, written: bool) -> BTreeSet<String> {
         let is_written = |key: &str| self.writes.contains_key(key) || self.is_in_deleted_span(key);
         let keys = self.reads.keys().filter(|key| !written || is_written(key));
@@ -132,14 +135,14 @@ impl Buffer {
         Txn { when: when.chain(lists).collect(), fence: self.fence.clone(), ..Txn::default() }
     }
 
-    /// Builds the transaction of the commit.
+    /// Builds the transaction that `commit` sends, which consists of the checks and the buffered writes.
     pub(super) fn commit(&self) -> Txn {
         let spans = self.deleted_spans.iter().map(|deleted| txn::delete_all(deleted.span.clone()));
         Txn { then: spans.chain(self.writes.values().cloned()).collect(), ..self.checks() }
     }
 
-    /// Builds a transaction of the commit's size that cannot write. Its writes are in `otherwise`, and its conditions always
-    /// hold. The engine and the store still check both branches against their limits and the user's permissions.
+    /// Builds a transaction that is as large as the commit but never writes: its conditions always hold, and the writes are
+    /// in `otherwise`. The engine and the store still check both branches against their limits and the user's permissions.
     pub(super) fn dry_run(&self) -> Txn {
         /// No store reaches this revision, and every store can represent it.
         const UNREACHED: Revision = Revision::new(1 << 62);

@@ -95,17 +95,16 @@ impl<K: ?Sized> Tx<'_, K> {
         self.state.lock().ended
     }
 
-    /// Returns whether another writer has prevented its commit.
+    /// Returns whether the commit failed because of a conflict with another writer.
     pub(super) fn has_conflicted(&self) -> bool {
         self.state.lock().conflicted
     }
 
-    /// Returns the keys and directories that it has read, or with `written` only those that it also writes.
     pub(super) fn read_names(&self, written: bool) -> BTreeSet<String> {
         self.state.lock().read_names(written)
     }
 
-    /// Returns the state, or an error after the end of the transaction.
+    /// Locks the state. Fails if the transaction has ended.
     fn open(&self) -> Result<MutexGuard<'_, Buffer>> {
         let state = self.state.lock();
         if state.ended {
@@ -120,7 +119,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         Self { kv, state: Arc::default() }
     }
 
-    /// Returns the stored name of a key, so that all its spellings share one read and one write.
+    /// Returns a key's stored name, so that different spellings of the key share one buffered read and write.
     fn stored_name<'n>(&self, name: &'n str) -> Cow<'n, str> {
         // `info` allocates, and most names do not need it.
         if name.split('/').any(str::is_empty) { self.kv.info().stored_name(name) } else { name.into() }
@@ -140,7 +139,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
             return Ok(known);
         }
         let found = self.kv.get_opts(key, GetOptions::default()).await?;
-        // Another clone may have read or written the key meanwhile: the first result counts.
+        // Another clone may have read or written the key in the meantime, in which case its result takes precedence.
         let mut state = self.open()?;
         state.record_read(key, found);
         Ok(state.known(key).flatten())
@@ -329,7 +328,8 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
         Ok(())
     }
 
-    /// Without NATIVE_TXN, each fence is a guard of the commit's batch. A dry run sends no such batch.
+    /// Checks that the commit fits the store's batch limit once its fences are counted. Without `NATIVE_TXN`, each fence
+    /// adds a guard to the commit's batch, and a dry run never sends that batch.
     fn check_room_for_fences(&self, dry_run: &Txn) -> Result<()> {
         let size = dry_run.when.len() + dry_run.otherwise.len() + Fence::each(dry_run.fence.as_ref()).count();
         let limit = self.kv.limits().batch_ops;
