@@ -14,7 +14,7 @@ use kvdb_mvcc::{CAPABILITIES, Clock, SystemClock};
 use crate::config::MemoryConfig;
 use crate::store::MemoryStore;
 
-/// The entry of this store in the registry.
+/// The memory store's entry in the backend registry.
 pub static FACTORY: BackendFactory = BackendFactory {
     name: "mem",
     aliases: &["memory", "memv1", "kv-mem"],
@@ -38,10 +38,11 @@ fn connect(endpoints: &[String], options: &Options) -> Result<Arc<dyn Backend>> 
     }
 }
 
-/// A handle of a memory store.
+/// A handle to a memory store.
 ///
-/// The data is lost with the last handle. All handles of the same name in this process share one store. Every write is
-/// one step under one lock and takes exactly the next revision.
+/// Handles that are opened with the same name in one process share a store. The data is lost when the last handle is
+/// dropped, unless the `keep` option is set. Every write is applied atomically under a single lock, and increases the
+/// revision by exactly one.
 #[derive(Debug)]
 pub struct MemoryBackend {
     store: Arc<MemoryStore>,
@@ -61,7 +62,7 @@ impl MemoryBackend {
         Self { store: Arc::new(MemoryStore::new(config, clock)), gate: Arc::default() }
     }
 
-    /// Opens the store of this name in the process. The first handle creates it, with its options.
+    /// Opens the store with this name, which is shared within the process. If it doesn't exist, it is created from `config`.
     #[must_use]
     pub fn named(name: &str, config: &MemoryConfig) -> Self {
         Self { store: MemoryStore::named(name, config), gate: Arc::default() }

@@ -5,22 +5,24 @@ use std::time::Duration;
 use kvdb_core::options::duration;
 use serde::Deserialize;
 
-/// The options of a memory store. The first handle decides for all handles of a store that is shared by name.
+/// Options for a memory store.
+///
+/// If several handles share a named store, the first handle's options apply. Any handle can turn on `keep`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MemoryConfig {
-    /// How many revisions of history are kept for watches and past reads, as far as `history_bytes` allows; 0 means no
-    /// limit. Default 10,000.
+    /// How many revisions of history to keep for watches and past reads, subject to `history_bytes`. 0 means no limit.
+    /// Default 10,000.
     pub history_revisions: u64,
-    /// How many bytes of replaced values the history may have, whatever the other limits allow; 0 means no limit. A
-    /// watch that falls further behind gets `Compacted`. Default 64 MiB.
+    /// The maximum total size of the replaced values in the history, regardless of the other limits. A watch that falls
+    /// further behind fails with `Compacted`. 0 means no limit. Default 64 MiB.
     pub history_bytes: u64,
     /// How long history is kept; older history may be dropped even within `history_revisions`. Off by default.
     #[serde(with = "duration::optional")]
     pub history_age: Option<Duration>,
     /// The largest value in bytes. Default 16 MiB.
     pub max_value_bytes: usize,
-    /// How long an unfinished list keeps the history that it reads. Default 60 s.
+    /// How long an unfinished listing keeps its revision readable. Default 60 s.
     #[serde(with = "duration")]
     pub list_life: Duration,
     /// Whether a named store lives as long as the process, even while no handle is open. Default `false`.

@@ -1,10 +1,10 @@
-//! How URIs of this store are read, and its help.
+//! Defines the memory store's URI syntax and its help text.
 
 use kvdb_core::registry::Conventions;
 
 use crate::backend::FACTORY;
 
-/// The conventions of this store in the registry.
+/// The memory store's URI conventions, as submitted to the registry.
 pub static CONVENTIONS: Conventions =
     Conventions::of(&FACTORY).with_examples(&[("mem:", "in memory; lost when the command ends")]);
 

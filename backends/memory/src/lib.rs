@@ -1,6 +1,6 @@
 //! An internal crate of kvdb: apps depend on `kvdb-client` instead.
 //!
-//! The memory store of kvdb: private to a handle, or shared in the process by name.
+//! kvdb's in-memory store. A store is either private to one handle, or shared by name within the process.
 
 mod backend;
 mod config;

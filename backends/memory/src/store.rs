@@ -1,4 +1,4 @@
-//! The store behind the handles: the index, and the thread that ends leases.
+//! The state that a store's handles share, and the thread that expires leases.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::config::MemoryConfig;
 
 /// A memory store, shared by its handles.
 ///
-/// `state` is the only lock around data. The lock of `alarm` is held only briefly, and never together with it.
+/// `state` is the only lock that protects data. The mutex in `alarm` is held only briefly, and never together with `state`.
 pub(crate) struct MemoryStore {
     state: RwLock<State>,
     watchers: Arc<Watchers>,
@@ -31,7 +31,7 @@ struct State {
     retention: Retention,
 }
 
-/// The stores of this process that have a name.
+/// This process's named stores.
 static NAMED: LazyLock<Mutex<HashMap<String, Named>>> = LazyLock::new(Mutex::default);
 
 enum Named {
@@ -69,12 +69,12 @@ impl MemoryStore {
             alarm,
             limits: kvdb_mvcc::limits(config.max_value_bytes),
             list_life: config.list_life,
-            // Random: each hasher of the standard library has its own keys.
+            // Each `RandomState` has its own keys, so this hash is a random number.
             id: RandomState::new().hash_one(()),
         }
     }
 
-    /// Returns the store of this name; creates it if there is none.
+    /// Returns the store with this name, creating it if it doesn't exist.
     pub(crate) fn named(name: &str, config: &MemoryConfig) -> Arc<Self> {
         let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
         named.retain(|_, store| !matches!(store, Named::WhileUsed(store) if store.strong_count() == 0));
@@ -106,7 +106,7 @@ impl MemoryStore {
         self.write_at(now, |stage| stage.commit(batch))
     }
 
-    /// Evaluates one request and publishes what it writes.
+    /// Runs `request` under the write lock, applies the writes that it staged, and wakes the watchers.
     pub(crate) fn write<R>(&self, request: impl FnOnce(&mut Stage<'_, Bytes>) -> Result<R>) -> Result<R> {
         self.write_at(self.clock.now(), request)
     }
@@ -136,10 +136,10 @@ impl MemoryStore {
         Ok(())
     }
 
-    /// Makes sure that the expiry thread runs and knows the current deadlines.
+    /// Starts the expiry thread, or wakes it so that it reads the lease deadlines again.
     ///
     /// # Errors
-    /// `Unavailable` when the system cannot start the thread.
+    /// Returns `Unavailable` if the thread cannot be spawned.
     pub(crate) fn watch_deadlines(self: &Arc<Self>) -> Result<()> {
         let was_running = std::mem::replace(&mut self.alarm.state().running, true);
         if was_running {
@@ -206,7 +206,7 @@ impl Drop for MemoryStore {
     }
 }
 
-/// Wakes the expiry thread before the next deadline.
+/// Wakes the expiry thread early when a lease is granted, the clock changes or the store is dropped.
 #[derive(Default)]
 struct Alarm {
     state: Mutex<AlarmState>,
