@@ -6,17 +6,15 @@ use kvdb_core::Secret;
 use sha1::{Digest, Sha1};
 use zookeeper::{Acl, AuthId, Permission};
 
-/// The scheme of users with a password.
 pub(crate) const SCHEME: &str = "digest";
 
-/// The data with which a session authenticates.
 pub(crate) fn credentials(name: &str, password: &Secret) -> Vec<u8> {
     format!("{name}:{}", password.reveal()).into_bytes()
 }
 
-/// Allows everything to the user and nothing to others. Without a user, everybody may do everything.
+/// Returns an ACL that gives the user all permissions and others none. Without a user, the ACL is open to everyone.
 ///
-/// The ACL names the user by digest. The scheme `auth` would also admit everybody with the same certificate.
+/// The ACL names the user by digest, because the `auth` scheme would also admit anyone with the same certificate.
 pub(crate) fn of(user: Option<(&str, &Secret)>) -> Vec<Acl> {
     let who = match user {
         Some((name, password)) => AuthId::new(SCHEME, &identity(name, password)),
@@ -25,7 +23,7 @@ pub(crate) fn of(user: Option<(&str, &Secret)>) -> Vec<Acl> {
     vec![Acl::new(Permission::ALL, who)]
 }
 
-/// The name, and a digest of name and password, as ZooKeeper stores them.
+/// Returns the identity as ZooKeeper stores it: the name, followed by a digest of the name and password.
 fn identity(name: &str, password: &Secret) -> String {
     let hash = Sha1::digest(credentials(name, password));
     format!("{name}:{}", STANDARD.encode(hash))

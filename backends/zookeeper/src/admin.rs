@@ -1,4 +1,4 @@
-//! The servers of an ensemble and the status of each.
+//! Lists an ensemble's servers and queries their status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,7 +16,6 @@ use crate::connection;
 /// How long to wait for a server's reply if the request sets no limit.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One server of the ensemble's configuration.
 #[derive(Debug, PartialEq, Eq)]
 struct Server {
     id: u64,
@@ -53,7 +52,7 @@ pub(crate) async fn admin(shared: &Shared, request: &AdminRequest) -> Result<Adm
         }
         _ if request.needs() == Capabilities::USERS => Err(Error::unsupported(Capabilities::USERS)),
         AdminRequest::Endpoints => Ok(AdminReply::Endpoints(shared.endpoints())),
-        // Leases and open watches stay where they are while their sessions last.
+        // Leases and open watches keep their old endpoints until their sessions end.
         AdminRequest::SetEndpoints(endpoints) => {
             shared.sessions.settings.set_endpoints(endpoints)?;
             shared.sessions.set_standalone(false);
@@ -69,8 +68,8 @@ pub(crate) async fn admin(shared: &Shared, request: &AdminRequest) -> Result<Adm
     }
 }
 
-/// Asks the servers in the ensemble's configuration. If it names none (a single server), or clients use TLS (the
-/// configuration has no TLS ports), asks the endpoints.
+/// Queries the servers in the ensemble's configuration. Falls back to the endpoints if the configuration is empty (a
+/// standalone server) or TLS is in use (the configuration has no TLS ports).
 async fn members(shared: &Shared, within: Duration) -> Result<BTreeMap<u64, MemberInfo>> {
     let settings = &shared.sessions.settings;
     let mut configured = match settings.connector.tls {
@@ -106,8 +105,8 @@ async fn members(shared: &Shared, within: Duration) -> Result<BTreeMap<u64, Memb
     Ok(join_all(asked).await.into_iter().collect())
 }
 
-/// Finds the servers whose port is set by `clientPort=`, which the configuration does not show. Asks their hosts at the
-/// ports of the endpoints, and the endpoints themselves, which server they are.
+/// Finds the client address of servers that use `clientPort=`, which the configuration does not show. The candidates are
+/// each server's host with the endpoints' ports, and the endpoints themselves. Each candidate is asked for its server id.
 async fn locate(settings: &Settings, servers: &mut [Server], within: Duration) {
     let (endpoints, mut candidates) = (settings.endpoints(), Vec::new());
     let missing: Vec<_> = servers.iter_mut().filter(|server| server.client.is_none()).collect();
@@ -117,7 +116,7 @@ async fn locate(settings: &Settings, servers: &mut [Server], within: Duration) {
     for server in &missing {
         candidates.extend(endpoints.iter().map(|endpoint| Endpoint { host: server.host.clone(), ..endpoint.clone() }));
     }
-    // These come last, because one may be a load balancer.
+    // The endpoints come last, because they may include a load balancer.
     candidates.extend(endpoints);
     let mut seen = BTreeSet::new();
     candidates.retain(|candidate| seen.insert(candidate.authority()));
@@ -147,7 +146,7 @@ async fn ask(settings: &Settings, endpoint: Option<&Endpoint>, within: Duration)
     info
 }
 
-/// The lines `server.1=host:peer:election:participant;client-host:client-port`.
+/// Parses lines of the form `server.1=host:peer:election:participant;client-host:client-port`.
 fn servers(config: &str) -> Vec<Server> {
     let server = |line: &str| {
         let (id, rest) = line.strip_prefix("server.")?.split_once('=')?;
@@ -194,7 +193,7 @@ pub(crate) async fn status(settings: &Settings) -> Result<Status> {
     Ok(status_of(&reply).unwrap_or_default())
 }
 
-/// Returns the newest zxid of the servers, or an older one that is at least `enough`. `None` if a server returns none.
+/// Returns the servers' newest zxid, stopping early once it reaches `enough`. Returns `None` if a server reports no zxid.
 pub(crate) async fn newest_zxid(shared: &Shared, enough: Revision) -> Option<Revision> {
     let _asking = shared.asking.lock().await;
     let settings = &shared.sessions.settings;
@@ -212,7 +211,7 @@ pub(crate) async fn newest_zxid(shared: &Shared, enough: Revision) -> Option<Rev
     Some(newest)
 }
 
-/// The version of a server.
+/// Returns the version of the first endpoint's server.
 ///
 /// # Errors
 /// `Unavailable` if it does not reply within `limit`, `InvalidConfig` if `srvr` is switched off.

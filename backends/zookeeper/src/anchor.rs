@@ -1,7 +1,7 @@
 //! Keeps directories from being removed during a commit.
 //!
-//! A probe relies on the number of znodes that were ever created in a directory. The servers remove an empty directory
-//! of the native layout, and its number starts again when it is recreated. An ephemeral child prevents that.
+//! A probe (see `plan.rs`) relies on the number of znodes ever created in a directory. In the native layout, the servers
+//! remove empty directories, which resets that count. An *anchor* is an ephemeral child that keeps the directory non-empty.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::error::explain;
 use crate::layout::RESERVED;
 use crate::path;
 
-/// The ephemeral children of one commit. They are deleted on drop.
+/// One commit's anchors, which are deleted on drop.
 pub(crate) struct Anchors<'a> {
     client: &'a Client,
     by_directory: BTreeMap<String, String>,
@@ -28,7 +28,7 @@ impl<'a> Anchors<'a> {
         self.by_directory.contains_key(directory)
     }
 
-    /// Anchors a directory, unless it is gone.
+    /// Anchors a directory. Does nothing if the directory no longer exists.
     pub(crate) async fn add(&mut self, directory: &str, acl: &[Acl]) -> Result<()> {
         // Lists and watches ignore this name: it ends like a value node, but no key has it.
         let anchor = path::child(directory, &format!("{RESERVED}-{:016x}==", rand::random::<u64>()));

@@ -63,30 +63,30 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
     admin::version(&Settings::new(&endpoints, &config, extras)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
 }
 
-/// A handle of a ZooKeeper ensemble's keys.
+/// A handle to the keys in a ZooKeeper ensemble.
 ///
-/// One session carries calls and watches; a new one replaces it when it ends. Each lease TTL has its own session. Nodes
-/// that this library did not create are not keys, unless the layout is plain.
+/// Calls and watches share one session, which is replaced when it ends. Each lease TTL has its own session. Nodes that this
+/// library did not create are not keys, unless the layout is plain.
 #[derive(Debug)]
 pub struct ZooKeeperBackend {
     shared: Arc<Shared>,
     reaper: AbortHandle,
 }
 
-/// The state that calls, watches and the reaper of leases share. `bounds` is never locked across an await.
+/// State shared by calls, watches and the lease reaper. `bounds` is never locked across an await.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) sessions: Sessions,
     pub(crate) gate: Gate,
     pub(crate) leases: Arc<Leases>,
-    /// Locked while a call has connections of its own, so that a burst of calls does not open many.
+    /// Held while a call has extra connections open, so that a burst of calls does not open many.
     pub(crate) asking: tokio::sync::Mutex<()>,
-    /// `None` until a server has returned them.
+    /// The session timeout bounds, or `None` until a server has reported them.
     bounds: Mutex<Option<(Duration, Duration)>>,
 }
 
 impl Shared {
-    /// The shortest and the longest timeout of a session. Asks the servers if they are not known yet.
+    /// Returns the minimum and maximum session timeout, asking the servers if they are not cached yet.
     pub(crate) async fn bounds(&self) -> Result<(Duration, Duration)> {
         if let Some(bounds) = *locked(&self.bounds) {
             return Ok(bounds);
@@ -107,7 +107,6 @@ impl Shared {
         self.sessions.settings.endpoints().iter().map(Endpoint::authority).collect()
     }
 
-    /// Asks the servers for the bounds.
     pub(crate) async fn probe_bounds(&self) -> Result<(Duration, Duration)> {
         let bounds = self.sessions.settings.ask_bounds().await?;
         *locked(&self.bounds) = Some(bounds);
@@ -116,8 +115,8 @@ impl Shared {
 }
 
 impl ZooKeeperBackend {
-    /// Opens a session with one of these servers, `127.0.0.1:2181` if there are none, and asks for the bounds of a
-    /// session's timeout. If none can be reached, the first call fails.
+    /// Opens a session with one of `endpoints` (`127.0.0.1:2181` if empty) and queries the session timeout bounds. If no
+    /// server is reachable, this still succeeds and the first call fails instead.
     ///
     /// # Errors
     /// `InvalidConfig` for invalid options and endpoints, before anything is connected, and for a server older than
@@ -137,12 +136,12 @@ impl ZooKeeperBackend {
         let (bounds, status, session) =
             join3(shared.probe_bounds(), admin::status(&shared.sessions.settings), shared.sessions.client()).await;
         for refusal in [bounds.err(), session.err()].into_iter().flatten() {
-            // If no server replied, the usual bounds apply until a grant asks again.
+            // If no server replied, the default bounds apply until a lease grant queries them again.
             if refusal.retry() == Retry::Never {
                 return Err(refusal);
             }
         }
-        // If `srvr` is not allowed, the server's events and refusals show later how old it is.
+        // If `srvr` is disabled, an old server is detected later from its events and errors.
         let status = status.unwrap_or_default();
         match status.release() {
             Some(release) if release < (3, 6) => return Err(too_old(&status.version)),
@@ -150,7 +149,7 @@ impl ZooKeeperBackend {
             _ => {}
         }
         shared.sessions.set_standalone(status.is_standalone());
-        // The first revisions that this handle returns are not below what was written before.
+        // Ensures that the handle's first revisions are not lower than those of earlier writes.
         shared.sessions.note(status.zxid.cast_signed());
         let reaper = tokio::spawn(lease::reap(Arc::downgrade(&shared))).abort_handle();
         Ok(Self { shared, reaper })
@@ -245,7 +244,7 @@ impl Backend for ZooKeeperBackend {
     }
 
     async fn close(&self) -> Result<()> {
-        // Keys that cannot be deleted in this time go away when their session times out.
+        // Keys that are not deleted in time disappear when their session expires.
         let _ = timeout(self.shared.sessions.settings.dial_timeout, self.shared.leases.deleted()).await;
         self.shut();
         Ok(())

@@ -1,4 +1,4 @@
-//! Bounds what a session has in flight. A server keeps each request and each reply in its heap until it is sent.
+//! Limits a session's in-flight bytes and commits, because a server keeps each request and reply in its heap until sent.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use kvdb_core::backend::Gate;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-/// The most bytes in flight. The default heap of a server has 1,000 MB.
+/// The limit on in-flight bytes. A server's default heap is 1,000 MB.
 const BYTES: u32 = 64 << 20;
 
-/// The most commits that are in progress. More would mostly repeat, because they share 64 generation nodes.
+/// The limit on concurrent commits. More would mostly cause retries, because commits share 64 generation nodes.
 const WRITERS: u32 = 64;
 
 /// A session with its budget. Keep-alives and other small requests do not wait for the budget.
@@ -20,7 +20,7 @@ pub(crate) struct Client {
     inner: Arc<zookeeper::Client>,
     bytes: Arc<Semaphore>,
     writers: Semaphore,
-    /// The most bytes of a request, and so of a znode.
+    /// The maximum size of a request, and therefore of a znode.
     pub(crate) request_bytes: usize,
 }
 
@@ -52,12 +52,11 @@ impl Client {
         Ok(reply)
     }
 
-    /// Waits until one more commit may begin.
     pub(crate) async fn writer(&self) -> Result<SemaphorePermit<'_>> {
         self.writers.acquire().await.map_err(|_| Gate::closed_error())
     }
 
-    /// Exchanges the permit of a commit for one that excludes all other commits of the session.
+    /// Upgrades a commit's permit to an exclusive one, which blocks the session's other commits.
     pub(crate) async fn only_writer<'a>(&'a self, permit: SemaphorePermit<'a>) -> Result<SemaphorePermit<'a>> {
         if permit.num_permits() > 1 {
             return Ok(permit);

@@ -1,4 +1,4 @@
-//! The session that carries calls and watches. It is opened when it is first needed, and replaced when it has ended.
+//! The session used for calls and watches. It is opened lazily and replaced when it ends.
 
 use std::fmt;
 use std::future::Future;
@@ -33,21 +33,20 @@ const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How to reach the servers and authenticate.
 pub(crate) struct Settings {
-    /// Locked only to copy or replace them.
+    /// Locked only briefly, to copy or replace the list.
     endpoints: RwLock<Vec<Endpoint>>,
-    /// For our own connections.
+    /// Used for the direct connections in `connection.rs`.
     pub(crate) connector: Connector,
-    /// For the client's connections.
+    /// Used by `zookeeper-client`.
     tls: Option<TlsOptions>,
     pub(crate) dial_timeout: Duration,
     pub(crate) session_timeout: Duration,
     pub(crate) layout: Layout,
-    /// The most bytes of a request.
     pub(crate) request_bytes: usize,
-    /// The user of the scheme `digest`. At most one of `login` and `sasl` is set.
+    /// The user for the `digest` scheme. At most one of `login` and `sasl` is set.
     pub(crate) login: Option<Login>,
     sasl: Option<Sasl>,
-    /// A server has accepted a session, so the options are right.
+    /// Set once a server has accepted a session, which proves that the options are valid.
     has_connected: AtomicBool,
 }
 
@@ -97,7 +96,7 @@ impl Settings {
         if self.sasl.is_some() { AuthScheme::Sasl } else { AuthScheme::Digest }
     }
 
-    /// Makes a call, and repeats it if it is denied and the password has changed.
+    /// Runs `call`, and retries if it was denied and the password has changed.
     pub(crate) async fn authorized<T, F: Future<Output = Result<T>>>(&self, call: impl Fn() -> F) -> Result<T> {
         loop {
             let attempt = Attempt::begin(self.login.as_ref());
@@ -116,7 +115,7 @@ impl Settings {
     }
 
     /// # Errors
-    /// `InvalidConfig`; the endpoints are then as before.
+    /// Returns `InvalidConfig` for an invalid endpoint, and keeps the old endpoints.
     pub(crate) fn set_endpoints(&self, endpoints: &[String]) -> Result<()> {
         if endpoints.is_empty() {
             return Err(Error::invalid("name one endpoint at least"));
@@ -163,15 +162,15 @@ impl Settings {
             Ok(Err(cause)) => cause,
             Err(_) => return Err(silent(limit)),
         };
-        // The client does not report the reason.
+        // `zookeeper-client` does not report why it failed, so connect directly to find out.
         match self.ask_timeout(session_timeout).await {
-            // With several servers, a silent one is not the reason.
+            // With several servers, one unresponsive server does not explain the failure.
             Err(error) if endpoints.len() == 1 || error.retry() == Retry::Never => Err(error),
             _ => Err(explain(Call::Read, cause)),
         }
     }
 
-    /// Asks all servers at once. Returns the session timeout that the first one to reply grants.
+    /// Queries all servers concurrently, and returns the session timeout granted by the first to reply.
     async fn ask_timeout(&self, wanted: Duration) -> Result<Duration> {
         let endpoints = self.endpoints();
         let ask = |endpoint| connection::granted_timeout(&self.connector, endpoint, wanted).boxed();
@@ -183,14 +182,13 @@ impl Settings {
         })
     }
 
-    /// Returns a zxid that no acknowledged write is above, if a server reports one.
+    /// Returns a zxid at least as new as every acknowledged write, if a server reports one.
     async fn ask_zxid(&self) -> Option<i64> {
         let endpoints = self.endpoints();
         let ask = |endpoint| connection::present_zxid(&self.connector, endpoint).boxed();
         select_ok(endpoints.iter().map(ask)).await.ok().map(|(zxid, _)| zxid)
     }
 
-    /// The shortest and the longest timeout that the servers grant.
     pub(crate) async fn ask_bounds(&self) -> Result<(Duration, Duration)> {
         let (least, most) = (Duration::from_millis(1), Duration::from_millis(i32::MAX as u64));
         try_join(self.ask_timeout(least), self.ask_timeout(most)).await
@@ -201,12 +199,12 @@ fn parse(endpoints: &[String], tls: bool) -> Result<Vec<Endpoint>> {
     parse_endpoints(endpoints, tls, if tls { 2281 } else { 2181 })
 }
 
-/// Returns another server of a name that has several addresses.
+/// Returns a second address for a host name that resolves to several.
 ///
-/// ZooKeeper's client always takes the first address of a name that accepts a connection, also that of a sick server. A session
-/// keeps its endpoints for life, so the name stays among them, and only one address is added: each address that is outdated
-/// can delay a reconnection by `dial_timeout`. With TLS none is added, because the client would check the certificate against
-/// the address.
+/// `zookeeper-client` always picks the first address that accepts a connection, even if that server is unhealthy. A
+/// session's endpoints can never change, so we keep the name and add only one address: each stale address can delay a
+/// reconnection by `dial_timeout`. With TLS we add none, because the client would verify the certificate against the
+/// address.
 async fn second_server(name: &Endpoint) -> Option<Endpoint> {
     if name.tls || name.host.parse::<IpAddr>().is_ok() {
         return None;
@@ -220,14 +218,14 @@ async fn second_server(name: &Endpoint) -> Option<Endpoint> {
     Some(Endpoint { host: second.ip().to_string(), port: second.port(), tls: false })
 }
 
-/// Returns the endpoints in the form of ZooKeeper's client.
+/// Formats the endpoints for `zookeeper-client`.
 fn addresses(endpoints: &[Endpoint]) -> String {
     let scheme = |endpoint: &Endpoint| if endpoint.tls { "tcp+tls" } else { "tcp" };
     let address = |endpoint| format!("{}://{}", scheme(endpoint), endpoint.authority());
     endpoints.iter().map(address).collect::<Vec<_>>().join(",")
 }
 
-/// Shows no secret.
+/// Omits secrets.
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.endpoints().iter().map(Endpoint::authority)).finish()
@@ -240,7 +238,7 @@ pub(crate) struct Sessions {
     pub(crate) settings: Arc<Settings>,
     current: Arc<Mutex<Option<Arc<Client>>>>,
     attempts: Attempts,
-    /// Counts calls of `close`. A session that was being opened at that time is dropped.
+    /// Counts calls to `close`. If the count changes while a session is being opened, that session is dropped.
     closed: Arc<AtomicUsize>,
     seen: Arc<AtomicI64>,
     restores: Arc<AtomicUsize>,
@@ -266,7 +264,7 @@ impl Sessions {
     /// Returns a connected client. If the session has ended, opens one new session for all callers.
     ///
     /// # Errors
-    /// `Unavailable`, always safe to repeat: nothing was sent.
+    /// Returns `Unavailable`, which is always safe to retry because nothing was sent.
     pub(crate) async fn client(&self) -> Result<Arc<Client>> {
         loop {
             let current = locked(&self.current).clone();
@@ -288,7 +286,8 @@ impl Sessions {
         let attempt = async move {
             let before = closed.load(Ordering::Relaxed);
             let client = settings.connect(settings.session_timeout).await?;
-            // A server resumes no session that has seen a later zxid than its own, so a restore always leads here.
+            // A server won't resume a session that has seen a newer zxid than its own, so every restore forces a new
+            // session and is detected here.
             let known = seen.load(Ordering::Relaxed);
             if known > 1
                 && let Some(zxid) = settings.ask_zxid().await.filter(|zxid| *zxid < known)
@@ -312,12 +311,11 @@ impl Sessions {
         current.take();
     }
 
-    /// Returns how often the servers were found at an older state than this handle had seen.
+    /// Returns how many times this handle has detected that the servers were restored to an older state.
     pub(crate) fn restores(&self) -> usize {
         self.restores.load(Ordering::Relaxed)
     }
 
-    /// Notes a zxid that a reply contained.
     pub(crate) fn note(&self, zxid: i64) {
         self.seen.fetch_max(zxid, Ordering::Relaxed);
     }
@@ -335,15 +333,15 @@ impl Sessions {
         self.standalone.store(standalone, Ordering::Relaxed);
     }
 
-    /// Sends a request after which the client's server has applied every write that any server has acknowledged. It is
-    /// sent at once, so reads can follow it in the same round trip.
+    /// Sends a request whose reply guarantees that the client's server has applied every write acknowledged by any server.
+    /// The request is sent immediately, so reads can follow it in the same round trip.
     ///
-    /// ZooKeeper's `sync` does not ensure that in an ensemble. The leader replies to it without waiting for commits, which
-    /// a follower may have acknowledged already: on a busy machine 13 of 5,110 reads at a healthy leader were stale. A
-    /// refused write is ordered by the quorum like any other. It changes nothing and needs no permission, and a read with
-    /// it took 1.5 times as long.
+    /// ZooKeeper's `sync` does not guarantee this in an ensemble. The leader replies to `sync` without waiting for commits
+    /// that a follower may already have acknowledged: on a busy machine, 13 of 5,110 reads at a healthy leader were stale.
+    /// Instead we send a write that is always rejected, which the quorum orders like any other. It changes nothing and
+    /// needs no permission. It made reads take 1.5 times as long.
     pub(crate) fn catch_up<'a>(&self, client: &'a Client) -> impl Future<Output = Result<(), Cause>> + Send + use<'a> {
-        // The upper half of a zxid counts elections. So it shows if a single server has become part of an ensemble.
+        // A zxid's upper half counts elections, so it becomes nonzero if a standalone server joins an ensemble.
         if self.standalone.load(Ordering::Relaxed) && self.seen() >> 32 == 0 {
             return client.sync("/").left_future();
         }
@@ -362,14 +360,14 @@ impl Sessions {
         result
     }
 
-    /// Returns the newest zxid that any reply contained. A fresh read that begins now is not older.
+    /// Returns the newest zxid seen in any reply. A fresh read that starts afterwards is at least this new.
     pub(crate) fn seen(&self) -> i64 {
         self.seen.load(Ordering::Relaxed)
     }
 }
 
-/// Waits until a client is connected or has ended. A request that is sent meanwhile would also wait, and could arrive
-/// after its caller has given up.
+/// Waits until the client has reconnected or its session has ended. A request sent while disconnected would be queued, and
+/// could reach the server after its caller has given up.
 pub(crate) async fn reconnected(client: &Client, limit: Duration) -> Result<()> {
     let connected = async {
         // Polls, because it is unsound to cancel `StateWatcher::changed`: see `lease::leak_if_cancelled`.
@@ -380,7 +378,6 @@ pub(crate) async fn reconnected(client: &Client, limit: Duration) -> Result<()> 
     timeout(limit, connected).await.map_err(|_| disconnected(limit))
 }
 
-/// Awaits the reply to a request and explains its error.
 pub(crate) async fn reply<T>(call: Call, request: impl Future<Output = Result<T, Cause>>) -> Result<T> {
     request.await.map_err(|cause| explain(call, cause))
 }

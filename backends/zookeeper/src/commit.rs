@@ -1,4 +1,5 @@
-//! Commits: reads the keys if the batch needs it, then sends one multi. Both are repeated while others change the keys.
+//! Commits a batch: reads its keys if necessary, then sends one multi (a ZooKeeper transaction). If another client changes
+//! the keys in between, both steps are retried. See `plan.rs` for views, generation nodes and probes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::error::Error as _;
@@ -20,18 +21,18 @@ use crate::path;
 use crate::plan::{self, Act, LeaseOwner, Plan, Role, Step, View};
 use crate::view::Fresh;
 
-/// How often a batch is planned again. That is needed when another client changed one of its keys, or a key with the
-/// same generation node, in between.
+/// How many times a batch may be planned. It is replanned when another client changes one of its keys, or a key that shares
+/// a generation node with one.
 const ROUNDS: usize = 256;
 
-/// The bytes of a step in a request besides its path, value and ACL.
+/// The encoded size of a step, excluding its path, value and ACL.
 const STEP_BYTES: usize = 32;
 
-/// How often the bytes of a write count in the budget. The servers copy, log and forward them, and keep-alives are
-/// behind them in the connection.
+/// Written bytes count this many times against the budget, because the servers copy, log and forward them, and keep-alives
+/// queue behind them on the connection.
 const WRITE_WEIGHT: usize = 8;
 
-/// What one failed step of a multi means. Nothing of the multi was written.
+/// How to proceed after a step has failed, which aborts the whole multi.
 enum Verdict {
     Conflict,
     /// The nodes have changed since they were read.
@@ -57,8 +58,8 @@ impl Shared {
             self.detach(batch, &outcome, before);
             return Ok(outcome);
         };
-        // A task of its own completes the write even if the caller gives up: the lease must know every key that it may
-        // have.
+        // Spawn the write so that it completes even if the caller is cancelled. The lease must track every key that may be
+        // attached to it.
         let hold = self.leases.hold(lease, self.sessions.settings.dial_timeout)?;
         let (shared, batch, lease) = (Arc::clone(self), batch.clone(), lease.clone());
         let task = tokio::spawn(async move { shared.write_with_lease(&lease, hold, &batch).await });
@@ -107,7 +108,7 @@ impl Shared {
         outcome
     }
 
-    /// Forgets the leases of keys that are no longer attached to one.
+    /// Clears the recorded lease of each key that the batch deleted or wrote without a lease.
     fn detach(&self, batch: &Batch, outcome: &Outcome, before: u64) {
         if matches!(outcome, Outcome::Committed { .. }) {
             let free = batch.ops.iter().filter(|op| !matches!(op, Op::Put { lease: Some(_), .. }));
@@ -160,7 +161,7 @@ impl Shared {
             let (mut multi, bytes) = self.multi(client, &steps)?;
             let loose = unanchored(self.layout(), &steps, &anchors);
             if !loose.is_empty() {
-                // Probes in one directory fail each other.
+                // Concurrent probes in the same directory make each other fail.
                 writer = client.only_writer(writer).await?;
                 for directory in loose {
                     anchors.add(directory, &self.sessions.settings.acl()).await?;
@@ -177,7 +178,7 @@ impl Shared {
                 Ok(results) => {
                     let zxid = match results.iter().find_map(stat_of) {
                         Some(stat) => stat.mzxid,
-                        // The write was applied: whatever fails now, it must not be sent again.
+                        // The write was applied, so it must not be retried even if this read fails.
                         None => {
                             last_change(client, &steps).await.map_err(|error| error.with_retry(Retry::Ambiguous))?
                         }
@@ -223,7 +224,7 @@ impl Shared {
         let value_nodes: Vec<&str> = creates.map(|step| step.path.as_str()).collect();
         let generations = steps.iter().filter(|step| step.role == Role::Generation);
         let own: Vec<&str> = generations.map(|step| step.path.as_str()).collect();
-        // If a commit gets here again, the servers have probably removed its first parents.
+        // If the same commit gets here again, the servers have probably removed the parents that it created before.
         let removal = std::mem::replace(removal, Removal::AfterUse);
         parents::create(client, &value_nodes, &own, removal, &self.sessions.settings).await
     }
@@ -266,7 +267,6 @@ impl Shared {
         Ok((writer, bytes))
     }
 
-    /// Returns the outcome of a successful multi.
     fn committed(
         &self,
         batch: &Batch,
@@ -322,7 +322,7 @@ fn unanchored<'a>(layout: Layout, steps: &'a [Step], anchors: &Anchors<'_>) -> V
     probed.filter(|directory| !layout.is_plain(directory) && !anchors.has(directory)).collect()
 }
 
-/// Returns the state of a node that the multi set. Its `mzxid` is the transaction of the whole multi.
+/// Returns the `Stat` of a node that the multi set. Its `mzxid` is the zxid of the whole multi.
 fn stat_of(result: &MultiWriteResult) -> Option<Stat> {
     match result {
         MultiWriteResult::SetData { stat } => Some(*stat),
@@ -330,7 +330,7 @@ fn stat_of(result: &MultiWriteResult) -> Option<Stat> {
     }
 }
 
-/// Returns the last change of the nodes that a multi wrote, for a multi whose results have no zxid.
+/// Reads the zxid of the last change to a multi's nodes. Used when the multi's results contain no zxid.
 async fn last_change(client: &Client, steps: &[Step]) -> Result<i64> {
     let Some(step) = steps.last() else { return Err(mismatched()) };
     if let Some(stat) = reply(Call::Write, client.check_stat(&step.path)).await? {
@@ -340,7 +340,6 @@ async fn last_change(client: &Client, steps: &[Step]) -> Result<i64> {
     Ok(above.map_or(1, |stat| stat.pzxid))
 }
 
-/// What the failure of one step means.
 fn judge(layout: Layout, batch: &Batch, step: &Step, cause: Cause) -> Result<Verdict> {
     let (guard, op) = match step.role {
         Role::Guard(index) => (batch.guards.get(index), None),
@@ -364,7 +363,7 @@ fn judge(layout: Layout, batch: &Batch, step: &Step, cause: Cause) -> Result<Ver
     }
 }
 
-/// Explains why a znode cannot be deleted if only hidden znodes are below it.
+/// Returns a more helpful error if the znode's only child is kvdb's hidden directory.
 async fn not_empty(client: &Client, step: &Step, error: Error) -> Error {
     match client.list_children(&step.path).await {
         Ok(children) if children == [RESERVED] => Error::new(

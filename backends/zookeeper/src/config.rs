@@ -8,22 +8,20 @@ use serde::Deserialize;
 
 use crate::layout::Layout;
 
-/// The default of the servers' `jute.maxbuffer`, the most bytes of a request. They close the connection if a request is
-/// longer.
+/// The default for the servers' `jute.maxbuffer`, which limits the request size. A longer request closes the connection.
 pub(crate) const REQUEST_BYTES: usize = 0xf_ffff;
 
-/// The bytes of a request that a value leaves for the paths: a request can contain a path four times, with every byte
-/// encoded. By default, 960 KiB remain.
+/// Request space reserved for paths. A request can contain a path four times, with every byte escaped. By default, this
+/// leaves 960 KiB for the value.
 const PATHS_BYTES: usize = 0xffff;
 
 const KEY_BYTES: usize = 2 << 10;
 
-/// The most guards and writes of a batch. ZooKeeper limits only bytes; this number leaves room for the nodes of each
-/// write.
+/// The maximum number of guards and writes in a batch. ZooKeeper limits only bytes; this number leaves room for each
+/// write's nodes.
 const BATCH_OPS: usize = 512;
 
-/// The bounds of a session's timeout while no server has returned its own. Two and twenty ticks of 2 s are the servers'
-/// defaults.
+/// The session timeout bounds assumed until a server reports its own. The servers default to 2 and 20 ticks of 2 s.
 const BOUNDS: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(40));
 
 /// The options of a ZooKeeper store. All are checked before anything is connected.
@@ -33,13 +31,11 @@ const BOUNDS: (Duration, Duration) = (Duration::from_secs(4), Duration::from_sec
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ZooKeeperConfig {
-    /// The user name, for the scheme `digest`; needs `password`. Only this user may then access the nodes that it
-    /// creates.
+    /// The user name for the `digest` scheme. Requires `password`. Only this user can access the nodes that it creates.
     pub username: Option<String>,
     /// The password of `username`.
     pub password: Option<Secret>,
-    /// A PEM file of the authorities that sign the servers' certificates. Default: the authorities that the system
-    /// trusts.
+    /// A PEM file with the CAs that sign the servers' certificates. Defaults to the system's trusted CAs.
     pub ca_file: Option<PathBuf>,
     /// A PEM file of the client's certificate; needs `cert_key_file`.
     pub cert_file: Option<PathBuf>,
@@ -47,8 +43,8 @@ pub struct ZooKeeperConfig {
     pub cert_key_file: Option<PathBuf>,
     /// `http` for plain text or `https` for TLS, for endpoints without a scheme.
     pub transport_scheme: Option<String>,
-    /// How long connecting to one server may take, and how long a server may be silent before the connection counts as
-    /// broken; at most three fifths of `session_timeout`. Default 3 s.
+    /// The timeout for connecting to one server. A connection also counts as broken if the server is silent for this long.
+    /// Must be at most three fifths of `session_timeout`. Default 3 s.
     #[serde(with = "duration")]
     pub dial_timeout: Duration,
     /// How long the session that carries calls and watches outlives its connection. Servers clamp it. Default 10 s.
@@ -74,7 +70,6 @@ impl Default for ZooKeeperConfig {
     }
 }
 
-/// How a user logs in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AuthScheme {
     Digest,
@@ -82,10 +77,11 @@ pub(crate) enum AuthScheme {
     Sasl,
 }
 
-/// Options that only a URI or [`Options`] can set, because programs list all fields of [`ZooKeeperConfig`].
+/// Options that only a URI or [`Options`] can set. Adding fields to [`ZooKeeperConfig`] would break programs that list them
+/// all.
 #[derive(Clone, Debug)]
 pub(crate) struct Extras {
-    /// Where the password was read.
+    /// The file that the password was read from.
     pub(crate) password_file: Option<PathBuf>,
     pub(crate) auth_scheme: AuthScheme,
     /// `max_request_bytes`: the servers' `jute.maxbuffer`.
@@ -99,7 +95,6 @@ impl Default for Extras {
 }
 
 impl Extras {
-    /// Reads all options of a store.
     pub(crate) fn read(options: &Options) -> Result<(ZooKeeperConfig, Self)> {
         let config = options.clone().except(&["auth_scheme", "max_request_bytes"]).backend_config()?;
         let auth_scheme = match options.get("auth_scheme") {
@@ -114,7 +109,7 @@ impl Extras {
     }
 }
 
-/// Reads a Java `int`, decimal or hexadecimal. Reads and leases rely on the default, so a lower value is refused.
+/// Parses a decimal or hexadecimal Java `int`. Rejects values below the default, which reads and leases rely on.
 fn request_bytes(text: &str) -> Result<usize> {
     let number = text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| i32::from_str_radix(digits, 16));
     let bytes = number.ok().and_then(|number| usize::try_from(number).ok());
@@ -162,7 +157,7 @@ impl ZooKeeperConfig {
         Ok(())
     }
 
-    /// The store's limits; `bounds` are those of a session's timeout, `None` while no server has returned them.
+    /// Returns the store's limits. `bounds` holds the session timeout bounds, once a server has reported them.
     pub(crate) fn limits(bounds: Option<(Duration, Duration)>, request_bytes: usize) -> Limits {
         let value_bytes = request_bytes - PATHS_BYTES;
         let (ttl_min, ttl_max) = bounds.unwrap_or(BOUNDS);
@@ -171,13 +166,13 @@ impl ZooKeeperConfig {
             value_bytes,
             batch_ops: BATCH_OPS,
             batch_bytes: value_bytes + KEY_BYTES,
-            // One session writes a batch, and each lease can have another session.
+            // A batch is written by one session, and different leases can have different sessions.
             leases_per_batch: 1,
             ttl_known: bounds.is_some(),
             ttl_min,
             ttl_max: Some(ttl_max),
             ttl_granularity: Duration::from_millis(1),
-            // The shortest timeout is two ticks; half a second is for this client's own deletion of the keys.
+            // The minimum timeout is two ticks. The extra half second lets this client delete the keys.
             ttl_slack: ttl_min.saturating_add(Duration::from_millis(500)),
         }
     }

@@ -1,5 +1,5 @@
-//! This crate's own connections. They find out what the client does not report: the bounds of a session's timeout, why
-//! no server accepts a session, and the status of one server.
+//! Direct connections that bypass `zookeeper-client` to get what it does not report: the session timeout bounds, the reason
+//! for a failed connection, and an individual server's status.
 
 use std::io;
 use std::time::Duration;
@@ -10,13 +10,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::client::NOWHERE;
 
-/// The most bytes that are read of the reply to a command.
 const REPLY_BYTES: u64 = 64 << 10;
 
-/// The length of a session's password.
+/// An empty session password.
 const PASSWORD: [u8; 16] = [0; 16];
 
-/// A session that is opened for one question.
+/// A short-lived session for a single query.
 struct Probe {
     stream: Connection,
     timeout: Duration,
@@ -39,7 +38,7 @@ impl Probe {
             return Err(io::Error::other("the reply is not from ZooKeeper: check the endpoints and any gateway").into());
         }
         if granted == 0 {
-            // The session has expired before a busy server replied.
+            // The session expired before the busy server could reply.
             return Err(ConnectError::Closed("the server ended the new session immediately"));
         }
         let id = stream.read_u64().await?;
@@ -55,7 +54,7 @@ impl Probe {
     }
 }
 
-/// Joins bytes, and puts their length in front.
+/// Concatenates `parts` and prepends their total length.
 fn sized(parts: &[&[u8]]) -> Vec<u8> {
     let bytes = parts.concat();
     [&i32::try_from(bytes.len()).unwrap_or_default().to_be_bytes()[..], &bytes].concat()
@@ -72,7 +71,7 @@ pub(crate) async fn granted_timeout(connector: &Connector, endpoint: &Endpoint, 
     Ok(probe.timeout)
 }
 
-/// Returns the lowest byte of a server's id, with which the ids of its sessions begin. `srvr` does not report the id.
+/// Returns the low byte of a server's id, taken from the high byte of a session id. `srvr` does not report the id.
 pub(crate) async fn server_id(connector: &Connector, endpoint: &Endpoint, limit: Duration) -> Option<u64> {
     let mut probe = within(limit, Probe::open(connector, endpoint, limit)).await.ok()?;
     probe.close().await;
@@ -98,9 +97,9 @@ pub(crate) async fn present_zxid(connector: &Connector, endpoint: &Endpoint) -> 
     within(connector.timeout, asking).await
 }
 
-/// A server gives no reason when it closes a connection that is above its limit.
+/// Adds likely causes to a connection error, because a server at its connection limit closes connections without a reason.
 fn explain(error: ConnectError) -> Error {
-    // This store does not have the option that the usual advice names.
+    // The default advice mentions `server_name`, which this store does not support.
     if let Some((kind, advice)) = kvdb_net::tls_problem(&error)
         && advice.contains("`server_name`")
     {
@@ -117,10 +116,10 @@ fn explain(error: ConnectError) -> Error {
     Error::new(ErrorKind::Unavailable, message)
 }
 
-/// Sends a command of four letters and returns the reply.
+/// Sends a four-letter command and returns the reply.
 ///
 /// # Errors
-/// As [`granted_timeout`], but with `limit` as the time limit.
+/// Same as [`granted_timeout`], but times out after `limit`.
 pub(crate) async fn command(
     connector: &Connector,
     endpoint: &Endpoint,

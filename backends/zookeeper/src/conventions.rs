@@ -1,4 +1,4 @@
-//! How URIs of this store are read, and its help.
+//! Defines the ZooKeeper store's URI syntax and its help text.
 
 use kvdb_core::registry::Conventions;
 

@@ -1,5 +1,5 @@
-//! Counts the paths of a session's ephemeral nodes. The transaction that ends a session contains all of them. If it is
-//! larger than `jute.maxbuffer`, the ensemble stops and cannot restart: <https://github.com/apache/zookeeper/pull/1716>.
+//! Limits the total size of a session's ephemeral paths. The transaction that ends a session contains all of them. If it
+//! exceeds `jute.maxbuffer`, the ensemble stops and cannot restart: <https://github.com/apache/zookeeper/pull/1716>.
 
 use std::collections::HashSet;
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ use tokio::sync::{RwLock, RwLockReadGuard};
 use crate::budget::Client;
 use crate::client::{Sessions, reply};
 
-/// The most bytes of paths in a session: half of the default `jute.maxbuffer`.
+/// The limit on path bytes per session: half of the default `jute.maxbuffer`.
 const LIMIT: usize = 512 << 10;
 
 /// Lock order: `writing`, then `paths`, which is never locked across an await.
@@ -29,13 +29,13 @@ struct Paths {
     bytes: usize,
 }
 
-/// The bytes of a path and its length.
+/// Returns a path's encoded size, including its length prefix.
 fn size(path: &str) -> usize {
     path.len() + 4
 }
 
 impl Paths {
-    /// Adds the paths if all of them fit.
+    /// Adds the paths and returns true if all of them fit. Otherwise adds none.
     fn add(&mut self, paths: &[String]) -> bool {
         let more: usize = paths.iter().filter(|path| !self.all.contains(*path)).map(|path| size(path)).sum();
         let fits = self.bytes + more <= LIMIT;
@@ -77,7 +77,7 @@ impl Ephemerals {
         Ok(alone.downgrade())
     }
 
-    /// Returns whether more than half of the room is used. The rest is kept for the leases that the session has.
+    /// Returns whether more than half of `LIMIT` is used. The remainder is reserved for the session's existing leases.
     pub(crate) async fn is_crowded(&self, sessions: &Sessions, client: &Client) -> Result<bool> {
         let is_crowded = || locked(&self.paths).bytes > LIMIT / 2;
         if is_crowded() {

@@ -1,4 +1,4 @@
-//! The error table: what each error of ZooKeeper and its client means.
+//! Maps errors from ZooKeeper and its client to kvdb errors.
 
 use std::time::Duration;
 
@@ -8,11 +8,10 @@ use zookeeper::Error as Cause;
 
 use crate::config::{AuthScheme, REQUEST_BYTES};
 
-/// Returns the error of a failed call.
 pub(crate) fn explain(call: Call, cause: Cause) -> Error {
     use Effect::{NotDone, Refused, Unknown, Unreadable};
     use ErrorKind as K;
-    // Whatever broke the connection.
+    // `Custom` wraps the error that broke the connection.
     if let Cause::Custom(_) = &cause {
         let message = format!("the connection broke: {}", root_cause(&cause));
         return Failure::new(K::Unavailable, Unknown, message).error(call);
@@ -62,7 +61,7 @@ pub(crate) fn explain(call: Call, cause: Cause) -> Error {
     Failure::new(kind, effect, message).error(call).with_source(cause)
 }
 
-/// Returns the error of a new session whose login is refused. The scheme `digest` refuses no password.
+/// Returns the error for a rejected login. The `digest` scheme never rejects a password.
 pub(crate) fn login_refused(scheme: AuthScheme) -> Error {
     let message = match scheme {
         AuthScheme::Digest => {
@@ -77,7 +76,7 @@ pub(crate) fn login_refused(scheme: AuthScheme) -> Error {
     Failure::new(ErrorKind::Unauthenticated, Effect::Refused, message).error(Call::Read).with_source(Cause::AuthFailed)
 }
 
-/// Returns the error of a write of this size that got no reply. A server closes the connection if a request is too long.
+/// Returns the error for a write that got no reply. It may have been too large, which makes a server close the connection.
 pub(crate) fn unanswered(bytes: usize, cause: Cause) -> Error {
     if bytes < 16 << 10 || !matches!(cause, Cause::ConnectionLoss | Cause::Custom(_)) {
         return explain(Call::Write, cause);
@@ -103,7 +102,7 @@ pub(crate) fn mismatched() -> Error {
     Error::new(ErrorKind::Internal, "the reply does not fit the request").with_retry(Retry::Ambiguous)
 }
 
-/// A connection that broke and did not come back; the client does not report the reason.
+/// Returns the error for a failed reconnection. The client does not report the reason.
 pub(crate) fn disconnected(limit: Duration) -> Error {
     Error::new(
         ErrorKind::Unavailable,
@@ -113,7 +112,6 @@ pub(crate) fn disconnected(limit: Duration) -> Error {
     )
 }
 
-/// A server that does not reply.
 pub(crate) fn silent(limit: Duration) -> Error {
     Error::new(ErrorKind::Timeout, format!("the server was silent for {limit:?}")).with_retry(Retry::Safe)
 }

@@ -1,4 +1,4 @@
-//! Which znode holds the value of a key.
+//! Maps keys to the znodes that hold their values.
 
 use kvdb_core::{Error, Key, KeyRange, Result};
 use serde::Deserialize;
@@ -6,11 +6,11 @@ use zookeeper::Stat;
 
 use crate::path;
 
-/// The path segment of the library's own nodes: locks, keys of leases and data of recipes. Both layouts store them in
-/// the same way, so handles of both layouts share locks.
+/// kvdb stores its internal nodes (locks, lease keys and recipe data) under this path segment. Both layouts store them
+/// identically, so handles with different layouts share locks.
 pub(crate) const RESERVED: &str = "_kvdb";
 
-/// How keys are stored as znodes: the option `layout`.
+/// The `layout` option, which selects how keys are stored as znodes.
 ///
 /// ```
 /// use kvdb_core::Options;
@@ -44,11 +44,10 @@ impl Layout {
         }
     }
 
-    /// The path of the znode that all keys with this prefix are below. The part of `prefix` after its last slash is
-    /// ignored.
+    /// Returns the directory that contains all keys with this prefix. The part of `prefix` after its last slash is ignored.
     ///
     /// # Errors
-    /// As [`value`](Self::value).
+    /// Same as [`value`](Self::value).
     pub(crate) fn directory(self, prefix: &[u8]) -> Result<String> {
         let slash = prefix.iter().rposition(|byte| *byte == b'/');
         match slash.and_then(|slash| prefix.get(..slash)) {
@@ -78,7 +77,7 @@ impl Layout {
         }
     }
 
-    /// Whether the znode at this path can be a directory with keys of a range below it.
+    /// Returns whether `directory` can contain keys in `range`.
     pub(crate) fn may_hold(self, range: &KeyRange, directory: &str) -> bool {
         if !self.is_plain(directory) && !path::holds_keys(directory) {
             return false;
@@ -89,8 +88,8 @@ impl Layout {
         !both(&inside, range).is_empty() && !both(range, &inside).is_empty()
     }
 
-    /// Whether lists and watches of directories show a znode. The plain layout hides a znode without data that has or
-    /// had children: it is only their parent, and stays when the last one is deleted.
+    /// Returns whether a znode appears in lists and directory watches. The plain layout hides a znode that has no data and
+    /// has ever had children: it is only a parent, and remains after its last child is deleted.
     pub(crate) fn lists(self, value: &[u8], stat: &Stat) -> bool {
         self == Self::Native || !value.is_empty() || stat.cversion == 0
     }

@@ -1,5 +1,6 @@
-//! Leases. A lease's keys are ephemeral nodes of a session. The client keeps its sessions alive by itself, so this
-//! module ends a lease when its deadline has passed.
+//! Leases. A lease's keys are ephemeral nodes, and leases with the same TTL share a session. `zookeeper-client` keeps
+//! sessions alive automatically, so this module enforces the TTL: a background task, the *reaper*, deletes a lease's keys
+//! once its deadline has passed.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -22,16 +23,15 @@ use crate::ephemerals::{self, Ephemerals};
 use crate::error::{explain, lease_gone, silent};
 use crate::multi_read::{Found, NodeRead, read_nodes};
 
-/// The most keys that one multi deletes.
 const KEYS_AT_ONCE: usize = 64;
 
-/// The most sessions for the leases of a handle. With its other connections a handle then has at most 32 to one server.
+/// The limit on lease sessions per handle. Including its other connections, a handle opens at most 32 per server.
 const SESSIONS: usize = 28;
 
 /// How many replaced writes are remembered for reads that are still in flight.
 const REPLACED_WRITES: usize = 1024;
 
-/// One permit for each session.
+/// Enforces [`SESSIONS`]: each session holds one permit.
 struct Permits(Arc<Semaphore>);
 
 impl Default for Permits {
@@ -52,8 +52,7 @@ impl Permits {
     }
 }
 
-/// A session that leases with the same TTL share, because by default servers accept only 60 connections from one
-/// host.
+/// A session shared by leases with the same TTL, because servers accept only 60 connections per host by default.
 struct Session {
     client: Client,
     id: i64,
@@ -61,7 +60,7 @@ struct Session {
     _permit: OwnedSemaphorePermit,
 }
 
-/// One lease. It ends once: by its deadline, by `revoke` or with its session.
+/// A lease ends exactly once: at its deadline, on `revoke`, or when its session ends.
 struct Lease {
     number: i64,
     ttl: Duration,
@@ -70,12 +69,12 @@ struct Lease {
     ended: AtomicBool,
     /// Read-locked while something is written under the lease, and write-locked while its keys are deleted.
     writing: Arc<RwLock<()>>,
-    /// The value nodes that are or may be attached to the lease, each with the number of its writes that may be in effect.
+    /// The value nodes that may be attached to the lease. For each, counts the lease's writes that may still be in effect.
     keys: Mutex<HashMap<String, u64>>,
 }
 
-/// The leases of a handle. `state` is never locked across an await. Lock order: `state` before the locks of a lease. A
-/// slot is locked while its session is opened, so that two leases share one.
+/// A handle's leases. `state` is never locked across an await, and is locked before any lease's locks. Each TTL has a slot,
+/// which stays locked while its session is being opened so that concurrent grants share the session.
 #[derive(Default)]
 pub(crate) struct Leases {
     state: Mutex<State>,
@@ -89,17 +88,17 @@ pub(crate) struct Leases {
 
 type Slot = Arc<tokio::sync::Mutex<Weak<Session>>>;
 
-/// A znode names only its session, so the handle remembers which lease each of its writes had.
+/// A znode records only its session, so the handle tracks which lease each write used.
 ///
-/// A write is `unconfirmed` from before it is sent. It becomes `attached` if it succeeds, and `replaced` when the key is
-/// written again or deleted. A rejected write is forgotten. A write whose reply is lost stays `unconfirmed` until its
-/// lease ends or its session has written the key again.
+/// A write is added to `unconfirmed` before it is sent. It moves to `attached` if it succeeds, and to `replaced` when the
+/// key is overwritten or deleted. A rejected write is forgotten. If the reply is lost, the write stays `unconfirmed` until
+/// its lease ends or its session writes the key again.
 #[derive(Default)]
 struct State {
     leases: HashMap<i64, Arc<Lease>>,
     /// The writes of each value node that may have been applied.
     unconfirmed: HashMap<String, Vec<Unconfirmed>>,
-    /// The last write of each value node that has a lease of this handle.
+    /// The last write to each value node that is attached to one of this handle's leases.
     attached: HashMap<String, Attached>,
     /// The latest writes that are no longer in effect, oldest first.
     replaced: VecDeque<Attached>,
@@ -107,20 +106,21 @@ struct State {
     writes: u64,
 }
 
-/// A write under a lease that has no reply. A read on another connection can already show it.
+/// A leased write whose reply has not arrived. A read on another connection may already see it.
 struct Unconfirmed {
     lease: i64,
     session: i64,
     value: Bytes,
     /// If the write is applied, its zxid is above this one.
     after: i64,
-    /// [`State::writes`] when it began, which identifies its commit.
+    /// The value of [`State::writes`] when the write began. Identifies its commit.
     began: u64,
     /// [`State::writes`] when it failed with an unknown outcome.
     lost: Option<u64>,
 }
 
-/// A successful write under a lease. Replies of different connections come in any order, so it has its place in both orders.
+/// A successful leased write. Replies on different connections can arrive in any order, so this records both the servers'
+/// order (`revision`) and the reply order (`returned`).
 struct Attached {
     lease: i64,
     session: i64,
@@ -150,7 +150,7 @@ impl State {
             unconfirmed.filter(|write| write.session == session && write.after < stat.mzxid && write.value == value);
         match matching.next() {
             Some(first) => matching.all(|other| other.lease == first.lease).then_some(first.lease),
-            // Another program can set the value, which leaves the znode with its owner.
+            // Another program may have set the value, which does not change the znode's owner.
             None => attached.map(|write| write.lease),
         }
     }
@@ -175,7 +175,7 @@ impl State {
     }
 }
 
-/// A lease under which something is being written.
+/// A reference to a lease for the duration of a write.
 pub(crate) struct Hold {
     lease: Arc<Lease>,
     dial_timeout: Duration,
@@ -204,7 +204,7 @@ impl Hold {
         self.lease.session.id
     }
 
-    /// Notes that these keys may be attached to the lease from now on. The caller holds the guard while it writes them.
+    /// Records that these keys may become attached to the lease. The caller must hold the guard while writing them.
     ///
     /// # Errors
     /// `TooLarge` if the session has no room for them.
@@ -217,14 +217,14 @@ impl Hold {
         Ok(reserved)
     }
 
-    /// Takes back [`Hold::reserve`] after the write was refused.
+    /// Undoes [`Hold::reserve`] after a rejected write.
     pub(crate) fn release(&self, value_nodes: &[String]) {
         value_nodes.iter().for_each(|value_node| self.lease.release(value_node));
     }
 }
 
 impl Lease {
-    /// Counts one write of a value node less.
+    /// Decrements a value node's write count, and forgets the node at zero.
     fn release(&self, value_node: &str) {
         let mut keys = locked(&self.keys);
         match keys.get_mut(value_node) {
@@ -274,7 +274,7 @@ impl Leases {
         began
     }
 
-    /// Takes back [`Leases::begin`] after the commit was rejected.
+    /// Undoes [`Leases::begin`] after a rejected commit.
     pub(crate) fn reject(&self, value_nodes: &[String], began: u64) {
         let mut state = locked(&self.state);
         for value_node in value_nodes {
@@ -300,7 +300,7 @@ impl Leases {
     pub(crate) fn attach(&self, value_node: &str, hold: &Hold, revision: Revision, began: u64) {
         let session = hold.session();
         let mut state = locked(&self.state);
-        // A session's requests are applied in order, so this write has also replaced those that were lost before it.
+        // A session's requests are applied in order, so this write also supersedes the session's earlier lost writes.
         state.remove_unconfirmed(value_node, |write| {
             write.began == began || (write.session == session && write.lost.is_some_and(|lost| lost < began))
         });
@@ -315,8 +315,8 @@ impl Leases {
         }
     }
 
-    /// Notes a deletion, or a write without a lease. A write under a lease that ran at the same time may be the later one,
-    /// so its note stays: the end of the lease reads who owns the znode.
+    /// Records a deletion, or a write without a lease. A concurrent leased write may have been applied later, so its record
+    /// is kept. When that lease ends, `delete_owned` reads the znode to check who owns it.
     pub(crate) fn detach(&self, value_nodes: impl Iterator<Item = String>, before: u64) {
         let mut state = locked(&self.state);
         for value_node in value_nodes {
@@ -328,7 +328,7 @@ impl Leases {
         }
     }
 
-    /// Returns the other leases of a lease's session that may have one of these value nodes.
+    /// Returns the other leases on the same session that may own one of these value nodes.
     fn rivals(&self, lease: &Lease, value_nodes: &[String]) -> Vec<Arc<Lease>> {
         let is_rival = |other: &&Arc<Lease>| {
             let keys = locked(&other.keys);
@@ -344,14 +344,14 @@ impl Leases {
             || state.leases.values().any(|lease| locked(&lease.keys).contains_key(value_node))
     }
 
-    /// Returns whether a value node of an ended lease, as it was read, is not attached to a lease that is still alive.
+    /// Returns whether a value node that was read for an ended lease belongs to no live lease.
     fn is_abandoned(&self, value_node: &str, value: &[u8], stat: &Stat) -> bool {
         let state = locked(&self.state);
         let owner = state.name(value_node, value, stat).and_then(|number| state.leases.get(&number));
         owner.is_none_or(|owner| !locked(&owner.keys).contains_key(value_node))
     }
 
-    /// Forgets value nodes of an ended lease. Another lease may have them by now.
+    /// Forgets an ended lease's value nodes, without affecting other leases that have since taken them over.
     fn forget(&self, lease: &Lease, value_nodes: &[String]) {
         let mut state = locked(&self.state);
         for value_node in value_nodes {
@@ -385,7 +385,7 @@ impl Leases {
 
     fn slot(&self, ttl: Duration) -> Slot {
         let mut slots = locked(&self.slots);
-        // Removes the slots of TTLs that are not used any more: they have no session, and no call is opening one.
+        // Remove unused slots, which have no session and no call opening one.
         slots.retain(|_, slot| {
             Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|session| session.strong_count() > 0)
         });
@@ -394,7 +394,8 @@ impl Leases {
 }
 
 impl Shared {
-    /// Grants a lease on the session of its TTL. The TTL counts from a time when the session was certainly alive.
+    /// Grants a lease, reusing this TTL's session if possible. The TTL is measured from a time when the session was known
+    /// to be alive.
     pub(crate) async fn grant(self: &Arc<Self>, ttl: Duration) -> Result<(LeaseId, Duration)> {
         let ttl = whole_milliseconds(ttl)?;
         let (min, max) = self.bounds().await?;
@@ -464,7 +465,7 @@ impl Shared {
         Ok(lease.ttl)
     }
 
-    /// Ends a lease. Its keys are deleted when this returns, even if the lease had expired before.
+    /// Ends a lease. When this returns, its keys have been deleted, even if the lease had already expired.
     pub(crate) async fn revoke(self: &Arc<Self>, lease: &LeaseId) -> Result<()> {
         let found = self.leases.find(lease);
         let deleting = Arc::clone(&self.leases.deleting).read_owned().await;
@@ -473,7 +474,7 @@ impl Shared {
             self.leases.deleted().await;
             return Err(lease_gone());
         };
-        // A task of its own deletes all keys even if the caller gives up.
+        // Spawn the deletion so that it completes even if the caller is cancelled.
         let shared = Arc::clone(self);
         let task = tokio::spawn(async move {
             shared.delete_keys(&lease).await;
@@ -499,7 +500,8 @@ impl Shared {
             }
             let done = match self.delete_owned(lease, &keys).await {
                 Ok(done) => done,
-                // Another user's node can have the name of a key that was refused. It must not keep the others alive.
+                // If one of our writes was denied, another user's node may be at that path. It must not block deleting the
+                // other keys.
                 Err(error) if *error.kind() == ErrorKind::PermissionDenied => keys.len() == 1,
                 Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => false,
                 Err(_) => {
@@ -516,12 +518,13 @@ impl Shared {
         }
     }
 
-    /// Deletes the value nodes that an ended lease owns. Returns false if others changed them meanwhile.
+    /// Deletes the value nodes that an ended lease owns. Returns false if they changed concurrently.
     async fn delete_owned(&self, lease: &Lease, value_nodes: &[String]) -> Result<bool> {
         let (session, client) = (&lease.session, &lease.session.client);
         let reads: Vec<NodeRead> = value_nodes.iter().cloned().map(NodeRead::Data).collect();
         let found = self.sessions.fresh(client, read_nodes(client, &reads)).await?.found;
-        // A znode names only its session. If another lease of the session wrote it, that is known once the write has returned.
+        // A znode records only its session. Wait for in-flight writes by the session's other leases, so that we know which
+        // lease wrote each znode.
         for rival in self.leases.rivals(lease, value_nodes) {
             drop(rival.writing.write().await);
         }
@@ -539,12 +542,12 @@ impl Shared {
         Ok(batch.ops.is_empty() || self.write(client, &batch, None).await? != Outcome::Conflict)
     }
 
-    /// Deletes the keys that a session owns although none of its leases has them.
+    /// Deletes stray keys: keys that the session owns but that belong to none of its leases.
     async fn delete_strays(&self, session: &Session) -> Result<()> {
         let client = &session.client;
         for value_node in ephemerals::list(&self.sessions, client).await? {
             let reads = [NodeRead::Data(value_node.clone())];
-            // Checked again after the read: a write that comes later gives the key another revision.
+            // Check `is_in_use` again after the read. Any later write changes the revision and fails the guard.
             if !self.leases.is_in_use(&value_node)
                 && let Some(key) = self.layout().key(&value_node)
                 && let Some(Found::Data(_, stat)) =
@@ -561,10 +564,11 @@ impl Shared {
     }
 }
 
-/// Deletes the stray keys of a session each time it has connected again, and ends with the session.
+/// Deletes a session's stray keys after each reconnection, until the session ends.
 ///
 /// A restore brings back keys that this handle has deleted and forgotten, and they live as long as the session does
-/// (contract 8.17). A restore always breaks the connection, so a healthy session sends nothing for this.
+/// (contract 8.17). A restore always breaks the connection, so this checks only after a reconnection and costs a healthy
+/// session nothing.
 async fn sweep(shared: Weak<Shared>, session: Weak<Session>, mut states: StateWatcher) {
     while !leak_if_cancelled(states.changed()).await.is_terminated() {
         let mut backoff = backoff();
@@ -635,8 +639,8 @@ fn clamped((min, max): (Duration, Duration)) -> Error {
     Error::new(ErrorKind::TtlNotSupported { min, max: Some(max) }, "the servers clamp a session's timeout")
 }
 
-/// Proves with a round trip that the session is alive now. A read or a `sync` would not do: a server that has lost the
-/// quorum still replies to them for some seconds, while a new leader lets the session expire.
+/// Proves with a round trip that the session is alive. A read or a `sync` is not enough: a server that has lost the quorum
+/// still replies to them for a few seconds, while a new leader lets the session expire.
 async fn prove_alive(sessions: &Sessions, client: &Client, until: Instant) -> Result<()> {
     let dial_timeout = sessions.settings.dial_timeout;
     let asking = async {
@@ -650,7 +654,6 @@ async fn prove_alive(sessions: &Sessions, client: &Client, until: Instant) -> Re
     timeout_at(until, asking).await.map_err(|_| silent(dial_timeout))?
 }
 
-/// Rounds a TTL up to whole milliseconds.
 fn whole_milliseconds(ttl: Duration) -> Result<Duration> {
     let milliseconds = ttl.as_nanos().div_ceil(1_000_000);
     let milliseconds = i32::try_from(milliseconds).map_err(|_| Error::invalid("the TTL is too long for a session"))?;

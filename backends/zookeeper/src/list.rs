@@ -1,4 +1,7 @@
-//! Lists: a directory and all znodes below it at one zxid.
+//! Lists a directory and all znodes below it at a single zxid.
+//!
+//! ZooKeeper has no recursive read, so a list first discovers the nodes level by level, then reads them all in one atomic
+//! request. If that request finds new nodes, the list retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,22 +17,22 @@ use crate::layout::Layout;
 use crate::multi_read::{Found, NodeRead, read_nodes};
 use crate::{path, watch};
 
-/// How often the range is read again because a node was created meanwhile.
+/// How many times to read a range while new nodes keep appearing.
 const ROUNDS: usize = 4;
 
-/// The nodes of a range that are known.
+/// The nodes discovered so far in a range.
 pub(crate) struct Known {
     layout: Layout,
-    /// In the plain layout each of them can also hold a value.
+    /// In the plain layout, a directory can also hold a value.
     directories: BTreeSet<String>,
-    /// By value node.
+    /// The keys, indexed by value node path.
     value_nodes: BTreeMap<String, Key>,
 }
 
 /// What one read of the known nodes found.
 #[derive(Default)]
 pub(crate) struct Reading {
-    /// By path. Without values, only the nodes that are also directories.
+    /// The nodes by path. If values were not requested, this has only the keys that are also directories.
     pub(crate) nodes: BTreeMap<String, (Key, Bytes, Stat)>,
     value_nodes: BTreeSet<String>,
     /// The newest zxid of any node.
@@ -109,7 +112,7 @@ pub(crate) async fn explore(client: &Client, range: &KeyRange, known: &mut Known
     Ok(())
 }
 
-/// Reads all known nodes again. Also returns whether that was one atomic step: it is if they fit in one request.
+/// Rereads all known nodes. Also returns whether they fit in one request, which makes the read atomic.
 pub(crate) async fn read(
     client: &Client,
     range: &KeyRange,
@@ -159,8 +162,8 @@ pub(crate) async fn read(
     Ok((reading, results.at_once))
 }
 
-/// Reads all directories and the values of the first keys in one step. Returns `None` if they do not fit in one request, or the first
-/// keys change all the time.
+/// Atomically reads all directories and the values of the first `limit` keys. Returns `None` if they do not fit in one
+/// request, or if the first keys keep changing.
 async fn read_first(
     client: &Client,
     range: &KeyRange,
@@ -185,8 +188,8 @@ async fn read_first(
     Ok(None)
 }
 
-/// Returns the newest zxid that can have created or deleted a node at a path that does not exist now. That is the last
-/// change of the nearest existing directory above it.
+/// Returns the newest zxid at which a missing node could have been created or deleted: the `pzxid` of its nearest existing
+/// ancestor.
 pub(crate) async fn last_change_above(client: &Client, path: &str) -> Result<i64> {
     let mut directory = path;
     while directory != "/" {
@@ -200,8 +203,8 @@ pub(crate) async fn last_change_above(client: &Client, path: &str) -> Result<i64
 }
 
 impl Shared {
-    /// Lists a range at one zxid. Reads it with one request, or with the help of a watch if it does not fit in one
-    /// request or new keys keep coming.
+    /// Lists a range at one zxid. Falls back to a watch if the range does not fit in one request or new keys keep
+    /// appearing.
     pub(crate) async fn list(self: &Arc<Self>, range: &KeyRange, scan: &Scan) -> Result<Vec<Page>> {
         let (how, values) = (&scan.read, !scan.keys_only && !scan.count_only);
         let names = |entries: Vec<Entry>| entries.into_iter().map(|entry| entry.key).collect();
@@ -226,7 +229,7 @@ impl Shared {
             Consistency::Linearizable => self.sessions.fresh(&client, exploring).await?,
             _ => exploring.await?,
         }
-        // In the plain layout only its data shows whether a znode is a key.
+        // In the plain layout, we cannot tell whether a znode is a key without reading its data.
         if let Some(limit) = scan.limit.filter(|_| values && !scan.total && self.layout() == Layout::Native)
             && let Some(reading) = read_first(&client, range, &mut known, limit, scan).await?
         {
@@ -265,7 +268,8 @@ impl Shared {
         Ok(split(shown.max(last), entries))
     }
 
-    /// The parent nodes to leave out, because the library's own nodes are below them. `None` if parents are not listed.
+    /// Returns the parent nodes to hide because they contain kvdb's internal nodes, or `None` if the scan omits all
+    /// parents.
     fn kept_parents<'a>(&self, scan: &Scan, paths: impl Iterator<Item = &'a String>) -> Option<BTreeSet<String>> {
         let mut kept = BTreeSet::new();
         for path in paths.filter(|path| scan.parents && !self.layout().is_plain(path)) {

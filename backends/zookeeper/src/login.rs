@@ -1,7 +1,7 @@
-//! The user of a handle, whose password can change.
+//! Handles `digest` authentication and password rotation.
 //!
-//! The scheme `digest` refuses no login: another password is another identity, which the ACL of a znode may refuse. A
-//! session can have several identities, so it keeps the earlier ones, and with them the znodes that it has created.
+//! The `digest` scheme never rejects a login. A different password is just a different identity, which a znode's ACL may
+//! deny. A session can have several identities, so it keeps the old ones and can still access the znodes that it created.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -18,18 +18,17 @@ use crate::client::reply;
 pub(crate) struct Login {
     name: String,
     password: Credential,
-    /// The spellings of the present password. New znodes belong to all of them, so that released versions of kvdb and
-    /// other programs, which each know one, can use them.
+    /// The accepted spellings of the current password. New znodes grant access to all of them, because released kvdb
+    /// versions and other programs each use only one.
     owners: RwLock<Vec<Secret>>,
     state: Mutex<State>,
-    /// How often a session has got another identity.
+    /// Incremented whenever a session gains an identity.
     changes: AtomicUsize,
 }
 
 struct State {
-    /// Every password so far.
     passwords: Vec<Secret>,
-    /// Each session, and how many of the passwords it has.
+    /// Each session, and how many of `passwords` it has authenticated with.
     sessions: Vec<(Weak<Client>, usize)>,
 }
 
@@ -68,7 +67,7 @@ impl Login {
         Ok(client)
     }
 
-    /// Reads the password's file again, and gives the connected sessions the identities that they lack.
+    /// Reloads the password file, and adds any missing identities to the connected sessions.
     async fn renew(&self) -> Result<()> {
         let State { passwords, sessions } = &mut *self.state.lock().await;
         if self.password.reload(&self.password.current()) {
@@ -102,7 +101,7 @@ impl<'a> Attempt<'a> {
         Self(login.map(|login| (login, login.changes.load(Relaxed))))
     }
 
-    /// Returns whether the attempt was denied, and there is a password that it has not used.
+    /// Returns whether the attempt was denied and a newer password is available.
     pub(crate) async fn had_old_password(&self, error: &kvdb_core::Error) -> Result<bool> {
         let Some((login, before)) = self.0.filter(|_| *error.kind() == ErrorKind::PermissionDenied) else {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! Reads of many nodes, in requests whose replies have a bounded size.
+//! Reads many nodes, splitting the reads into requests so that each reply's size is bounded.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -11,25 +11,24 @@ use crate::client::reply;
 use crate::config::REQUEST_BYTES;
 use crate::error::{explain, mismatched};
 
-/// The most bytes that one reply is expected to have.
+/// The limit on a reply's estimated size.
 const REPLY_BYTES: usize = 16 << 20;
 
-/// The bytes of one result in a reply besides its data.
+/// The encoded size of a result, excluding its data.
 const RESULT_BYTES: usize = 96;
 
 /// The assumed length of a child's name. A server only reports the number of children.
 const NAME_BYTES: usize = 256;
 
-/// How many nodes are asked for their state together.
+/// How many stat requests are sent concurrently.
 const STATS_AT_ONCE: usize = 256;
 
-/// The bytes of one read in a multi-read besides its path.
+/// The encoded size of a read, excluding its path.
 const READ_BYTES: usize = 16;
 
-/// The bytes of a multi-read request besides its reads.
+/// The fixed overhead of a multi-read request.
 const FRAME_BYTES: usize = 64;
 
-/// One read of a multi-read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NodeRead {
     Data(String),
@@ -46,7 +45,6 @@ impl NodeRead {
     }
 }
 
-/// What one read of a multi-read found.
 #[derive(Debug)]
 pub(crate) enum Found {
     Data(Bytes, Stat),
@@ -65,7 +63,6 @@ impl Found {
     }
 }
 
-/// The results of several reads.
 pub(crate) struct Results {
     /// In the order of the reads.
     pub(crate) found: Vec<Found>,
@@ -73,11 +70,10 @@ pub(crate) struct Results {
     pub(crate) at_once: bool,
 }
 
-/// Returns the state of each node.
 async fn stats(client: &Client, paths: &[&str]) -> Result<Vec<Result<Option<Stat>, Cause>>> {
     let mut stats = Vec::with_capacity(paths.len());
     for paths in paths.chunks(STATS_AT_ONCE) {
-        // A full chunk counts as a full reply, so that few chunks are in the server's queue.
+        // Charge a full chunk as much as a full reply, so that only a few chunks queue up on the server.
         let bytes = paths.len() * (REPLY_BYTES / STATS_AT_ONCE);
         for stat in client.spend(bytes, || join_all(paths.iter().map(|path| client.check_stat(path)))).await? {
             match stat {
@@ -89,7 +85,7 @@ async fn stats(client: &Client, paths: &[&str]) -> Result<Vec<Result<Option<Stat
     Ok(stats)
 }
 
-/// Returns the expected bytes of each result. Asks the server, unless the largest possible values fit in one reply.
+/// Estimates each result's size. Queries the server, unless even the largest possible values would fit in one reply.
 async fn sizes(client: &Client, reads: &[NodeRead]) -> Result<Vec<usize>> {
     let largest =
         |read: &NodeRead| if matches!(read, NodeRead::Generation(_)) { RESULT_BYTES } else { client.request_bytes };
@@ -106,7 +102,6 @@ async fn sizes(client: &Client, reads: &[NodeRead]) -> Result<Vec<usize>> {
     Ok(sizes.map(|size| size + RESULT_BYTES).collect())
 }
 
-/// The reads of one request.
 #[derive(Default)]
 struct Request<'a> {
     reads: Vec<&'a NodeRead>,
@@ -131,9 +126,8 @@ async fn split<'a>(client: &Client, reads: &'a [NodeRead]) -> Result<Vec<Request
     Ok(requests)
 }
 
-/// Returns the state of a node with its last change as `mzxid`. For a node without data, a change of its children
-/// counts too, because the children decide whether lists of the plain layout show it. Value nodes of the native layout
-/// have no children.
+/// Returns `stat` with `mzxid` set to the node's last change. If the node has no data, changes to its children count too,
+/// because they determine whether the plain layout lists it. Native value nodes have no children.
 pub(crate) fn last_change(data: &[u8], mut stat: Stat) -> Stat {
     if data.is_empty() {
         stat.mzxid = stat.mzxid.max(stat.pzxid);
@@ -168,7 +162,7 @@ pub(crate) async fn read_at_once(client: &Client, reads: &[NodeRead]) -> Result<
     }
 }
 
-/// Returns whether the values that were found are still the present ones.
+/// Returns whether the values in `found` are still current.
 pub(crate) async fn is_current(client: &Client, reads: &[NodeRead], found: &[Found]) -> Result<bool> {
     let paths: Vec<&str> = reads.iter().map(NodeRead::path).collect();
     let stats = stats(client, &paths).await?;

@@ -17,13 +17,14 @@ use crate::path;
 pub(crate) enum Removal {
     /// Whenever it is empty, so that a refused write leaves nothing behind.
     WhenEmpty,
-    /// Only after its first child, so that the write cannot lose the race with the removal.
+    /// Only after it has had a child, so that it cannot be removed before the write arrives.
     AfterUse,
 }
 
-/// Creates the parent nodes of `value_nodes` as containers, which the servers remove once they are empty. Also creates
-/// `generations` and their barriers, which stay. All requests are sent at once. If a parent disappears meanwhile, that
-/// is no error: the caller tries again. Returns the generation nodes that the user may not create.
+/// Creates the parents of `value_nodes`. Except in the plain layout they are containers, which the servers remove once they
+/// are empty. Also creates `generations` and their barriers as persistent nodes. All requests are pipelined. It is not an
+/// error if a parent disappears in the meantime, because the caller retries. Returns the generation nodes that the user may
+/// not create.
 ///
 /// # Errors
 /// `PermissionDenied` if the user may not create a missing directory above a value node.
@@ -54,7 +55,7 @@ pub(crate) async fn create(
         true => create_unseen(client, path, "=", options).map_err(Cause::from).boxed(),
         false if removal == Removal::WhenEmpty && !own.contains(&path) => {
             let created = create_unseen(client, path, "==", options).map(|created| match created {
-                // Only the child was refused. The caller's next attempt does without it.
+                // Only the temporary child was rejected. The caller's next attempt omits it.
                 Err(MultiWriteError::OperationFailed { index: 1.., .. }) => Ok(()),
                 created => created.map_err(Cause::from),
             });
@@ -89,8 +90,9 @@ pub(crate) async fn create(
     Ok(denied)
 }
 
-/// Creates a parent node that has already had a child. Lists of the plain layout never show such a node, and the servers
-/// remove such a container. With `suffix`, the child's name must not be that of a key in its layout.
+/// Creates a parent node, and adds and deletes a temporary child in the same multi. Because the node has had a child, the
+/// plain layout never lists it, and the servers can remove it if it is a container. `suffix` must make the child's name
+/// invalid as a key in that layout.
 fn create_unseen<'a>(
     client: &'a Client,
     path: &'a str,

@@ -1,5 +1,5 @@
-//! Where a key is stored. The value of key `a/b` is the data of the znode `/a/b=`; `/a` is a directory, whose data is
-//! not used.
+//! Maps keys to znode paths. The value of key `a/b` is stored in the *value node* `/a/b=`. Its parent `/a` is a
+//! *directory*, whose data is unused.
 //!
 //! This module defines the storage format, so what it returns for a key must never change.
 
@@ -7,13 +7,13 @@ use std::fmt::Write as _;
 
 use kvdb_core::Key;
 
-/// How many generation nodes a first directory has.
+/// The number of generation nodes per top-level directory.
 const GENERATIONS: u64 = 64;
 
 /// ZooKeeper's own node below the root.
 const SYSTEM: &str = "zookeeper";
 
-/// The path of a key's value. It exists for every key, whatever its bytes are.
+/// Returns the path of a key's value node. Every byte string has one.
 pub(crate) fn value_node(key: &[u8]) -> String {
     let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     let mut path = directory(key);
@@ -63,7 +63,6 @@ pub(crate) fn is_value_node(name: &str) -> bool {
     name.ends_with('=')
 }
 
-/// The path of a child.
 pub(crate) fn child(directory: &str, name: &str) -> String {
     match directory {
         "/" => format!("/{name}"),
@@ -71,7 +70,6 @@ pub(crate) fn child(directory: &str, name: &str) -> String {
     }
 }
 
-/// The path of a node's parent.
 pub(crate) fn parent(path: &str) -> &str {
     match path.rsplit_once('/') {
         None | Some(("", _)) => "/",
@@ -95,8 +93,8 @@ pub(crate) fn holds_keys(directory: &str) -> bool {
     )
 }
 
-/// The generation node of a key. Every creation and every deletion of the key sets it, so while its version is the
-/// same, the key was not deleted and created again. Each first directory has 64 of them for all its keys.
+/// Returns a key's generation node. Creating or deleting the key always sets this node, so an unchanged version proves that
+/// the key was not recreated. All keys under a top-level directory share 64 generation nodes.
 pub(crate) fn generation(key: &[u8]) -> String {
     // FNV-1a.
     let hash = key
@@ -105,17 +103,17 @@ pub(crate) fn generation(key: &[u8]) -> String {
     format!("{}/gen/{}", reserved(key), hash % GENERATIONS)
 }
 
-/// The node that strict reads set.
+/// Returns the barrier node, which strict reads write to before they read.
 pub(crate) fn barrier(key: &[u8]) -> String {
     format!("{}/strict", reserved(key))
 }
 
-/// The barrier in the same first directory as a generation node.
+/// Returns the barrier in the same top-level directory as `generation`.
 pub(crate) fn barrier_beside(generation: &str) -> String {
     child(parent(parent(generation)), "strict")
 }
 
-/// The library's own directory for a key.
+/// Returns kvdb's internal directory for a key.
 fn reserved(key: &[u8]) -> String {
     let mut path = String::new();
     if let Some(slash) = key.iter().position(|byte| *byte == b'/') {

@@ -1,4 +1,5 @@
-//! Changes that events have reported, and whether a read shows the state of a range at one zxid.
+//! Tracks watch events that have not been processed yet, and uses them to decide whether a read is a snapshot at a given
+//! zxid.
 
 use std::collections::{HashMap, HashSet};
 
@@ -17,7 +18,7 @@ pub(crate) struct Pending {
     pub(crate) last: i64,
 }
 
-/// The events of a value node since it was read: the first and the last zxid.
+/// Summarizes a value node's events since it was last read.
 pub(crate) struct Events {
     first: i64,
     last: i64,
@@ -48,8 +49,8 @@ impl Pending {
         }
     }
 
-    /// Returns another zxid to continue with if a read does not show the state at this one. That is the zxid of the
-    /// newest write that the read shows, or else of the last event of the nodes that were read, which can be newer than
+    /// Returns `None` if `replies` is a snapshot at `zxid`. Otherwise returns the next zxid to try: that of the newest
+    /// write in `replies`, if it is above `zxid`, or else that of the last event on those nodes, which can be newer than
     /// the read.
     pub(crate) fn moved(&self, zxid: i64, replies: &HashMap<String, Node>) -> Option<Moved> {
         if replies.iter().all(|(value_node, node)| self.is_exact(value_node, node, zxid)) {
@@ -89,7 +90,7 @@ impl Pending {
     }
 }
 
-/// Another zxid to deliver.
+/// The new target zxid for a snapshot.
 pub(crate) struct Moved {
     pub(crate) to: i64,
     /// Whether the read is at least as new as `to`.
@@ -135,7 +136,7 @@ mod tests {
     #[test]
     fn a_key_that_is_written_all_the_time_moves_the_zxid_to_that_of_the_read() {
         use EventType::NodeDataChanged as Changed;
-        // It was written again after the read; another node was written before it and must be read.
+        // `a` was written again after the read. `b` was written before the read, so it must be read too.
         let (moved, missing, pending) =
             step(&[("a", 11, Changed), ("a", 12, Changed), ("b", 11, Changed), ("a", 14, Changed)], &[("a", node(12))]);
         assert_eq!((moved, missing), (Some(12), vec!["b".to_owned()]));
@@ -151,7 +152,7 @@ mod tests {
         assert_eq!(step(&[("a", 9, NodeDeleted)], &[("a", None)]).0, None);
         // Created after the read.
         assert_eq!(step(&[("a", 12, NodeCreated)], &[("a", None)]).0, None);
-        // It existed then, with an unknown value.
+        // The node existed at zxid 10, with an unknown value.
         let (moved, missing, _) = step(&[("a", 12, NodeDeleted)], &[("a", None), ("b", node(5))]);
         assert_eq!((moved, missing.len()), (Some(12), 0));
         // It was deleted and created again, so it must be read again.

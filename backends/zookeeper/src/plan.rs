@@ -1,11 +1,11 @@
 //! Plans the multi that writes a batch, from what was read of its keys.
 //!
-//! A batch is decided on a *view*, which is what was read of its keys, and the multi must fail if that view is outdated. ZooKeeper
-//! can check the version of a znode's data, but the version starts again at 0 when the znode is deleted and created again. Two
-//! devices detect that case:
+//! A batch is planned against a *view*, the result of reading its keys. The multi must fail if that view is stale.
+//! ZooKeeper can check a znode's data version, but the version restarts at 0 when the znode is deleted and recreated. Two
+//! mechanisms detect that case:
 //!
-//! - A *generation node* is a znode that every multi sets when it creates or deletes one of that node's keys. If the node's version
-//!   is unchanged, none of its keys has been deleted and created again since the read.
+//! - A *generation node* is a znode shared by a group of keys. Every multi that creates or deletes one of them also sets
+//!   the generation node. If its version is unchanged, none of the keys has been recreated since the read.
 //! - A *probe* creates a sequential znode beside the key, and deletes it under the name that the view predicts. That name ends with
 //!   the number of znodes that were ever created in the directory. The multi therefore fails if any program has created the key, or
 //!   a znode beside it, since the read.
@@ -24,24 +24,24 @@ use zookeeper::Stat;
 use crate::layout::Layout;
 use crate::path;
 
-/// The prefix of the names of znodes that a multi creates and deletes again.
+/// The name prefix for temporary znodes, which a multi creates and then deletes.
 const PROBE: &str = "_kvdb-";
 
 /// ZooKeeper's value for a check that accepts every version.
 const ANY_VERSION: i32 = -1;
 
-/// The keys of a batch as they were read. Their generations and the directories above them were read first.
+/// The result of reading a batch's keys. Their generation nodes and parent directories are read before the keys.
 #[derive(Debug, Default)]
 pub(crate) struct View {
-    /// The versions; `None` if the node does not exist.
+    /// Each generation node's version, or `None` if it does not exist.
     pub(crate) generations: BTreeMap<String, Option<i32>>,
     /// By value node; `None` if the key does not exist.
     pub(crate) keys: BTreeMap<String, Option<(Bytes, Stat)>>,
     /// The generation nodes that the user may not read, write or create.
     pub(crate) denied: BTreeSet<String>,
-    /// The directories above the keys that have no generation node, without those that the user may not read.
+    /// The ancestors of keys that have no generation node. Omits directories that the user may not read.
     pub(crate) directories: BTreeMap<String, Option<Stat>>,
-    /// Keys of the plain layout that sessions of other programs hold.
+    /// Plain-layout keys that are ephemeral nodes and belong to none of this handle's leases.
     pub(crate) theirs: BTreeSet<String>,
     /// The user may not create znodes beside the keys.
     pub(crate) no_probes: bool,
@@ -80,7 +80,7 @@ pub(crate) struct LeaseOwner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Generation,
-    /// Proves that nothing was created in a directory since it was read, or only shows the multi's transaction.
+    /// Proves that nothing was created in a directory since it was read, or just obtains the multi's zxid.
     Probe,
     /// Creates a directory above a key of the plain layout.
     Directory,
@@ -92,7 +92,7 @@ pub(crate) enum Role {
     Undo,
 }
 
-/// One step of a multi. No version means any.
+/// The operation that a step performs. A version of `None` matches any version.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Act {
     Check(i32),
@@ -100,7 +100,7 @@ pub(crate) enum Act {
         value: Bytes,
         ephemeral: bool,
     },
-    /// Creates a znode whose name ends with its number.
+    /// Creates a sequential znode.
     CreateNumbered,
     Set {
         value: Bytes,
@@ -116,10 +116,9 @@ pub(crate) struct Step {
     pub(crate) act: Act,
 }
 
-/// How to continue with a batch.
 #[derive(Debug)]
 pub(crate) enum Plan {
-    /// A guard does not hold. `surely`: it can never hold again, because a later write was read.
+    /// A guard does not hold. If `surely` is set, the view shows a later write, so the guard can never hold again.
     Conflict {
         surely: bool,
     },
@@ -134,8 +133,8 @@ fn guards_of<'a>(batch: &'a Batch, key: &'a Key) -> impl Iterator<Item = &'a Gua
     batch.guards.iter().filter(move |guard| guard.key() == key)
 }
 
-/// Whether a batch can be tried without reading its keys first. That is so if it only creates keys that must be absent,
-/// and no guard needs a revision. In the plain layout the directories above must always be read.
+/// Returns whether a batch can be sent without reading its keys first. It can if it only creates keys guarded as absent,
+/// and no guard needs a revision. The plain layout always has to read the parent directories.
 pub(crate) fn is_blind(layout: Layout, batch: &Batch) -> bool {
     let makes = |op: &Op| match op {
         Op::Put { key, .. } => guards_of(batch, key).any(|guard| matches!(guard, Guard::Absent(_))),
@@ -145,7 +144,6 @@ pub(crate) fn is_blind(layout: Layout, batch: &Batch) -> bool {
     layout == Layout::Native && !batch.ops.is_empty() && batch.ops.iter().all(makes) && batch.guards.iter().all(plain)
 }
 
-/// The keys in the guards and ops of a batch.
 pub(crate) fn keys(batch: &Batch) -> Result<Vec<&Key>> {
     let mut keys: Vec<&Key> = batch.guards.iter().map(Guard::key).collect();
     for op in &batch.ops {
@@ -163,7 +161,7 @@ struct Generation {
     relied_on: bool,
 }
 
-/// What a multi relies on beside the versions of its keys.
+/// The conditions that a multi relies on, apart from its keys' versions.
 struct Dependencies<'a> {
     layout: Layout,
     view: &'a View,
@@ -173,8 +171,8 @@ struct Dependencies<'a> {
 }
 
 impl Dependencies<'_> {
-    /// The key must not have been recreated since it was read. With `exactly` false, the plain layout does not check
-    /// this.
+    /// Makes the multi fail if the key was recreated since it was read. The plain layout skips this check unless `exactly`
+    /// is set.
     fn rely_on(&mut self, key: &Key, value_node: &str, exactly: bool) {
         if let Some(generation) = self.generation(key, value_node) {
             generation.relied_on = true;
@@ -198,8 +196,8 @@ impl Dependencies<'_> {
     }
 }
 
-/// The steps that fail if anything was created in a directory since it was read. With `shows`, their results also
-/// contain the transaction.
+/// Returns steps that fail if anything was created in `directory` since it was read. With `reports_zxid`, their results
+/// also include the multi's zxid.
 fn probe(view: &View, directory: &str, reports_zxid: bool) -> Vec<Step> {
     let step = |name: &str, act| Step { role: Role::Probe, path: path::child(directory, name), act };
     let name = format!("{PROBE}{:010}", view.made_in(directory));
@@ -211,7 +209,7 @@ fn probe(view: &View, directory: &str, reports_zxid: bool) -> Vec<Step> {
     steps
 }
 
-/// Steps whose only purpose is that their results contain the multi's transaction.
+/// Returns steps that serve only to report the multi's zxid.
 fn report_zxid(directory: &str) -> Vec<Step> {
     let path = path::child(directory, &format!("{PROBE}now"));
     let step = |act| Step { role: Role::Probe, path: path.clone(), act };
@@ -301,8 +299,8 @@ fn find_conflict(batch: &Batch, guard_nodes: &[String], view: &View) -> Option<P
     None
 }
 
-/// Returns what one op does to its value node, which is nothing if it deletes an absent key. These acts also enforce the guards on
-/// that key.
+/// Returns the acts that apply one op to its value node and enforce the guards on that key. Deleting an absent key needs
+/// none.
 fn write_key(
     batch: &Batch,
     op: &Op,
@@ -312,7 +310,7 @@ fn write_key(
     dependencies: &mut Dependencies<'_>,
 ) -> Vec<Act> {
     let view = dependencies.view;
-    // The key must have exactly the version that was read if the op returns that version or a guard names it.
+    // Require the exact version that was read if the op returns the previous entry or has an `Unchanged` guard.
     let required_version = |stat: &Stat, previous: bool| {
         let is_required = previous || guards_of(batch, key).any(|guard| matches!(guard, Guard::Unchanged(..)));
         is_required.then_some(stat.version)
@@ -428,7 +426,7 @@ fn probe_steps(dependencies: &Dependencies<'_>, generation_steps: &[Step], write
     Ok(steps)
 }
 
-/// Deletions first, children before their parents; then parents before their children.
+/// Orders deletions first, with children before parents. Other steps follow, with parents before children.
 fn in_tree_order(one: &Step, other: &Step) -> Ordering {
     match (&one.act, &other.act) {
         (Act::Delete(_), Act::Delete(_)) => other.path.cmp(&one.path),

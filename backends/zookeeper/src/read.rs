@@ -1,4 +1,4 @@
-//! Reads of one key or several.
+//! Reads individual keys, and implements the barrier for strict reads.
 
 use bytes::Bytes;
 use kvdb_core::{Consistency, Entry, Fetched, Key, LeaseId, Read, Result, Revision};
@@ -12,7 +12,7 @@ use crate::multi_read::{Found, NodeRead, last_change, read_at_once};
 use crate::path;
 
 impl Shared {
-    /// Returns a zxid up to which a read that begins now shows every write.
+    /// Returns a zxid such that a read starting now sees every write up to it.
     pub(crate) async fn begin_read(&self, client: &Client, consistency: Consistency, key: &[u8]) -> Result<i64> {
         let seen = self.sessions.seen();
         match consistency {
@@ -57,7 +57,7 @@ impl Shared {
         let shown = self.sessions.seen();
         let Some(found) = self.sessions.fresh(&client, read_at_once(&client, &reads)).await? else { return Ok(None) };
         let nodes = found.into_iter().map(Found::data).collect::<Vec<_>>();
-        // All are read in one step, so the newest zxid among them is the revision of all.
+        // The read is atomic, so the newest zxid is a valid revision for all the keys.
         let newest = nodes.iter().flatten().map(|(_, stat)| stat.mzxid).fold(shown, i64::max);
         self.sessions.note(newest);
         let revision = Revision::new(newest.cast_unsigned());
@@ -68,10 +68,9 @@ impl Shared {
         Ok(Some(fetched.collect()))
     }
 
-    /// Returns the entry of a value node.
     pub(crate) fn entry(&self, key: Key, value_node: &str, value: Bytes, stat: &Stat) -> Entry {
         let owner = stat.ephemeral_owner;
-        // A lease of another handle is known only by its session.
+        // For another handle's lease, only the session id is known.
         let lease = (owner != 0).then(|| LeaseId::Number(self.leases.name(value_node, &value, stat).unwrap_or(owner)));
         Entry {
             key,
@@ -84,9 +83,9 @@ impl Shared {
         }
     }
 
-    /// Writes the barrier node. A read that follows is not older than this write, even if the leader was replaced.
-    /// Returns the zxid of the write, or `None` if the node is missing or the user may not write it. That is enough,
-    /// because the servers agree on a refusal as they do on a write. So a read creates nothing.
+    /// Writes to the barrier node, so that a subsequent read is at least as new as this write, even after a leader change.
+    /// Returns the write's zxid, or `None` if the node is missing or the user may not write it. A rejected write also goes
+    /// through the quorum and works as a barrier, so reads never need to create the node.
     ///
     /// The request is sent at the first poll.
     pub(crate) async fn pass_barrier(&self, client: &Client, key: &[u8]) -> Result<Option<i64>> {

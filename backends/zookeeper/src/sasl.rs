@@ -1,4 +1,4 @@
-//! A user who logs in by SASL with the mechanism DIGEST-MD5. Kerberos would need a library of the system.
+//! SASL authentication with DIGEST-MD5. Kerberos is unsupported because it would need a system library.
 //!
 //! The identity is the name alone, so znodes stay with their user when the password changes.
 
@@ -17,7 +17,7 @@ pub(crate) struct Sasl {
 
 impl Sasl {
     /// # Errors
-    /// `InvalidConfig` for a name that the client would have to escape, which it does not do.
+    /// Returns `InvalidConfig` if the name needs escaping, which `zookeeper-client` does not do.
     pub(crate) fn new(name: &str, password: &Secret, file: Option<PathBuf>) -> Result<Self> {
         if name.contains(['"', '\\']) {
             return Err(invalid("with `auth_scheme=sasl`, `username` must not have a quote or a backslash"));
@@ -29,7 +29,7 @@ impl Sasl {
         vec![Acl::new(Permission::ALL, AuthId::new(SCHEME, &self.name))]
     }
 
-    /// Opens a session. Tries once more if the password is refused and its file has another one.
+    /// Opens a session. If the password is rejected and the password file has changed, retries once.
     pub(crate) async fn connect(&self, connector: Connector, cluster: &str) -> Result<Client, Cause> {
         let password = self.password.current();
         match self.connect_with(connector.clone(), cluster, &password).await {
@@ -43,8 +43,8 @@ impl Sasl {
     async fn connect_with(&self, connector: Connector, cluster: &str, password: &Secret) -> Result<Client, Cause> {
         let options = SaslOptions::digest_md5(self.name.clone(), password.reveal().to_owned());
         let client = connector.with_sasl(options).connect(cluster).await?;
-        // A server without SASL, or with `allowSaslFailedClients`, goes on without a user. Such a session would create
-        // znodes that it cannot read.
+        // A server without SASL, or with `allowSaslFailedClients`, leaves the session unauthenticated. Such a session would
+        // create znodes that it cannot read.
         match client.list_auth_users().await {
             Ok(users) if users.iter().any(|user| user.scheme() == SCHEME) => Ok(client),
             Ok(_) => Err(Cause::AuthFailed),

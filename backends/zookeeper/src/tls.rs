@@ -19,7 +19,7 @@ const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The certificates of all sessions of a handle.
 pub(crate) struct TlsOptions {
     certs: TlsDynamicCerts,
-    /// Each of them updates `certs` when it reads its files.
+    /// Each entry updates `certs` when it reloads its files.
     files: Arc<[Renewed<()>]>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn load(config: &ZooKeeperConfig) -> Result<(Arc<ClientConfig>, TlsOp
         // Another thread may install one first.
         let _ = CryptoProvider::clone(&*provider()?).install_default();
     }
-    // Our own connections find out why the client refuses a certificate, so they must refuse the same ones.
+    // Our direct connections diagnose why the client rejects a certificate, so they must reject the same certificates.
     let own = config.tls_options().strict_client_config()?;
     let certs = TlsCerts::builder().with_ca(read_ca(config.ca_file.as_deref())?).build().map_err(refused)?;
     let certs = TlsDynamicCerts::new(certs);
@@ -57,7 +57,7 @@ pub(crate) fn load(config: &ZooKeeperConfig) -> Result<(Arc<ClientConfig>, TlsOp
     Ok((Arc::new(own), TlsOptions { certs, files }))
 }
 
-/// The client reconnects by itself and has no hook for that, so it must get renewed files beforehand.
+/// Polls for renewed certificates. The client reconnects automatically and has no hook for reloading them at that point.
 async fn poll(files: Weak<[Renewed<()>]>) {
     while let Some(files) = files.upgrade().filter(|files| !files.is_empty()) {
         refresh(&files);
@@ -89,13 +89,12 @@ fn refused(_: zookeeper::Error) -> Error {
     invalid("ZooKeeper's client does not accept the files in `ca_file`, `cert_file` and `cert_key_file`")
 }
 
-/// Makes the client use TLS.
 pub(crate) fn add(connector: Connector, options: &TlsOptions) -> Connector {
     refresh(&options.files);
     connector.with_tls(zookeeper::TlsOptions::new().with_certs(options.certs.clone()))
 }
 
-/// Returns the authorities that the system trusts, or those of the variables SSL_CERT_FILE and SSL_CERT_DIR.
+/// Returns the system's trusted CAs, or those named by `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 fn system_authorities() -> String {
     let found = rustls_native_certs::load_native_certs().certs;
     let pem = |certificate| {

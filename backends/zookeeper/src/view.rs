@@ -1,4 +1,4 @@
-//! Reads what the plan of a commit needs.
+//! Reads the view from which a commit is planned (see `plan.rs`).
 
 use std::collections::BTreeSet;
 
@@ -19,15 +19,15 @@ use crate::plan::{self, View};
 pub(crate) enum Fresh {
     /// The view only prepares a write. The write fails if the view was too old.
     MayLag,
-    /// The view is read after a write of this session, which the servers processed even if they refused it.
+    /// The view is read after one of this session's writes. Even a rejected write has brought the server up to date.
     Behind,
-    /// The view decides the outcome, so it is read after a write, as a strict read is. A leader that was replaced
-    /// cannot complete that write.
+    /// The view decides the outcome, so it is read after a barrier write, like a strict read. A deposed leader cannot
+    /// complete that write.
     Strict,
 }
 
 impl Shared {
-    /// Reads the generations of a batch and then its keys; also returns a zxid up to which they contain every write.
+    /// Reads a batch's generation nodes and then its keys. Also returns a zxid up to which the view includes every write.
     pub(crate) async fn view(
         &self,
         client: &Client,

@@ -1,5 +1,5 @@
-//! Watches: a persistent recursive watch reports which keys changed. The watch reads the keys that changed since the
-//! last batch, and delivers them as the next batch (contract 7.6).
+//! Watches. A persistent recursive ZooKeeper watch reports which keys changed, but not their values. A background task, the
+//! *follower*, reads the keys that changed since the last batch and delivers them as the next batch (contract 7.6).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -25,7 +25,7 @@ use crate::multi_read::{Found, NodeRead, read_nodes};
 use crate::pending::{Node, Pending};
 use crate::{admin, path};
 
-/// How many batches are kept for a slow reader. While there is no room, only the names of changed keys are kept.
+/// How many batches are buffered for a slow reader. While the buffer is full, only the names of changed keys are kept.
 const ROOM: usize = 4;
 
 /// Registers a watch and reads the present state. The servers report all changes after that.
@@ -63,7 +63,7 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
     Ok(Feed { revision: position, changes: Box::pin(changes) })
 }
 
-/// Refuses a revision that the store has not reached. Only a write shows the store's revision.
+/// Rejects a revision that the store has not reached yet. Finding the store's current revision requires a write.
 async fn check_past(shared: &Shared, spec: &WatchSpec, after: Revision) -> Result<()> {
     let client = shared.sessions.client().await?;
     let below = shared.layout().prefix(&list::root(shared.layout(), &spec.range)?).unwrap_or_default();
@@ -77,10 +77,10 @@ async fn check_past(shared: &Shared, spec: &WatchSpec, after: Revision) -> Resul
     }
 }
 
-/// How many changed keys are remembered while nothing is read. If there are more, the whole range is read.
+/// How many changed keys are tracked between reads. Beyond this limit, the whole range is reread.
 const PENDING: usize = 10_000;
 
-/// How often a range is read again while changes arrive, where events have no zxid.
+/// How many times to read a range that keeps changing, on servers whose events have no zxid.
 const STILL_ROUNDS: usize = 64;
 
 /// A registered watch. It is dropped as soon as its connection breaks, because the client then forgets persistent
@@ -98,7 +98,7 @@ struct Follower {
     values: bool,
     registration: Option<Registration>,
     pending: Pending,
-    /// The entries that were delivered, with values if the watch returns previous entries, and their fingerprints.
+    /// The delivered entries and their fingerprints. Values are kept only if the watch returns previous entries.
     known: BTreeMap<Key, (Entry, u64)>,
     /// How many restores the handle had noticed when the range was last read.
     restores: usize,
@@ -115,13 +115,13 @@ struct Snapshot {
     last: i64,
 }
 
-/// Returns a range at one zxid, and that zxid. This works however much is written meanwhile.
+/// Returns a snapshot of a range and its zxid, even under continuous writes.
 pub(crate) async fn whole(shared: &Arc<Shared>, range: &KeyRange) -> Result<(HashMap<String, Node>, i64)> {
     let (snapshot, _) = Follower::new(shared, range, false)?.read_whole().await?;
     Ok((snapshot.nodes, snapshot.last))
 }
 
-/// Tells two writes of a key apart. The zxid alone does not, because a restored server gives it again.
+/// Distinguishes two writes to a key. The zxid is not enough, because a restored server reuses zxids.
 fn fingerprint(entry: &Entry) -> u64 {
     let mut hasher = DefaultHasher::new();
     (entry.modified, &entry.value).hash(&mut hasher);
@@ -181,7 +181,7 @@ impl Follower {
         Ok(changed)
     }
 
-    /// Returns a node if the watch shows it. A watch of one key shows the same as a read of that key.
+    /// Filters out a node that the watch should hide. A single-key watch shows whatever a read of that key would return.
     fn shown(&self, node: Node) -> Node {
         let all = self.range.as_single().is_some();
         node.filter(|(_, value, stat)| all || self.shared.layout().lists(value, stat))
@@ -215,7 +215,6 @@ impl Follower {
                     self.backoff.pause_until_closed(&mut self.closed).await;
                 }
                 Err(error) => {
-                    // If the reader is gone, nobody needs the error.
                     let _ = sender.send(Err(error)).await;
                     return;
                 }
@@ -223,7 +222,7 @@ impl Follower {
         }
     }
 
-    /// Waits for a change and for room, then delivers the next batch.
+    /// Waits for a change and for buffer space, then delivers the next batch.
     async fn next(&mut self, sender: &mpsc::Sender<Result<Changes>>) -> Result<()> {
         while self.pending.value_nodes.is_empty() && self.registration.is_some() {
             self.receive().await;
@@ -264,7 +263,6 @@ impl Follower {
         Ok(())
     }
 
-    /// Waits for one event.
     async fn receive(&mut self) {
         if let Some(registration) = &mut self.registration {
             let event = registration.watcher.changed().await;
@@ -272,7 +270,7 @@ impl Follower {
         }
     }
 
-    /// Takes the events that have arrived. All of them are kept, because the read that they belong to needs every one.
+    /// Records all events that have arrived. No limit applies, because validating the current read requires every event.
     fn drain(&mut self) -> Result<()> {
         while let Some(registration) = &mut self.registration {
             match registration.watcher.changed().now_or_never() {
@@ -283,7 +281,7 @@ impl Follower {
         Err(broken())
     }
 
-    /// Notes an event, unless more than `most` keys are noted already.
+    /// Records an event, unless more than `most` keys are already pending.
     fn note(&mut self, event: WatchedEvent, most: usize) {
         if event.event_type == EventType::Session {
             self.registration = None;
@@ -296,7 +294,7 @@ impl Follower {
             return;
         }
         let parent = path::parent(&event.path);
-        // Whether a directory shows a node without data depends on the node's children.
+        // In the plain layout, a parent without data is listed or hidden depending on its children.
         if self.shared.layout().is_plain(parent)
             && self.range.as_single().is_none()
             && matches!(event.event_type, EventType::NodeCreated | EventType::NodeDeleted)
@@ -307,7 +305,7 @@ impl Follower {
     }
 
     fn note_change(&mut self, path: String, transaction: i64, event: EventType, most: usize) {
-        // One more than `most` is kept as the sign that there are too many.
+        // Keep one key more than `most` to signal overflow.
         if self.pending.value_nodes.len() <= most
             && self.shared.layout().key(&path).is_some_and(|key| self.range.contains(key.as_bytes()))
         {
@@ -401,19 +399,18 @@ impl Follower {
         Ok(snapshot)
     }
 
-    /// Completes a snapshot by reading the missing nodes, until every change up to its zxid is read.
+    /// Completes a snapshot by reading the missing nodes until it includes every change up to its zxid.
     ///
-    /// Events and replies arrive in the order of zxids. So when the reply to a read arrives, the events of everything
-    /// that it shows have arrived. A node whose `mzxid` is not above the snapshot's zxid still has the state of that
-    /// time. If a node was written later, the snapshot moves to the last write that the read shows. So the snapshot is
-    /// completed even if keys are created or written all the time.
+    /// Events and replies arrive in zxid order, so the events for everything that a read shows arrive before its reply. If
+    /// a node's `mzxid` is not above the snapshot's zxid, the node is unchanged since then. If a node was written later,
+    /// the snapshot advances to the last write that the read shows. The snapshot therefore completes even if keys are
+    /// created or written continuously.
     async fn settle(&mut self, mut snapshot: Snapshot, mut missing: HashSet<String>) -> Result<Snapshot> {
         loop {
             let (replies, at_once) = self.read_nodes(missing).await?;
             self.drain()?;
             if self.shared.sessions.events_are_undated() {
-                // The first event without a zxid has arrived, so the range must be read in the other way
-                // (`read_still`).
+                // An event without a zxid has just arrived, so the range must be read with `read_still` instead.
                 return Err(broken());
             }
             let moved = self.pending.moved(snapshot.last, &replies);
@@ -429,8 +426,8 @@ impl Follower {
         }
     }
 
-    /// Reads some value nodes. Also returns whether that was one atomic step. If there are none, it sends another
-    /// request, because all earlier events arrive before its reply.
+    /// Reads value nodes, and also returns whether the read was atomic. If the set is empty, this still makes a round trip
+    /// so that all earlier events have arrived.
     async fn read_nodes(&mut self, value_nodes: HashSet<String>) -> Result<(HashMap<String, Node>, bool)> {
         let Some(registration) = &self.registration else { return Err(broken()) };
         let client = Arc::clone(&registration.client);
@@ -467,7 +464,7 @@ impl Follower {
         self.batch(changed, snapshot.last)
     }
 
-    /// Does the same with a snapshot of the whole range. Returns the whole range if the store was restored to an older
+    /// Like `changes_to`, but for a snapshot of the whole range. Returns a `Resync` if the store was restored to an older
     /// state.
     fn changes_to_whole(&mut self, snapshot: Snapshot) -> Option<Changes> {
         let present = self
@@ -496,7 +493,7 @@ impl Follower {
         now.into_iter().filter(|(key, entry)| differs(key, entry)).collect()
     }
 
-    /// Returns one batch: writes by revision, then deletions by name with the revision of the batch.
+    /// Builds a batch: writes ordered by revision, then deletions ordered by key. Deletions get the batch's revision.
     fn batch(&mut self, mut changed: Vec<(Key, Option<Entry>)>, last: i64) -> Option<Changes> {
         if changed.is_empty() {
             return None;

@@ -8,7 +8,6 @@ use zookeeper::Connector;
 
 use crate::config::ZooKeeperConfig;
 
-/// No value of this type exists.
 #[derive(Clone, Debug)]
 pub(crate) enum TlsOptions {}
 
