@@ -23,7 +23,6 @@ use crate::writer::{self, Thread};
 pub(crate) const CAPABILITIES: Capabilities =
     kvdb_mvcc::CAPABILITIES.union(Capabilities::BACKUP).union(Capabilities::DURABLE);
 
-/// The file of a store that is opened without a path.
 const DEFAULT_PATH: &str = "./kvdb.redb";
 
 /// The entry of this store in the registry.
@@ -52,7 +51,7 @@ async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Bac
     match sharing {
         #[cfg(unix)]
         Sharing::On | Sharing::IfPossible => {
-            // The engine has checked the option, and has the same default.
+            // The engine has already validated this option, and uses the same default.
             let timeout = options.get("timeout").and_then(|text| kvdb_core::options::duration::parse(text).ok());
             let timeout = timeout.unwrap_or(Duration::from_secs(10));
             Ok(Arc::new(crate::shared::SharedBackend::open(path.as_ref(), config, sharing, timeout).await?))
@@ -61,11 +60,11 @@ async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Bac
     }
 }
 
-/// The only handle of a store in a file. For several handles, open the store by name or URI with the option `shared=true`.
+/// An exclusive handle to a file store. To share the file between handles, open it by name or URI with `shared=true`.
 ///
-/// One thread writes. It puts all waiting requests into one transaction (group commit). A write is on disk before it is
-/// acknowledged and before readers and watches see it, and takes exactly the next revision. Keys are in memory, values
-/// are read from the file. After an error of the disk no call succeeds until the store is opened again.
+/// A single writer thread combines all queued requests into one transaction (group commit). Each write takes exactly the
+/// next revision, and is on disk before it is acknowledged or visible to readers and watches. Keys are kept in memory, and
+/// values are read from the file. After a disk error, every call fails until the store is reopened.
 ///
 /// When the handle is dropped, the thread finishes the waiting requests and closes the file; [`Backend::close`] waits
 /// for that.
@@ -79,8 +78,8 @@ pub struct RedbBackend {
 }
 
 impl RedbBackend {
-    /// Opens the store in the file at `path`. A missing file is created, readable by this user alone, unless
-    /// [`RedbConfig::create`] is off. Its directory must exist.
+    /// Opens the store at `path`. Unless [`RedbConfig::create`] is off, a missing file is created and made readable only by
+    /// the current user. Its directory must exist.
     ///
     /// # Errors
     /// All of them name the file:
@@ -93,10 +92,10 @@ impl RedbBackend {
         Self::open_with_clock(path, config, Arc::new(SystemClock::default())).await
     }
 
-    /// Opens the store as [`RedbBackend::open`] does, with another clock.
+    /// Like [`RedbBackend::open`], but with a custom clock.
     ///
     /// # Errors
-    /// The errors of [`RedbBackend::open`].
+    /// Same as [`RedbBackend::open`].
     pub async fn open_with_clock(path: impl AsRef<Path>, config: RedbConfig, clock: Arc<dyn Clock>) -> Result<Self> {
         let path: PathBuf = path.as_ref().to_owned();
         let (cache, create, at) = (config.cache_bytes, config.create, path.clone());
@@ -109,10 +108,10 @@ impl RedbBackend {
         Self::start(move || file::open(&at, cache, create), Some(path), config, clock).await
     }
 
-    /// Opens the store in a storage that is not a file, such as one that fails on purpose in a test.
+    /// Opens the store on custom storage instead of a file, for example to inject faults in a test.
     ///
     /// # Errors
-    /// The errors of [`RedbBackend::open`].
+    /// Same as [`RedbBackend::open`].
     pub async fn open_with(storage: impl Storage, config: RedbConfig, clock: Arc<dyn Clock>) -> Result<Self> {
         let cache = config.cache_bytes;
         Self::start(move || file::open_with(storage, cache), None, config, clock).await
@@ -128,7 +127,7 @@ impl RedbBackend {
         Ok(Self { store, gate: Arc::default(), thread, is_copy: false })
     }
 
-    /// Refuses writes to a closed handle and to a copy.
+    /// Fails if the handle is closed or is a read-only copy.
     fn check_write(&self) -> Result<()> {
         self.gate.check()?;
         if self.is_copy {
@@ -149,10 +148,10 @@ impl RedbBackend {
     }
 }
 
-/// For the owner of a shared file.
+/// Methods used by the owner of a shared file.
 #[cfg(unix)]
 impl RedbBackend {
-    /// See [`file::open_once`]. A disk without locks is refused, because every handle would become an owner.
+    /// See [`file::open_once`]. Fails if the file system has no locks, because every handle would become the owner.
     pub(crate) async fn open_if_free(
         path: &Path,
         config: RedbConfig,

@@ -1,4 +1,4 @@
-//! Copies of a store that is in use. A plain `cp` would copy pages of different commits.
+//! Backs up and copies a store that is in use. A plain `cp` could mix pages from different commits.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +18,6 @@ use crate::format::{
 use crate::store::FileStore;
 use crate::{config, file, group};
 
-/// Memory for pages of the copy.
 const CACHE_BYTES: usize = 16 << 20;
 
 /// Writes the store as it is now to a new file, history and leases included.
@@ -32,7 +31,7 @@ fn write_into(store: &FileStore, file: File) -> Result<(), Failure> {
     fill(store, &file::database(file, CACHE_BYTES).map_err(Failure::of)?)
 }
 
-/// Writes the store as [`write`] does, to a file without a name. Returns it for reading from its start.
+/// Like [`write`], but writes to an anonymous file and returns it rewound.
 #[cfg(unix)]
 pub(crate) fn to_scratch(store: &FileStore) -> Result<File> {
     let mut file = scratch(0).map_err(in_scratch)?;
@@ -61,7 +60,7 @@ fn in_scratch(source: io::Error) -> Error {
     Failure::of(redb::Error::Io(source)).at(SCRATCH).error()
 }
 
-/// Returns a file without a name for this many bytes. It is in memory if the temporary directory has no room.
+/// Returns an anonymous file with room for `bytes`. Falls back to memory if the temporary directory is too full.
 #[cfg(target_os = "linux")]
 fn scratch(bytes: u64) -> io::Result<File> {
     let has_room = |file: &File| {
@@ -117,8 +116,8 @@ fn fill(store: &FileStore, database: &Database) -> Result<(), Failure> {
     transaction.commit().map_err(Failure::of)
 }
 
-/// Opens a private copy of a file that another process may have open. A copy that was made during a write can be damaged.
-/// Then the file is copied again. Blocks the thread.
+/// Opens a private copy of a file that another process may have open. A copy made during a write can be corrupt, in which
+/// case the file is copied again. Blocks the thread.
 ///
 /// # Errors
 /// `Contention` when writes are faster than the copy; `Corrupt` when the file itself is damaged or not a store.
@@ -157,7 +156,7 @@ pub(crate) fn open_copy(from: &Path, cache_bytes: usize) -> Result<Opened> {
     Err(Error::new(ErrorKind::Contention, message))
 }
 
-/// Returns what is wrong with a copy, if it is damaged.
+/// Checks a copy's integrity, and returns the failure if it is corrupt.
 fn damage(copy: File) -> Result<Option<Failure>> {
     let opened = file::database(copy, CACHE_BYTES).and_then(|mut database| database.check_integrity());
     match opened.map_err(Failure::of) {
@@ -167,7 +166,7 @@ fn damage(copy: File) -> Result<Option<Failure>> {
     }
 }
 
-/// The new file. It gets its name when it is complete.
+/// A backup in progress: a temporary file that is renamed to `path` once it is complete.
 struct Target<'a> {
     file: NamedTempFile,
     path: &'a Path,
@@ -188,7 +187,6 @@ impl<'a> Target<'a> {
         self.file.reopen().map_err(|source| failed_at(self.path, source))
     }
 
-    /// Syncs the file and gives it its name.
     fn finish(self) -> Result<()> {
         self.file.as_file().sync_all().map_err(|source| failed_at(self.path, source))?;
         let path = self.path;

@@ -11,13 +11,13 @@ use serde::Deserialize;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
-    /// Once it is on disk. Checksums over all pages show after a crash which writes are complete, so one sync for each
-    /// write is enough. The option's older value `fast` means the same.
+    /// Acknowledge a write once it is on disk. One sync per write is enough, because page checksums reveal incomplete
+    /// writes after a crash. `fast` is an older alias for this value.
     #[default]
     #[serde(alias = "fast")]
     Full,
-    /// Once it is in memory. If the process or the machine dies, about the last second of writes is lost, and at most
-    /// 1,024 transactions.
+    /// Acknowledge a write once it is in memory. A process or machine crash loses about the last second of writes, and at
+    /// most 1,024 transactions.
     None,
 }
 
@@ -25,28 +25,28 @@ pub enum Durability {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RedbConfig {
-    /// Whether a missing file is created. Otherwise opening it is `StoreNotFound`. Default `true`.
+    /// Whether to create a missing file. If `false`, opening a missing file fails with `StoreNotFound`. Default `true`.
     pub create: bool,
     /// Opens a private, read-only copy of the file as it is now: a way to look into a store that another process has
     /// open. Default `false`.
     pub copy: bool,
     /// When a write is acknowledged: `full` or `none`. Default `full`.
     pub durability: Durability,
-    /// How many revisions of history are kept for watches and past reads, as far as `history_bytes` allows; 0 means no
+    /// How many revisions of history to keep for watches and historical reads, subject to `history_bytes`. 0 means no
     /// limit. Default 10,000.
     pub history_revisions: u64,
-    /// How many bytes of replaced values the history may have, whatever the other limits allow; 0 means no limit. A
-    /// watch that falls further behind gets `Compacted`. Default 64 MiB.
+    /// The maximum total size of replaced values in the history, regardless of the other limits. 0 means no limit. A watch
+    /// that falls further behind gets `Compacted`. Default 64 MiB.
     pub history_bytes: u64,
     /// How long history is kept; older history may be dropped even within `history_revisions`. Off by default.
     #[serde(with = "duration::optional")]
     pub history_age: Option<Duration>,
     /// The largest value in bytes. Default 16 MiB.
     pub max_value_bytes: usize,
-    /// How long an unfinished list keeps the history that it reads. Default 60 s.
+    /// How long an unfinished list protects its revision from compaction. Default 60 s.
     #[serde(with = "duration")]
     pub list_life: Duration,
-    /// Memory for pages of the file, in bytes. Default 128 MiB.
+    /// The size of the page cache in bytes. Default 128 MiB.
     pub cache_bytes: usize,
     /// How many small values (up to 512 bytes) stay in memory after they were read. Default 131,072; 0 turns the cache
     /// off.
@@ -85,12 +85,12 @@ impl RedbConfig {
     }
 }
 
-/// The option `shared`. It is no field of [`RedbConfig`], because programs list all of those.
+/// The `shared` option. Adding it to [`RedbConfig`] would break programs that list all of that struct's fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sharing {
     Off,
     On,
-    /// As `On`; but where that would fail, the handle has the file alone.
+    /// Like `On`, but falls back to exclusive access if sharing is not possible.
     IfPossible,
 }
 

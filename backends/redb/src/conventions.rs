@@ -1,4 +1,4 @@
-//! How URIs of this store are read, and its help.
+//! Defines the file store's URI syntax and its help text.
 
 use kvdb_core::registry::{Conventions, UriPath};
 
@@ -8,7 +8,7 @@ use crate::backend::FACTORY;
 pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
     .with_path(UriPath::File)
     .with_examples(&[("redb:app.redb", "a file, which the processes of this machine share")])
-    // A command reads most pages and values once, so large caches would only take memory.
+    // The CLI reads most pages and values only once, so large caches would waste memory.
     .with_command_options(&[("shared", "auto"), ("cache_bytes", "16777216"), ("cached_rows", "16384")]);
 
 kvdb_core::inventory::submit! { CONVENTIONS }

@@ -1,7 +1,10 @@
-//! Refusing writes before the disk is full.
+//! Rejects writes before the disk is full.
 //!
-//! The first failed write would end the store. If it stops adding data in time, it can still delete and compact, and
-//! accepts writes again when there is free space.
+//! A single failed disk write would make the whole store fail. By rejecting new data early, the store can still delete and
+//! compact, and it accepts writes again once space is freed.
+//!
+//! The *reserve* is an anonymous file that holds disk space for deletions, so that other programs cannot take it. It is
+//! shrunk just before a commit that needs the space. Space *inside* the file means free pages that redb can reuse.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +16,7 @@ use redb::Database;
 use crate::error::Failure;
 use crate::place::Place;
 
-/// The bytes that stay free for a small deletion or one step of a compaction. Deleting one key writes about 50 KB.
+/// Space kept free for a small deletion or one compaction step. Deleting one key writes about 50 KB.
 const RESERVE: u64 = 4 << 20;
 
 /// Removing a row copies its page, and perhaps the next one.
@@ -22,28 +25,26 @@ const PER_REMOVED_ROW: u64 = 8 << 10;
 /// The free bytes that any commit may need for the pages that it copies.
 const PER_COMMIT: u64 = 128 << 10;
 
-/// The bytes of a row beside its key and its value.
+/// A row's overhead, excluding its key and value.
 pub(crate) const ROW_BYTES: usize = 45;
 
-/// The bytes that the deletion of these keys adds to the log. Pages are at least half full.
+/// Estimates how much deleting these keys grows the log, given that pages are at least half full.
 pub(crate) fn deletion_bytes(keys: usize, key_bytes: usize) -> u64 {
     2 * (ROW_BYTES as u64 * keys as u64 + key_bytes as u64)
 }
 
-/// A write needs at most this many times the size of its keys and values: the sizes of pages are powers of two, and the
-/// pages that it replaces are free only one commit later.
+/// A write needs at most this multiple of its key and value bytes. Page sizes are powers of two, and replaced pages are
+/// only freed one commit later.
 const OVERHEAD: u64 = 3;
 
-/// With this much free space, it is not measured again for [`PLENTY_FOR`].
+/// If at least this much space is free, skip measuring it for [`PLENTY_FOR`].
 const PLENTY: u64 = 1 << 30;
 const PLENTY_FOR: Duration = Duration::from_millis(10);
 
-/// The free space for one store.
 pub(crate) struct DiskSpace {
     place: Arc<Place>,
-    /// When there was plenty of space.
+    /// When at least [`PLENTY`] was last found free.
     plenty: Option<Instant>,
-    /// An unnamed file that keeps space for deletions, so that other programs cannot take it.
     reserve: Option<File>,
     /// The size of `reserve`.
     reserved: u64,
@@ -61,7 +62,7 @@ impl DiskSpace {
     /// Whether the disk has room to remove this many rows in one transaction, and for writes after that.
     pub(crate) fn can_remove_at_once(&self, rows: usize) -> bool {
         let copied = (rows as u64 * PER_REMOVED_ROW).min(self.place.allocated_bytes());
-        // `inside` is known while writes depend on the free space inside the file.
+        // `inside` is only set while writes are relying on free space inside the file.
         self.inside.is_none() && self.place.free_bytes().is_none_or(|free| free >= copied + 2 * RESERVE)
     }
 
@@ -78,8 +79,8 @@ impl DiskSpace {
         (free.clamp(RESERVE, PLENTY) / 2 / PER_REMOVED_ROW) as usize
     }
 
-    /// Makes room to move this many bytes of data within the file, whose free pages may have no blocks on the disk yet.
-    /// Returns false if that is not possible, or if the store would then refuse writes that fit into its free pages now.
+    /// Makes room to move `data` bytes within the file, whose free pages may not have disk blocks yet. Returns false if
+    /// there is no room, or if shrinking would make the store reject writes that currently fit in its free pages.
     pub(crate) fn make_room_to_shrink(&mut self, data: u64) -> bool {
         let Some(free) = self.place.free_bytes() else { return true };
         let needed = data.saturating_mul(OVERHEAD) + RESERVE / 2;
@@ -92,7 +93,7 @@ impl DiskSpace {
         true
     }
 
-    /// Measures the free space inside the file again before the next write, because rows were deleted.
+    /// Invalidates the cached free space inside the file. Call this after deleting rows.
     pub(crate) fn measure_again(&mut self) {
         self.inside = None;
     }
@@ -107,7 +108,8 @@ impl DiskSpace {
         Some(free)
     }
 
-    /// Whether a group that adds this many bytes can be written. Also reserves `deletion` bytes, to delete all keys.
+    /// Returns whether a group that adds `adds` bytes fits. Also tries to reserve `deletion` bytes, enough to delete all
+    /// keys.
     pub(crate) fn fits(&mut self, adds: u64, deletion: u64, database: &Database) -> Result<bool, Failure> {
         let needed = adds.saturating_mul(OVERHEAD);
         let Some(free) = self.free(needed) else { return Ok(true) };
@@ -122,8 +124,8 @@ impl DiskSpace {
         Ok(adds == 0 || self.take_inside(needed, database)?)
     }
 
-    /// Makes room for a commit whose deletions add this many bytes. Returns false if that is not possible. Small commits
-    /// are always tried, because they mostly reuse the pages of the one before.
+    /// Makes room for a commit whose deletions add `deletion` bytes, or returns false. Small commits are always attempted,
+    /// because they mostly reuse the previous commit's pages.
     pub(crate) fn make_room(&mut self, deletion: u64, database: &Database) -> Result<bool, Failure> {
         let needed = deletion + PER_COMMIT;
         let Some(free) = self.free(needed).filter(|free| *free < needed) else { return Ok(true) };
@@ -154,8 +156,8 @@ impl DiskSpace {
         }
     }
 
-    /// Reserves again what a commit did not use. Otherwise a program that keeps writing would get the whole reserve, a part with
-    /// each keep-alive.
+    /// Refills the reserve with the released space that the commit did not use. Otherwise every keep-alive would give up
+    /// part of the reserve, and another program that keeps writing would eventually take all of it.
     pub(crate) fn reclaim(&mut self) {
         let released = std::mem::take(&mut self.released);
         if released > 0 {
@@ -168,13 +170,13 @@ impl DiskSpace {
         self.free(bytes).is_some_and(|free| free < bytes.saturating_add(2 * RESERVE))
     }
 
-    /// If this fails, the store works with the reserve that it has.
+    /// Resizes the reserve. On failure, the store continues with the existing reserve.
     fn resize_reserve(&mut self, size: u64) {
         if size == self.reserved {
             return;
         }
-        // Without a name, so that its space is free again when this process ends, however it ends.
-        // The path may be a symbolic link to another disk.
+        // The file is anonymous, so its space is freed however the process exits. Resolve the path first, because it may be
+        // a symlink to another disk.
         let create = || tempfile::tempfile_in(self.place.path().canonicalize().ok()?.parent()?).ok();
         self.reserve = self.reserve.take().or_else(create);
         let Some(file) = &self.reserve else { return };
@@ -193,7 +195,7 @@ fn used_bytes(database: &Database) -> Result<u64, Failure> {
     Ok(stats.allocated_pages() * stats.page_size() as u64)
 }
 
-/// Gives a file this many bytes of the disk, without writing them.
+/// Allocates disk blocks for a file without writing them.
 #[cfg(target_os = "linux")]
 fn allocate(file: &File, size: u64) -> io::Result<()> {
     Ok(rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, size)?)

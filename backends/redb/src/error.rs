@@ -1,4 +1,4 @@
-//! The error table: what each error of redb means.
+//! Maps redb errors to kvdb errors.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,6 @@ impl Failure {
         Self { kind, message: message.into(), source: None }
     }
 
-    /// Translates an error of the storage library.
     pub(crate) fn of(error: impl Into<redb::Error>) -> Self {
         let error = error.into();
         let (kind, message) = meaning(&error);
@@ -35,13 +34,13 @@ impl Failure {
         Self::new(ErrorKind::Corrupt, what)
     }
 
-    /// Puts the name of the file in front of the message.
+    /// Prefixes the message with the file name.
     pub(crate) fn at(mut self, place: &str) -> Self {
         self.message = format!("{place}: {}", self.message);
         self
     }
 
-    /// The error of a call after the failure: certainly nothing was written.
+    /// Returns the error for a call made after the failure, which definitely wrote nothing.
     pub(crate) fn error(&self) -> Error {
         let error = Error::new(self.kind.clone(), self.message.clone()).with_retry(Retry::Never);
         match &self.source {
@@ -50,7 +49,7 @@ impl Failure {
         }
     }
 
-    /// The error of a write that was being carried out: it may be on disk.
+    /// Returns the error for an in-flight write, which may have reached the disk.
     pub(crate) fn ambiguous(&self) -> Error {
         self.error().with_retry(Retry::Ambiguous)
     }
@@ -96,7 +95,7 @@ fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
         E::DatabaseClosed => (ErrorKind::Closed, "open the store again"),
         E::ValueTooLarge(_) => (ErrorKind::TooLarge { limit: 3 << 30 }, "a row may have at most 3 GiB"),
         E::Unsupported => io_meaning(&io::ErrorKind::Unsupported.into()),
-        // The others are misuse of the library: a bug of this crate.
+        // Any other error means that this crate misused redb.
         _ => (ErrorKind::Internal, "the storage was used wrongly: report this, and open the file again"),
     }
 }

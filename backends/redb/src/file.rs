@@ -1,7 +1,7 @@
-//! Opening the file, and refusing files that are not a store.
+//! Opens the file, and rejects files that are not a kvdb store.
 //!
-//! Only the storage library locks the file. On macOS an `flock` of ours would conflict with the library's `F_OFD_SETLK`, even on
-//! one descriptor. On Linux the library takes both locks, and so excludes the releases that use `flock`.
+//! Only redb locks the file. On macOS, our own `flock` would conflict with redb's `F_OFD_SETLK`, even on the same
+//! descriptor. On Linux, redb takes both kinds of lock, so it also excludes kvdb releases that use `flock`.
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
@@ -19,7 +19,6 @@ use crate::format::{LEASES, LOG, META};
 use crate::journal::{Journaled, Lock, Storage};
 use crate::place::Place;
 
-/// An open database.
 pub(crate) struct Opened {
     pub(crate) database: Database,
     /// `None` for a storage that is not a file.
@@ -32,17 +31,17 @@ impl Opened {
         self.place.as_ref().map_or(Ok(()), |place| place.check())
     }
 
-    /// After a commit: fails if the file was moved, replaced or removed during it.
+    /// Fails if the file was moved, replaced or removed. Call this after each commit.
     pub(crate) fn seal(&self) -> Result<(), Failure> {
         self.place.as_ref().map_or(Ok(()), |place| place.check_path())
     }
 }
 
-/// How long an open waits for another handle of this process that may be closing the file: a dropped handle still
-/// finishes its waiting requests.
+/// How long `open` waits for another handle in this process to close the file. A dropped handle still finishes its queued
+/// requests.
 const CLOSING: Duration = Duration::from_secs(5);
 
-/// Opens the database in the file at `path`, for this process alone; with `create` also a new one.
+/// Opens the database at `path` exclusively. With `create`, creates it if it is missing.
 pub(crate) fn open(path: &Path, cache_bytes: usize, create: bool) -> Result<Opened, Failure> {
     let until = Instant::now() + CLOSING;
     loop {
@@ -76,7 +75,7 @@ pub(crate) fn open_once(
         _ => name(Failure::of(redb::Error::Io(source))),
     })?;
     let failed = |source| name(Failure::of(redb::Error::Io(source)));
-    // The file of another program is not even locked. A new database gets its magic bytes last, and has zeros until then.
+    // Avoid even locking another program's file. Zeros are allowed, because redb writes a new file's magic bytes last.
     if start_of(&file).map_err(failed)?.iter().zip(MAGIC).any(|(found, magic)| ![0, *magic].contains(found)) {
         return Err(name(foreign(&file)));
     }
@@ -93,7 +92,7 @@ pub(crate) fn open_once(
     Ok(Opened { database: opened.map_err(name)?, place: Some(place) })
 }
 
-/// Opens or creates a database in a file. Calls `prepare` when the storage library has locked the file, and has not read it yet.
+/// Opens or creates a database in a file. Calls `prepare` after redb has locked the file, but before redb reads it.
 fn locked(
     file: &File,
     place: Option<Arc<Place>>,
@@ -104,7 +103,7 @@ fn locked(
     let duplicate = || file.try_clone().map_err(redb::Error::Io).map_err(Failure::of);
     let storage = Journaled::new(FileBackend::new(duplicate()?).map_err(Failure::of)?, place);
     let file = duplicate()?;
-    // The library passes only an `io::Error` on.
+    // redb can only propagate an `io::Error`, so keep the original failure here.
     let refusal = Arc::new(OnceLock::new());
     let noted = Arc::clone(&refusal);
     let storage = storage.when_locked(lock, move || {
@@ -114,7 +113,7 @@ fn locked(
     opened.map_err(|error| refusal.get().cloned().unwrap_or_else(|| Failure::of(error)))
 }
 
-/// Calls `act` with the file's lock, unless another handle has it. The file is neither read nor written.
+/// Calls `act` while holding the file's lock. Does nothing if another handle holds it. Never reads or writes the file.
 #[cfg(unix)]
 pub(crate) fn if_free(file: &File, act: impl FnOnce() + Send + 'static) {
     drop(locked(file, None, 0, Lock::Required, |_| {
@@ -123,7 +122,6 @@ pub(crate) fn if_free(file: &File, act: impl FnOnce() + Send + 'static) {
     }));
 }
 
-/// Opens or creates a database in a storage.
 pub(crate) fn open_with(storage: impl Storage, cache_bytes: usize) -> Result<Opened, Failure> {
     let storage = Journaled::new(storage, None);
     let database = builder(cache_bytes).create_with_backend(storage).map_err(Failure::of)?;
@@ -135,7 +133,7 @@ pub(crate) fn database(file: File, cache_bytes: usize) -> Result<Database, Datab
     builder(cache_bytes).create_with_backend(Journaled::new(FileBackend::new(file)?, None))
 }
 
-/// Makes the name of a new file survive a power cut. Errors are ignored, because some systems cannot open directories.
+/// Syncs a new file's directory entry. Errors are ignored, because some systems cannot open directories.
 pub(crate) fn sync_name(path: &Path) {
     if let Some(directory) = real(path).parent() {
         let _ = File::open(directory).and_then(|directory| directory.sync_all());
@@ -164,11 +162,11 @@ fn open_file(path: &Path, create: bool) -> io::Result<File> {
     options.open(path)
 }
 
-/// How a file of the storage library begins.
+/// The first bytes of a redb file.
 const MAGIC: &[u8] = b"redb";
 
-/// Refuses a locked file that is not a database, before the storage library reads it, so that nothing is written to a file of
-/// another program. Without `create`, also refuses a file in which nothing was ever stored.
+/// Rejects a locked file that is not a database. This runs before redb reads the file, so another program's file is never
+/// modified. Without `create`, also rejects a file that never held any data.
 fn refuse_foreign(file: &File, create: bool) -> Result<(), Failure> {
     let start = start_of(file).map_err(redb::Error::Io).map_err(Failure::of)?;
     let is_ours = start == MAGIC || (create && start.is_empty());
@@ -190,7 +188,7 @@ fn is_bolt(mut file: &File) -> bool {
     file.rewind().and_then(|()| file.read_exact(&mut start)).is_ok() && start.ends_with(&0xED0C_DAED_u32.to_le_bytes())
 }
 
-/// Returns the bytes of a file in the place of [`MAGIC`].
+/// Reads the bytes where [`MAGIC`] should be.
 fn start_of(mut file: &File) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
     file.rewind()?;
@@ -198,8 +196,8 @@ fn start_of(mut file: &File) -> io::Result<Vec<u8>> {
     Ok(start)
 }
 
-/// Empties a file whose creation was interrupted by a kill or a power cut, before it had its magic bytes. Returns
-/// whether it was one. Call it with the file locked, so that no other process is creating it now.
+/// Truncates the file and returns true if a kill or power cut interrupted its creation before the magic bytes were written.
+/// The caller must hold the lock, so that no other process can still be creating the file.
 ///
 /// # Errors
 /// `StoreNotFound` for such a file without `create`.
@@ -219,7 +217,7 @@ fn empty_if_unfinished(file: &File, create: bool) -> Result<bool, Failure> {
 fn is_unfinished(mut file: &File) -> io::Result<bool> {
     /// More than the size of a new database: 1 MiB and a header.
     const NEW: u64 = 4 << 20;
-    /// The header is the first page. It has the size of a page after the magic bytes.
+    /// The header fills the first page, and records the page size after the magic bytes.
     const PAGE: u32 = 4096;
     const PAGE_SIZE: std::ops::Range<usize> = 12..16;
     let length = file.metadata()?.len();
@@ -260,10 +258,10 @@ pub(crate) fn is_empty(database: &Database) -> Result<bool, Failure> {
     }
 }
 
-/// How many handles of this process have each file open or are opening it.
+/// For each file, the number of handles in this process that have it open or are opening it.
 static HERE: LazyLock<(Mutex<HashMap<PathBuf, usize>>, Condvar)> = LazyLock::new(Default::default);
 
-/// Counts a handle of this process that has a file open or is opening it, until it is dropped.
+/// A guard that counts one handle in [`HERE`] until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Here(PathBuf);
 
@@ -281,7 +279,6 @@ impl Here {
 
     /// Waits a moment, or until another handle has closed its file.
     fn wait(path: &Path) {
-        /// The longest pause between two tries.
         const PAUSE: Duration = Duration::from_millis(20);
         let (path, table) = (real(path), here());
         let shared = |table: &mut HashMap<PathBuf, usize>| table.get(&path).is_some_and(|count| *count > 1);
@@ -307,7 +304,7 @@ fn here() -> MutexGuard<'static, HashMap<PathBuf, usize>> {
     HERE.0.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The same path for all spellings of it. The file itself may not exist yet.
+/// Canonicalizes the path's directory. The file itself does not have to exist.
 fn real(path: &Path) -> PathBuf {
     match (directory(path).canonicalize(), path.file_name()) {
         (Ok(directory), Some(name)) => directory.join(name),

@@ -13,7 +13,7 @@ use redb::TableDefinition;
 
 use crate::error::Failure;
 
-/// The version of this format. It rises with every change that an older release cannot read, also one of the journal.
+/// The format version. Increment it for any change that an older release cannot read, including changes to the journal.
 pub(crate) const FORMAT: u128 = 1;
 
 pub(crate) const META: TableDefinition<'static, &str, u128> = TableDefinition::new("meta");
@@ -24,14 +24,14 @@ pub(crate) const LEASES: TableDefinition<'static, i64, (u64, u64)> = TableDefini
 pub(crate) const META_FORMAT: &str = "format";
 /// In `meta`: a random number that identifies the store.
 pub(crate) const META_STORE: &str = "store";
-/// In `meta`: how often the store was opened.
+/// In `meta`: how many times the store has been opened.
 pub(crate) const META_EPOCH: &str = "epoch";
 /// In `meta`: the compacted revision.
 pub(crate) const META_COMPACTED: &str = "compacted";
-/// In `meta`: the revision of the store at the last compaction, whose row may be deleted.
+/// In `meta`: the store's revision at the last compaction, which may have deleted that revision's row.
 pub(crate) const META_REVISION: &str = "revision";
 
-/// What the index keeps of a value in the log: its length.
+/// The length of a value in the log, which is all that the index keeps of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stored(u32);
 
@@ -77,14 +77,12 @@ pub(crate) fn encode(row: &Row, buffer: &mut Vec<u8>) {
     buffer.extend_from_slice(value.unwrap_or_default());
 }
 
-/// A row that was read.
 pub(crate) struct Decoded<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) meta: Meta,
     pub(crate) value: Option<&'a [u8]>,
 }
 
-/// Reads a row.
 pub(crate) fn decode(at: (u64, u32), bytes: &[u8]) -> Result<Decoded<'_>, Failure> {
     read(at, bytes).ok_or_else(|| {
         Failure::corrupt(format!(
@@ -123,12 +121,11 @@ pub(crate) fn value_of(at: (u64, u32), bytes: &[u8]) -> Result<Bytes, Failure> {
     Ok(Bytes::copy_from_slice(decode(at, bytes)?.value.unwrap_or_default()))
 }
 
-/// Milliseconds as they are in the file, rounded up so that no lease ends early.
+/// Converts a duration to milliseconds, rounding up so that no lease expires early.
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-/// The time of the wall clock as it is in the file.
 pub(crate) fn since_epoch(wall: SystemTime) -> Duration {
     wall.duration_since(UNIX_EPOCH).unwrap_or_default()
 }

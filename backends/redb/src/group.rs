@@ -15,7 +15,7 @@ use crate::format::{LEASES, LOG, META, META_COMPACTED, META_REVISION, Stored, en
 use crate::request::{Request, Response};
 use crate::store::{FileStore, LogView, Phase, read_value};
 
-/// What a group of requests writes and returns.
+/// The writes and responses for a group of requests.
 pub(crate) struct Plan {
     staged: Staged,
     prune: Option<Prune>,
@@ -23,28 +23,27 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Returns whether it commits a transaction.
     pub(crate) fn writes(&self) -> bool {
         !self.staged.is_empty() || self.prune.is_some()
     }
 
-    /// The bytes that its deletions add to the log; `None` if it writes nothing.
+    /// Returns how many bytes the plan's deletions add to the log, or `None` if the plan writes nothing.
     pub(crate) fn deletion_bytes(&self) -> Option<u64> {
         let keys = self.staged.rows.iter().filter(|row| row.value.is_none()).map(|row| row.key.len());
         self.writes().then(|| deletion_bytes(keys.clone().count(), keys.sum()))
     }
 
-    /// Refuses its requests and drops its writes. Its compaction stays.
+    /// Rejects the plan's requests and discards its writes, but keeps its compaction.
     pub(crate) fn refuse(self, store: &FileStore, why: fn() -> Error) -> Self {
         self.responses.into_iter().for_each(|response| response.refuse(why()));
-        // Leases expire in any case. That loads no values.
+        // Leases must still expire. Expiry loads no values.
         let published = store.shared();
         let mut stage = Stage::new(&published.index, store.clock().now(), &|_| Ok(Bytes::new()));
         stage.expire();
         Self { staged: stage.finish(), prune: self.prune, responses: Vec::new() }
     }
 
-    /// The rows that it removes from the file, if it compacts.
+    /// Returns the rows to remove from the file, if the plan includes a compaction.
     pub(crate) fn garbage(&mut self) -> Option<&mut Garbage> {
         self.prune.as_mut().map(|prune| &mut prune.rows)
     }
@@ -61,8 +60,8 @@ struct Prune {
     rows: Garbage,
 }
 
-/// Evaluates the requests, each one after the writes of those before it. A request that fails does not affect the
-/// others. The results of compactions are added to `compactions`.
+/// Evaluates the requests in order, so that each sees the earlier ones' writes. A failed request does not affect the
+/// others. Responses to compaction requests are added to `compactions`.
 pub(crate) fn evaluate(
     store: &FileStore,
     retention: &mut Retention,
@@ -105,8 +104,8 @@ pub(crate) fn evaluate(
     Plan { staged: stage.finish(), prune, responses }
 }
 
-/// Decides which old versions to delete. Refuses reads of them from now on, so that none begins before they are
-/// deleted.
+/// Selects the old versions to delete. New reads of them are rejected immediately, so that none can start before the
+/// deletion.
 fn prune(store: &FileStore, requested: Vec<Revision>) -> Option<Prune> {
     let now = store.clock().now();
     let mut published = store.exclusive();
@@ -181,7 +180,7 @@ pub(crate) fn remove(store: &FileStore, database: &Database, rows: &[(Revision, 
     let transaction = database.begin_write().map_err(Failure::of)?;
     write(&transaction, &Staged::default(), rows, store.clock())?;
     transaction.commit().map_err(Failure::of)?;
-    // Pages are free one commit after the last view of them was dropped.
+    // redb frees a page one commit after its last view is dropped.
     for _ in 0..2 {
         sync(database)?;
         publish(store, view(database)?, None, None);
@@ -189,18 +188,17 @@ pub(crate) fn remove(store: &FileStore, database: &Database, rows: &[(Revision, 
     Ok(())
 }
 
-/// The log after the last commit.
+/// Returns a view of the log as of the last commit.
 pub(crate) fn view(database: &Database) -> Result<LogView, Failure> {
     let transaction = database.begin_read().map_err(Failure::of)?;
     Ok(LogView::new(transaction.open_table(LOG).map_err(Failure::of)?))
 }
 
-/// Sets how a transaction is committed.
 pub(crate) fn set_durability(
     transaction: &mut WriteTransaction,
     durability: config::Durability,
 ) -> Result<(), Failure> {
-    // Without redb's two-phase commit and quick repair, which together double the cost of a write. Opening checks the
+    // Leave redb's two-phase commit and quick repair off. Together they double the cost of a write, and opening checks the
     // whole file anyway.
     let durability = match durability {
         config::Durability::Full => redb::Durability::Immediate,
@@ -219,7 +217,7 @@ pub(crate) fn write(
     if !staged.rows.is_empty() || !garbage.is_empty() {
         let mut log = transaction.open_table(LOG).map_err(Failure::of)?;
         if !staged.rows.is_empty() {
-            // Ascending through a cursor at the end: up to three times as fast as single inserts.
+            // Appending through a cursor is up to three times as fast as individual inserts.
             let mut cursor = log.upper_bound_mut(Bound::<(u64, u32)>::Unbounded).map_err(Failure::of)?;
             let mut buffer = Vec::new();
             for row in &staged.rows {
@@ -245,7 +243,7 @@ pub(crate) fn write(
 fn write_leases(transaction: &WriteTransaction, updates: &[LeaseUpdate], clock: &dyn Clock) -> Result<(), Failure> {
     let mut table = transaction.open_table(LEASES).map_err(Failure::of)?;
     let (now, wall) = (clock.now(), since_epoch(clock.wall()));
-    // Many keep-alives of one lease in a group write one row.
+    // Coalesce each lease's updates, so that many keep-alives write one row.
     let mut last: HashMap<LeaseNumber, Option<(u64, u64)>> = HashMap::new();
     for update in updates {
         match *update {
@@ -268,7 +266,7 @@ fn write_leases(transaction: &WriteTransaction, updates: &[LeaseUpdate], clock: 
     Ok(())
 }
 
-/// Restarts the TTLs of the staged leases: the time that the disk took must not shorten them.
+/// Restarts the staged leases' TTLs, so that time spent on the commit does not shorten them.
 fn restart_ttls(staged: &mut Staged, clock: &dyn Clock) {
     if staged.leases.is_empty() {
         return;
@@ -295,7 +293,7 @@ fn publish(store: &FileStore, view: LogView, staged: Option<Staged>, prune: Opti
         Phase::Failed(_) | Phase::Closed => None,
     };
     drop(published);
-    // Dropping a view returns pages to the file: not under the lock.
+    // Dropping a view returns pages to the file, so do it outside the lock.
     drop(old);
     store.watchers().wake();
 }

@@ -1,12 +1,12 @@
-//! The journal, which makes a commit one write in sequence.
+//! A write-ahead journal that turns each commit into one sequential write.
 //!
-//! A commit changes some six pages in different places of the file. A disk needs much longer to sync them than to sync
-//! the same bytes in sequence. So what a commit writes is also appended to the journal at the end of the file, and only
-//! that part is synced. The pages themselves are synced when the journal is full, and when the store is closed, which
-//! removes the journal. The first page of the file contains the position of the journal.
+//! A commit changes about six pages scattered across the file, which take much longer to sync than the same bytes in
+//! sequence. Each commit's writes are therefore also appended as a *record* to a journal at the end of the file, and only
+//! that record is synced. The pages themselves are synced when the journal fills up and when the store is closed. Closing
+//! also removes the journal. The file's first page holds the journal's position.
 //!
-//! After a power cut, opening the file writes the content of the journal to the pages. Then the file has all that was
-//! written before the last sync, and any part of what was written later. The storage library expects no more of a disk.
+//! After a power cut, opening the file replays the journal onto the pages. The file then contains everything written before
+//! the last sync, plus an arbitrary subset of later writes, which is all that redb expects from a disk.
 
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,16 +18,16 @@ use redb::{BackendError, StorageBackend};
 use crate::place::Place;
 use crate::rollback::{Header, Refusal};
 
-/// The length of the journal: more than a hundred commits of one small key.
+/// The journal's size, enough for more than a hundred commits of one small key.
 const LENGTH: u64 = 1 << 20;
 
 /// A store gets its journal after this many syncs, because creating it takes as long as about ten syncs.
 const SYNCS_BEFORE: u32 = 16;
 
-/// And only if the disk has so many free bytes.
+/// The journal is only created if the disk has this much free space.
 const ROOM: u64 = 16 << 20;
 
-/// The largest record. More data is faster without a second copy of it.
+/// The maximum record size. For larger commits, syncing the pages is faster than writing a second copy.
 const LARGEST: usize = 256 << 10;
 
 /// Records begin at multiples of this, so that no write changes a block of an older record.
@@ -35,20 +35,20 @@ const BLOCK: usize = 4096;
 
 /// What a file store needs of its storage.
 pub trait Storage: StorageBackend {
-    /// Writes and syncs this range. Other writes do not have to be synced.
+    /// Writes `data` at `offset` and syncs that range. Other writes do not have to be synced.
     ///
     /// # Errors
-    /// The errors of the system.
+    /// Fails if the write or the sync fails.
     fn write_synced(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.write(offset, data)?;
         self.sync_data()
     }
 }
 
-/// For copies. For the file of a store, `Place` syncs a range.
+/// Only copies use the default `write_synced`. A store's own file syncs ranges through `Place`.
 impl Storage for FileBackend {}
 
-/// Whether a storage is opened although it has no locks.
+/// Whether opening fails if the storage does not support locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lock {
     IfSupported,
@@ -63,13 +63,13 @@ impl fmt::Debug for WhenLocked {
     }
 }
 
-/// A storage with a journal, as the storage library uses it. Refuses writes once the file is no longer ours.
+/// Wraps a storage to add the journal, transparently to redb. Rejects writes once the file is no longer ours.
 #[derive(Debug)]
 pub(crate) struct Journaled<S> {
     storage: S,
     /// `None` for a storage that is not a file.
     place: Option<Arc<Place>>,
-    /// `None` until the storage library has locked the storage: another process may still use it.
+    /// `None` until redb has locked the storage, because another process may still be using it.
     journal: Mutex<Option<Journal>>,
     lock: Lock,
     when_locked: Mutex<Option<WhenLocked>>,
@@ -77,25 +77,24 @@ pub(crate) struct Journaled<S> {
 
 #[derive(Debug)]
 struct Journal {
-    /// The length of the storage as the library knows it. The journal begins there.
+    /// The storage length reported to redb. The journal starts at this offset.
     begin: u64,
     /// `None` while there is no journal.
     records: Option<Records>,
-    /// Syncs without a journal.
+    /// The number of syncs made without a journal.
     syncs: u32,
     /// The writes since the last sync.
     record: Record,
-    /// A call has failed. The system reports the loss of a page once, and the next sync succeeds without it. So the journal
-    /// must stay, for the next open.
+    /// Set after an I/O error. The OS reports a lost page only once, and the next sync succeeds without it, so the journal
+    /// must be kept for the next open.
     has_failed: bool,
 }
 
-/// The records in the journal.
 #[derive(Debug)]
 struct Records {
-    /// The number that all of them have. The next number makes them invalid.
+    /// Every valid record carries this number. Incrementing it invalidates them all.
     epoch: u64,
-    /// Where the next one begins.
+    /// The next record's offset in the journal.
     end: u64,
 }
 
@@ -110,7 +109,8 @@ impl<S: Storage> Journaled<S> {
         Self { storage, place, journal: Mutex::default(), lock: Lock::IfSupported, when_locked: Mutex::default() }
     }
 
-    /// Sets a call between the library's lock and the first access to the storage. An error of the call ends the open.
+    /// Registers a callback to run after redb takes the lock and before the storage is first accessed. If the callback
+    /// fails, so does the open.
     pub(crate) fn when_locked(self, lock: Lock, call: impl FnOnce() -> io::Result<()> + Send + 'static) -> Self {
         Self { lock, when_locked: Mutex::new(Some(WhenLocked(Box::new(call)))), ..self }
     }
@@ -139,12 +139,13 @@ impl<S: Storage> Journaled<S> {
             self.storage.read(0, &mut page)?;
         }
         let Some((begin, epoch)) = find(&page) else {
-            // A killed process may have changed the length without a sync. The library is about to record it in its header.
+            // A killed process may have resized the file without syncing. Sync before redb records that length in its
+            // header.
             self.storage.sync_data()?;
             return Ok(Journal::without_records(length));
         };
         if self.is_obsolete(Header(&page), begin, epoch, length)? {
-            // The range of the journal belongs to the database now. Every open verifies the checksums of all its pages.
+            // The database has taken over the journal's range. Every open verifies all page checksums.
             self.storage.sync_data()?;
             self.storage.write_synced(HEADER_AT, &[0; HEADER])?;
             return Ok(Journal::without_records(length));
@@ -175,7 +176,7 @@ impl<S: Storage> Journaled<S> {
             return Ok(is_resized || has_grown_into_journal);
         }
         if !is_resized && !has_grown_into_journal {
-            // The commit that a damaged record had is unknown.
+            // Fail if a record is corrupt, because we cannot tell which commit it held.
             records(&remains, epoch)?;
         }
         match database.has_overtaken(&headers)? {
@@ -195,7 +196,7 @@ impl<S: Storage> Journaled<S> {
             }
             self.storage.sync_data()?;
             if *end > 0 {
-                // From now on the records are older than the pages.
+                // The pages are synced, so invalidate the records.
                 *epoch += 1;
                 self.write_synced(HEADER_AT, &header(*begin, *epoch))?;
                 *end = 0;
@@ -209,16 +210,15 @@ impl<S: Storage> Journaled<S> {
         if journal.syncs == SYNCS_BEFORE && has_room() { self.create(journal) } else { Ok(()) }
     }
 
-    /// Adds a journal to the end of the storage. It is filled with zeros, because a write to a range without blocks on
-    /// the disk takes longer.
+    /// Appends a journal to the storage. It is zero-filled, because writing to unallocated blocks is slower.
     fn create(&self, journal: &mut Journal) -> io::Result<()> {
         if self.place.as_ref().is_some_and(|place| !place.syncs_ranges()) {
             return Ok(());
         }
         let begin = journal.begin;
         self.storage.set_len(begin + LENGTH)?;
-        // The length first. Otherwise a power cut can leave a file that ends after any sector of the zeros, and the storage
-        // library refuses a file that ends inside a page.
+        // Sync the length first. Otherwise a power cut could leave the file ending at any sector of the zeros, and redb
+        // rejects a file that ends mid-page.
         self.storage.sync_data()?;
         self.storage.write(begin, &vec![0; LENGTH as usize])?;
         self.storage.sync_data()?;
@@ -237,8 +237,8 @@ impl<S: Storage> Journaled<S> {
     fn remove(&self, journal: &mut Journal) -> io::Result<()> {
         if journal.records.take().is_some() {
             self.storage.sync_data()?;
-            // The storage may soon use this range for pages. If the new length is then lost in a power cut, they must not
-            // be taken for records.
+            // Clear the header first. redb may soon store pages in this range, and they must not be mistaken for records if
+            // a power cut loses the new length.
             self.storage.write(HEADER_AT, &[0; HEADER])?;
             self.storage.sync_data()?;
             self.storage.set_len(journal.begin)?;
@@ -271,7 +271,7 @@ impl<S: Storage> StorageBackend for Journaled<S> {
         self.with(|journal| Ok(journal.begin))
     }
 
-    /// The library asks for the length before it reads anything, so the storage is recovered by now.
+    /// redb calls `len` before its first read, so recovery has already run.
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.storage.read(offset, out)
     }
@@ -321,7 +321,7 @@ impl<S: Storage> StorageBackend for Journaled<S> {
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
         let is_whole = matches!((start, end), (Bound::Unbounded | Bound::Included(0), Bound::Unbounded));
         self.storage.try_lock_range(start, end).map_err(|error| match error {
-            // After `Unsupported` the library tries to lock the whole storage, and then goes on without a lock.
+            // On `Unsupported`, redb tries to lock the whole storage, and then continues without a lock.
             BackendError::Unsupported if !is_whole => error,
             _ if self.lock == Lock::Required => BackendError::Io(io::Error::new(io::ErrorKind::Unsupported, error)),
             _ => error,
@@ -349,12 +349,12 @@ impl<S: Storage> StorageBackend for Journaled<S> {
     }
 }
 
-/// The offset of the journal's header in the first page, of which the library uses only the first 320 bytes. No key or value
-/// is ever stored there.
+/// The journal header's offset in the first page. redb uses only the first 320 bytes of that page, and never stores keys or
+/// values there.
 const HEADER_AT: u64 = 2048;
 const HEADER: usize = 2048;
 
-/// It is there twice, so that a damaged bit does not hide the journal.
+/// The header is stored twice, so that a flipped bit cannot hide the journal.
 const COPY: usize = HEADER / 2;
 const MAGIC: &[u8; 8] = b"kvdb-log";
 
@@ -374,8 +374,8 @@ fn find(page: &[u8]) -> Option<(u64, u64)> {
     page.get(HEADER_AT as usize..)?.chunks(COPY).find_map(found)
 }
 
-/// The writes since the last sync: a head of epoch, length and checksum, then each with its offset, its length, and its length
-/// without the zeros at its end. Most pages are half empty.
+/// The writes since the last sync. A record starts with its epoch, length and checksum. Each write follows as its offset,
+/// full length, trimmed length and data. Trailing zeros are trimmed, because most pages are half empty.
 #[derive(Debug, Default)]
 struct Record {
     bytes: Vec<u8>,
@@ -399,7 +399,7 @@ impl Record {
         self.bytes.extend(used);
     }
 
-    /// The whole record; `None` if it was too large.
+    /// Returns the encoded record, or `None` if it was too large.
     fn finish(&mut self, epoch: u64) -> Option<&[u8]> {
         if self.is_too_large {
             return None;
@@ -419,10 +419,11 @@ impl Record {
     }
 }
 
-/// The writes in each record of a journal, the oldest record first.
+/// Returns each record's writes, oldest record first.
 ///
 /// # Errors
-/// `InvalidData` if a record is damaged. A power cut damages only the last one, before its sync has returned.
+/// Returns `InvalidData` if an intact record follows a corrupt one. A power cut can only corrupt the last record, whose
+/// sync had not returned.
 fn records(journal: &[u8], epoch: u64) -> io::Result<Vec<&[u8]>> {
     let record_at = |at| record_at(journal, epoch, at);
     let (mut all, mut at) = (Vec::new(), 0);
@@ -444,7 +445,7 @@ fn record_at(journal: &[u8], epoch: u64, at: usize) -> Option<&[u8]> {
     (number(head, 0)? == epoch && number(head, 16)? == checksum(epoch, writes)).then_some(writes)
 }
 
-/// Each write of a record: its offset and its data.
+/// Decodes a record's writes into offsets and data.
 fn writes(mut record: &[u8]) -> impl Iterator<Item = (u64, Vec<u8>)> {
     std::iter::from_fn(move || {
         let length = |at| usize::try_from(number(record, at)?).ok();
@@ -457,7 +458,7 @@ fn writes(mut record: &[u8]) -> impl Iterator<Item = (u64, Vec<u8>)> {
     })
 }
 
-/// The length of some data without the zeros at its end, or a little more.
+/// Returns the length of `data` without its trailing zeros. May overestimate.
 fn without_zeros(data: &[u8]) -> usize {
     let (chunks, rest) = data.as_chunks::<16>();
     if rest.iter().any(|byte| *byte != 0) {

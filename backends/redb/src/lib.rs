@@ -1,6 +1,6 @@
 //! An internal crate of kvdb: apps depend on `kvdb-client` instead.
 //!
-//! The embedded file store of kvdb, on redb: one file, every acknowledged write on disk.
+//! kvdb's embedded file store, built on redb. It uses a single file, and every acknowledged write is on disk.
 
 mod backend;
 mod backup;

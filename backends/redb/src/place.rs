@@ -1,8 +1,8 @@
 //! Detects that the open file was moved, replaced, removed or overwritten.
 //!
-//! Writes to a file that is no longer at its path are lost, and another process can create a new file there and take
-//! the same locks. So the store fails as soon as it detects that, and writes nothing more, not even to a file that `cp`
-//! has overwritten.
+//! Writes to a file that is no longer at its path are lost, and another process can create a new file there and take the
+//! same locks. As soon as the store detects this, it fails and stops writing. It also does so if the file was overwritten
+//! in place, for example by `cp`.
 
 use std::fs::File;
 use std::io;
@@ -22,20 +22,19 @@ const HEADER: usize = 512;
 #[derive(Debug)]
 pub(crate) struct Place {
     path: PathBuf,
-    /// For reading the present content of the file, which only Unix allows while the file is locked.
+    /// Used to read the file's current contents. Only Unix allows this while the file is locked.
     file: File,
     /// The identity of the file: its device and its inode number.
     #[cfg(unix)]
     id: (u64, u64),
     /// The start of the file as this process has last read or written it; empty until the store is open.
     header: Mutex<Vec<u8>>,
-    /// The bytes of the file that the journal takes.
+    /// The journal's size in bytes.
     journal: AtomicU64,
     gone: AtomicBool,
 }
 
 impl Place {
-    /// The place of a file that was just opened at `path`.
     pub(crate) fn new(path: &Path, file: &File) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             path: std::path::absolute(path)?,
@@ -56,7 +55,7 @@ impl Place {
         self.file.metadata().ok().map(|found| found.len())
     }
 
-    /// The free bytes on the disk of the file for this user; `None` if the system cannot report them.
+    /// Returns the disk space available to this user, or `None` if the system cannot report it.
     #[cfg(target_os = "linux")]
     pub(crate) fn free_bytes(&self) -> Option<u64> {
         rustix::fs::fstatvfs(&self.file).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -67,7 +66,7 @@ impl Place {
         None
     }
 
-    /// The bytes that the file takes on the disk, without the journal. Its length also counts ranges that were never
+    /// Returns the file's size on disk, excluding the journal. Unlike its length, this omits ranges that were never
     /// written.
     #[cfg(target_os = "linux")]
     pub(crate) fn allocated_bytes(&self) -> u64 {
@@ -81,7 +80,8 @@ impl Place {
         0
     }
 
-    /// Whether [`Place::write_synced`] works. Some file systems, such as 9p and FUSE, take the flag and do not sync.
+    /// Returns whether [`Place::write_synced`] works. Some file systems, such as 9p and FUSE, accept the flag but do not
+    /// sync.
     #[cfg(target_os = "linux")]
     pub(crate) fn syncs_ranges(&self) -> bool {
         /// ext2 to ext4, xfs, btrfs, tmpfs and overlayfs.
@@ -94,7 +94,7 @@ impl Place {
         false
     }
 
-    /// After a failed sync: the next open must read what is on the disk, and not what is still in memory.
+    /// Evicts the file from the OS page cache, so that after a failed sync the next open reads what is really on disk.
     #[cfg(target_os = "linux")]
     pub(crate) fn forget_pages(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
@@ -107,10 +107,10 @@ impl Place {
         self.journal.store(bytes, Ordering::Relaxed);
     }
 
-    /// Writes and syncs this range of the file. The disk is not asked for what else was written.
+    /// Writes and syncs this range of the file, without syncing other writes.
     ///
     /// # Errors
-    /// The errors of the system. `Unsupported` if it can only sync a whole file.
+    /// Fails if the write fails. Returns `Unsupported` if the system can only sync whole files.
     #[cfg(target_os = "linux")]
     pub(crate) fn write_synced(&self, mut offset: u64, mut data: &[u8]) -> io::Result<()> {
         use rustix::io::{Errno, ReadWriteFlags, pwritev2};
@@ -162,7 +162,7 @@ impl Place {
         self.fail_if(self.what_happened_there().or_else(|| self.what_happened_inside()))
     }
 
-    /// As [`Place::check`], but looks only whether the file is at its path.
+    /// Like [`Place::check`], but only checks that the file is still at its path.
     pub(crate) fn check_path(&self) -> Result<(), Failure> {
         self.fail_if(self.what_happened_there())
     }
@@ -224,8 +224,8 @@ impl Place {
 
 /// Returns the identity of the file at a path: its device and its inode number.
 ///
-/// Requests nothing else. If a timestamp of the file is read, the next write updates it, and the sync must write it
-/// too: a durable put took a sixth longer.
+/// Requests only these fields. Reading a file's timestamp makes the next write update it, and the sync then has to write it
+/// too. That made a durable put take a sixth longer.
 #[cfg(target_os = "linux")]
 fn id_of(path: &Path) -> io::Result<(u64, u64)> {
     use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
@@ -244,7 +244,7 @@ fn id_in(found: &std::fs::Metadata) -> (u64, u64) {
     (found.dev(), found.ino())
 }
 
-/// Detects at once that the file may have been moved, replaced or removed, even while nothing is written.
+/// Uses inotify to detect immediately that the file may have been moved, replaced or removed, even while the store is idle.
 #[cfg(target_os = "linux")]
 pub(crate) mod notice {
     use std::mem::MaybeUninit;
@@ -265,8 +265,8 @@ pub(crate) mod notice {
     }
 
     impl Notice {
-        /// Calls `wake`, which must not block, when something has happened to the file. `None` if the system has no
-        /// watch left: then the next write detects it.
+        /// Calls `wake`, which must not block, on each event for the file. Returns `None` if no inotify watch is available,
+        /// in which case the next write detects the change.
         pub(crate) fn new(place: &Place, wake: impl Fn() + Send + 'static) -> Option<Self> {
             let events = Arc::new(init(CreateFlags::CLOEXEC).ok()?);
             // Removing an open file changes its number of links, which is an attribute.
@@ -292,7 +292,7 @@ pub(crate) mod notice {
 
     impl Drop for Notice {
         fn drop(&mut self) {
-            // That is an event, too, which ends the thread.
+            // Removing the watch sends an `IGNORED` event, which stops the thread.
             let _ = remove_watch(&self.events, self.watch);
         }
     }

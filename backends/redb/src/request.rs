@@ -14,7 +14,6 @@ use crate::error::Failure;
 /// Where the result goes. If the caller has cancelled, the request is still carried out.
 pub(crate) type Reply<T> = oneshot::Sender<Result<T>>;
 
-/// A request to the writer thread.
 #[derive(Debug)]
 pub(crate) enum Request {
     Commit {
@@ -49,11 +48,11 @@ pub(crate) enum Request {
     Close,
 }
 
-/// The header of a row, and its share of the pages above it.
+/// A row's overhead: its header and its share of the branch pages.
 const ROW: usize = 128;
 
 impl Request {
-    /// The bytes that it may add to the file; 0 for a request that only deletes, or only concerns leases.
+    /// Estimates how many bytes the request adds to the file. Deletions and lease requests count as 0.
     pub(crate) fn adds(&self) -> u64 {
         let put = |op: &Op| if matches!(op, Op::Put { .. }) { size(op) + ROW } else { 0 };
         let bytes = match self {
@@ -64,7 +63,7 @@ impl Request {
         bytes as u64
     }
 
-    /// Returns whether it asks to change a key or a lease.
+    /// Returns whether the request changes a key or a lease.
     pub(crate) fn is_write(&self) -> bool {
         match self {
             Self::Commit { batch, .. } => !batch.ops.is_empty(),
@@ -97,20 +96,20 @@ impl Response {
         Self { send, room: None }
     }
 
-    /// Keeps the room in the queue until the result is sent: until then the request takes memory.
+    /// Holds the queue permit until the result is sent, because the request uses memory until then.
     pub(crate) fn holding(mut self, room: OwnedSemaphorePermit) -> Self {
         self.room = Some(room);
         self
     }
 
-    /// Sends the result, or the failure of the group in its place.
+    /// Sends the result, or `failure` if the group failed.
     pub(crate) fn send(self, failure: Option<&Failure>) {
         drop(self.room);
         (self.send)(failure.map(Failure::ambiguous));
     }
 }
 
-/// The sending half of the queue, which is bounded by the bytes in it.
+/// The queue's sending half. The queue is bounded by total bytes.
 #[derive(Debug)]
 pub(crate) struct Queue {
     sender: mpsc::Sender<Request>,
@@ -118,7 +117,7 @@ pub(crate) struct Queue {
     size: u32,
 }
 
-/// Bytes of one permit: a semaphore counts in 32 bits.
+/// Bytes per permit. Permits cover more than one byte because they are acquired as a `u32`.
 const UNIT: usize = 1024;
 
 /// Why a request got no result.
@@ -137,14 +136,13 @@ impl Queue {
         (Self { sender, room: Arc::new(Semaphore::new(size as usize)), size }, receiver)
     }
 
-    /// Waits for room for a batch, then for its outcome. If the future is dropped before the batch is in the queue,
-    /// nothing is written; later, the whole batch is.
+    /// Waits for queue space, enqueues the batch, and waits for its outcome. If the future is dropped before the batch is
+    /// queued, nothing is written. If it is dropped later, the whole batch still runs.
     pub(crate) async fn commit(&self, batch: &Batch) -> Result<Result<Outcome>, Lost> {
         let room = self.room_for(batch.ops.iter().map(size).sum()).await?;
         self.ask(|reply| Request::Commit { batch: batch.clone(), reply, room }).await
     }
 
-    /// Does the same for a transaction.
     pub(crate) async fn txn(&self, txn: &NativeTxn) -> Result<Result<NativeReply>, Lost> {
         let room = self.room_for(txn_size(txn)).await?;
         self.ask(|reply| Request::Txn { txn: txn.clone(), reply, room }).await
@@ -155,20 +153,18 @@ impl Queue {
         Arc::clone(&self.room).acquire_many_owned(wanted).await.map_err(|_| Lost::Unsent)
     }
 
-    /// Sends a request and waits for its result.
     pub(crate) async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<Result<T>, Lost> {
         let (reply, receiver) = oneshot::channel();
         self.sender.send(request(reply)).map_err(|_| Lost::Unsent)?;
         receiver.await.map_err(|_| Lost::InFlight)
     }
 
-    /// Sends a request that has no result.
     pub(crate) fn send(&self, request: Request) {
         // Fails if the thread has ended.
         let _ = self.sender.send(request);
     }
 
-    /// Refuses further writes, and those that wait for room.
+    /// Rejects new writes and those waiting for queue space.
     pub(crate) fn close(&self) {
         self.room.close();
     }
@@ -200,7 +196,7 @@ pub(crate) fn has_write(txn: &NativeTxn) -> bool {
     })
 }
 
-/// Returns an error for a request that is not carried out.
+/// Fails a request without running it.
 pub(crate) fn refuse(request: Request, why: impl Fn() -> Error) {
     match request {
         Request::Txn { reply, .. } => drop(reply.send(Err(why()))),

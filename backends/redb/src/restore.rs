@@ -1,4 +1,4 @@
-//! Opening a store: from the file to the index.
+//! Rebuilds the in-memory index when a store is opened.
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ use crate::format::{
 use crate::group::{self, Garbage};
 use crate::store::Facts;
 
-/// Reads the whole log. In the same transaction, ends the leases that have expired and raises the epoch. Also returns the
-/// rows that compaction has left.
+/// Reads the whole log. In the same transaction, expires overdue leases and increments the epoch. Also returns the
+/// compacted rows that have not been deleted yet.
 pub(crate) fn restore(database: &Database, clock: &dyn Clock) -> Result<(Index<Stored>, Facts, Garbage), Failure> {
     let fresh = file::is_empty(database)?;
     let mut transaction = database.begin_write().map_err(Failure::of)?;
-    // Whatever the durability of the store is: an epoch must not be used twice.
+    // Always sync, regardless of the configured durability, because an epoch must never be reused.
     group::set_durability(&mut transaction, config::Durability::Full)?;
     let (facts, revision, compacted) = meta(&transaction, fresh)?;
     let mut index = Index::restore(revision, compacted);
@@ -73,7 +73,7 @@ fn meta(transaction: &WriteTransaction, fresh: bool) -> Result<(Facts, Revision,
     Ok((facts, last, compacted))
 }
 
-/// Fills the index. Returns the rows that compaction could not delete while they were read.
+/// Fills the index. Returns the rows that compaction had to leave because they were being read.
 fn read_log(transaction: &WriteTransaction, index: &mut Index<Stored>) -> Result<Garbage, Failure> {
     let log = transaction.open_table(LOG).map_err(Failure::of)?;
     let mut garbage = Vec::new();
@@ -86,7 +86,7 @@ fn read_log(transaction: &WriteTransaction, index: &mut Index<Stored>) -> Result
     Ok(garbage)
 }
 
-/// Fills the leases. Their deadlines are on the wall clock in the file, and on the monotonic clock from here on.
+/// Loads the leases, converting their deadlines from the wall clock to the monotonic clock.
 fn read_leases(transaction: &WriteTransaction, index: &mut Index<Stored>, clock: &dyn Clock) -> Result<(), Failure> {
     let table = transaction.open_table(LEASES).map_err(Failure::of)?;
     let (now, wall) = (clock.now(), since_epoch(clock.wall()));

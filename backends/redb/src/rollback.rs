@@ -1,14 +1,15 @@
-//! Recognizes a journal that a release without journals has left behind.
+//! Detects a stale journal after a downgrade to a release that has no journal support.
 //!
-//! Release c81492b takes the journal of a killed process for free pages, and does not touch the journal's header. It
-//! commits to the file, and may overwrite the journal or cut it off. Replaying that journal would undo those commits.
+//! If a killed process leaves a journal behind, release c81492b treats it as free pages and leaves its header intact. That
+//! release then commits to the file, and may overwrite or truncate the journal. Replaying the journal would undo those
+//! commits.
 //!
-//! The evidence is in the header of the storage library, which has the length of the database and its last two commits:
+//! We detect this from redb's header, which records the database's length and its last two commits:
 //! <https://docs.rs/crate/redb/4.4.0/source/src/tree_store/page_store/header.rs>.
 
 use std::{fmt, io};
 
-/// The header of the storage library: the bytes at the start of the file.
+/// redb's header at the start of the file.
 #[derive(Clone, Copy)]
 pub(crate) struct Header<'a>(pub(crate) &'a [u8]);
 
@@ -36,17 +37,19 @@ impl<'a> Header<'a> {
         self.commits().filter_map(|commit| Some(u64::from_le_bytes(*commit.get(104..)?.first_chunk()?))).max()
     }
 
-    /// Checks that the storage library gave the file its `length`, which does not fit the journal at `begin`.
+    /// Checks that redb itself resized the file to `length`. Called when that length does not match the journal at `begin`.
     pub(crate) fn check_resized(self, begin: u64, length: u64) -> Result<(), Refusal> {
-        // A file that has lost exactly its journal also has the length of its database.
+        // The lengths also match if the file was truncated exactly at the journal, so that case needs `is_settled` too.
         let is_resized = self.length() == Some(length) && (length != begin || self.is_settled());
         if is_resized { Ok(()) } else { Err(Refusal::WrongLength) }
     }
 
-    /// Whether the file has commits that were made without the journal, whose records contain the headers `recorded`.
+    /// Returns whether the file has commits that bypassed the journal. `recorded` holds the redb headers in the journal's
+    /// records.
     ///
-    /// The journal's writer is at most one commit before or after its records, so one of its two commits is in them.
-    /// c81492b replaces both when it opens the file: it repairs the database, and then counts the open.
+    /// A process that uses the journal is at most one commit ahead of or behind its records, so one of the header's two
+    /// commits appears in them. c81492b replaces both commits when it opens the file: one repairs the database, and the
+    /// other increments the open count.
     pub(crate) fn has_overtaken(self, recorded: &[Vec<u8>]) -> Result<bool, Refusal> {
         let recorded = || recorded.iter().map(|header| Header(header));
         if recorded().flat_map(Header::commits).any(|known| self.commits().any(|commit| commit == known)) {
@@ -57,7 +60,7 @@ impl<'a> Header<'a> {
     }
 }
 
-/// Why a file can be opened neither with its journal nor without it. The file is not changed.
+/// Why a file cannot be opened either with or without its journal. The file is left unchanged.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Refusal {
     WrongLength,

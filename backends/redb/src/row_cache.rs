@@ -5,17 +5,17 @@ use std::sync::{Mutex, OnceLock};
 
 use kvdb_core::backend::Bytes;
 
-/// Larger values are read from the file each time, because copying them takes longer than finding them.
+/// Larger values are not cached, because copying them costs more than the file lookup that the cache saves.
 const VALUE_BYTES: usize = 512;
 
-/// Places that are allocated together, once one of them is needed.
+/// Slots are allocated lazily, this many at a time.
 const CHUNK: usize = 1024;
 
-/// The values of log rows by revision and position in it.
+/// A direct-mapped cache of log values, keyed by revision and position within the revision.
 ///
-/// A row never changes and its number is never used again, so no entry is ever out of date. Each row has one place,
-/// which the row that was read last occupies. Consecutive revisions have different places, so the newest ones do not
-/// evict each other. A get that finds its row here takes a third of the time of one that reads the pages of the file.
+/// Rows never change and their numbers are never reused, so entries cannot go stale. Each row maps to one slot, which holds
+/// the most recently read row. Consecutive revisions map to different slots, so the newest ones do not evict each other. A
+/// get that hits the cache takes a third as long as one that reads the file's pages.
 pub(crate) struct RowCache {
     chunks: Box<[OnceLock<Chunk>]>,
 }
@@ -36,7 +36,7 @@ impl fmt::Debug for RowCache {
 impl RowCache {
     /// Creates a cache for about this many rows; 0 turns it off.
     pub(crate) fn new(rows: usize) -> Self {
-        /// More than any machine has memory for; the places themselves take 16 MiB then.
+        /// More rows than any machine has memory for. At this size, the empty chunk table alone takes at least 16 MiB.
         const MOST: usize = 1 << 30;
         let rows = rows.min(MOST);
         Self { chunks: (0..rows.div_ceil(CHUNK)).map(|_| OnceLock::new()).collect() }
@@ -44,7 +44,7 @@ impl RowCache {
 
     pub(crate) fn get(&self, at: (u64, u32)) -> Option<Bytes> {
         let (chunk, place) = self.place(at)?;
-        // Reading the file is faster than waiting for another reader of the same place.
+        // Reading the file is faster than waiting for another reader to unlock the slot.
         let cached = self.chunks.get(chunk)?.get()?.get(place)?.try_lock().ok()?;
         cached.as_ref().filter(|cached| cached.at == at).map(|cached| cached.value.clone())
     }

@@ -1,8 +1,7 @@
-//! Returns the free space of the file to the disk after a compaction.
+//! Shrinks the file after a compaction to return free space to the disk.
 //!
-//! The storage library moves pages to the front of the file and cuts off its end. It does so in ordinary commits, so a
-//! crash loses nothing. The file keeps its inode, and with it its lock and the socket of its peers. Nothing can read or write
-//! meanwhile.
+//! redb moves pages to the front of the file and truncates it. It uses ordinary commits, so a crash loses nothing. The file
+//! keeps its inode, and therefore its lock and socket. Reads and writes are blocked in the meantime.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +14,10 @@ use crate::file::Opened;
 use crate::group;
 use crate::store::{FileStore, Phase};
 
-/// The free bytes that any file may keep. A new file and its journal have 2 MiB.
+/// Free space that is not worth reclaiming. A new file and its journal take 2 MiB.
 const SLACK: u64 = 4 << 20;
 
-/// A file with more data shrinks when it is closed, because keep-alives would wait too long while that data is moved.
+/// With more data than this, shrinking is postponed until close, because moving the data would delay keep-alives too long.
 const WHILE_OPEN: u64 = 32 << 20;
 
 /// How long to wait for reads that are under way. They take microseconds; a backup takes longer.
@@ -27,10 +26,10 @@ const READERS: Duration = Duration::from_millis(250);
 /// Decides when the file shrinks.
 #[derive(Debug, Default)]
 pub(crate) struct Shrinker {
-    /// The bytes of data and the length of the file after it last shrank. Pages are never full, so the data alone does not
-    /// show whether it can shrink further.
+    /// The data size and file length after the last shrink. Pages are never full, so the data size alone does not show
+    /// whether the file can shrink further.
     last: Option<(u64, u64)>,
-    /// Whether it could not shrink while it was open.
+    /// Whether a shrink is due but could not run while the store was open.
     is_postponed: bool,
 }
 
@@ -51,7 +50,7 @@ impl Shrinker {
         if !matches!(published.phase, Phase::Open(_)) {
             return Ok(());
         }
-        // This drops the view of the log. Readers see this phase only after a panic.
+        // Replacing the phase drops the log view. Readers only see this placeholder if shrinking panics.
         let broke_off = "shrinking the file broke off: report this, and open the file again";
         published.phase = Phase::Failed(Failure::new(ErrorKind::Internal, broke_off));
         match shrink(opened).and_then(|has_shrunk| Ok((has_shrunk, group::view(&opened.database)?))) {
@@ -79,7 +78,7 @@ impl Shrinker {
 
     fn is_worthwhile(&self, data: u64, opened: &Opened) -> bool {
         let Some(length) = length(opened) else { return true };
-        // The first write after it has shrunk doubles the length of a file.
+        // The first write after a shrink doubles the file's length.
         let is_as_before = self.last.is_some_and(|(had, was)| data > had / 2 && length <= 2 * was + SLACK);
         length > 2 * data + SLACK && !is_as_before
     }
@@ -94,7 +93,7 @@ fn length(opened: &Opened) -> Option<u64> {
     opened.place.as_ref()?.length()
 }
 
-/// Shrinks a file whose store has no view of the log. Returns false if a reader still has one.
+/// Shrinks the file. The store must have dropped its log view. Returns false if a reader still holds one.
 pub(crate) fn shrink(opened: &mut Opened) -> Result<bool, Failure> {
     let has_shrunk = compact(&mut opened.database)?;
     opened.seal()?;
@@ -106,7 +105,7 @@ fn compact(database: &mut Database) -> Result<bool, Failure> {
     loop {
         match database.compact() {
             Ok(_) => return Ok(true),
-            // Readers send no signal when they are done, because every read would pay for it.
+            // Poll, because a completion signal would slow down every read.
             Err(CompactionError::TransactionInProgress) if Instant::now() < until => {
                 std::thread::sleep(Duration::from_millis(1));
             }

@@ -1,4 +1,4 @@
-//! The store behind the handle: what readers share with the writer thread.
+//! The store behind a handle.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -16,14 +16,14 @@ use crate::format::{FORMAT, Stored, value_of};
 use crate::request::{Lost, Queue, Reply, Request};
 use crate::row_cache::RowCache;
 
-/// The log after one commit. Readers load values from it without a lock and on their own thread: that takes 0.5 to 1
-/// us, against 11 to 22 us through a pool of blocking threads.
+/// A snapshot of the log after a commit. Readers load values from it on their own thread without locking. That takes 0.5 to
+/// 1 us, compared with 11 to 22 us through a blocking thread pool.
 pub(crate) type LogView = Arc<ReadOnlyTable<(u64, u32), &'static [u8]>>;
 
-/// What readers share with the writer thread.
+/// The state shared between readers and the writer thread.
 ///
-/// `published` is the only lock. Only the writer thread locks it for writing, briefly, after the data is on disk.
-/// No reader reads the file while it holds the lock.
+/// `published` is the only lock, and only the writer thread takes it for writing. It publishes a commit in a brief critical
+/// section after the data is on disk. Readers never read the file while holding the lock.
 pub(crate) struct FileStore {
     published: RwLock<Published>,
     rows: RowCache,
@@ -42,7 +42,6 @@ pub(crate) struct Published {
     pub(crate) phase: Phase,
 }
 
-/// The state of the store.
 pub(crate) enum Phase {
     Open(LogView),
     Failed(Failure),
@@ -145,7 +144,7 @@ impl FileStore {
         self.published.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the store. Later calls and open feeds return the reason; only the first one counts.
+    /// Marks the store as closed or failed. Later calls and open feeds return that reason. Only the first reason is kept.
     pub(crate) fn end(&self, phase: Phase) {
         let mut published = self.exclusive();
         let old = match published.phase {
@@ -156,14 +155,13 @@ impl FileStore {
             Phase::Failed(_) | Phase::Closed => None,
         };
         drop(published);
-        // Freeing a large index takes time: not under the lock.
+        // Freeing a large index takes time, so do it outside the lock.
         drop(old);
         self.queue.close();
         self.watchers.wake_all();
         self.ended.send_replace(true);
     }
 
-    /// Returns why the store has failed, if it has.
     #[cfg(unix)]
     pub(crate) fn failure(&self) -> Option<Failure> {
         match &self.shared().phase {

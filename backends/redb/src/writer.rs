@@ -27,10 +27,9 @@ use crate::store::{FileStore, Phase};
 /// The file is synced after this many transactions without a sync, so that it can reuse freed pages.
 const UNSYNCED: u32 = 1024;
 
-/// The longest time that a transaction waits for its sync. Until then, a crash loses it and a copy of the file lacks it.
+/// The longest that a transaction stays unsynced. Until it is synced, a crash loses it and a copy of the file lacks it.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
 
-/// The writer thread as the handle sees it.
 #[derive(Debug)]
 pub(crate) struct Thread {
     handle: Mutex<Option<JoinHandle<()>>>,
@@ -46,7 +45,7 @@ pub(crate) async fn start(
     let (ready, opened) = oneshot::channel();
     let name = path.as_ref().map(|path| path.display().to_string());
     let work = move || {
-        // Until the file is closed.
+        // Held until the file is closed.
         let _here = path.as_deref().map(Here::new);
         let writer = catch_unwind(AssertUnwindSafe(|| Writer::open(open, name.as_deref(), &config, clock)));
         let writer = writer.unwrap_or_else(|_| {
@@ -76,8 +75,7 @@ pub(crate) async fn start(
     Ok((Arc::clone(&arriving.store), Thread { handle: Mutex::new(Some(handle)) }))
 }
 
-/// An open store on its way to the caller. An open can be cancelled after the store was sent and before it was received.
-/// Then this guard asks the thread to end.
+/// Stops the writer thread if the open is cancelled after the store was sent to the caller but before it was received.
 struct Arriving {
     store: Arc<FileStore>,
     has_arrived: bool,
@@ -105,22 +103,23 @@ struct Writer {
     store: Arc<FileStore>,
     queue: Receiver<Request>,
     retention: Retention,
-    /// The configured limits of the history, until the first write request. A process that only reads must not apply its
-    /// limits to the history of another program.
+    /// The configured history limits, which take effect at the first write request. A read-only process must not apply its
+    /// own limits to another program's history.
     deferred_retention: Option<Retention>,
     durability: Durability,
     /// Transactions since the last sync, with [`Durability::None`].
     unsynced: u32,
     /// When those transactions must be synced, by the real clock.
     sync_deadline: Option<Instant>,
-    /// The size of the storage library's cache, which holds those transactions.
+    /// The size of redb's cache, which holds the unsynced transactions.
     cache_bytes: u64,
     /// `None` for a storage that is not a file.
     space: Option<DiskSpace>,
-    /// Rows that are still to be removed. On a full disk that is done in steps between the groups, and each step reuses the
-    /// pages of the one before.
+    /// Compacted rows awaiting removal. On a full disk they are removed in steps between groups, so that each step can
+    /// reuse the pages freed by the previous one.
     garbage: Garbage,
-    /// The results of compactions. They are sent when all garbage is removed, so that the next write finds room.
+    /// Responses to compaction requests. They are held until all garbage is removed, so that the caller's next write has
+    /// room.
     compactions: Vec<Response>,
     shrinker: Shrinker,
 }
@@ -134,7 +133,7 @@ impl Writer {
     ) -> Result<Self, Failure> {
         let place = |failure: Failure| failure.at(path.unwrap_or("the storage"));
         let mut opened = open()?;
-        // A copy of a file in use, or a file with a flipped bit, could otherwise lack keys without an error.
+        // Without this check, a copy of a live file or a flipped bit could silently lose keys.
         opened.database.check_integrity().map_err(|error| place(Failure::of(error)))?;
         let (index, mut facts, garbage) = restore(&opened.database, &*clock).map_err(place)?;
         facts.path = path.map(str::to_owned);
@@ -206,7 +205,8 @@ impl Writer {
         });
         loop {
             let mut requests = vec![self.next()];
-            // Takes everything that is queued. No timer is needed: requests arrive during the previous sync.
+            // Take everything that is queued. No batching timer is needed, because requests accumulate during the previous
+            // sync.
             requests.extend(self.queue.try_iter());
             if let Err(failure) = self.opened.check() {
                 // The store ends before the results are sent, so that every later call fails too.
@@ -216,7 +216,8 @@ impl Writer {
             }
             let last = requests.iter().position(|request| matches!(request, Request::Close));
             let later = last.map(|close| requests.split_off(close));
-            // A deletion that does not fit fails its whole group, so a nearly full disk gets no groups.
+            // A deletion that does not fit fails its whole group, so commit requests individually when the disk is nearly
+            // full.
             let deletion = self.bytes_to_delete_all();
             if self.space.as_mut().is_some_and(|space| space.is_short_of(deletion)) {
                 requests.into_iter().try_for_each(|request| self.write(vec![request]))?;
@@ -242,20 +243,20 @@ impl Writer {
         }
     }
 
-    /// Carries out a group of requests. On a full disk it refuses those that add data.
+    /// Executes a group of requests. If the disk is full, rejects those that add data.
     fn write(&mut self, mut requests: Vec<Request>) -> Result<(), Failure> {
         let mut starts_pruning = self.deferred_retention.is_some() && requests.iter().any(Request::is_write);
         let (deletion, mut durability) = (self.bytes_to_delete_all(), self.durability);
         if let Some(space) = &mut self.space {
             let adds = requests.iter().map(Request::adds).sum();
-            // Transactions in the cache do not show in the disk's free space, so they are synced while they still fit.
+            // Unsynced transactions do not count against the disk's free space yet, so sync them while they still fit.
             if durability == Durability::None && space.is_short_of(self.cache_bytes.saturating_add(adds)) {
                 durability = Durability::Full;
             }
             if !space.fits(adds, deletion, &self.opened.database)? {
                 requests.extract_if(.., |request| request.adds() > 0).for_each(|request| refuse(request, disk_is_full));
-                // A refused write counts too, because a lower limit is a way to make room. But if the commit that prunes
-                // failed, it would end the store.
+                // Even a rejected write activates the history limits, because lowering them is a way to free space. Check
+                // that the pruning commit fits, though, because its failure would end the store.
                 if starts_pruning && !requests.iter().any(Request::is_write) {
                     starts_pruning = space.has_room_to_prune(&self.opened.database)?;
                 }
@@ -306,7 +307,7 @@ impl Writer {
     fn remove_garbage(&mut self) -> Result<(), Failure> {
         if !self.garbage.is_empty() {
             let most = self.space.as_mut().map_or(usize::MAX, DiskSpace::next_step);
-            // The oldest first: if a deletion were removed before the value, a crash would bring the key back.
+            // Remove the oldest rows first. If a tombstone were removed before its value, a crash would resurrect the key.
             self.garbage.sort_unstable_by_key(|row| Reverse(*row));
             let oldest = self.garbage.split_off(self.garbage.len().saturating_sub(most));
             group::remove(&self.store, &self.opened.database, &oldest)?;
@@ -317,7 +318,7 @@ impl Writer {
             self.garbage.shrink_to_fit();
             self.space.iter_mut().for_each(DiskSpace::measure_again);
         }
-        // Only a compaction that was asked for: the store's own leave pages that the next writes will use.
+        // Shrink only after an explicit compaction. Automatic compactions free pages that the next writes will reuse.
         if !self.compactions.is_empty() {
             self.shrinker.after_compaction(&self.store, &mut self.opened, self.space.as_mut())?;
         }
@@ -344,7 +345,6 @@ impl Writer {
     }
 }
 
-/// The error of a write that was refused before it began.
 fn disk_is_full() -> Error {
     let message = "the disk is full: make room on it, or delete keys, a thousand at a time, and compact the store";
     Error::new(ErrorKind::StorageFull, message)

@@ -1,4 +1,4 @@
-//! The handle of a shared file: it sends each call to the file or to its owner.
+//! The handle for a shared file. It runs each call on the file directly, or forwards it to the owner.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ use crate::config::Sharing;
 use crate::store::Facts;
 use crate::{RedbBackend, RedbConfig, backup};
 
-/// How often a quiet watch of the owner reports its revision. After a hand-over it resumes there.
+/// How often the owner's own idle watches report their revision, from which they resume after a hand-over.
 const PROGRESS: Duration = Duration::from_secs(5);
 
 /// One of several handles of a file, in any process.
@@ -35,14 +35,13 @@ pub(crate) struct SharedBackend {
     task: Mutex<Option<JoinHandle<Result<()>>>>,
 }
 
-/// Where a call goes.
 enum Route {
     File(Arc<RedbBackend>),
     Owner(Arc<Link>),
 }
 
 impl SharedBackend {
-    /// Opens the file or connects to its owner. Another process gets `timeout` to reply.
+    /// Opens the file, or connects to its owner and waits up to `timeout` for a reply.
     pub(crate) async fn open(path: &Path, config: RedbConfig, sharing: Sharing, timeout: Duration) -> Result<Self> {
         let (role, mut roles) = watch::channel(Role::Idle);
         let (hand_overs, requests) = mpsc::unbounded_channel();
@@ -60,7 +59,8 @@ impl SharedBackend {
             Seeker { state: Arc::clone(&state), path: path.to_owned(), config, sharing, file: None, hand_overs };
         let task = Mutex::new(Some(tokio::spawn(seeker.run())));
         let backend = Self { state, path: path.display().to_string(), limits, task };
-        // As in a call, the last tenth is left, so that this error comes before one that does not name the process.
+        // Like calls, give up after nine tenths of the timeout, so that our error naming the owner comes before the generic
+        // timeout error.
         let deadline = Instant::now() + timeout - timeout / 10;
         loop {
             let role = roles.borrow_and_update().clone();
@@ -71,7 +71,7 @@ impl SharedBackend {
                 Role::Seeking(failure) => {
                     drop(tokio::time::timeout_at(deadline, roles.changed()).await.map_err(|_| failure.error())?)
                 }
-                // Reading a large file takes as long as it takes.
+                // No deadline applies, because loading a large file can take arbitrarily long.
                 Role::Idle | Role::Loading => drop(roles.changed().await),
             }
         }
@@ -106,7 +106,8 @@ impl State {
         }
     }
 
-    /// Corrects the error of a file that this handle has handed over: the handle is not closed, and the next owner takes the call.
+    /// Turns `Closed` into a retryable error if a hand-over closed the file. The handle itself is still open, and the next
+    /// owner can serve the call.
     fn of_file(&self, error: Error) -> Error {
         if error == ErrorKind::Closed && self.gate.check().is_ok() { wire::handed_over() } else { error }
     }
@@ -128,14 +129,14 @@ impl State {
     }
 }
 
-/// A list that goes on at the next owner, at the same revision.
+/// A list that resumes at the same revision if the owner changes.
 struct Listing {
     state: Arc<State>,
-    /// The keys that are still to come, and how to list them.
+    /// The remaining range.
     range: KeyRange,
     scan: Scan,
     pages: Option<BoxStream<'static, Result<Page>>>,
-    /// The count of the first page, once that was returned.
+    /// The first page's count, set once that page has been returned.
     first: Option<Option<u64>>,
 }
 
@@ -177,7 +178,7 @@ fn mismatched() -> Error {
     Error::new(ErrorKind::Internal, "the process that serves the file sent the reply to another call: report this")
 }
 
-/// Makes a call with one reply: on the file, or as a message whose reply fits the pattern.
+/// Makes a single-reply call, either directly on the file or through the owner, whose reply must match `$reply`.
 macro_rules! call {
     ($self:ident.$method:ident($($argument:expr),*), $call:expr, $reply:pat => $result:expr) => {
         match $self.state.route().await? {
@@ -272,8 +273,8 @@ impl Backend for SharedBackend {
         call!(self.compact(before), Call::Compact(before), Reply::Done => ())
     }
 
-    /// A peer has no pins: one would not survive a take-over. Its snapshots are copies. After a hand-over, the snapshots that
-    /// the handle took as the owner read the next owner's history.
+    /// A peer cannot pin, because a pin would not survive a take-over, so its snapshots are copies. If this handle took a
+    /// snapshot as the owner and then handed over, the snapshot reads from the next owner's history.
     fn pin(&self) -> Option<Pin> {
         self.state.owned.load().as_ref()?.pin()
     }
@@ -285,7 +286,7 @@ impl Backend for SharedBackend {
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
         if matches!(request, AdminRequest::HandOver) {
             let (done, is_done) = oneshot::channel();
-            // Both fail if the handle has ended, and then it does not have the file.
+            // Both fail only if the handle has shut down, in which case it no longer holds the file.
             let _ = (self.state.hand_overs.send(done), is_done.await);
             return Ok(AdminReply::Done);
         }
@@ -312,7 +313,7 @@ impl Backend for SharedBackend {
         }
     }
 
-    /// An owner finishes the calls of its peers, and closes the file.
+    /// If this handle is the owner, finishes its peers' calls and closes the file.
     async fn close(&self) -> Result<()> {
         self.state.gate.close();
         let task = self.task.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -324,7 +325,7 @@ impl Backend for SharedBackend {
 }
 
 impl AtOnce for SharedBackend {
-    /// After an error the async call decides, because the file may just have been handed over.
+    /// On error, falls back to the async call, because the file may just have been handed over.
     fn get(&self, key: &Key, read: &Read) -> Option<Result<Fetched>> {
         self.state.gate.check().ok()?;
         AtOnce::get(&**self.state.owned.load().as_ref()?, key, read).filter(Result::is_ok)

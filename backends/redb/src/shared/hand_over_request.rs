@@ -1,13 +1,13 @@
-//! Asks an owner that has no socket to make way.
+//! Asks an owner that has no socket to hand the file over.
 //!
-//! A process that may not write the directory can own the file, but cannot serve peers. A process that waits for the file then
-//! creates `.kvdb-INODE.knock` beside it. That owner sees the new file, and hands over.
+//! A process without write access to the directory can own the file, but cannot create a socket to serve peers. A process
+//! that is waiting for the file then creates `.kvdb-INODE.knock` beside it. The owner sees this request and hands over.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The file of one knock. Dropping this removes it.
+/// A hand-over request's file, which is removed on drop.
 #[derive(Debug)]
 pub(super) struct HandOverRequest(PathBuf);
 
@@ -25,7 +25,7 @@ impl Drop for HandOverRequest {
     }
 }
 
-/// Returns what tells one knock from the next. The file of a killed process stays, and must count only once.
+/// Returns a value that distinguishes requests. A killed process leaves its request behind, and it must count only once.
 pub(super) fn identity(path: &Path) -> Option<(u64, i64, i64)> {
     path.symlink_metadata().ok().map(|found| (found.ino(), found.mtime(), found.mtime_nsec()))
 }

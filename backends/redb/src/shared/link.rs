@@ -16,22 +16,21 @@ use super::socket;
 use super::wire::{self, Call, Frames, Reply, Request, Response, VERSION, WINDOW, Welcome};
 use crate::error::Failure;
 
-/// Where the replies of each call go, with their cost in its window. The window bounds each queue.
+/// Each pending call's reply queue. Replies carry their flow-control cost, and the window bounds each queue.
 type Waiting = HashMap<u64, UnboundedSender<(usize, Reply)>>;
 
 #[derive(Debug)]
 pub(super) struct Link {
-    /// The owner as messages name it.
+    /// The owner's name for error messages.
     pub(super) owner: String,
     pub(super) welcome: Welcome,
     requests: UnboundedSender<Bytes>,
-    /// `None` after the end of the connection.
+    /// `None` once the connection has ended.
     waiting: Mutex<Option<Waiting>>,
     end: OnceLock<End>,
     calls: AtomicU64,
 }
 
-/// Why a connection has ended.
 #[derive(Clone, Copy, Debug)]
 enum End {
     Goodbye,
@@ -40,7 +39,7 @@ enum End {
     Closed,
 }
 
-/// Moves the frames of a link. Dropping it ends the calls that wait.
+/// Drives a link's I/O. Dropping it fails the pending calls.
 pub(super) struct Connection {
     pub(super) link: Arc<Link>,
     frames: Frames,
@@ -48,7 +47,6 @@ pub(super) struct Connection {
     requests: UnboundedReceiver<Bytes>,
 }
 
-/// The failure of an owner that does not reply.
 pub(super) fn silent(owner: &str) -> Failure {
     let message =
         format!("{owner} serves the file and does not reply; if it is stopped, as by Ctrl-Z, continue or end it");
@@ -56,7 +54,7 @@ pub(super) fn silent(owner: &str) -> Failure {
 }
 
 impl Connection {
-    /// Proves the right to write the file, and waits until the owner has read the store.
+    /// Proves write access to the file, and waits until the owner has loaded the store.
     ///
     /// # Errors
     /// `Unsupported` if the owner has another version of the protocol.
@@ -121,7 +119,7 @@ impl Link {
     }
 
     fn send(&self, request: &Request) {
-        // After the end of the connection, the call finds that its replies have ended.
+        // Ignore errors: if the connection has ended, the call finds out when its reply queue closes.
         let _ = self.requests.send(wire::encode(request));
     }
 
@@ -145,14 +143,14 @@ pub(super) struct Replies {
     id: u64,
     queue: UnboundedReceiver<(usize, Reply)>,
     if_lost: Retry,
-    /// Whether the owner still sends replies of a stream.
+    /// Whether this is a stream that the owner is still sending.
     is_open: bool,
-    /// The bytes of the window that were read and not returned.
+    /// Window bytes that were consumed but not yet credited back to the owner.
     used: usize,
 }
 
 impl Replies {
-    /// Returns the next reply. Shortly before the timeout of the running call, it fails with an error that names the owner.
+    /// Returns the next reply. Fails shortly before the current call's timeout, with an error that names the owner.
     pub(super) async fn in_time(&mut self) -> Result<Reply> {
         let Some(deadline) = Gate::queue_deadline() else { return self.next().await };
         let reply = tokio::time::timeout_at(deadline, self.next()).await;

@@ -1,4 +1,4 @@
-//! The task of a handle that connects to the owner of the file, or becomes the owner.
+//! Each handle's background task, which either connects to the file's owner or becomes the owner.
 
 use std::fs::File;
 use std::io;
@@ -20,45 +20,46 @@ use crate::config::Sharing;
 use crate::error::Failure;
 use crate::{RedbBackend, RedbConfig};
 
-/// How long an open waits for a process that has the file and no socket. An owner creates its socket right after it has the lock,
-/// and replaces a lost socket or makes way within a fraction of this.
+/// How long an open waits if another process holds the file but has no socket. An owner creates its socket right after
+/// taking the lock. If the socket is lost, the owner replaces it or hands over in a fraction of this time.
 const UNSHARED: Duration = Duration::from_secs(2);
 
-/// When a handle that finds no socket knocks first, and how often it knocks again.
+/// If a handle finds no socket, it requests a hand-over after this delay, and repeats the request every `REQUEST_INTERVAL`.
 const FIRST_REQUEST_DELAY: Duration = Duration::from_millis(100);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(700);
 
-/// How long a handle leaves the file to others after a hand-over. A process that is about to stop has stopped by then.
+/// How long a handle waits after a hand-over before it may retake the file. This gives a process that is about to stop
+/// enough time to do so.
 const LEFT_FOR: Duration = Duration::from_secs(1);
 
 const UNSHARED_ADVICE: &str = "does not share it: close it first, or open it there with `shared=true`. If it has that option, \
                                one of the two processes has to be able to write the file's directory";
 
-/// What a handle is at the moment.
 #[derive(Clone)]
 pub(super) enum Role {
-    /// The owner has gone, or a take-over has failed. A handle without calls does not take the file over, because that reads all keys.
+    /// The owner is gone, or a take-over failed. The handle waits for a call before taking over, because that loads all
+    /// keys.
     Idle,
-    /// It looks for the owner. The failure is that of a call whose time ends now.
+    /// The handle is looking for the owner. A call that times out in this state returns the failure.
     Seeking(Failure),
-    /// It has the file's lock and reads the store.
+    /// The handle holds the file's lock and is loading the store.
     Loading,
     Peer(Arc<Link>),
     /// [`State::owned`] is set.
     Owner,
-    /// It cannot go on: the file is gone or damaged, or the handle is closed.
+    /// The handle cannot continue, because it is closed or the file is gone or corrupt.
     Ended(Failure),
 }
 
 /// What the handle shares with its task.
 pub(super) struct State {
     pub(super) role: watch::Sender<Role>,
-    /// A call waits for an owner.
+    /// Notified when a call is waiting for an owner.
     pub(super) wanted: Notify,
     pub(super) owned: ArcSwapOption<RedbBackend>,
-    /// Requests to hand the file over. Each gets its reply when the handle does not have the file.
+    /// Hand-over requests. Each is acknowledged once the handle no longer holds the file.
     pub(super) hand_overs: mpsc::UnboundedSender<oneshot::Sender<()>>,
-    /// The store's id and epoch, as the first owner has sent them.
+    /// The store's id and epoch, as reported by the first owner.
     pub(super) first: OnceLock<(u128, u128)>,
     pub(super) gate: Gate,
 }
@@ -69,18 +70,17 @@ impl State {
     }
 }
 
-/// The file as one handle looks for it.
+/// The background task's state.
 pub(super) struct Seeker {
     pub(super) state: Arc<State>,
     pub(super) path: PathBuf,
     pub(super) config: RedbConfig,
     pub(super) sharing: Sharing,
-    /// The file that the handle has used. It is the peer's proof, and keeps the number of the inode taken.
+    /// The file that the handle has used. A peer sends it as proof of access. Keeping it open also prevents inode reuse.
     pub(super) file: Option<Arc<File>>,
     pub(super) hand_overs: HandOvers,
 }
 
-/// The requests to hand the file over.
 pub(super) struct HandOvers {
     pub(super) requests: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
     /// The handle does not take the file before this time.
@@ -93,7 +93,7 @@ impl HandOvers {
         request.map(|request| request.send(()));
     }
 
-    /// Runs `work`, during which the handle does not have the file, so that each request is granted at once.
+    /// Runs `work` while granting every hand-over request immediately. The handle must not hold the file during `work`.
     async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
@@ -113,7 +113,7 @@ enum Found {
 
 impl Drop for Seeker {
     fn drop(&mut self) {
-        // Also if the runtime has dropped the task.
+        // This also runs if the runtime drops the task.
         self.state.role.send_if_modified(|role| {
             let is_open = !matches!(role, Role::Ended(_));
             if is_open {
@@ -142,7 +142,7 @@ impl Seeker {
                     state.role.send_replace(Role::Ended(failure));
                     return Ok(());
                 }
-                // An outage: the next call tries again.
+                // The failure is transient, so the next call tries again.
                 let message = format!("the file cannot be taken over: {}", cause_of_outage(&failure));
                 state.role.send_replace(Role::Seeking(Failure::new(ErrorKind::Unavailable, message)));
                 self.hand_overs.during(backoff.pause_until_closed(&mut state.gate.subscribe())).await;
@@ -156,7 +156,7 @@ impl Seeker {
         }
     }
 
-    /// Is a peer until the owner has gone or the handle is closed.
+    /// Acts as a peer until the owner is gone or the handle is closed.
     async fn follow(&mut self, mut connection: Box<Connection>) -> Option<Failure> {
         let state = &self.state;
         let _ = state.first.set((connection.link.welcome.store, connection.link.welcome.epoch));
@@ -165,15 +165,16 @@ impl Seeker {
             () = self.hand_overs.during(connection.run()) => {}
             () = state.closed() => {}
         }
-        // Before the connection is dropped, so that the calls that are repeated find no dead link.
+        // Change the role before dropping the connection, so that retried calls do not find the dead link.
         state.role.send_replace(Role::Idle);
         None
     }
 
-    /// Is the owner until the handle is closed, hands the file over, or the store fails. Returns that failure.
+    /// Acts as the owner until the handle is closed, the file is handed over, or the store fails. Returns the store's
+    /// failure, if any.
     ///
     /// # Errors
-    /// The handle was closed, and closing the file has failed.
+    /// Fails if the handle was closed and closing the file failed.
     async fn own(
         &mut self,
         backend: Arc<RedbBackend>,
@@ -219,9 +220,9 @@ impl Seeker {
         Ok(failure)
     }
 
-    /// Keeps the file that this handle uses, so that it never takes another one over.
+    /// Remembers the file, so that this handle never takes over a different one.
     fn remember(&mut self, file: Arc<File>) -> io::Result<()> {
-        // The app may change its directory before a take-over.
+        // The app may change its working directory before a take-over.
         self.path = std::path::absolute(&self.path)?;
         (self.file, self.config.create) = (Some(file), false);
         Ok(())
@@ -281,7 +282,7 @@ impl Seeker {
         let Some(file) = &self.file else { return Ok(()) };
         match (file.metadata(), self.path.metadata()) {
             (Ok(known), Ok(found)) if is_same(&known, &found) => Ok(()),
-            // The file can still be in place, as in a directory that may not be read for a while.
+            // The file may still be in place, for example if its directory is temporarily unreadable.
             (_, Err(error)) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 Err(Failure::of(redb::Error::Io(error)).at(&self.path.display().to_string()).error())
             }
@@ -311,18 +312,19 @@ impl Seeker {
         Ok(connection)
     }
 
-    /// Opens the file if it is free. The socket exists before the store is read, so that peers know that they can wait.
+    /// Opens the file if it is unlocked. The socket is created before the store is loaded, so that peers know to wait.
     async fn open(&self, has_requested: bool) -> Result<Found> {
         let (bound, mut socket) = oneshot::channel();
         let (state, path) = (Arc::clone(&self.state), self.path.clone());
-        // A handle that is open must not fail for want of a socket. It makes way for a process that can create one.
+        // `shared=true` requires a socket only on the first open, because a handle that is already open must not fail for
+        // lack of one. It hands over to a process that can create the socket instead.
         let needs_socket = self.sharing == Sharing::On && self.file.is_none();
         let when_locked = move |file: &File| {
             state.role.send_replace(Role::Loading);
             let mut socket = Socket::new(&path, file).map_err(|error| Failure::of(redb::Error::Io(error)))?;
             let listener = match socket.bind() {
                 Err(error) if needs_socket => return Err(cannot_share(&error)),
-                // Otherwise the peers that cannot create a socket would pass the file among themselves.
+                // Yield to the requester. Otherwise peers that cannot create a socket would pass the file among themselves.
                 Err(_) if !has_requested && socket.has_request_within(2 * REQUEST_INTERVAL) => {
                     return Err(Failure::of(redb::Error::DatabaseAlreadyOpen));
                 }
@@ -338,7 +340,7 @@ impl Seeker {
     }
 }
 
-/// Whether waiting cannot mend a failure. Others pass, such as a full disk or a lack of descriptors.
+/// Returns whether a failure is unrecoverable. Others, such as a full disk or running out of descriptors, are transient.
 const fn is_final(kind: &ErrorKind) -> bool {
     matches!(
         kind,

@@ -1,7 +1,7 @@
-//! The owner's end: a thread that carries out the calls of peers.
+//! The owner's end: a thread that executes peers' calls.
 //!
-//! It has a runtime of its own, so that an app that blocks its runtime does not stop other processes. Each peer has its own task and
-//! queue of replies, so a peer that does not read delays only itself.
+//! The thread has its own runtime, so an app that blocks its runtime does not stall other processes. Each peer has its own
+//! task and reply queue, so a peer that stops reading delays only itself.
 
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -22,23 +22,23 @@ use super::wire::{self, Call, Frames, Reply, Request, Response, VERSION, WINDOW,
 use crate::error::Failure;
 use crate::{RedbBackend, RedbConfig, backup};
 
-/// How long a peer may take for its proof, and how long an owner that closes waits for peers to read their last replies.
+/// How long a peer has to prove access (`ADMISSION`), and to read its last replies when the owner closes (`LINGER`).
 const ADMISSION: Duration = Duration::from_secs(10);
 const LINGER: Duration = Duration::from_secs(2);
 
-/// The most calls of one peer that are carried out at once, and the most replies that wait for it.
+/// Per-peer limits on concurrent calls and queued replies.
 const CALLS: usize = 1_024;
 const REPLIES: usize = 16;
 
-/// How often a watch without changes reports its revision. After a take-over it resumes there, so that revision must still be in
-/// the history.
+/// How often an idle watch reports its revision. The watch resumes from that revision after a take-over, so it must still
+/// be in the history.
 const PROGRESS: Duration = Duration::from_millis(200);
 
 /// How often the owner checks that its socket is still there.
 const CHECK: Duration = Duration::from_millis(200);
 
-/// Serves peers until `closed`, until the store ends, or until an owner without a socket has to make way. Then it closes the
-/// file. The receiver gets the result of that.
+/// Serves peers until `closed` is set, the store ends, or an owner without a socket is asked to hand over. Then closes the
+/// file and sends the result to the returned receiver.
 pub(super) fn start(
     backend: Arc<RedbBackend>,
     socket: Socket,
@@ -46,7 +46,7 @@ pub(super) fn start(
     closed: watch::Receiver<bool>,
 ) -> io::Result<oneshot::Receiver<Result<()>>> {
     let file = socket.file.metadata()?;
-    // A runtime must not be dropped in async code, which an error would do.
+    // An early return would drop the runtime in async code, which panics without this wrapper.
     let runtime = Background(Some(tokio::runtime::Builder::new_current_thread().enable_all().build()?));
     let (done, result) = oneshot::channel();
     let serve = move || {
@@ -82,7 +82,7 @@ async fn serve(
         tokio::select! {
             () = async { drop(closed.wait_for(|closed| *closed).await) } => backend.close().await,
             () = makes_way.notified() => backend.close().await,
-            // The owner's own calls go on to return the reason.
+            // Leave the gate open, so that the owner's own calls keep returning the store's failure.
             () = backend.store().ended() => backend.join_writer().await,
         }
     };
@@ -91,7 +91,7 @@ async fn serve(
         tokio::select! {
             biased;
             result = &mut closing => break result,
-            // Once the store has ended, the name may belong to the next owner.
+            // Once the store has ended, the socket path may belong to the next owner.
             _ = check.tick(), if backend.gate().check().is_ok() && backend.store().failure().is_none() => {
                 if listener.is_none() || !socket.is_found() || socket.has_old_rights() {
                     listener = socket.bind().and_then(UnixListener::from_std).ok();
@@ -103,7 +103,7 @@ async fn serve(
             Some(_) = peers.join_next() => {}
             Some(accepted) = OptionFuture::from(listener.as_ref().map(UnixListener::accept)) => match accepted {
                 Ok((stream, _)) => drop(peers.spawn(serve_peer(Arc::clone(&backend), stream, file.clone()))),
-                // No descriptor is left. Peers wait in the backlog.
+                // We are out of descriptors. Peers wait in the backlog.
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             },
         }
@@ -129,7 +129,7 @@ async fn serve_peer(backend: Arc<RedbBackend>, stream: UnixStream, file: Metadat
         tokio::select! {
             biased;
             () = store.ended() => {}
-            // The peer has gone, or has sent something that is no request.
+            // The peer disconnected or sent an invalid request.
             _ = peer.read(wire::frames(read)) => {}
         }
         peer.streams.shutdown().await;
@@ -145,18 +145,18 @@ async fn serve_peer(backend: Arc<RedbBackend>, stream: UnixStream, file: Metadat
     tokio::join!(calls, written).1
 }
 
-/// The calls of one peer that are under way.
+/// One peer's in-flight calls.
 struct Peer {
     backend: Arc<RedbBackend>,
     replies: mpsc::Sender<Bytes>,
     calls: JoinSet<()>,
-    /// Each returns its number.
+    /// Each task returns its call id.
     streams: JoinSet<u64>,
     windows: HashMap<u64, (Arc<Semaphore>, tokio::task::AbortHandle)>,
 }
 
 impl Peer {
-    /// Starts calls in the order of their requests. If this is cancelled, a call either is in `calls` or has written nothing.
+    /// Starts calls in request order. If this is cancelled, every call is either in `calls` or has written nothing.
     async fn read(&mut self, mut frames: Frames) -> io::Result<()> {
         while let Some(frame) = frames.try_next().await? {
             while self.calls.try_join_next().transpose()?.is_some() {}
@@ -165,7 +165,7 @@ impl Peer {
             }
             match wire::decode(&frame)? {
                 Request::Call(id, call) if call.is_stream() => self.start_stream(id, call),
-                // A read does not wait, so it needs no task. Its value is loaded only when there is room for it.
+                // A get never waits, so it needs no task. Reserve queue space before loading the value.
                 Request::Call(id, call @ Call::Get(..)) => {
                     let room = self.replies.reserve().await.map_err(io::Error::other)?;
                     room.send(encode(id, single(&self.backend, call).await));
@@ -214,9 +214,8 @@ fn wrong_call() -> Error {
     Error::new(ErrorKind::Internal, "the call has another number of replies: report this")
 }
 
-/// Carries out a call with one reply.
 async fn single(backend: &RedbBackend, call: Call) -> Result<Reply> {
-    // The peer has applied its own limit for values.
+    // The peer has already enforced its own value size limit.
     let limits = || RedbConfig { max_value_bytes: usize::MAX, ..RedbConfig::default() }.limits();
     Ok(match call {
         Call::Get(key, read) => Reply::Fetched(backend.get(&key, &read).await?),
@@ -237,7 +236,6 @@ async fn single(backend: &RedbBackend, call: Call) -> Result<Reply> {
     })
 }
 
-/// Starts a call with several replies.
 async fn several(backend: Arc<RedbBackend>, call: Call) -> Result<BoxStream<'static, Result<Reply>>> {
     match call {
         Call::List(range, scan) => Ok(backend.list(&range, &scan).map_ok(Reply::Page).boxed()),
@@ -247,7 +245,7 @@ async fn several(backend: Arc<RedbBackend>, call: Call) -> Result<BoxStream<'sta
             let changes = feed.changes.map_ok(Reply::Changes).map_err(wire::as_outage);
             Ok(stream::iter([Ok(Reply::Watching(feed.revision))]).chain(changes).boxed())
         }
-        // The peer writes the new file, with its own rights.
+        // The peer writes the backup file, so that its own permissions apply.
         Call::Backup => {
             let written = tokio::task::spawn_blocking(move || backup::to_scratch(backend.store())).await;
             let file = written.map_err(backup::broke_off)??;

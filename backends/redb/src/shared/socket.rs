@@ -1,7 +1,8 @@
-//! The socket of a file, and the proof that both ends may write the file.
+//! Manages a shared file's socket, and verifies that both ends have write access to the file.
 //!
-//! A peer sends its open descriptor of the file, and the owner checks that it is open for writing. So the system's own rules
-//! decide, also ACLs and read-only mounts. That descriptor must not reach a stranger: the peer first checks the user who listens.
+//! A peer sends its file descriptor as *proof*, and the owner checks that it is open for writing. This leaves the decision
+//! to the OS, including ACLs and read-only mounts. The descriptor must not reach an unauthorized process, so the peer first
+//! checks which user is listening.
 
 use std::fs::{File, Metadata};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -24,24 +25,23 @@ use super::system;
 /// The longest path of a socket on macOS and the BSDs. Linux allows 107 bytes.
 const PATH_BYTES: usize = 103;
 
-/// The most names of a file's socket. In a sticky directory, the killed owners of each other user can block one name.
+/// How many socket names to try. In a sticky directory we cannot remove a socket left behind by another user's killed
+/// process, so each other user can block one name.
 const NAMES: usize = 16;
 
-/// Returns whether two results of `stat` are of one file.
 pub(super) fn is_same(one: &Metadata, other: &Metadata) -> bool {
     (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
-/// Returns the user, the group and the mode of a file.
 fn rights(file: &Metadata) -> (u32, u32, u32) {
     (file.uid(), file.gid(), file.mode())
 }
 
-/// The place of a file's socket: beside the file, after all symbolic links.
+/// The location of a file's socket: beside the file, after resolving symlinks.
 #[derive(Debug)]
 pub(super) struct Address {
     directory: PathBuf,
-    /// It is in each name, so that a file that replaces this one has another socket.
+    /// Part of every name, so that a replacement file gets a different socket.
     inode: u64,
 }
 
@@ -51,7 +51,8 @@ impl Address {
         Ok(Self { directory, inode: file.metadata()?.ino() })
     }
 
-    /// The names of the socket. An owner takes the first one that it can; 75ab508 knows only the first.
+    /// Returns the candidate socket names. An owner binds the first available one. Release 75ab508 knows only the first
+    /// name.
     fn names(&self) -> impl Iterator<Item = String> {
         let inode = self.inode;
         (0..NAMES).map(move |n| if n == 0 { format!(".kvdb-{inode}.sock") } else { format!(".kvdb-{inode}.{n}.sock") })
@@ -65,7 +66,7 @@ impl Address {
         HandOverRequest::new(self.request_path())
     }
 
-    /// Returns a path to a name that is short enough for a socket. It is valid while the second value lives.
+    /// Returns a path to `name` that fits in a socket address. The path is valid until the returned guard is dropped.
     fn short_path(&self, name: &str) -> io::Result<(PathBuf, Box<dyn Send>)> {
         let fits = |path: &Path| path.as_os_str().len() <= PATH_BYTES;
         let direct = self.directory.join(name);
@@ -83,7 +84,7 @@ impl Address {
         by_link().or_else(|error| system::short_path(&self.directory, name).ok_or(error))
     }
 
-    /// Connects to the owner. Returns also its name for messages.
+    /// Connects to the owner, and also returns its name for error messages.
     ///
     /// # Errors
     /// `NotFound` if there is no socket. `PermissionDenied` if the owner's user is not known to be a writer of the file.
@@ -111,7 +112,7 @@ impl Address {
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
         }
-        // A process in another container has no number here.
+        // A process in another container has no PID in our namespace.
         let name =
             owner.pid().filter(|pid| *pid > 0).map_or("another process".to_owned(), |pid| format!("process {pid}"));
         Ok((stream, name))
@@ -122,11 +123,12 @@ impl Address {
         if [0, found.uid(), geteuid().as_raw()].contains(&uid) {
             return Ok(true);
         }
-        // With an ACL, the mode does not show the rights of the group.
+        // With an ACL, the mode does not reflect the group's permissions.
         if system::has_acl(file) || found.mode() & 0o020 == 0 {
             return Ok(false);
         }
-        // Only a member can give its socket to a group. In a directory that is open to all, the socket can inherit it.
+        // Only a group member can assign its socket to that group. This proves nothing in a world-writable directory, where
+        // the socket can inherit the group.
         let is_member =
             (socket.uid(), socket.gid()) == (uid, found.gid()) && self.directory.metadata()?.mode() & 0o002 == 0;
         Ok(gid == found.gid() || is_member || found.mode() & 0o002 != 0)
@@ -137,13 +139,13 @@ impl Address {
 #[derive(Debug)]
 pub(super) struct Socket {
     address: Address,
-    /// The number of the name at which it listens; `None` while it cannot be created.
+    /// The index of the bound name, or `None` while the socket cannot be created.
     bound: Option<usize>,
-    /// The rights of the file when the socket was created. Those of the socket follow from them.
+    /// The file's owner, group and mode when the socket was created. They determine the socket's permissions.
     rights: (u32, u32, u32),
-    /// The last knock before this handle had the file.
+    /// The last hand-over request made before this handle took the file.
     old_request: Option<(u64, i64, i64)>,
-    /// The file, opened once more so that it has a lock of its own. It is also the proof of this handle as a later peer.
+    /// The file, reopened so that it can be locked independently. Also serves as proof if this handle later becomes a peer.
     pub(super) file: File,
 }
 
@@ -174,7 +176,7 @@ impl Socket {
             let (short, _valid) = address.short_path(&name)?;
             let listener = UnixListener::bind(short)?;
             listener.set_nonblocking(true)?;
-            // Each peer also has to prove its right, see [`admit`].
+            // Each peer must also prove write access; see [`admit`].
             if found.uid() != geteuid().as_raw() || found.mode() & 0o022 != 0 {
                 system::set_rights(&path, 0o666, found.gid())?;
             } else {
@@ -186,24 +188,26 @@ impl Socket {
         Err(io::ErrorKind::PermissionDenied.into())
     }
 
-    /// Returns whether a new peer finds the socket. A cleaner of temporary files can remove it, or a name before it.
+    /// Returns whether a new peer would find the socket. A temp file cleaner may have removed the socket or an earlier
+    /// name, and peers stop searching at the first missing name.
     pub(super) fn is_found(&self) -> bool {
         let exists = |name: String| self.address.directory.join(name).symlink_metadata().is_ok();
         self.bound.is_some_and(|bound| self.address.names().take(bound + 1).all(exists))
     }
 
-    /// Returns whether the file has other rights than when the socket was created, as after a `chmod`.
+    /// Returns whether the file's permissions have changed since the socket was created, for example by `chmod`.
     pub(super) fn has_old_rights(&self) -> bool {
         self.file.metadata().is_ok_and(|found| rights(&found) != self.rights)
     }
 
-    /// Returns whether a process has knocked lately, so that it probably still waits.
+    /// Returns whether a process requested a hand-over within `time`, and so is probably still waiting.
     pub(super) fn has_request_within(&self, time: Duration) -> bool {
         let requested = self.address.request_path().symlink_metadata().and_then(|found| found.modified());
         requested.is_ok_and(|requested| requested.elapsed().is_ok_and(|age| age < time))
     }
 
-    /// Returns whether a process waits for the file that could create the socket.
+    /// Returns whether a hand-over was requested since this handle took the file. The requester is able to create the
+    /// socket.
     pub(super) fn has_new_request(&self) -> bool {
         hand_over_request::identity(&self.address.request_path())
             .is_some_and(|request| Some(request) != self.old_request)
@@ -231,7 +235,7 @@ pub(super) async fn prove(stream: &UnixStream, file: &File) -> io::Result<()> {
     stream.async_io(Interest::WRITABLE, send).await.map(drop)
 }
 
-/// Waits for the descriptor of a peer, and fails unless it can read and write this file.
+/// Receives a peer's descriptor, and fails unless it refers to `file` and is open for reading and writing.
 pub(super) async fn admit(stream: &UnixStream, file: &Metadata) -> io::Result<()> {
     let receive = || -> io::Result<Option<OwnedFd>> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

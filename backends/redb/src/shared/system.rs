@@ -29,14 +29,14 @@ mod linux {
     pub(in crate::shared) const SEND: SendFlags = SendFlags::NOSIGNAL;
     pub(in crate::shared) const RECEIVE: RecvFlags = RecvFlags::CMSG_CLOEXEC;
 
-    /// Opens a name without following a link. Returns also a short path to the open file.
+    /// Opens `path` without following a symlink. Also returns a short path to the open file.
     fn open(path: &Path) -> io::Result<(PathBuf, File)> {
         let file =
             File::from(rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?);
         Ok((format!("/proc/self/fd/{}", file.as_raw_fd()).into(), file))
     }
 
-    /// Returns a short path that needs no directory for temporary files.
+    /// Returns a short path without needing a temporary directory.
     pub(in crate::shared) fn short_path(directory: &Path, name: &str) -> Option<(PathBuf, Box<dyn Send>)> {
         open(directory).ok().map(|(path, open)| (path.join(name), Box::new(open) as _))
     }
@@ -49,7 +49,7 @@ mod linux {
     pub(in crate::shared) fn set_rights(socket: &Path, mode: u16, group: u32) -> io::Result<()> {
         let (path, socket) = open(socket)?;
         super::check_own_socket(&socket.metadata()?)?;
-        // This fails for a user who is not in the group, and who then does not need it.
+        // This fails if the user is not in the group, but then the socket does not need that group.
         let _ = rustix::fs::chownat(&socket, "", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH);
         Ok(rustix::fs::chmod(path, Mode::from_raw_mode(mode.into()))?)
     }
@@ -64,7 +64,8 @@ mod other {
     use rustix::fs::{AtFlags, CWD, Mode};
     use rustix::net::{RecvFlags, SendFlags};
 
-    /// macOS has neither flag. Rust programs ignore PIPE, and a descriptor that was received is closed at once.
+    /// macOS has neither flag. That is harmless: Rust programs ignore SIGPIPE, and received descriptors are closed
+    /// immediately.
     pub(in crate::shared) const SEND: SendFlags = SendFlags::empty();
     pub(in crate::shared) const RECEIVE: RecvFlags = RecvFlags::empty();
 
@@ -79,7 +80,7 @@ mod other {
 
     pub(in crate::shared) fn set_rights(socket: &Path, mode: u16, group: u32) -> io::Result<()> {
         super::check_own_socket(&socket.symlink_metadata()?)?;
-        // This fails for a user who is not in the group, and who then does not need it.
+        // This fails if the user is not in the group, but then the socket does not need that group.
         let _ = std::os::unix::fs::lchown(socket, None, Some(group));
         Ok(rustix::fs::chmodat(CWD, socket, Mode::from_bits_truncate(mode as _), AtFlags::SYMLINK_NOFOLLOW)?)
     }

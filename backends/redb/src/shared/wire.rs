@@ -1,6 +1,8 @@
-//! The messages between a peer and the owner: frames with their length in front, encoded by postcard.
+//! The protocol between a peer and the owner. Messages are postcard-encoded, length-prefixed frames.
 //!
-//! The owner's first frame is a [`Welcome`]. Then the peer sends [`Request`]s, and the owner [`Response`]s.
+//! The owner first sends a [`Welcome`]. The peer then sends [`Request`]s, and the owner replies with [`Response`]s. Lists,
+//! watches and backups are *streams*, which have several replies. Each stream has a flow-control *window* that the peer
+//! replenishes as it reads.
 
 use std::io;
 use std::time::Duration;
@@ -15,19 +17,20 @@ use serde::{Deserialize, Serialize};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-/// The version of the protocol. Released processes refuse another one, so no message may change, nor a type of
-/// `kvdb_core` in one.
+/// The protocol version. Existing releases reject any other version, so the messages must not change, and neither may the
+/// `kvdb_core` types in them.
 pub(super) const VERSION: u32 = 1;
 
-/// How many bytes of a list, watch or backup the owner sends ahead of its reader.
+/// How many bytes of a stream the owner may send ahead of its reader.
 pub(super) const WINDOW: usize = 64 << 10;
 
-/// Returns the part of the window that a frame takes. A reader returns it when half the window is used, so any frame fits.
+/// Returns how much of the window a frame uses. A reader replenishes the window once half is used, so capping the cost at
+/// half lets any frame fit.
 pub(super) fn cost(frame: &[u8]) -> usize {
     frame.len().min(WINDOW / 2)
 }
 
-/// The version comes first in every version.
+/// `version` must be the first field in every protocol version.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Welcome {
     pub(super) version: u32,
@@ -35,11 +38,11 @@ pub(super) struct Welcome {
     pub(super) epoch: u128,
 }
 
-/// Each one has the number that the peer gave to its call.
+/// Every request carries the call id that the peer assigned.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Request {
     Call(u64, Call),
-    /// Returns this many bytes of the window.
+    /// Credits this many bytes back to the stream's window.
     More(u64, usize),
     Cancel(u64),
 }
@@ -60,7 +63,7 @@ pub(super) enum Call {
 }
 
 impl Call {
-    /// Whether it has several replies, of which `Done` or `Failed` is the last.
+    /// Returns whether the call has several replies, ending with `Done` or `Failed`.
     pub(super) const fn is_stream(&self) -> bool {
         matches!(self, Self::List(..) | Self::Watch(_) | Self::Backup)
     }
@@ -69,7 +72,7 @@ impl Call {
     pub(super) const fn if_lost(&self) -> Retry {
         match self {
             Self::Commit(_) | Self::Txn(_) | Self::Revoke(_) => Retry::Ambiguous,
-            // A lease that was granted twice expires without keys.
+            // Retrying a grant is safe, because the duplicate lease has no keys and simply expires.
             _ => Retry::Safe,
         }
     }
@@ -78,7 +81,7 @@ impl Call {
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Response {
     Reply(u64, Reply),
-    /// The owner closes the file. Every call that it has carried out has its reply.
+    /// The owner is closing the file, and has replied to every call that it executed.
     Goodbye,
 }
 
@@ -98,7 +101,7 @@ pub(super) enum Reply {
     Chunk(Bytes),
 }
 
-/// An error of the owner.
+/// An error returned by the owner.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Refusal {
     kind: Kind,
@@ -141,7 +144,7 @@ kinds! {
 
 impl From<Error> for Reply {
     fn from(error: Error) -> Self {
-        // The peer's handle is not closed, and the next owner takes the call.
+        // The peer's own handle is still open, and the next owner can serve the call.
         let error = if error == ErrorKind::Closed { handed_over() } else { error };
         let cause = std::error::Error::source(&error).map(|cause| format!(" ({cause})")).unwrap_or_default();
         let message = format!("{}{cause}", error.message());
@@ -155,12 +158,12 @@ impl From<Refusal> for Error {
     }
 }
 
-/// The error of a call that the owner has not carried out, because it closes the file.
+/// Returns the error for a call that was not executed because the owner is closing the file.
 pub(super) fn handed_over() -> Error {
     Error::new(ErrorKind::Unavailable, "the file passes to another process: try again")
 }
 
-/// Turns the error of a read into an outage if the disk has ended the store: the file is opened again, so the read can be repeated.
+/// Makes a read's disk error retryable. The store has failed, but a shared file is reopened automatically.
 pub(super) fn as_outage(error: Error) -> Error {
     match error.kind() {
         ErrorKind::StorageFull => {
@@ -171,7 +174,7 @@ pub(super) fn as_outage(error: Error) -> Error {
     }
 }
 
-/// A shared file is opened again after a failure of its disk. So a write that the failed store has refused may be repeated.
+/// Makes a write retryable if a failed store rejected it, because a shared file is reopened after a disk failure.
 pub(super) fn as_retryable(error: Error) -> Error {
     let is_refusal = error == ErrorKind::Unavailable && error.retry() == Retry::Never;
     if is_refusal { error.with_retry(Retry::Safe) } else { error }
@@ -179,7 +182,7 @@ pub(super) fn as_retryable(error: Error) -> Error {
 
 pub(super) type Frames = FramedRead<OwnedReadHalf, LengthDelimitedCodec>;
 
-/// Both ends have proved that they may write the file, so a frame is as long as its four bytes of length allow.
+/// Both ends have proved write access to the file, so frames are limited only by the four-byte length prefix.
 fn codec() -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().max_frame_length(u32::MAX as usize).new_codec()
 }
@@ -188,7 +191,7 @@ pub(super) fn frames(read: OwnedReadHalf) -> Frames {
     FramedRead::new(read, codec())
 }
 
-/// Writes the frames of a queue until it is closed. Frames that wait go out together.
+/// Writes frames from a queue until it closes, flushing queued frames together.
 pub(super) async fn write(
     to: OwnedWriteHalf,
     next: impl FnMut(&mut std::task::Context<'_>) -> std::task::Poll<Option<Bytes>>,
@@ -197,7 +200,7 @@ pub(super) async fn write(
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {
-    // Only a sequence of unknown length fails, and no message has one.
+    // Encoding fails only for sequences of unknown length, and no message contains one.
     postcard::to_stdvec(message).unwrap_or_default().into()
 }
 
@@ -214,7 +217,7 @@ mod tests {
 
     use super::*;
 
-    /// Processes of 75ab508 speak version 1 and refuse any other. If this fails, restore the encoding and `VERSION`.
+    /// Release 75ab508 speaks version 1 and rejects any other. If this test fails, restore the encoding and `VERSION`.
     #[test]
     fn the_messages_of_version_1_keep_their_bytes() {
         let (key, value, lease) = (Key::from("k"), Bytes::from("v"), LeaseId::Number(7));
@@ -304,7 +307,8 @@ mod tests {
         );
         pin(Kind::TtlNotSupported { min: ttl, max: None }, &[10, 2, 0, 0]);
         pin((Kind::FutureRevision { current: revision }, Kind::TooLarge { limit: 4 }), &[12, 3, 13, 4]);
-        // An owner with a smaller window would wait for a peer that has not used half of its own.
+        // If the owner's window were smaller, it could wait forever for a peer that has not yet used half of its own
+        // window.
         assert_eq!(WINDOW, 65_536);
     }
 }
