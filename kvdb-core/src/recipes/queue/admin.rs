@@ -1,4 +1,4 @@
-//! The calls of an operator: they count, list, cancel and revive jobs, and need no worker.
+//! Methods that let an operator count, list, cancel and revive jobs without a running worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -274,7 +274,7 @@ impl Queue {
         }
     }
 
-    /// Returns whether the conditions of a transition held.
+    /// Commits a transition, and returns whether its conditions held.
     async fn commit(&self, transition: Txn) -> Result<bool> {
         Ok(self.kv.txn_opts(transition, CallOptions::default()).await?.succeeded)
     }

@@ -1,7 +1,8 @@
 //! The waiting jobs that a dispatcher has found, and how it avoids other dispatchers.
 //!
-//! Dispatchers that all claim at the head of the queue lose most of their claims. After a collision, each one therefore continues
-//! at a random place among the first waiting jobs. Every one of those jobs is equally likely to be next, so none is passed forever.
+//! If all dispatchers claimed at the head of the queue, most of their claims would *collide*, that is, lose to another
+//! dispatcher. After a collision, a dispatcher therefore continues at a random position among the first waiting jobs. The
+//! size of that window is the *spread*. Every job in it is equally likely to be next, so none starves.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -15,19 +16,20 @@ use super::layout::Candidate;
 use super::{Job, Queue, SPREAD_LASTS, restored};
 use crate::Result;
 
-/// How long the ids of a search are used.
+/// How long a search's results are used before they count as stale.
 const IDS_MAX_AGE: Duration = Duration::from_secs(1);
 
-/// The fewest ids that a search asks for, and the most without a collision. Between them, it asks for twice what the last search gave.
+/// Without a collision, a search asks for twice as many ids as were taken from the previous search, within these bounds.
 const FEWEST_IDS: usize = 16;
 const MOST_IDS: usize = 448;
 
-/// A collision spreads the dispatchers over this many jobs for each claim of its batch, and each further one over twice as many.
+/// The first collision sets the spread to this many jobs per claim in the batch. Each further collision doubles the spread.
 const SPREAD_PER_CLAIM: usize = 56;
 const WIDEST_SPREAD: usize = 1024;
 
 pub(super) struct Candidates {
-    /// The jobs whose first request has only read them. They come first, also on a store that is slower than [`IDS_MAX_AGE`].
+    /// The jobs that need a second request. They are claimed first and never go stale, even if the store is slower than
+    /// [`IDS_MAX_AGE`].
     again: VecDeque<Candidate>,
     free: VecDeque<Candidate>,
     searched: Instant,
@@ -40,7 +42,7 @@ pub(super) struct Candidates {
 
 #[derive(Clone, Copy)]
 struct Contention {
-    /// Among how many jobs the next place is chosen.
+    /// How many of the first jobs the next starting position is chosen from.
     spread: usize,
     /// The time of the last collision.
     at: Instant,
@@ -92,7 +94,8 @@ impl Candidates {
         Ok(found.hints)
     }
 
-    /// Removes the next jobs to claim. A batch writes a key only once, so it leaves out a job whose lost attempt it finishes.
+    /// Removes and returns the next jobs to claim. Skips any job that has a lost attempt in `finishes`, because a batch
+    /// may write each key only once.
     pub(super) fn take(&mut self, count: usize, finishes: &[Arc<Job>]) -> Vec<Candidate> {
         let next = std::iter::from_fn(|| self.again.pop_front().or_else(|| self.free.pop_front()));
         let mut ids: HashSet<Arc<str>> = finishes.iter().map(|job| job.id.as_str().into()).collect();
@@ -101,7 +104,7 @@ impl Candidates {
         taken
     }
 
-    /// Notes the outcomes of a batch's claims.
+    /// Records the outcomes of a batch's claims.
     pub(super) fn note(&mut self, claims: &[Result<ClaimOutcome>]) {
         let mut is_taken = false;
         let mut is_gone = false;
@@ -119,7 +122,8 @@ impl Candidates {
         }
         self.free.clear();
         self.misses += 1;
-        // A lone worker must keep the order, and one of its jobs can be gone because a worker has just stopped.
+        // Missing jobs in a single batch do not count as a collision. A worker that has just stopped may have finished
+        // them, and a lone worker must keep FIFO order.
         if is_taken || self.misses > 1 || self.contention.is_some() {
             let doubled = self.contention.map_or(0, |contention| 2 * contention.spread);
             let spread = doubled.max(SPREAD_PER_CLAIM * claims.len()).min(WIDEST_SPREAD);

@@ -1,7 +1,8 @@
 //! Sends claims, for [`Queue::next`] and for the dispatcher.
 //!
-//! The first request for a job assumes that it was never tried. If it was, the reply has its attempts, and a second request
-//! claims it on the condition that they are unchanged. A parked job needs two requests as well: one reads it, and one moves it.
+//! The first request assumes that the job has never been tried. If it has, the reply contains its attempt count, and a
+//! second request claims the job provided that the count is unchanged. A parked job also needs two requests: one reads
+//! it, and the other claims and moves it.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -41,8 +42,8 @@ enum Request {
     Claim(Box<SentClaim>),
 }
 
-/// A claim that the store may have. If it is dropped with its lease, its job has reached no worker. The job is then given back
-/// without a counted attempt.
+/// A claim that the store may have applied. If this is dropped while it still owns the lease, the job never reached a
+/// worker, and is given back without counting the attempt.
 struct SentClaim {
     queue: Queue,
     candidate: Candidate,
@@ -80,17 +81,17 @@ pub(super) struct Replies {
 pub(super) struct GivingBack(Vec<JoinHandle<()>>);
 
 impl GivingBack {
-    /// A worker waits for this before it claims again, so that those jobs keep their positions. It can take a TTL, so the worker
-    /// must first leave the watch lock.
+    /// Waits until the jobs have been given back, so that they keep their positions when the worker claims again. This
+    /// can take a TTL, so the worker must release the watch lock first.
     pub(super) async fn wait(self) {
         join_all(self.0).await;
     }
 }
 
-/// Claims jobs, and sends the transactions that finish others with the same request. Each of them can fail alone.
+/// Claims `candidates` and sends `finishes`, in one request if possible. Each claim and each finish can fail independently.
 ///
 /// # Cancel safety
-/// A request that was sent runs to its end, and the jobs that it has claimed are given back.
+/// If the future is dropped, a request in flight runs to completion, and the jobs that it claimed are given back.
 pub(super) async fn claim_and_finish(queue: &Queue, candidates: Vec<Candidate>, finishes: Vec<Txn>) -> Replies {
     let finish_count = finishes.len();
     let mut parts = finishes;
@@ -133,7 +134,7 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
     if queue.retry_policy().is_exhausted(&candidate) {
         return bury_waiting(queue, &candidate).await.map(ControlFlow::Break);
     }
-    // The job may crash its workers. Its backoff separates it from the jobs that ran beside it.
+    // The job may be crashing its workers. A backoff separates it from the jobs that were running alongside it.
     if queue.is_supervised && attempts > 1 && candidate.has_expired() {
         let reason = &last_reason(queue, &candidate).await?;
         let parking = |value| {
@@ -160,8 +161,8 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
     Ok(ControlFlow::Continue((Request::Claim(Box::new(claim)), txn)))
 }
 
-/// Runs transactions that have conditions and share no key: in one batch if possible, and otherwise concurrently.
-/// Returns a reply for each.
+/// Runs conditional transactions on disjoint keys, in one batch if possible and otherwise concurrently. Returns a reply
+/// for each.
 async fn send(queue: &Queue, parts: Vec<Txn>) -> Vec<Result<TxnReply>> {
     let count = parts.len();
     let Some(store) = queue.batch_store().filter(|_| count > 1) else {
@@ -204,7 +205,7 @@ async fn last_reason(queue: &Queue, candidate: &Candidate) -> Result<String> {
     })
 }
 
-/// Commits the writes that `writes` makes of the value of a job, if the job is still waiting.
+/// Reads a job's value, passes it to `writes`, and commits the result if the job is still waiting.
 async fn move_waiting(
     queue: &Queue,
     candidate: &Candidate,
@@ -227,7 +228,8 @@ fn gone(queue: &Queue, candidate: &Candidate) -> ClaimOutcome {
     ClaimOutcome::Gone
 }
 
-/// Repeats a write that ends a claim while its error is transient. The write itself can be the cause, so that lasts one TTL at most.
+/// Retries a write that ends a claim, as long as its error is transient. Gives up after one TTL, because the write itself
+/// may be causing the error.
 pub(super) async fn retry<T, F: Future<Output = Result<T>>>(queue: &Queue, write: impl Fn() -> F) -> Result<T> {
     let began = Instant::now();
     let mut backoff = Backoff::new();
@@ -276,7 +278,8 @@ impl SentClaim {
         }
     }
 
-    /// Decides why the claim of a job without a claim has failed, by the attempts that the reply shows.
+    /// Determines why claiming an unclaimed job failed, by comparing the `tries` in the reply with those that the worker
+    /// assumed.
     fn compare_tries(&self, found: Option<Tries>) -> ClaimOutcome {
         let Self { queue, candidate, .. } = self;
         match (&candidate.tries, found) {
@@ -304,7 +307,7 @@ impl SentClaim {
         Ok(ClaimOutcome::Won(Box::new(WonClaim { sent: self, value, fence, held_key })))
     }
 
-    /// Takes the lease, and starts the task that takes back its claim.
+    /// Spawns a task that gives the job back. Returns `None` if this claim no longer owns its lease.
     fn give_back(&mut self) -> Option<JoinHandle<()>> {
         let lease = self.lease.take()?;
         let queue = self.queue.clone();
@@ -313,7 +316,7 @@ impl SentClaim {
         Some(self.queue.kv.engine().runtime().spawn(async move {
             let given_back = retry(&queue, || queue.kv.txn_opts(txn.clone(), CallOptions::default())).await;
             log_if_failed(&given_back, "give_back", &queue, &id);
-            // This revokes the lease. So the job is free also if that write has failed, or if the claim is still on its way.
+            // Dropping the lease revokes it, which frees the job even if that write failed or the claim is still in flight.
             drop(lease);
         }))
     }

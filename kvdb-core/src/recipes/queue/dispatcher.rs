@@ -1,7 +1,9 @@
-//! The dispatcher of one call of `run_until`. It finishes the jobs that are done, and claims jobs for all free slots.
+//! Each `run_until` call has a dispatcher, which finishes completed jobs and claims new ones for all free slots. A *slot*
+//! is the capacity to run one job, and there are `concurrency` of them.
 //!
-//! With NATIVE_TXN that is one request. A batch has whatever came up during the last request, so no timer is needed to fill it.
-//! The caller's future polls the dispatcher: a call that is not polled claims no further jobs.
+//! With NATIVE_TXN, the finishes and claims are sent as one batch. A batch contains whatever accumulated during the
+//! previous request, so no timer is needed to fill it. The caller's future polls the dispatcher, so no jobs are claimed
+//! while that future is not being polled.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -20,13 +22,14 @@ use crate::backend::Backoff;
 use crate::recipes::supervisor::{Owned as _, Supervisor};
 use crate::{Error, ErrorKind, Kvdb as _, Result};
 
-/// The most finishes of a batch, and the most claims. etcd allows 128 operations, counting those of one nested transaction.
+/// A batch has at most this many finishes, and as many claims. etcd allows 128 operations, including those of one nested
+/// transaction.
 const MOST_IN_BATCH: usize = 56;
 
 /// The most claims that are sent concurrently without a batch.
 const MOST_SINGLE_CLAIMS: usize = 16;
 
-/// The most claims of the first batch, for which the sizes of the jobs are unknown.
+/// The most claims in the first batch, which is sent before any job sizes are known.
 const FIRST_CLAIMS: usize = 8;
 
 /// How the work of a slot has ended.
@@ -37,14 +40,14 @@ pub(super) enum SlotEnd {
     Free,
 }
 
-/// The place of the dispatcher among the waiting workers. Any failed write makes it `Busy`, so that a worker which cannot write
-/// does not block the others while it retries.
+/// The dispatcher's position among the waiting workers. Any failed write resets it to `Busy`, so that a worker that
+/// cannot write does not block the others while it retries.
 enum Position {
-    /// It does not wait. It becomes `Idle` when it finds no job.
+    /// Not queued for the watch lock. Becomes `Idle` when a search finds no job.
     Busy,
-    /// It claims nothing until its waiter wakes it, and is `First` then.
+    /// Claims nothing until the waiter wakes it, and then becomes `First`.
     Idle(Waiter),
-    /// It holds the watch lock. It becomes `Busy` when it has taken its jobs, and `Idle` when it finds none.
+    /// Holds the watch lock. Becomes `Busy` after claiming its jobs, or `Idle` if it finds none.
     First(Waiter),
 }
 
@@ -61,15 +64,14 @@ pub(super) struct Dispatcher<'a> {
     candidates: Candidates,
     position: Position,
     heartbeat: Heartbeat,
-    /// From the last search.
     hints: WaitHints,
-    /// The most claims of the next batch, by the sizes of the last jobs.
+    /// The most claims in the next batch, estimated from the sizes of the last jobs claimed.
     most_claims: usize,
-    /// The most finishes of the next batch, and the most claims. The server's limits can be lower than the handle assumes, so this
-    /// halves when a batch is too large, and grows by one after each full batch.
+    /// The next batch has at most this many finishes, and as many claims. The server's limits can be lower than the
+    /// handle assumes, so this limit is halved when a batch is too large, and grows by one after each full batch.
     batch_limit: usize,
     has_logged_rejection: bool,
-    /// The end of the backoff after a failed claim. Finishes go on meanwhile.
+    /// When the backoff after a failed claim ends. Jobs are still finished in the meantime.
     paused_until: Option<Instant>,
 }
 
@@ -133,7 +135,7 @@ impl<'a> Dispatcher<'a> {
                 self.paused_until = Instant::now().checked_add(claim_backoff.next_after(&error));
                 self.position = Position::Busy;
                 self.candidates.clear();
-                // The store can have refused the finishes only because of the claims in their batch.
+                // Retry the finishes alone, since the store may have rejected their batch only because of its claims.
                 let _ = self.finish().await;
                 if !self.supervisor.is_stopping() {
                     self.supervisor.tolerate(error)?;
@@ -196,7 +198,7 @@ impl<'a> Dispatcher<'a> {
     async fn finish_and_claim(&mut self) -> Result<()> {
         let sends_batches = self.queue.batch_store().is_some();
         if !sends_batches {
-            // The claims then reuse these leases. On ZooKeeper each lease is a connection.
+            // Finish first, so that the claims can reuse the finished jobs' leases. On ZooKeeper, each lease is a connection.
             self.finish().await?;
         }
         if self.candidates.needs_search() {
@@ -219,7 +221,7 @@ impl<'a> Dispatcher<'a> {
         let early = if self.candidates.is_empty() { None } else { self.take_waiter() };
         let running = self.running;
         join(self.send(finishes, candidates), OptionFuture::from(early.map(Waiter::leave))).await.0?;
-        // Jobs that arrive singly go to the waiting workers in turn.
+        // Give up the watch lock, so that jobs arriving one at a time go to the waiting workers in turn.
         if self.running > running && (self.hints.has_other_waiters || self.running == self.queue.concurrency) {
             self.leave().await;
         }
@@ -231,7 +233,7 @@ impl<'a> Dispatcher<'a> {
         (limits.batch_ops * MOST_IN_BATCH / 128).min(limits.leases_per_batch).clamp(1, MOST_IN_BATCH)
     }
 
-    /// How many bytes the finished jobs of a batch may have, and how many the claimed ones. Redis reads both.
+    /// Returns the size limit that applies separately to a batch's finished jobs and to its claimed jobs. Redis reads both.
     fn most_bytes(&self) -> usize {
         self.queue.kv.limits().batch_bytes / 2
     }
@@ -241,7 +243,8 @@ impl<'a> Dispatcher<'a> {
         let most = if self.queue.batch_store().is_some() { self.most_in_batch() } else { MOST_IN_BATCH };
         let most_bytes = self.most_bytes();
         let mut bytes = 0;
-        // A lost attempt and the next one can both be done, and a transaction writes a key only once.
+        // `done` can contain both a lost attempt and the next attempt of one job, but a transaction may write each key
+        // only once.
         let mut ids = HashSet::new();
         let fitting = self.done.iter().take(most.min(self.batch_limit)).take_while(|job| {
             bytes += job.value.len();
@@ -251,7 +254,7 @@ impl<'a> Dispatcher<'a> {
         self.done.drain(..count).collect()
     }
 
-    /// Sends a batch, and starts the jobs that it has claimed. Returns one of its errors.
+    /// Sends a batch, and starts the jobs that it claimed. If several parts fail, returns one of their errors.
     async fn send(&mut self, finishes: Vec<Arc<Job>>, candidates: Vec<Candidate>) -> Result<()> {
         let is_alone = finishes.len() + candidates.len() == 1;
         let size = finishes.len().max(candidates.len());
@@ -268,7 +271,8 @@ impl<'a> Dispatcher<'a> {
                 }
             }
         }
-        // The failed finishes are behind those that did not fit into this batch.
+        // Failed finishes are requeued behind those that did not fit into this batch, so the flag stays set until `done`
+        // is empty.
         self.is_retrying_finish = self.done.len() > queued || (self.is_retrying_finish && !self.done.is_empty());
         self.candidates.note(&replies.claims);
         let mut largest = None;
@@ -295,7 +299,8 @@ impl<'a> Dispatcher<'a> {
         Err(self.shrink_batch(error, size, is_alone))
     }
 
-    /// The size of a job is unknown before its claim. So a batch can be too large for the store, or for the timeout.
+    /// Shrinks later batches if this one was too large or timed out. That can happen because a job's size is unknown
+    /// until it is claimed.
     fn shrink_batch(&mut self, error: Error, size: usize, is_alone: bool) -> Error {
         let is_too_large = matches!(error.kind(), ErrorKind::TooLarge { .. });
         if is_too_large || error == ErrorKind::Timeout {

@@ -1,4 +1,4 @@
-//! A job that a worker has, and the ways in which its try ends.
+//! A claimed job, and the ways in which an attempt can end.
 
 use std::fmt;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub struct Job {
     outcome: OutcomeReporter,
     /// The claim is no longer on the lease.
     has_ended: AtomicBool,
-    /// A write that ends the claim got no reply.
+    /// Whether a write that ends the claim had an unknown outcome.
     is_in_doubt: AtomicBool,
 }
 
@@ -130,7 +130,7 @@ impl Job {
         }
     }
 
-    /// As [`Job::keep_lease`]. If another task still uses the job, its lease expires.
+    /// Like [`Job::keep_lease`]. If another task still holds the job, the lease is left to expire instead.
     pub(super) fn keep_lease_of(job: Arc<Self>) {
         if let Some(job) = Arc::into_inner(job) {
             job.keep_lease();
@@ -155,7 +155,8 @@ impl Job {
         }
     }
 
-    /// Commits writes that take the claim off the lease. Their fence lets only one attempt pass, so a lost reply is retried.
+    /// Commits `writes`, which remove the claim from the lease. The fence lets them apply at most once, so it is safe to
+    /// retry after a lost reply.
     async fn end(&self, writes: Vec<TxnOp>, outcome: Outcome<'_>) -> Result<()> {
         let txn = Txn { then: writes, fence: Some(self.fence()), ..Txn::default() };
         let mut written = self.queue.kv.txn_opts(txn.clone(), CallOptions::default()).await;
@@ -177,12 +178,13 @@ impl Job {
         Ok(())
     }
 
-    /// Returns whether the claim is gone because of a write that got no reply. No other worker removes a claim from a live lease.
+    /// Returns whether an earlier write whose reply was lost has removed the claim. Other workers never remove a claim
+    /// from a live lease.
     async fn has_ended_its_claim(&self, outcome: Outcome<'_>) -> bool {
         if !self.is_in_doubt() || self.lease.kept.is_lost() {
             return false;
         }
-        // The claim wrote the count of attempts, and each end of the claim but its expiry deletes or writes that count.
+        // The claim wrote `tries/ID`. Every way of ending the claim, except expiry, deletes or rewrites that key.
         match self.queue.kv.get(&self.queue.layout().key(Directory::Tries, &self.claimed.id)).await {
             Ok(Some(tries)) => !outcome.removes_the_job() && tries.modified_index != self.fence.token(),
             tries => tries.is_ok(),
@@ -194,7 +196,7 @@ impl Job {
         self.queue.layout().finish_in_batch(&self.claimed.id, self.fence(), self.is_in_doubt())
     }
 
-    /// Notes the reply to [`Job::finish_step`]. After `Ok` the job is finished or lost.
+    /// Records the reply to [`Job::finish_step`]. If this returns `Ok`, the job is either finished or lost.
     pub(super) fn note_finish(&self, reply: Result<TxnReply>) -> Result<()> {
         self.note_doubt(&reply);
         match FinishReply::read(&reply?) {
@@ -204,7 +206,7 @@ impl Job {
         Ok(())
     }
 
-    /// Returns whether a further finish can succeed, or show that an earlier one has.
+    /// Returns whether retrying the finish could succeed, or could reveal that an earlier one succeeded.
     pub(super) fn may_be_finished(&self) -> bool {
         self.valid_until().is_some() || self.is_in_doubt()
     }
@@ -245,8 +247,9 @@ impl Job {
         })
     }
 
-    /// Ends a failed attempt. Returns whether the job is dead. Otherwise it is retried: under `run_until` after its backoff, and
-    /// else after one TTL. If this write fails, it is retried when its claim has expired.
+    /// Ends a failed attempt, and returns whether the job was dead-lettered. Otherwise, the job is retried after its
+    /// backoff under `run_until`, or after one TTL under `next`. If the write fails, the job is retried when its claim
+    /// expires.
     pub(super) async fn fail_attempt(&self, reason: &str) -> Result<bool> {
         let failed = Outcome::Failed(reason);
         if self.last_try.0.lock().is_some() {

@@ -1,4 +1,5 @@
-//! The leases of claims. Each running job has its own, so that a dropped job expires alone. Later jobs reuse them.
+//! A pool of leases for claims. Each running job has its own lease, so dropping one job does not affect the others. Later
+//! jobs reuse the leases.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -17,11 +18,12 @@ pub(super) struct ClaimLease {
     pub(super) set_job: Box<SetJob>,
 }
 
-/// Sets the id of the job whose claim belongs on a lease. The engine deletes all other claims of that lease: those of
-/// finished jobs come back if the store loses its last writes.
+/// Sets which job's claim belongs on a lease. The engine deletes all other claims on that lease, because finished jobs'
+/// claims can reappear if the store loses its latest writes.
 type SetJob = dyn FnMut(Option<&str>) + Send + Sync;
 
-/// The leases without a claim. One stays for the next job, and the others end after a TTL without use.
+/// The leases that carry no claim. One is kept for the next job, and the others are revoked once they have been unused
+/// for a TTL.
 #[derive(Debug, Default)]
 pub(super) struct SpareLeases {
     /// The most recently used one is last.
@@ -51,7 +53,7 @@ pub(super) async fn take(queue: &Queue) -> Result<ClaimLease> {
     Ok(ClaimLease { set_job: Box::new(queue.kv.engine().sweep(&kept, &queue.layout().sample_claim())?), kept })
 }
 
-/// Keeps a lease that has no claim for a later job.
+/// Returns a lease to the pool. The lease must not carry a claim.
 pub(super) fn keep(queue: &Queue, mut lease: ClaimLease) {
     lease.kept.revoke_on_drop(true);
     (lease.set_job)(None);
@@ -63,7 +65,7 @@ pub(super) fn keep(queue: &Queue, mut lease: ClaimLease) {
     }
 }
 
-/// Ends unused leases until only one is left, or the queue is dropped.
+/// Revokes unused leases until only one is left, or the queue is dropped.
 async fn trim(leases: Weak<Mutex<SpareLeases>>, ttl: Duration) {
     loop {
         sleep(ttl / 2).await;

@@ -37,7 +37,7 @@ pub struct JobInfo {
     pub value: Bytes,
 }
 
-/// The claims of a queue that are on a lease, by the ids of their jobs.
+/// A queue's claims that have a lease, keyed by job id.
 pub(super) struct Claims(HashMap<String, Claim>);
 
 impl Claims {
@@ -71,7 +71,7 @@ pub(super) async fn first_jobs(queue: &Queue, state: JobState, limit: usize) -> 
             live_copies(queue, state, limit, now).await?
         }
     };
-    // A failed claim has its due time in its reason, so those jobs can be sorted only later.
+    // If a job's claim is marked as failed, its due time is in `why/ID`, so retrying jobs are sorted after those keys are read.
     if state != JobState::Retrying {
         copies.sort_by_cached_key(|copy| layout.job_name(&copy.key).map(str::to_owned));
         copies.truncate(limit);
@@ -91,7 +91,7 @@ pub(super) async fn first_jobs(queue: &Queue, state: JobState, limit: usize) -> 
     Ok(jobs)
 }
 
-/// Returns the keys with the values of at least the first `limit` jobs of a state.
+/// Returns the key-value pairs of at least the first `limit` jobs in `state`.
 async fn live_copies(queue: &Queue, state: JobState, limit: usize, now: SystemTime) -> Result<Vec<KvPair>> {
     let layout = queue.layout();
     let claims = Claims::read(queue).await?;
@@ -153,11 +153,11 @@ fn time_in_name(layout: Layout<'_>, key: &str) -> Option<SystemTime> {
     Some(JobName::parse(layout.job_name(key)?)?.due)
 }
 
-/// What the store has of a job.
+/// The stored data of one job.
 struct StoredJob<'a> {
     id: &'a str,
     state: JobState,
-    /// The key that has its value. `None` if that was deleted while the job was running.
+    /// The key that stores the job's value. `None` if that key was deleted while the job was running.
     copy: Option<&'a KvPair>,
     attempts: u32,
     why: Option<&'a KvPair>,
@@ -166,7 +166,7 @@ struct StoredJob<'a> {
 impl StoredJob<'_> {
     fn describe(self, layout: Layout<'_>, now: SystemTime) -> JobInfo {
         let Self { id, state, copy, attempts, why } = self;
-        // A worker of an older release leaves the reason of an earlier attempt behind.
+        // Workers running older releases can leave an earlier attempt's reason behind.
         let is_current = |failure: &LastFailure| state == JobState::Dead || failure.attempt == Some(attempts);
         let failure = why.map(LastFailure::read).filter(is_current).unwrap_or_default();
         let named = copy.and_then(|copy| time_in_name(layout, &copy.key));

@@ -1,4 +1,4 @@
-//! A work queue: every job is done by one worker at a time, until one reports it as finished (contract 13.16).
+//! A work queue. Each job is held by one worker at a time, until a worker finishes it (contract 13.16).
 //!
 //! | module | job |
 //! |---|---|
@@ -10,14 +10,16 @@
 //! | [`next`] | the worker behind [`Queue::next`] |
 //! | [`worker`], [`dispatcher`], [`candidates`] | the worker behind [`Queue::run_until`], which claims and finishes many jobs with one request |
 //! | [`leases`], [`restored`] | the leases of claims, and claims that have lost theirs in an import |
-//! | [`delayed`], [`admin`], [`listing`] | the calls of producers and operators |
+//! | [`delayed`], [`admin`], [`listing`] | the methods for producers and operators |
 //!
-//! Timing: a worker takes the first waiting job immediately, by a search and a claim. If there is none, it queues for the
-//! *watch lock*. The holder of that lock watches for jobs, and the other idle workers send nothing. Busy workers leave the first
-//! jobs to the idle ones. After a worker crashes, its job is free within the TTL plus the store's slack, and the watch lock within
-//! 5 s. A worker whose future is not polled loses the watch lock after the same time.
+//! A worker searches for the first waiting job and claims it immediately. If there is none, the worker queues for the
+//! *watch lock*. Only the holder of that lock watches for jobs, and the other idle workers do not poll the store. Busy
+//! workers leave the first jobs to the idle ones.
 //!
-//! Loss: [`Job::lost`] reports it, and writes with the fence of a lost job are refused.
+//! If a worker crashes, its job is released within the TTL plus the store's slack, and the watch lock within 5 s. A
+//! worker also loses the watch lock if its future is not polled for 5 s.
+//!
+//! If a worker loses its job, [`Job::lost`] resolves, and the store rejects writes that use the job's fence.
 
 mod admin;
 mod candidates;
@@ -61,7 +63,7 @@ use crate::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, NativeTxn, 
 /// How long a job stays claimed after its worker has died.
 const TTL: Duration = Duration::from_secs(16);
 
-/// A worker takes the first job again if no worker of its `Queue` has lost a job to another one for this long.
+/// How long workers keep picking jobs at random after another worker has claimed a job that they wanted.
 const SPREAD_LASTS: Duration = Duration::from_secs(1);
 
 /// A work queue with at-least-once delivery.
@@ -135,7 +137,7 @@ pub struct Queue {
     drain: Duration,
     job_timeout: JobTimeout,
     backoff: Option<RetryDelay>,
-    /// Whether this is the clone of a call of `run_until`, whose failed jobs get a backoff.
+    /// Whether this clone belongs to a `run_until` call, which retries failed jobs with a backoff.
     is_supervised: bool,
     on_failure: OnFailure<String>,
     shared: Arc<Shared>,
@@ -146,9 +148,9 @@ struct Shared {
     leases: Arc<Mutex<SpareLeases>>,
     finder: JobFinder,
     contention: next::Contention,
-    /// When the claims were last checked for those without a lease.
+    /// When a clone last checked for claims that have no lease.
     claims_checked: Mutex<Option<Instant>>,
-    /// Each claim that waits for the store's reply holds a clone.
+    /// Counts the claims in flight: each holds a clone of this `Arc`.
     claiming: Arc<()>,
 }
 
@@ -212,7 +214,7 @@ impl Queue {
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
-        // The leases of the old clones have another TTL.
+        // Stop sharing state with earlier clones, because their leases have a different TTL.
         self.shared = Shared::new(&self.kv);
         self
     }
@@ -407,7 +409,7 @@ impl Queue {
         self.kv.engine().now()
     }
 
-    /// Returns the store to send batches to, or `None` if each claim and each finish must be a request of its own.
+    /// Returns the store to send batches to, or `None` if each claim and each finish needs a separate request.
     fn batch_store(&self) -> Option<Arc<dyn Kvdb>> {
         self.kv.for_nested_txns().filter(|_| self.kv.capabilities().contains(Capabilities::NATIVE_TXN))
     }

@@ -12,16 +12,16 @@ use super::{Job, Queue, SPREAD_LASTS, restored};
 use crate::Result;
 use crate::types::Mutex;
 
-/// Workers that want the same job choose among more jobs, at most this many.
+/// Under contention, a worker picks at random among at most this many jobs.
 const WIDEST_SPREAD: usize = 64;
 
-/// After so many claims that others won, a worker searches again.
+/// A worker searches again after losing this many claims to other workers.
 const CONFLICTS_PER_SEARCH: u32 = 3;
 
-/// How often other workers have recently won the jobs that the clones of a queue wanted.
+/// Tracks how heavily a queue's clones have recently competed with other workers for jobs.
 #[derive(Default)]
 pub(super) struct Contention {
-    /// Among how many jobs a worker picks one.
+    /// How many of the first jobs a worker picks from at random.
     spread: AtomicUsize,
     last_conflict: Mutex<Option<Instant>>,
 }
@@ -33,7 +33,7 @@ impl Contention {
     }
 }
 
-/// Claims a job, and waits for one if necessary. After an error the worker no longer has a place among the idle workers.
+/// Claims a job, and waits for one if necessary. After an error, the worker has lost its position among the idle workers.
 pub(super) async fn wait_and_claim(queue: &Queue) -> Result<Job> {
     restored::expire_claims(queue, queue.ttl).await?;
     let mut hints = match claim_first(queue, &mut None).await? {
@@ -86,10 +86,10 @@ async fn claim_first(queue: &Queue, waiter: &mut Option<Waiter>) -> Result<Contr
             }
             Some(ClaimOutcome::NeedsSecondRequest(tried)) => candidate = Some(tried),
             Some(ClaimOutcome::Moved) | None => {}
-            // A cached id may be old, so this is no sign of other workers that ask now.
+            // A cached id may be stale, so a missing job is not a sign of contention.
             Some(ClaimOutcome::Gone) if finder.caches_ids() => request.misses += 1,
             Some(ClaimOutcome::Gone | ClaimOutcome::Taken) => {
-                // Others want the same job: each picks among more of them.
+                // Other workers want the same job, so pick from a wider range.
                 request.spread = (request.spread * 2).min(WIDEST_SPREAD);
                 request.misses = 0;
                 next_spread = request.spread;

@@ -9,7 +9,7 @@ use super::Queue;
 use crate::Result;
 use crate::monitor::{MonitorSlot, Report};
 
-/// The reason of a failure if the worker gave none.
+/// The failure reason that is recorded if the worker gave none.
 pub(super) const DROPPED: &str = "the job was dropped before it was finished";
 
 #[derive(Clone, Copy)]
@@ -30,7 +30,7 @@ impl Outcome<'_> {
 
 /// Reports the first outcome of an attempt. If it is dropped without one, the attempt has failed.
 ///
-/// A last attempt that fails is counted once: as dead, by the worker that moves the job.
+/// If a job's last attempt fails, it is counted only once, as dead, by the worker that dead-letters the job.
 pub(super) struct OutcomeReporter {
     monitor: Arc<MonitorSlot>,
     queue: String,
@@ -105,7 +105,7 @@ pub(super) fn report_buried(queue: &Queue, id: &str, reason: &str) {
     OutcomeReporter::new(queue, id, None).report(Outcome::Dead(reason));
 }
 
-/// Logs the failure of a write that no caller sees. The job then stays as it is until its claim expires.
+/// Logs a failed write whose error reaches no caller. The job then stays unchanged until its claim expires.
 pub(super) fn log_if_failed<T>(written: &Result<T>, transition: &'static str, queue: &Queue, job_id: &str) {
     if let Err(error) = written {
         let queue = &queue.name;

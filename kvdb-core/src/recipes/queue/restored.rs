@@ -1,5 +1,5 @@
-//! Claims without a lease. An import or a mirror copies the claim of a running job, but not its lease. No expiry would ever free
-//! that job, so workers delete such claims.
+//! Deletes claims that have no lease. An import or a mirror copies a running job's claim but not its lease, so the claim
+//! would never expire.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use super::Queue;
 use super::layout::{Claim, Directory, Layout};
 use crate::{CallOptions, ErrorKind, Kvdb as _, KvdbExt as _, Result};
 
-/// Deletes the claims without a lease, unless a clone has checked for them within `interval`. Returns when the next check is due
-/// if there was none now.
+/// Deletes the claims that have no lease. If a clone has already checked within `interval`, does nothing and returns when
+/// the next check is due.
 pub(super) async fn expire_claims(queue: &Queue, interval: Duration) -> Result<Option<Instant>> {
     let now = Instant::now();
     {

@@ -11,10 +11,10 @@ const ATTEMPTS_OF_NEXT: u32 = 5;
 
 const LONGEST_BACKOFF: Duration = Duration::from_secs(300);
 
-/// How long the backoffs of a job last together by default: an hour, and a reserve for attempts that a crash uses up.
+/// The default total of a job's backoffs: an hour, plus a reserve for attempts that are lost to crashes.
 const RETRY_PERIOD: Duration = Duration::from_secs(75 * 60);
 
-/// The settings of a worker that decide about retries.
+/// A worker's retry settings.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryPolicy {
     pub(super) tries: Option<u32>,
@@ -25,14 +25,15 @@ pub(super) struct RetryPolicy {
 impl RetryPolicy {
     /// Returns whether a job is dead if this attempt fails.
     pub(super) fn is_last(self, attempt: u32) -> bool {
-        // By default, `next` makes no such attempt itself. So the job belongs to a service, which expects its own limit.
+        // By default, `next` never grants more than `ATTEMPTS_OF_NEXT` attempts. If a job has had more, assume that
+        // `run_until` is retrying it, and apply that method's limit.
         let by_default = || if attempt > ATTEMPTS_OF_NEXT { self.attempts_of_run_until() } else { ATTEMPTS_OF_NEXT };
         attempt >= self.tries.unwrap_or_else(by_default)
     }
 
     /// Returns whether a waiting job has no attempt left.
     pub(super) fn is_exhausted(self, job: &Candidate) -> bool {
-        // A worker that has parked the job, or has given it back, has granted it a further attempt.
+        // If a worker has parked the job or given it back, that worker has granted it another attempt.
         let is_granted_more = self.tries.is_none() && job.attempts() == ATTEMPTS_OF_NEXT && !job.has_expired();
         self.is_last(job.attempts()) && !(is_granted_more && self.attempts_of_run_until() > ATTEMPTS_OF_NEXT)
     }
@@ -45,7 +46,7 @@ impl RetryPolicy {
         self.backoff.unwrap_or_else(|| self.default_delay())
     }
 
-    /// Returns the pause after this attempt. Its random factor keeps jobs that fail together from being retried together.
+    /// Returns the backoff after `attempt`. Jitter keeps jobs that fail together from being retried together.
     pub(super) fn pause_after(self, attempt: u32, random: &Generator) -> Duration {
         let backoff = self.delay().after(attempt);
         backoff.saturating_add((backoff / 1024).saturating_mul(random.within(0..1024)))

@@ -1,4 +1,4 @@
-//! A worker that has found no job. It queues for the *watch lock*, whose holder watches for jobs.
+//! Waits for a job when the queue has none. Idle workers queue for the *watch lock*, and its holder watches for new jobs.
 
 use std::time::Duration;
 
@@ -17,13 +17,14 @@ use crate::{Error, ErrorKind, Kvdb as _, KvdbExt as _, LockLayout, LockOptions, 
 /// If the first waiting worker dies or is no longer polled, the other waiting workers get no job for this long.
 const WATCH_LOCK_TTL: Duration = Duration::from_secs(5);
 
-/// The layouts of other programs would take the queue's own keys for waiters.
+/// Other programs' lock layouts would mistake the queue's own keys for waiters.
 pub(super) const WATCH_LOCK_LAYOUT: LockLayout = LockLayout::Kvdb;
 
-/// How often a waiting worker searches for claims without a lease, at most. A busy one does that once per TTL.
+/// The minimum interval between an idle worker's checks for claims without a lease. A busy worker checks once per TTL.
 const SEARCH_WHILE_WAITING: Duration = Duration::from_secs(1);
 
-/// Shows that the future of a worker is polled. Otherwise the worker loses its position, so that it delays no others.
+/// Signals that a worker's future is still being polled. If the heartbeat stops, the worker loses its position so that it
+/// cannot delay the others.
 #[derive(Clone, Default)]
 pub(super) struct Heartbeat(watch::Sender<()>);
 
@@ -43,19 +44,20 @@ impl Heartbeat {
     }
 }
 
-/// A position among the waiting workers. If it is dropped, the position is given up in the background.
+/// A position among the waiting workers. Dropping it gives up the position in the background.
 pub(super) struct Waiter {
-    /// The task that waits for the lock and holds it. It returns why it has ended.
+    /// The task that waits for the lock and holds it. Its result is the reason why it ended.
     lock: JoinSet<Error>,
     cancel: watch::Sender<bool>,
     stage: Stage,
 }
 
-/// The stages of a waiter, in their order. The worker looks for a job after each step.
+/// The stages of a waiter, in order. The worker searches for a job after each step.
 enum Stage {
-    /// It goes on when it holds the lock. It also does behind a worker of 0.1.3 or earlier, which sees no parked jobs.
+    /// Waiting for the lock. The waiter also advances if it is behind a worker running 0.1.3 or earlier, which cannot see
+    /// parked jobs.
     Queued(watch::Receiver<bool>),
-    /// In a burst it finds a job now, and needs no watch.
+    /// First in line, but not watching yet. During a burst, the worker finds a job at this stage and never needs a watch.
     First,
     Watching(Watch),
 }
@@ -86,7 +88,7 @@ impl Waiter {
             }
             Stage::First => self.stage = Stage::Watching(queue.kv.watch_tree(&queue.name).await?),
             Stage::Watching(changes) => {
-                // A claim that this deletes is a change, too.
+                // If this check deletes a claim, the watch delivers that deletion and wakes the worker.
                 let search =
                     OptionFuture::from(hints.has_claims.then(|| restored::expire_claims(queue, SEARCH_WHILE_WAITING)));
                 let next_search = search.await.transpose()?.flatten();
@@ -114,14 +116,14 @@ impl Waiter {
     }
 }
 
-/// Waits for the watch lock, and holds it while the worker is polled. Returns why that has ended.
+/// Acquires the watch lock, and holds it while the worker is being polled. Returns the reason why it stopped.
 async fn hold_watch_lock(
     queue: Queue,
     first: watch::Sender<bool>,
     mut heartbeat: watch::Receiver<()>,
     cancellation: Cancellation,
 ) -> Error {
-    // It may be held for as long as there are no jobs, whatever `lock_hold` is.
+    // Ignore the `lock_hold` option, because the lock may be held for as long as there are no jobs.
     let options = LockOptions {
         id: queue.worker_id.clone(),
         layout: Some(WATCH_LOCK_LAYOUT),
@@ -156,7 +158,7 @@ async fn hold_watch_lock(
     }
 }
 
-/// Returns why the watch lock of a worker has ended.
+/// Waits for the task that holds the watch lock to end, and returns the reason.
 async fn end_of(lock: &mut JoinSet<Error>) -> Error {
     lock.join_next().await.and_then(Result::ok).unwrap_or_else(runtime_ended)
 }

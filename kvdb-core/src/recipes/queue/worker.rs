@@ -1,4 +1,4 @@
-//! Workers that keep running (contract 13.34).
+//! The long-running worker behind [`Queue::run_until`] (contract 13.34).
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -203,13 +203,14 @@ impl Queue {
         };
         let dispatching = async {
             supervisor.start(|| self.kv.get(&probe).into_future()).await?;
-            // Only the server knows its bounds of a TTL. The first job gets this lease.
+            // Grant a lease now to validate the TTL, because only the server knows its limits. The first job reuses this lease.
             if let Some(lease) = supervisor.retry(|| leases::take(&queue)).await? {
                 leases::keep(&queue, lease);
             }
             Dispatcher::new(&queue, &supervisor, starts, ended).run().await
         };
-        // The dispatcher is polled first, because busy work uses up the task's budget. Its future is large.
+        // Poll the dispatcher first, because busy handlers can exhaust the task's coop budget. Its future is boxed
+        // because it is large.
         supervisor.run(stop, try_join(Box::pin(dispatching), slots).map(|ended| ended.map(drop))).await
     }
 
@@ -244,7 +245,7 @@ impl Queue {
         drop(ownership);
         match ended {
             Ended::Done if !job.has_ended() => return SlotEnd::Done(job),
-            // Boxed, so that each slot does not pay for its size.
+            // Boxed, so that this future's size is not added to every slot.
             Ended::Failed(failure) => Box::pin(self.handle_failure(&job, failure, supervisor)).await,
             Ended::Done | Ended::Lost => {}
         }

@@ -1,10 +1,11 @@
-//! The search on a store without NATIVE_TXN, which returns a directory whole.
+//! The search for stores without NATIVE_TXN, which can only list a directory in full.
 //!
-//! Reading the whole backlog for each job would take quadratic time. So the ids are cached, and a search reads only the claims.
-//! Each request for a job adds to a budget, and the ids are read again when the budget covers all of them.
+//! Reading the whole backlog for each job would take quadratic time, so the ids are cached and a search reads only the
+//! claims. Each request for a job adds to a read budget, and the cache is refilled once the budget covers all its ids.
 //!
-//! Invariants: the cache has every job that existed when it was filled and still exists. It can have jobs that other workers
-//! have finished since, and it lacks newer ones. So a search reports that no job is waiting only after it has filled the cache.
+//! The cache contains every remaining job that existed at the last refill. It may also contain jobs that other workers
+//! have since finished, and it lacks newer jobs. A search must therefore refill the cache before it reports that no job
+//! is waiting.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
@@ -18,10 +19,10 @@ use crate::{Kvdb as _, KvdbExt as _, Result, txn};
 /// How many ids of the backlog may be read for each job, on average: about 5 kB.
 const IDS_PER_JOB: usize = 64;
 
-/// Finding out that a cached id is finished costs as much as reading about this many ids.
+/// Discovering that a cached job has finished costs as much as reading about this many ids.
 const IDS_PER_MISS: usize = 16;
 
-/// The most jobs whose existence is checked in one request. ZooKeeper reads so many without asking for their sizes.
+/// The most jobs whose existence is checked in one request. ZooKeeper reads this many without fetching their sizes first.
 pub(super) const MOST_CHECKED: usize = 16;
 
 #[derive(Default)]
@@ -34,7 +35,7 @@ pub(super) struct CachingSearch {
 }
 
 impl CachingSearch {
-    /// Searches for the `requests` that the workers have made since the last search.
+    /// Searches for waiting jobs. `requests` is how many requests the workers have made since the last search.
     pub(super) async fn search(&mut self, search: &Search<'_>, requests: usize) -> Result<FoundJobs> {
         let Search { queue, request, picked, .. } = search;
         let layout = queue.layout();
@@ -74,7 +75,7 @@ impl CachingSearch {
         self.read_budget = 0;
     }
 
-    /// Removes the jobs that others have finished from the first `count` candidates.
+    /// Checks the first `count` candidates, and removes those that other workers have finished.
     pub(super) async fn drop_finished(
         &mut self,
         queue: &Queue,

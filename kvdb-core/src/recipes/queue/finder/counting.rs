@@ -1,16 +1,20 @@
-//! The search on a store with NATIVE_TXN, which can count and limit ranges in one request.
+//! The search for stores with NATIVE_TXN, which can count and list several ranges in one request.
 //!
-//! Running jobs stay among the waiting ones, so a search has to get past them. It sets a *mark* at an id up to which every job
-//! was claimed. Later searches only count the jobs and the claims up to the last mark, and read the names after it.
+//! Running jobs stay in `jobs/` among the waiting ones, so a search has to skip them. To do that cheaply, it records a
+//! *mark*: an id up to which every job was claimed. Later searches only count the jobs and the claims up to the last
+//! mark, and list the names after it.
 //!
-//! Invariants: marks rise, and none lies in the future. Every claim has a job, so equal counts prove that no job up to a mark is waiting. If the counts
-//! differ, a bisection finds the last mark that is still good. A page proves nothing about the names after its end, so a search
-//! reports that no job is waiting only after it has reached the end of the directory.
+//! Marks are monotonic and never lie in the future. Every claim has a job, so if the two counts are equal, no job up to
+//! the mark is waiting. If they differ, a binary search finds the last mark that is still valid. A page proves nothing
+//! about the names after its end, so a search must reach the end of the directory before it reports that no job is
+//! waiting.
 //!
-//! etcd counts the keys of a whole range, whatever the limit is. So after a full page, the next read of the jobs ends at a
-//! *horizon*, which the times in that page's ids put a few thousand jobs ahead. After a short page there is no horizon.
+//! etcd counts all keys in a range, regardless of the limit. After a full page, the next read of `jobs/` therefore stops
+//! at a *horizon*: a name a few thousand jobs ahead, estimated from the timestamps in that page's ids. After a short
+//! page, there is no horizon.
 //!
-//! If an operator deletes a running job, its claim has no job, and can hide one waiting job before the last mark until it ends.
+//! If an operator deletes a running job, its claim is orphaned. Until that claim ends, it can hide one waiting job before
+//! the last mark.
 
 use std::time::{Duration, SystemTime};
 
@@ -21,16 +25,17 @@ use crate::engine::for_recipes::{DirectoryPage, DirectoryScan, KeySpan, ScannedD
 use crate::recipes::queue::Queue;
 use crate::recipes::queue::layout::{Candidate, Directory, JobName, name_after};
 
-/// How many claimed jobs lie between two marks, at least.
+/// The minimum number of claimed jobs between two marks.
 const JOBS_PER_MARK: usize = 8;
 
 /// The most names that a request reads in each of its four long lists. Redis returns 2,000 in one call.
 const MOST_NAMES: usize = 480;
 
-/// About how many jobs lie before a horizon: so many that other workers rarely pass it between two searches.
+/// Roughly how many jobs ahead the horizon is placed: enough that other workers rarely pass it between two searches.
 const JOBS_TO_HORIZON: usize = 2048;
 
-/// The jobs of one transaction have almost the same time, which says nothing about the pace of the producer.
+/// The minimum distance to the horizon. Jobs added in one transaction have almost the same timestamp, which does not
+/// reflect the producer's rate.
 const NEAREST_HORIZON: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -48,7 +53,7 @@ struct Page {
     /// How many workers hold the watch lock or wait for it.
     idle_workers: usize,
     parked_keys: Vec<String>,
-    /// The name at which the read of the jobs has ended, if it was not the end of the directory.
+    /// The name at which the read of `jobs/` stopped, or `None` if it had no horizon.
     horizon: Option<String>,
 }
 
@@ -69,7 +74,8 @@ impl Page {
 struct Horizon {
     /// `None` reads to the end of the directory.
     name: Option<String>,
-    /// How many horizons have fallen into a pause between bursts of jobs since the queue was last short.
+    /// How many horizons have landed in a gap between bursts of jobs. Resets when a read without a horizon returns a
+    /// short page.
     misses: u32,
 }
 
@@ -102,7 +108,7 @@ impl CountingSearch {
         let left_to_others = if request.has_watch_lock { 0 } else { page.idle_workers };
         let fewest = match request.amount {
             Amount::One => 1,
-            // A dispatcher chooses its start among all jobs of its spread.
+            // A dispatcher starts at a random one of the first `spread` jobs, so it needs all of them.
             Amount::Many(_) => request.spread,
         };
         let mut waiting = Vec::new();
@@ -122,7 +128,7 @@ impl CountingSearch {
                 }
             }
             if waiting.len() >= left_to_others + fewest || end.is_none() {
-                // A job after the end of the page can come before the later ones of the parked jobs.
+                // Unless the page is the last one, limit the result: an unread job could sort before the later parked jobs.
                 let known = if end.is_some() { waiting.len() } else { waiting.len().max(limit) };
                 let next_due = self.parked.add_due_jobs(queue, &mut waiting, picked);
                 let candidates = waiting.into_iter().take(known).skip(left_to_others).collect();
@@ -132,7 +138,8 @@ impl CountingSearch {
         }
     }
 
-    /// Sets a mark. One at the id of a hurried job would have every new job before it, and each search would need a bisection.
+    /// Sets a mark, unless `id` lies in the future, as a hurried job's id does. Every new job would sort before such a
+    /// mark, and force a binary search.
     fn mark(&mut self, id: &str, now: SystemTime) {
         if *id < *name_after(now, Duration::ZERO) && self.marks.last().is_none_or(|last| **last < *id) {
             self.marks.push(id.to_owned());
@@ -157,13 +164,13 @@ impl CountingSearch {
         })
     }
 
-    /// Reads the parked jobs, and the page after the last mark that has no waiting job before it.
+    /// Reads the parked jobs, and the page that follows the last valid mark. A mark is valid if no waiting job precedes it.
     async fn first_page(&mut self, queue: &Queue, limit: usize) -> Result<Page> {
         let page = loop {
             let spans = self.parked.spans(queue, limit);
             let mut page = self.read(queue, self.marks.last().map(String::as_str), limit, &spans.all).await?;
             self.parked.keys = page.parked_keys.drain(..).collect();
-            // If the spans end at a job that is gone now, later scheduled jobs are still unknown.
+            // If the spans ended at a job that has since been removed, read again to find the next scheduled job.
             if spans.reach_the_end || self.parked.next_scheduled(queue).is_some() {
                 break page;
             }
@@ -174,13 +181,13 @@ impl CountingSearch {
             return self.read(queue, after.map(String::as_str), limit, &[]).await;
         }
         if self.marks.len() as u64 > page.jobs.count_before {
-            // Most jobs between the marks are finished.
+            // There are more marks than jobs, so most jobs between the marks have finished. Keep only the last mark.
             self.marks.drain(..self.marks.len().saturating_sub(1));
         }
         Ok(page)
     }
 
-    /// Returns how many marks have no waiting job before them, by bisection. The last mark has one.
+    /// Counts the valid marks with a binary search. The caller has already found the last mark to be invalid.
     async fn count_good_marks(&self, queue: &Queue) -> Result<usize> {
         let mut low = 0;
         let mut high = self.marks.len().saturating_sub(1);

@@ -1,8 +1,8 @@
 //! Finds the first waiting jobs without reading the whole backlog each time.
 //!
-//! There are two algorithms: [`counting`] for stores with NATIVE_TXN, and [`caching`] for the others. This file has what they
-//! share: the clones of a queue use one search together, and pick different jobs from it. Anything that a search returns can be
-//! outdated, so a claim checks everything again.
+//! There are two algorithms: [`counting`] for stores with NATIVE_TXN, and [`caching`] for the others. With either, a
+//! queue's clones share one search and pick different jobs from its result. That result can be stale, so a claim checks
+//! everything again.
 
 mod caching;
 mod counting;
@@ -29,11 +29,11 @@ const MOST_KEPT: usize = 256;
 /// A worker's request for jobs to claim.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct JobRequest {
-    /// Its number among the requests of all clones. Only a search that began after it can serve it.
+    /// A sequence number, shared by all clones. Only a search that began after the request can serve it.
     pub(super) number: u64,
     /// Whether the worker has the watch lock. Other workers leave the first jobs to the idle ones.
     pub(super) has_watch_lock: bool,
-    /// The worker starts at a random one among this many jobs, to avoid other workers.
+    /// To avoid other workers, the worker starts at a random job among the first `spread` jobs.
     pub(super) spread: usize,
     /// How many jobs in a row were already finished when the worker tried to claim them.
     pub(super) misses: usize,
@@ -42,9 +42,9 @@ pub(super) struct JobRequest {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Amount {
-    /// One job for [`Queue::next`]. The other clones pick other jobs until its candidate is dropped.
+    /// One job for [`Queue::next`]. Other clones skip that job until its candidate is dropped.
     One,
-    /// About this many jobs for a dispatcher. They are not reserved, because a dispatcher can take long to claim them.
+    /// About this many jobs for a dispatcher. They are not reserved, because claiming them can take a long time.
     Many(usize),
 }
 
@@ -76,7 +76,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns `false` for a job that a clone is claiming, and for a key that this handle cannot name because it trims slashes.
+    /// Returns `false` if a clone is claiming the job, or if this handle cannot address the job's key because it trims slashes.
     fn may_pick(&self, id: &str) -> bool {
         let has_stray_slash = id.split('/').any(str::is_empty);
         let is_out_of_reach = has_stray_slash && self.queue.kv.info().slashes == Slashes::Trim;
@@ -86,7 +86,7 @@ impl Search<'_> {
 
 /// The finder that the clones of a queue share.
 pub(super) struct JobFinder {
-    /// Only spawned tasks lock it, so a worker that is not polled does not block other workers. Lock it before `gone`.
+    /// Only spawned tasks lock this mutex, so a worker that is not being polled cannot block the others. Lock it before `gone`.
     last_search: tokio::sync::Mutex<LastSearch>,
     /// How many requests the workers have made.
     requests: AtomicU64,
@@ -109,17 +109,17 @@ impl JobFinder {
         }
     }
 
-    /// Counts requests, and returns the number of the first.
+    /// Records `count` requests, and returns the sequence number of the first.
     pub(super) fn count_requests(&self, count: u64) -> u64 {
         self.requests.fetch_add(count, Ordering::SeqCst)
     }
 
-    /// Returns whether a candidate can come from a cache, and so can have been finished long ago.
+    /// Returns whether candidates come from a cache, in which case they may have finished long ago.
     pub(super) const fn caches_ids(&self) -> bool {
         self.gone.is_some()
     }
 
-    /// Notes that the key of a job is gone.
+    /// Records that a job's key has been deleted, so that the next search evicts it from the cache.
     pub(super) fn forget(&self, key: String) {
         if let Some(gone) = &self.gone {
             gone.lock().push(key);
@@ -142,7 +142,7 @@ pub(super) async fn find(queue: &Queue, request: JobRequest) -> Result<FoundJobs
         };
         Ok(FoundJobs { candidates, hints: last.found.hints })
     };
-    // The task ends when this is dropped.
+    // Dropping the `JoinSet` aborts the task.
     let mut task = JoinSet::new();
     task.spawn_on(finding.in_current_span(), queue.kv.engine().runtime());
     task.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(runtime_ended()))
@@ -155,9 +155,9 @@ enum Algorithm {
 
 struct LastSearch {
     algorithm: Algorithm,
-    /// Its jobs that no clone has picked.
+    /// The jobs from the last search that no clone has picked yet.
     found: FoundJobs,
-    /// The number of the first request after it began.
+    /// The sequence number of the first request made after the last search began.
     next_request: u64,
     /// The jobs that clones are claiming.
     picked: Vec<Weak<str>>,
@@ -182,7 +182,7 @@ impl LastSearch {
             let among = request.spread.min(candidates.len()).max(1);
             let Some(job) = candidates.remove(queue.kv.engine().random().within(0..among)) else { continue };
             if request.has_watch_lock {
-                // The others are for the workers that wait behind this one.
+                // Leave the remaining jobs to the workers queued behind this one.
                 candidates.clear();
             }
             self.picked.push(Arc::downgrade(&job.id));
@@ -217,7 +217,8 @@ impl LastSearch {
     async fn search(&mut self, queue: &Queue, request: JobRequest) -> Result<()> {
         let next_request = queue.shared.finder.requests.load(Ordering::SeqCst);
         self.picked.retain(|id| id.strong_count() > 0);
-        // The holder of the watch lock skips nothing: if a clone gives up before it has sent its claim, no event wakes it.
+        // The watch lock's holder must not skip picked jobs. If a clone gave up before sending its claim, no event would
+        // wake the holder.
         let picked = self.picked.iter().filter(|_| !request.has_watch_lock).filter_map(Weak::upgrade);
         let picked = picked.map(|id| id.to_string()).collect();
         let requests = usize::try_from(next_request.saturating_sub(self.next_request)).unwrap_or(MOST_KEPT);

@@ -1,4 +1,4 @@
-//! Decides which parked jobs are due, and when the next one is. Due jobs take their places among the waiting ones by their times.
+//! Determines which parked jobs are due, and when the next one will be. Due jobs are merged with the waiting jobs by due time.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::{Duration, SystemTime};
@@ -10,20 +10,20 @@ use crate::engine::for_recipes::KeySpan;
 use crate::recipes::queue::Queue;
 use crate::recipes::queue::layout::{AFTER_ALL_NAMES, Candidate, Directory, FIRST_NAME, JobName, Span, name_after};
 
-/// A pause that ends later than twice its length from now, and this time, was computed by a clock that is ahead.
+/// If a job's remaining wait exceeds twice its pause plus this tolerance, its due time came from a clock that is ahead.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// How many retries a search reads that lie beyond the worker's longest backoff.
+/// The most retries that a search reads among those due far beyond this worker's longest backoff.
 const MOST_DISTANT_RETRIES: usize = 16;
 
-/// How often a wait reads the wall clock, which can be set and goes on while a machine is suspended.
+/// How often a waiting worker rereads the wall clock, which can be adjusted and keeps running while the machine is suspended.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// When the next parked job is due: at the earlier one of these times.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::recipes::queue) struct NextDue {
     by_wall_clock: SystemTime,
-    /// Also if the wall clock steps back.
+    /// A monotonic deadline, which applies even if the wall clock steps back.
     latest: Option<Instant>,
 }
 
@@ -44,14 +44,14 @@ impl NextDue {
 #[derive(Default)]
 pub(super) struct ParkedJobs {
     pub(super) keys: BTreeSet<String>,
-    /// When each pause is over at the latest, because it had begun before this process saw its job.
+    /// The latest time at which each job's pause ends. The pause began before this process first saw the job.
     pause_ends: HashMap<String, Instant>,
 }
 
-/// The parts of both directories that a search reads: the due jobs, and the next ones.
+/// The ranges that a search reads in both directories of parked jobs: the due jobs, and the next ones to become due.
 pub(super) struct ParkedSpans {
     pub(super) all: [KeySpan; 5],
-    /// `false` if the spans end at the scheduled job that was next at the last search.
+    /// `false` if the spans stop at the next scheduled job that the previous search found.
     pub(super) reach_the_end: bool,
 }
 
@@ -63,9 +63,9 @@ impl ParkedJobs {
             let Span { start, end } = queue.layout().span(directory, start, end);
             KeySpan { start, end, limit }
         };
-        // The second key is for the case that the first one is hidden.
+        // Read two keys, in case the first one is hidden.
         let mut next_scheduled = span(Directory::Scheduled, &now, AFTER_ALL_NAMES, 2);
-        // etcd counts the keys of a whole range, whatever the limit is.
+        // Narrow the range if possible, because etcd counts all its keys, regardless of the limit.
         let known = self.next_scheduled(queue);
         if let Some(known) = known {
             next_scheduled.end = format!("{known}{AFTER_ALL_NAMES}");
@@ -85,7 +85,8 @@ impl ParkedJobs {
         self.keys.range(queue.layout().key(Directory::Scheduled, &name_after(queue.now(), Duration::ZERO))..).next()
     }
 
-    /// Adds the jobs that are due and not `picked` to `waiting`, and sorts all by their times. Returns when the next one is due.
+    /// Adds the due jobs to `waiting`, except those in `picked`, and sorts `waiting` by due time. Returns when the next
+    /// job is due.
     pub(super) fn add_due_jobs(
         &mut self,
         queue: &Queue,
@@ -108,7 +109,7 @@ impl ParkedJobs {
             if left.is_zero() {
                 due.push(Candidate::parked(name.id, key, position));
             } else if is_distant || pause_end.is_some_and(|end| end <= seen) {
-                // Its name would put it behind every new job.
+                // Sort this job first, because the time in its name would put it behind every new job.
                 due.push(Candidate::parked(name.id, key, ""));
             } else {
                 times.push(name.due);

@@ -10,7 +10,7 @@ use crate::Bytes;
 #[derive(Clone, Debug)]
 pub(in crate::recipes::queue) struct Candidate {
     pub(in crate::recipes::queue) id: Arc<str>,
-    /// `None` until a reply has shown that the job was tried.
+    /// `None` until a reply shows that the job has been tried before.
     pub(in crate::recipes::queue) tries: Option<Tries>,
     /// `None` for a job in `jobs/`.
     parked: Option<Box<ParkedJob>>,
@@ -19,7 +19,7 @@ pub(in crate::recipes::queue) struct Candidate {
 #[derive(Clone, Debug)]
 struct ParkedJob {
     key: String,
-    /// Sorts the job among the ids in `jobs/`.
+    /// The sort key that orders the job among the ids in `jobs/`.
     position: String,
     /// `None` until a request has read it.
     value: Option<Bytes>,
@@ -51,7 +51,7 @@ impl Candidate {
         self.parked.as_ref().map_or(&self.id, |parked| &parked.position)
     }
 
-    /// Returns the key that has the job's value.
+    /// Returns the key that stores the job's value.
     pub(in crate::recipes::queue) fn key(&self, layout: Layout<'_>) -> String {
         self.parked.as_ref().map_or_else(|| layout.key(Directory::Jobs, &self.id), |parked| parked.key.clone())
     }
@@ -63,7 +63,8 @@ impl Candidate {
         found.into_iter().chain(named)
     }
 
-    /// Returns the place of a job whose parked name precedes its id. In `jobs/` it would sort behind newer jobs.
+    /// Returns the job's parked key and value if it is due before the time in its id. In `jobs/`, it would sort behind
+    /// newer jobs.
     pub(in crate::recipes::queue) fn hurried(&self, layout: Layout<'_>) -> Option<HurriedJob> {
         let ParkedJob { key, value, .. } = self.parked.as_deref()?;
         let name = layout.parked_name(key)?;
@@ -83,7 +84,7 @@ impl Candidate {
         self.tries.as_ref().map_or(0, |tries| tries.count)
     }
 
-    /// Returns whether the last attempt has ended because its claim has expired.
+    /// Returns whether the last attempt ended because its claim expired.
     pub(in crate::recipes::queue) fn has_expired(&self) -> bool {
         !self.is_parked() && self.tries.as_ref().is_some_and(|tries| tries.last_step == LastStep::Claimed)
     }

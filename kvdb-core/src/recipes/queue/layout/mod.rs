@@ -1,4 +1,4 @@
-//! What a queue stores: its keys, the states of a job, and the transitions between them. No other module spells a key.
+//! Defines a queue's keys, the states of a job, and the transitions between them. No other module builds key names.
 //!
 //! Keys are relative to the queue's name. `ID` is the time at which the job was first due, followed by 32 further bits, so ids
 //! sort by time. `NAME` is `DUE.PAUSE.ID`. Times are hexadecimal microseconds.
@@ -11,23 +11,26 @@
 //! | scheduled | the parked key `jobs_scheduled/ID` if it was added with a delay, or `jobs_scheduled/NAME` if it was snoozed | its time comes, or `make_due` → waiting; `cancel` → gone |
 //! | dead | `dead/ID` | `revive` → waiting; `discard` → gone |
 //!
-//! Exactly one of `jobs/ID`, a parked key and `dead/ID` has the job's value. Two more keys describe a job without deciding its
-//! state: `tries/ID` counts its attempts and names its parked key ([`Tries`]), and `why/ID` has its last failure ([`LastFailure`])
-//! until its next claim.
-//! Idle workers queue for the lock `turn`.
+//! The job's value is stored in exactly one of `jobs/ID`, a parked key (see below) and `dead/ID`. Two more keys describe
+//! a job without affecting its state. `tries/ID` counts its attempts and names its parked key ([`Tries`]). `why/ID`
+//! records its last failure ([`LastFailure`]) until it is claimed again. Idle workers queue for the watch lock, which is
+//! named `turn`.
 //!
-//! An import, `del` or `mv` can leave any other combination of keys. [`JobKeys::state`] gives each one a state: a claim on a lease
-//! comes first, then `jobs/ID`, then a parked key, then `dead/ID`. A claim without a lease counts as expired, and `tries/ID` or
-//! `why/ID` alone is not a job. Workers remove second copies as they find them: `claim` deletes the parked key that `tries/ID`
-//! names, and `merge` removes one that becomes due while the job has a claim. Every copy needs the same claim, so a job can run
-//! once for each copy, but not twice at the same time.
+//! An import, `del` or `mv` can leave any other combination of keys. [`JobKeys::state`] resolves these by precedence: a
+//! claim on a lease, then `jobs/ID`, then a parked key, then `dead/ID`. A claim without a lease counts as expired, and
+//! `tries/ID` or `why/ID` alone is not a job.
 //!
-//! A job that is not due is *parked* outside of `jobs/`, because workers of 0.1.3 and earlier would take it too early, and every
-//! search would have to pass it. The directories sort as `jobs-failed`, `jobs` and `jobs_scheduled`, so one list has all
-//! unfinished jobs at one revision, or all but those that are scheduled for later.
+//! Workers remove duplicates as they find them: `claim` deletes the parked key that `tries/ID` names, and `merge` removes
+//! a parked key that becomes due while the job is claimed. All copies share one claim key, so a job can run once for each
+//! copy, but never concurrently.
 //!
-//! A delayed job that `make_due` has moved is *hurried*: its id lies in the future, so it must not wait in `jobs/`. `give_back` and
-//! `revive` park it instead, and a failure uses `park` in place of `mark_failed`.
+//! A job that is not due is *parked* outside `jobs/`. Otherwise, workers running 0.1.3 or earlier would take it too
+//! early, and every search would have to skip it. The directories sort as `jobs-failed`, `jobs`, `jobs_scheduled`, so a
+//! single range read returns all unfinished jobs at one revision, with or without those scheduled for later.
+//!
+//! A delayed job is *hurried* if `make_due` has made it due early. Its id still lies in the future, so it would sort
+//! behind newer jobs if it waited in `jobs/`. For such a job, `give_back` and `revive` park it, and a failure uses `park`
+//! instead of `mark_failed`.
 
 mod candidate;
 mod state;
@@ -64,7 +67,7 @@ pub(super) enum Directory {
 }
 
 impl Directory {
-    /// The directories whose keys have the values of jobs.
+    /// The directories that store job values.
     const WITH_JOBS: [Self; 4] = [Self::Jobs, Self::Failed, Self::Scheduled, Self::Dead];
 
     const fn name(self) -> &'static str {
@@ -80,7 +83,7 @@ impl Directory {
     }
 }
 
-/// The keys from `start` up to `end`, which is not included.
+/// The half-open key range `start..end`.
 #[derive(Debug)]
 pub(super) struct Span {
     pub(super) start: String,
@@ -104,7 +107,6 @@ impl Layout<'_> {
         format!("{}/{}/{name}", self.queue, directory.name())
     }
 
-    /// Returns the beginning of all keys in a directory.
     pub(super) fn prefix(self, directory: Directory) -> String {
         self.key(directory, "")
     }
@@ -119,12 +121,12 @@ impl Layout<'_> {
         self.name_in(Directory::Failed, key).or_else(|| self.name_in(Directory::Scheduled, key))
     }
 
-    /// Returns the name of a key that has the value of a job.
+    /// Returns a key's name within its directory, or `None` if that directory does not store job values.
     pub(super) fn job_name(self, key: &str) -> Option<&str> {
         Directory::WITH_JOBS.into_iter().find_map(|directory| self.name_in(directory, key))
     }
 
-    /// Returns the id of the job whose value a key has.
+    /// Returns the id of the job that is stored under `key`.
     pub(super) fn id_of(self, key: &str) -> Option<&str> {
         match self.parked_name(key) {
             Some(name) => JobName::parse(name).map(|name| name.id),
@@ -136,7 +138,7 @@ impl Layout<'_> {
         format!("{}/{WATCH_LOCK}", self.queue)
     }
 
-    /// Returns the key of a claim that no job has, for checks of permissions and sizes.
+    /// Returns a claim key that belongs to no job, for checking permissions and size limits.
     pub(super) fn sample_claim(self) -> String {
         self.key(Directory::Claims, "0")
     }
@@ -150,13 +152,13 @@ impl Layout<'_> {
         self.jobs_unless_scheduled_from(AFTER_ALL_NAMES)
     }
 
-    /// Returns the span of all jobs that are neither dead nor scheduled under this name or a later one.
+    /// Like [`Layout::unfinished_jobs`], but excludes scheduled jobs whose names sort at or after `name`.
     pub(super) fn jobs_unless_scheduled_from(self, name: &str) -> Span {
         Span { start: self.key(Directory::Failed, FIRST_NAME), end: self.key(Directory::Scheduled, name) }
     }
 }
 
-/// Returns a name that is greater than those of all jobs that are due by `pause` after `now`.
+/// Returns a name that sorts after the names of all jobs that are due by `now + pause`.
 pub(super) fn name_after(now: SystemTime, pause: Duration) -> String {
     format!("{:016x}", unix_microseconds(now).saturating_add(microseconds(pause)).saturating_add(1))
 }
@@ -184,19 +186,19 @@ impl<'a> JobName<'a> {
     }
 }
 
-/// Returns whether a text has the form of the ids that kvdb generates.
+/// Returns whether `id` has the format of the ids that kvdb generates.
 fn is_generated_id(id: &str) -> bool {
     let is_hex = |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     id.split_once('-').is_some_and(|(time, random)| is_hex(time, 16) && is_hex(random, 8))
 }
 
-/// Returns the id of the job whose claim has this key, in any queue.
+/// Returns the job's id if `key` is a claim key in any queue.
 pub(super) fn claimed_id(key: &str) -> Option<&str> {
     let (directory, id) = key.rsplit_once('/')?;
     (directory.ends_with(Directory::Claims.name()) && is_generated_id(id)).then_some(id)
 }
 
-/// A key that has the value of a job, in any queue.
+/// A key that stores a job's value, in any queue.
 #[derive(Debug)]
 pub(super) struct JobKey<'a> {
     pub(super) queue: &'a str,

@@ -24,7 +24,7 @@ pub enum JobState {
 }
 
 impl JobState {
-    /// Returns the state of a job that is not dead, by the key that has its value and by its claim.
+    /// Derives the state of a job that is not dead from its claim and from the `key` that stores its value.
     pub(in crate::recipes::queue) fn of(layout: Layout<'_>, key: &str, claim: Option<Claim>, now: SystemTime) -> Self {
         let is_due = layout.parked_name(key).and_then(JobName::parse).is_none_or(|name| name.due <= now);
         match claim {
@@ -73,7 +73,7 @@ impl Claim {
     }
 }
 
-/// The keys of one job at one revision. A parked key that `tries/ID` does not name is missing, because only a scan finds it.
+/// A snapshot of one job's keys. It omits parked keys that only a scan could find, because `tries/ID` does not name them.
 #[derive(Debug)]
 pub(in crate::recipes::queue) struct JobKeys {
     pub(super) id: String,
@@ -89,7 +89,7 @@ pub(in crate::recipes::queue) struct JobKeys {
 }
 
 impl JobKeys {
-    /// The directories in which a key with the job's id as its name decides about the state.
+    /// The directories where a key named after the job's id affects the job's state.
     const DIRECTORIES: [Directory; 5] =
         [Directory::Claims, Directory::Tries, Directory::Jobs, Directory::Scheduled, Directory::Dead];
 
@@ -117,7 +117,7 @@ impl JobKeys {
         }
     }
 
-    /// Returns the key that has the job's value, not counting a dead job.
+    /// Returns the key that stores the job's value, ignoring `dead/ID`.
     pub(in crate::recipes::queue) fn live_copy(&self) -> Option<&KvPair> {
         self.job.as_ref().or(self.delayed.as_ref()).or(self.parked.as_ref())
     }
@@ -127,7 +127,7 @@ impl JobKeys {
         let claim = self.claim.as_ref().map(Claim::of);
         match self.live_copy() {
             Some(copy) => Some(JobState::of(layout, &copy.key, claim, now)),
-            // Its worker still has the value.
+            // The job's key was deleted, but its worker still has the value.
             None if claim == Some(Claim::Held) => Some(JobState::Running),
             None => self.dead.as_ref().map(|_| JobState::Dead),
         }
@@ -141,7 +141,7 @@ impl JobKeys {
         self.delayed.iter().chain(&self.parked).map(|parked| parked.key.as_str())
     }
 
-    /// Returns the conditions that none of the keys has changed since it was read.
+    /// Returns conditions that hold if none of the keys has changed since it was read.
     pub(super) fn unchanged(&self, layout: Layout<'_>) -> Vec<Compare> {
         let revision = |pair: &Option<KvPair>| pair.as_ref().map_or(Revision::ZERO, |pair| pair.modified_index);
         let tries = self.tries.as_ref().map_or(Revision::ZERO, |tries| tries.revision);

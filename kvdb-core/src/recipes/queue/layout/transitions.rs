@@ -1,7 +1,8 @@
-//! One function for each transition of a job. Each builds a transaction or its writes, and sends nothing.
+//! The state transitions of a job. Each function builds a transaction or its writes, without contacting the store.
 //!
-//! A transition of a running job is fenced by its claim. One of a waiting job checks that nobody has claimed the job since it
-//! was read. A store that is full recognises transitions by their shape, so [`is_worker_step`] must accept each of them.
+//! If the job is running, the transition is fenced by its claim. If the job is waiting, the transition checks that no
+//! worker has claimed it since it was read. A full store recognises transitions by their shape, so [`is_worker_step`]
+//! must accept them all.
 
 use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
@@ -29,7 +30,7 @@ pub(in crate::recipes::queue) enum Pause<'a> {
 pub(in crate::recipes::queue) struct Parking<'a> {
     pub(in crate::recipes::queue) id: &'a str,
     pub(in crate::recipes::queue) value: Bytes,
-    /// The attempts that count.
+    /// How many attempts count against the job's limit.
     pub(in crate::recipes::queue) attempts: u32,
     pub(in crate::recipes::queue) pause: Pause<'a>,
     pub(in crate::recipes::queue) now: SystemTime,
@@ -41,14 +42,14 @@ impl Layout<'_> {
         self.key(if is_delayed { Directory::Scheduled } else { Directory::Jobs }, id)
     }
 
-    /// Reads what the claim of a parked job needs. The reply is a [`ParkedReply`].
+    /// Reads the keys that a worker needs to claim a parked job. The reply is a [`ParkedReply`].
     pub(in crate::recipes::queue) fn read_parked(self, job: &Candidate) -> Txn {
         let key = |directory| self.key(directory, &job.id);
         let then = vec![txn::get(job.key(self)), txn::get(key(Directory::Tries)), txn::get(key(Directory::Claims))];
         Txn { when: vec![txn::present(job.key(self))], then, ..Txn::default() }
     }
 
-    /// Removes the parked key of a job that has a claim, and so must be in `jobs/`. The state does not change.
+    /// Merges a claimed job's parked key into `jobs/`, where every claimed job belongs. The job's state does not change.
     pub(in crate::recipes::queue) fn merge(self, job: &Candidate, value: Bytes) -> Txn {
         let when = vec![txn::present(job.key(self)), txn::present(self.key(Directory::Claims, &job.id))];
         let then = vec![txn::delete(job.key(self)), txn::put(self.key(Directory::Jobs, &job.id), value)];
@@ -74,13 +75,13 @@ impl Layout<'_> {
         Txn { when: self.is_waiting(job), then, otherwise, ..Txn::default() }
     }
 
-    /// Applies the writes of [`Layout::park`] or [`Layout::bury`] to a job that no worker has.
+    /// Applies the writes of [`Layout::park`] or [`Layout::bury`] to an unclaimed job.
     pub(in crate::recipes::queue) fn move_waiting(self, job: &Candidate, mut writes: Vec<TxnOp>) -> Txn {
         writes.extend(job.parked_keys().map(txn::delete));
         Txn { when: self.is_waiting(job), then: writes, ..Txn::default() }
     }
 
-    /// Returns the conditions that a job exists, and was not claimed since its `tries` were read.
+    /// Returns conditions that hold if the job exists and has not been claimed since its `tries` were read.
     fn is_waiting(self, job: &Candidate) -> Vec<Compare> {
         let tries = self.key(Directory::Tries, &job.id);
         let is_unchanged = match &job.tries {
@@ -97,7 +98,8 @@ impl Layout<'_> {
             .into()
     }
 
-    /// [`Layout::finish`] as a part of a batch, where a lost fence must fail only this part. The reply is a [`FinishReply`].
+    /// Like [`Layout::finish`], but for a batch, where a lost fence must not fail the other jobs. The reply is a
+    /// [`FinishReply`].
     pub(in crate::recipes::queue) fn finish_in_batch(self, id: &str, fence: Fence, may_have_finished: bool) -> Txn {
         let otherwise = Vec::from_iter(may_have_finished.then(|| txn::get(self.key(Directory::Tries, id))));
         Txn { when: vec![fence.into()], then: self.finish(id), otherwise, ..Txn::default() }
@@ -117,7 +119,7 @@ impl Layout<'_> {
         vec![tries, txn::delete(self.key(Directory::Claims, id))]
     }
 
-    /// [`Layout::give_back`] for a claim whose reply has not arrived, so that it has no fence.
+    /// Like [`Layout::give_back`], but for a claim that has no fence because the store's reply never arrived.
     pub(in crate::recipes::queue) fn give_back_unconfirmed(self, job: &Candidate, lease: &LeaseId) -> Txn {
         let when = vec![txn::attached(self.key(Directory::Claims, &job.id), lease)];
         Txn { when, then: self.give_back(&job.id, job.attempts(), job.hurried(self).as_ref()), ..Txn::default() }
@@ -170,7 +172,7 @@ impl Layout<'_> {
         writes
     }
 
-    /// Retrying or scheduled → waiting. The job is parked under the present time, with its attempts and its last failure.
+    /// Retrying or scheduled → waiting. Parks the job as due now, and keeps its attempt count and its last failure.
     pub(in crate::recipes::queue) fn make_due(
         self,
         job: &JobKeys,
@@ -185,7 +187,7 @@ impl Layout<'_> {
         Txn { when: job.unchanged(self), then, ..Txn::default() }
     }
 
-    /// Deletes a [`Claim::Restored`], which no lease would ever end.
+    /// Deletes a [`Claim::Restored`], which has no lease and would never expire.
     pub(in crate::recipes::queue) fn expire_restored(claim: &KvPair) -> Txn {
         let when = vec![txn::modified(&claim.key).eq(claim.modified_index)];
         Txn { when, then: vec![txn::delete(&claim.key)], ..Txn::default() }
@@ -199,7 +201,7 @@ impl Layout<'_> {
         Txn { when: job.unchanged(self), then, ..Txn::default() }
     }
 
-    /// Dead → waiting, without attempts. If the job is in another `state` too, only its dead copy is removed.
+    /// Dead → waiting. Resets the attempt count. If the job also has a live copy, only its dead copy is removed.
     pub(in crate::recipes::queue) fn revive(
         self,
         job: &JobKeys,
@@ -237,7 +239,7 @@ impl Layout<'_> {
 pub(in crate::recipes::queue) struct ParkedReply {
     pub(in crate::recipes::queue) value: Bytes,
     pub(in crate::recipes::queue) tries: Option<Tries>,
-    /// A claim moves its job, so a parked key beside a claim is a second copy.
+    /// Claiming a job moves it to `jobs/`, so if this is set, the parked key is a duplicate.
     pub(in crate::recipes::queue) has_claim: bool,
 }
 
@@ -256,9 +258,9 @@ pub(in crate::recipes::queue) enum ClaimReply<'a> {
         claim: &'a KvPair,
         value: Bytes,
     },
-    /// The job has a claim already.
+    /// The job is already claimed.
     Claimed,
-    /// The job has no claim. Either its key is gone, or it has other `tries` than the worker assumed.
+    /// The job is unclaimed, but its key is gone or its `tries` differ from what the worker assumed.
     Unclaimed {
         tries: Option<Tries>,
     },
@@ -269,7 +271,7 @@ impl<'a> ClaimReply<'a> {
     pub(in crate::recipes::queue) fn read(layout: Layout<'_>, job: &Candidate, reply: &'a TxnReply) -> Option<Self> {
         match (reply.succeeded, reply.results.as_slice()) {
             (true, [claim, _tries, stored, ..]) => {
-                // A wrapper that encodes values need not decode the result of a put.
+                // Prefer the value that was read, because a wrapper that encodes values might not decode a put's result.
                 let value = job.parked_value().unwrap_or(&stored.pair()?.value).clone();
                 Some(Self::Won { claim: claim.pair()?, value })
             }
@@ -322,11 +324,11 @@ impl<'a> Write<'a> {
     }
 }
 
-/// Returns whether a transaction waits for a job, or is a transition above with at most a small result. Each of those writes a
-/// key of the watch lock or a claim, or deletes a key of the job that it moves.
+/// Returns whether a worker sends this transaction to wait for a job, or to make a transition with at most a small
+/// result. Every such transaction writes a watch lock key or a claim, or deletes a key of the job that it moves.
 pub(in crate::recipes::queue) fn is_worker_step(txn: &NativeTxn) -> bool {
     let ops = match txn.then.as_slice() {
-        // A batch of a dispatcher.
+        // A dispatcher's batch.
         parts if txn.compares.is_empty() => {
             let only_reads =
                 |part: &NativeTxn| part.then.iter().chain(&part.otherwise).all(|op| matches!(op, NativeOp::Get { .. }));
@@ -345,7 +347,7 @@ pub(in crate::recipes::queue) fn is_worker_step(txn: &NativeTxn) -> bool {
     if id.is_none() && !writes.iter().any(Write::is_in_watch_lock) {
         return false;
     }
-    // The job itself only moves.
+    // The job's value only moves between keys, so it does not count as added.
     let added = writes.iter().filter(|write| id.is_none() || job_id(&write.key) != id);
     added.filter_map(|write| Some(write.key.len() + write.value?.len())).sum::<usize>() <= MOST_NEW_BYTES
 }
@@ -356,7 +358,7 @@ mod tests {
 
     const ID: &str = "0000000000000005-00000000";
 
-    /// Returns the writes that give a job back, which was claimed from this parked key.
+    /// Returns the writes that give back a job that was claimed from the parked key `key`.
     fn given_back_from(key: &str) -> Vec<TxnOp> {
         let layout = Layout { queue: "mail" };
         let mut job = Candidate::parked(ID, key, "");

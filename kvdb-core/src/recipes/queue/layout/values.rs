@@ -1,4 +1,4 @@
-//! The values of the keys that describe a job.
+//! Encodes and decodes the values of `tries/ID` and `why/ID`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,19 +7,19 @@ use serde_json::{Value, json};
 use super::{Directory, JobName, Layout};
 use crate::{KvPair, Revision};
 
-/// The longest reason in characters, so that it fits into one transaction with the job.
+/// Reasons are shortened to this many characters, so that they fit into one transaction with the job.
 const REASON_CHARS: usize = 200;
 
 /// The key `tries/ID`. Each claim writes it, so its revision shows whether the job was claimed since it was read.
 #[derive(Clone, Debug)]
 pub(in crate::recipes::queue) struct Tries {
-    /// The number of attempts that count.
+    /// How many attempts count against the job's limit.
     pub(in crate::recipes::queue) count: u32,
     pub(in crate::recipes::queue) revision: Revision,
     pub(super) last_step: LastStep,
 }
 
-/// The transition that last wrote `tries/ID`. Each has its own form of the value.
+/// The transition that last wrote `tries/ID`. Each transition uses a different value format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LastStep {
     /// `3`: the job was claimed for the third time. If it has no claim now, that claim has expired.
@@ -34,7 +34,7 @@ impl Tries {
     pub(in crate::recipes::queue) fn read(layout: Layout<'_>, pair: &KvPair) -> Self {
         let mut words = pair.text().unwrap_or_default().splitn(2, ' ');
         let count = words.next().unwrap_or_default();
-        // A claim deletes the key that is named here, so it must be a parked key of this job.
+        // Claiming the job deletes the key named here, so accept only this job's parked keys.
         let is_own = |key: &String| {
             let id = layout.parked_name(key).and_then(JobName::parse).map(|name| name.id);
             id.is_some() && id == layout.name_in(Directory::Tries, &pair.key)
@@ -47,7 +47,7 @@ impl Tries {
         Self { count: count.parse().unwrap_or(0), revision: pair.modified_index, last_step }
     }
 
-    /// Returns whether the job can have a key `why/ID`. If the job was given back, its claim has deleted that key.
+    /// Returns whether `why/ID` may exist. If the job was given back, the preceding claim has already deleted that key.
     pub(super) fn may_have_failed(&self) -> bool {
         self.count > 0 && self.last_step != LastStep::GivenBack
     }
@@ -64,7 +64,7 @@ impl Tries {
     }
 
     pub(super) fn of_given_back_job(count: u32) -> String {
-        // A job with fewer attempts gets no backoff anyway.
+        // Without the `+`, the claim would look expired and the job would get a backoff. That backoff needs `count > 1`.
         if count > 1 { format!("+{count}") } else { count.to_string() }
     }
 
@@ -73,15 +73,16 @@ impl Tries {
     }
 }
 
-/// The key `why/ID`: JSON with `at` in Unix milliseconds, `reason`, `attempt`, and for a failed claim `retry_at`.
+/// The key `why/ID`. Its value is JSON with `at` in Unix milliseconds, `reason`, `attempt` and, for a failed claim, `retry_at`.
 ///
-/// 0.1.4 and earlier write it only for dead jobs, and without `attempt`. They leave it behind when they claim or cancel a retry.
+/// Versions up to 0.1.4 write this key only for dead jobs, and omit `attempt`. They do not delete it when they claim or
+/// cancel a retry.
 #[derive(Clone, Debug, Default)]
 pub(in crate::recipes::queue) struct LastFailure {
     pub(in crate::recipes::queue) at: Option<SystemTime>,
     pub(in crate::recipes::queue) reason: Option<String>,
     pub(in crate::recipes::queue) attempt: Option<u32>,
-    /// When a [`Claim::Failed`](super::Claim::Failed) expires. The name of a parked key has that time itself.
+    /// When a [`Claim::Failed`](super::Claim::Failed) expires. A parked job's retry time is in its key name instead.
     pub(in crate::recipes::queue) retry_at: Option<SystemTime>,
 }
 
