@@ -1,4 +1,5 @@
-//! The periods of a job: at a fixed interval, or from one tick of a schedule to the next. All times are Unix times.
+//! Computes a job's periods, which either have a fixed length or last from one tick of a schedule to the next. A period's
+//! number is its start in whole seconds. All times are Unix times.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::Once;
 use crate::{Error, Result};
 
-/// For how many minutes a schedule may return ticks in the past. The longest change of summer time repeats two hours.
+/// For how many minutes a schedule may return ticks in the past. The largest daylight saving change repeats two hours.
 const LONGEST_REPETITION: u64 = 120;
 
 /// The first Unix second of the year 10000, which RFC 3339 cannot express.
@@ -27,7 +28,7 @@ pub(super) enum Calendar<'a> {
     Ticks(Ticks<'a>),
 }
 
-/// A schedule as one call of `run_until` uses it.
+/// A schedule, with the state of the `run_until` call that uses it.
 pub(super) struct Ticks<'a> {
     schedule: &'a Schedule,
     job: &'a str,
@@ -79,7 +80,8 @@ impl<'a> Calendar<'a> {
         }
     }
 
-    /// Returns the period of `now`. `due` is a result of [`Self::after`] or [`Self::first`] that is not later than `now`.
+    /// Returns the period that contains `now`. `due` must come from [`Self::after`] or [`Self::first`], and must not be
+    /// after `now`.
     pub(super) fn current(&self, due: Duration, now: Duration) -> Result<Period> {
         let now_second = now.as_secs();
         let number = match *self {
@@ -93,10 +95,10 @@ impl<'a> Calendar<'a> {
 }
 
 impl Ticks<'_> {
-    /// Returns the first tick after a time. Scheduler crates can return a tick in the past during the hour that the end of summer
-    /// time repeats, so this then asks with later times.
+    /// Returns the first tick after `time`. When daylight saving time ends and an hour repeats, scheduler crates can
+    /// return a tick in the past. In that case, this method calls the schedule again with later times.
     fn after(&self, time: Duration) -> Result<Option<Duration>> {
-        // Single seconds come first, so that a schedule that only rounds its argument loses no tick.
+        // Step by seconds before minutes, so that no tick is lost if the schedule merely rounds its argument.
         let second = time.as_secs();
         let seconds = (0..60).map(|step| second.saturating_add(step));
         let minutes = (1..=LONGEST_REPETITION).map(|step| (second / 60 + step).saturating_mul(60).saturating_add(59));
@@ -120,12 +122,13 @@ impl Ticks<'_> {
         ))
     }
 
-    /// A second has one tick at most, because it is the tick's number.
+    /// Returns the first tick in a later second. Ticks are numbered by their second, so each second can have only one.
     fn after_second(&self, second: u64) -> Result<Option<Duration>> {
         self.after(end_of_second(second))
     }
 
-    /// Returns the second of the last tick up to `now`, by bisection from that of a known tick: at most two calls for each bit.
+    /// Returns the second of the last tick at or before `now`. This is a binary search that starts from the tick at
+    /// `known`, and calls the schedule at most twice per bit.
     fn latest(&self, mut known: u64, now: Duration) -> Result<u64> {
         let begun_after =
             |second| Ok::<_, Error>(self.after_second(second)?.filter(|tick| *tick <= now).map(|tick| tick.as_secs()));
@@ -146,7 +149,7 @@ const fn end_of_second(second: u64) -> Duration {
     Duration::new(second, 999_999_999)
 }
 
-/// Returns a time in RFC 3339, if it has a date.
+/// Formats a time as RFC 3339. Returns `None` if it is after the year 9999.
 pub(super) fn format_time(time: Duration) -> Option<String> {
     (time.as_secs() < END_OF_DATES).then(|| humantime::format_rfc3339(UNIX_EPOCH + time).to_string())
 }

@@ -1,8 +1,11 @@
 //! The hidden key that lets the first tick of a schedule survive a restart (contract 13.39).
 //!
-//! It is the note `first-seen` of the job's name, with JSON: `{"at":"2026-01-15T10:00:00.123456789Z","next":"2026-02-01T00:00:00Z"}`.
-//! It cannot be part of `once/<name>`, because 0.1.4 takes any number there as done. The job does not depend on this key, so a
-//! user who may not access it loses only that protection.
+//! The key is the `first-seen` note under the job's name. It holds a *sighting*: when a replica first saw the schedule,
+//! and which tick it expected. The value is JSON:
+//! `{"at":"2026-01-15T10:00:00.123456789Z","next":"2026-02-01T00:00:00Z"}`.
+//!
+//! The sighting cannot be stored in `once/<name>`, because 0.1.4 treats any number there as done. If the user may not
+//! access this key, the job still runs, but a restart can skip its first tick.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +33,8 @@ pub(super) enum FirstSeen {
 }
 
 impl FirstSeen {
-    /// Saves the key while the job has no record, and deletes it once there is one. Only an outage makes a later call try again.
+    /// Saves the key if the job has no record, and deletes it once there is one. A later call retries only if the error
+    /// was an outage.
     pub(super) async fn update(&mut self, job: &Once, timetable: &mut Timetable<'_>) {
         let wanted = if timetable.done.is_some() { Self::Deleted } else { Self::Saved };
         if job.schedule.is_none() || *self == wanted {
@@ -54,7 +58,8 @@ impl FirstSeen {
     }
 }
 
-/// Adopts the sighting of an earlier replica. Writes its own if there is none, or if this schedule ticks sooner than expected.
+/// Adopts an earlier replica's sighting. Writes a new one if there is none, or if this schedule ticks sooner than that
+/// replica expected.
 async fn save(job: &Once, timetable: &mut Timetable<'_>) -> Result<()> {
     let key = key(job)?;
     let found = job.kv.engine().peek(&key).await?;

@@ -1,14 +1,15 @@
 //! A job that runs once across replicas (contract 13.22).
 //!
-//! Keys: the lock with the job's name, and the record `once/<name>`. That is an ordinary key with JSON:
-//! `{"number":7,"at":"2026-01-02T03:04:05Z","by":"host:pid","token":42}`. A bare number is a record, too. A periodic job adds
-//! the tick that it expects after this one, as `"next":"2026-01-03T03:00:00Z"`. A schedule without a record has a hidden key, which
-//! [`first_seen`] describes.
+//! A job uses a lock with the job's name, and a *record* of the last completed number. The record is the ordinary key
+//! `once/<name>`, and holds either a bare number or JSON:
+//! `{"number":7,"at":"2026-01-02T03:04:05Z","by":"host:pid","token":42}`. A periodic job adds the tick that it expects
+//! next, as `"next":"2026-01-03T03:00:00Z"`. Until a schedule has a record, it uses the hidden key described in
+//! [`first_seen`].
 //!
-//! Timing: a job that is done costs one read. Waiters queue up for the lock, and also watch the record. After a crash of the
-//! runner, the next one begins within the failover of a lock.
+//! If the job is already done, a call costs one read. Otherwise, callers queue for the lock and also watch the record. If
+//! the runner crashes, the next caller starts within the lock's failover time.
 //!
-//! Loss: the work is dropped, and its record cannot be written any more.
+//! If the runner loses the lock, its work is cancelled and it can no longer write the record.
 
 mod calendar;
 mod first_seen;
@@ -113,9 +114,9 @@ pub struct OnceRecord {
     pub at: Option<SystemTime>,
     /// The [id](Once::id) of the process that recorded the number.
     pub by: String,
-    /// The fencing token of its lock; zero after a reset.
+    /// The fencing token of the writer's lock, or zero after a reset.
     token: u64,
-    /// The Unix time of the tick that its writer expected next.
+    /// The Unix time of the tick that the writer expected next.
     next: Option<Duration>,
     revision: Revision,
 }
@@ -157,9 +158,9 @@ pub struct OnceTurn {
     last: Option<OnceRecord>,
     tenure: Tenure,
     began: Instant,
-    /// How long `finish_with` retries a refusal that can pass. Zero under [`Once::run`], which returns it.
+    /// How long `finish_with` retries after a transient rejection. Zero under [`Once::run`], which returns the error instead.
     refusal_limit: Duration,
-    /// Whether a write of the record was begun.
+    /// Whether this run has started writing the record.
     may_have_written: Arc<AtomicBool>,
     /// The revision of this run's record, once it is written.
     recorded: Arc<OnceLock<Revision>>,
@@ -167,7 +168,7 @@ pub struct OnceTurn {
 
 has_tenure!(OnceTurn);
 
-/// How the wait of a call has ended.
+/// The result of waiting for a turn.
 enum Waited {
     Turn { lock: Ownership<LockGuard>, turn: Box<OnceTurn> },
     Done(OnceRecord),
@@ -329,7 +330,8 @@ impl Once {
         lock.release().await;
         match recorded? {
             Ok(()) => {}
-            // A write without a reply may have been applied. After the release, its fence keeps it from arriving later.
+            // A write whose reply was lost may have been applied. The lock is released, so the fence prevents it from
+            // applying later.
             Err(error) if turn.may_have_written.load(Ordering::Acquire) => {
                 match self.patiently(began, || self.last()).await {
                     Ok(Some(record)) if record.number >= number => {
@@ -346,7 +348,7 @@ impl Once {
         Ok(OnceOutcome::Ran(value.ok_or_else(|| Error::new(ErrorKind::Internal, "the work has no result"))?))
     }
 
-    /// Repeats a step through outages, until the wait is over.
+    /// Retries `step` through outages until the `wait` limit has passed.
     async fn patiently<T, F: Future<Output = Result<T>>>(&self, began: Instant, step: impl Fn() -> F) -> Result<T> {
         let mut backoff = Backoff::new();
         loop {
@@ -367,13 +369,13 @@ impl Once {
             return Ok(Waited::Done(record));
         }
         options.wait = options.wait.map(|wait| wait.saturating_sub(began.elapsed()));
-        // The lock can pass to the work of a higher number, which this call need not wait for.
+        // Watch the record too, because the lock may pass to a run with a higher number, which this call need not wait for.
         let lock = tokio::select! {
             biased;
             lock = self.kv.lock_opts(&self.name, options) => lock,
             Ok(record) = self.until_done(number) => return Ok(Waited::Done(record)),
         };
-        // Also without the lock: its holder may only be about to find that the number is done.
+        // Reread the record even if the lock is busy, because its holder may be about to find that the number is done.
         let last = match &lock {
             Err(error) if !matches!(error.kind(), ErrorKind::LockTimeout { .. } | ErrorKind::Recovering { .. }) => None,
             _ => self.last().await?,
@@ -510,7 +512,7 @@ impl OnceTurn {
         self.may_have_written.store(true, Ordering::Release);
         let mut backoff = Backoff::new();
         let revision = loop {
-            // With this condition, only one of several attempts can be applied.
+            // The condition ensures that at most one of the retries is applied.
             let unchanged = kv.txn().fenced_by(self).when(txn::modified(key).eq(known));
             let record = self.once.record(self.number, self.tenure.fence.token().get(), self.next)?;
             let failed = match results.iter().cloned().chain([record]).fold(unchanged, |all, op| all.then(op)).await {
@@ -518,7 +520,7 @@ impl OnceTurn {
                 reply => reply.err(),
             };
             is_unknown |= failed.as_ref().is_some_and(|error| error.retry() == Retry::Ambiguous);
-            // A later record, or none that can be read, does not tell whether an attempt was applied.
+            // If the record has been replaced or cannot be read, it cannot prove whether an earlier write was applied.
             let doubt = move |error: Error| if is_unknown { error.with_retry(Retry::Ambiguous) } else { error };
             match self.once.last().await {
                 Ok(Some(record)) if self.has_written(&record) && (is_unknown || results.is_empty()) => {

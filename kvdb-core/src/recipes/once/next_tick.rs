@@ -1,7 +1,7 @@
-//! Lowers the field `next` of a record after a deploy has brought the next tick forward (contract 13.39).
+//! Lowers the record's `next` field after a deploy has moved the next tick earlier (contract 13.39).
 //!
-//! The record keeps its token, so no replica takes the write for a reset. A running job rereads a record that has changed, and
-//! then records its run as usual.
+//! The record keeps its token, so replicas do not mistake the write for a reset. If the job is running, it rereads the
+//! changed record and then records its run as usual.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{KvdbExt as _, Result, Revision};
 
 #[derive(Default)]
 pub(super) struct NextTick {
-    /// The revision of the last record that needs no further attempt.
+    /// The revision of the last record that has been handled, so that it is not updated again.
     settled: Revision,
 }
 

@@ -151,7 +151,7 @@ impl Once {
                 if let Some(due) = due.filter(|due| *due <= now) {
                     let period = timetable.calendar.current(due, now)?;
                     self.run_period(&supervisor, &mut timetable, &period, &mut work).await?;
-                    // Also at a stop, so that the key does not outlast the record of the first run.
+                    // Update the hidden key even during shutdown, so that it does not remain after the first run is recorded.
                     if supervisor.is_stopping() && timetable.done.is_some() {
                         Box::pin(first_seen.update(self, &mut timetable)).await;
                     }
@@ -178,7 +178,8 @@ impl Once {
         );
     }
 
-    /// Waits until the job is due, or else for a minute, and then reads the record.
+    /// Sleeps until the job is due, but for at most a minute. If it has slept a full minute and the job is still not due,
+    /// rereads the record.
     async fn idle(
         &self,
         supervisor: &Supervisor<'_>,
@@ -190,10 +191,10 @@ impl Once {
         if pause < CHECK_INTERVAL || due.is_some_and(|due| due <= self.unix_time()) {
             return Ok(());
         }
-        // A strict read can cost a write, and a stale record changes nothing.
+        // A plain read is enough, because a stale record is harmless. A strict read can cost a write.
         let read = async { self.kv.get(&self.key).await?.map(|pair| self.read(&pair)).transpose() };
         match supervisor.unless_stopped(Box::pin(read)).await {
-            // The writer's clock may be only slightly ahead, so a record in the future waits for the next tick.
+            // Ignore a record from the future until the next tick, because the writer's clock may be only slightly ahead.
             Some(Ok(Some(record))) if record.number <= self.unix_time().as_secs() => timetable.learn(&record),
             Some(Err(error)) => supervisor.tolerate(error)?,
             _ => {}
@@ -201,7 +202,8 @@ impl Once {
         Ok(())
     }
 
-    /// Returns the record when it is no longer in the future. Until then the job counts as overdue.
+    /// Waits until the record's number is no longer in the future, and returns the record. The job is reported as overdue
+    /// in the meantime.
     async fn wait_while_ahead(&self, supervisor: &Supervisor<'_>, calendar: &Calendar<'_>) -> Result<Option<Done>> {
         let mut logged = None;
         loop {
@@ -218,7 +220,7 @@ impl Once {
         }
     }
 
-    /// Returns when the period is done or over, or the call stops.
+    /// Attempts the work until the period is recorded as done, the period ends, or shutdown begins.
     async fn run_period<W, E>(
         &self,
         supervisor: &Supervisor<'_>,
@@ -249,7 +251,8 @@ impl Once {
                 }
                 None => break,
             };
-            // Ticks that are relative, such as "an hour later", differ among replicas until these have seen one record.
+            // With a relative schedule, such as "an hour later", replicas compute different ticks until they have seen
+            // the same record.
             if let Some(record) = &turn.last {
                 timetable.learn(record);
             }
@@ -278,7 +281,8 @@ impl Once {
         Ok(())
     }
 
-    /// Waits for the replica that runs the period, without a write. If that one fails, the others queue up, so that each gets a turn.
+    /// Takes a turn, or waits without writing while another replica runs the period. If that replica fails, the others
+    /// queue for the lock, so that each gets a turn.
     async fn stand_by(&self, number: u64, options: &LockOptions) -> Result<Waited> {
         match self.take_turn(number, LockOptions { stands_by: true, ..options.clone() }).await {
             Err(error) if error.is_lock_busy() && !options.cancellation.is_cancelled() => {

@@ -1,4 +1,4 @@
-//! When a periodic job is due, given what a replica has read from the store (contract 13.39). All times are Unix times.
+//! Computes when a periodic job is due from what a replica has read from the store (contract 13.39). All times are Unix times.
 
 use std::time::Duration;
 
@@ -32,14 +32,14 @@ pub(super) struct Timetable<'a> {
     pub(super) calendar: Calendar<'a>,
     /// When this replica started.
     pub(super) started: Duration,
-    /// The highest record since the last reset. It outlasts a store that loses writes.
+    /// The highest record seen since the last reset. The replica remembers it even if the store loses writes.
     pub(super) done: Option<Done>,
-    /// Counts only while nothing is done.
+    /// Used only while `done` is `None`.
     pub(super) sighting: Option<Sighting>,
 }
 
 impl Timetable<'_> {
-    /// Takes in a record that was read. Only a reset moves the timetable back.
+    /// Updates the timetable from a record. Only a reset moves the timetable back.
     pub(super) fn learn(&mut self, record: &OnceRecord) {
         let is_reset = |done: &Done| record.token == 0 && record.revision > done.revision;
         match &mut self.done {
@@ -55,8 +55,8 @@ impl Timetable<'_> {
         self.without_moved_ticks(self.first_open_tick()?, expected)
     }
 
-    /// Returns this replica's next tick if the record expects a later one. Unless the record is corrected, a replica that starts
-    /// after that tick would skip it.
+    /// Returns this replica's next tick if it is earlier than the tick that the record expects. Unless the record is
+    /// corrected, a replica that starts after the earlier tick would skip it.
     pub(super) fn earlier_tick(&self) -> Result<Option<Duration>> {
         let (Calendar::Ticks(_), Some(Done { next: Some(expected), .. })) = (&self.calendar, self.done) else {
             return Ok(None);
@@ -64,7 +64,7 @@ impl Timetable<'_> {
         Ok(self.due()?.filter(|due| due.as_secs() < expected.as_secs()))
     }
 
-    /// Returns the number of the period in which this replica started, if it is skipped because the schedule has changed.
+    /// If a schedule change causes the period in which this replica started to be skipped, returns that period's number.
     pub(super) fn skipped(&self) -> Result<Option<u64>> {
         match self.first_open_tick()? {
             Some(tick) if tick <= self.started && self.due()?.is_none_or(|due| due > self.started) => {
@@ -83,7 +83,7 @@ impl Timetable<'_> {
         }
     }
 
-    /// Skips the ticks that precede both the expected tick and this replica's start. Nobody has missed them: they exist only
+    /// Skips ticks that precede both the expected tick and this replica's start. They were not missed: they exist only
     /// because a deploy has changed the schedule.
     fn without_moved_ticks(&self, due: Option<Duration>, expected: Option<Duration>) -> Result<Option<Duration>> {
         let (Calendar::Ticks(_), Some(tick), Some(expected)) = (&self.calendar, due, expected) else { return Ok(due) };

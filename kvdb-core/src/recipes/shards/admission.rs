@@ -1,7 +1,7 @@
-//! Delays a join that follows another one (contract 13.25).
+//! Delays a new member's join if another member has joined recently (contract 13.25).
 //!
-//! Each dead process of a crash loop keeps its share for a TTL. With the delay, the next process dies before it joins. A member
-//! is *established* once it is older than such a dead process can be.
+//! In a crash loop, each dead process keeps its share for a TTL. The delay lets the next process crash before it joins. A
+//! member is *established* once it has been in the set for longer than such a dead process could be.
 
 use std::time::{Duration, SystemTime};
 
@@ -47,8 +47,8 @@ pub(super) async fn wait(
     Ok(Some(established(roster, probation, now())).filter(|count| *count > 0))
 }
 
-/// Returns the time until the newest member is established. There is no delay at a first start, which has no established
-/// members, and in a rolling deploy, in which one of them has left since the last join.
+/// Returns the time until the newest member is established. There is no delay on a first start, when no member is
+/// established. There is also none in a rolling deploy, when an established member has left since the last join.
 fn delay(roster: &Roster, probation: Duration, now: SystemTime) -> Option<Duration> {
     let newest = roster.members().last()?;
     let joined = newest.since?;

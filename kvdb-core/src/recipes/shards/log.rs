@@ -1,4 +1,4 @@
-//! The log of a member. One event can hit a thousand shards, so changes are collected and failures are rate-limited.
+//! Logs a member's shard changes. One event can affect a thousand shards, so changes are batched and failures are rate-limited.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(super) struct ShardLog<'a> {
     failures: Mutex<Failures>,
 }
 
-/// The shards that have moved since the last line.
+/// The shards that have moved since the last flush.
 #[derive(Default)]
 pub(super) struct Moves {
     pub(super) acquired: Vec<u32>,

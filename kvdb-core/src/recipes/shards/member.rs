@@ -1,4 +1,8 @@
-//! One member of a set. It takes and releases its locks as the plan says, and removes members that are stuck.
+//! Runs one member of a set, which acquires and releases its locks according to the plan.
+//!
+//! Members also remove each other when stuck. If a member leaves a free shard in its share unacquired, it becomes a
+//! *suspect*. The others then *probe* the shard by acquiring and releasing it. If the probe succeeds and the suspect
+//! still does not acquire the shard, they break its `members` lock.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -27,21 +31,21 @@ use crate::{
     Capabilities, Error, ErrorKind, Kvdb as _, LockGuard, LockLayout, LockMode, LockOptions, Result, Revision,
 };
 
-/// How many shards a member takes at once. More would only wait for a connection, and could time out there.
-/// The shards in a lock delay have a limit of their own, so that they do not hold up the others.
+/// How many shards a member acquires concurrently. More requests would only wait for a connection, and could time out.
+/// Shards in a lock delay are counted separately, so that they do not hold up the others.
 const AT_ONCE: usize = 16;
 
-/// How long a member may leave a free shard of its share untaken, before others probe whether the store grants it.
+/// How long a suspect has to acquire its shard before the other members probe it.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The time after a probe. It is longer than the pauses of a member that waits for the store, which are at most 1 s.
+/// How long a suspect has to acquire its shard after a probe. This exceeds its backoff between attempts, which is at most 1 s.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// A member that has to join again within this time may be slow, not stuck. It then asks the others for more patience, because
-/// its shards would otherwise move back and forth for ever.
+/// If a member has to rejoin within this time, it may be slow rather than stuck. It then asks the others to wait longer,
+/// because its shards would otherwise move back and forth forever.
 const SOON: Duration = Duration::from_secs(60);
 
-/// How long the watch may take to show a new lock, before the member reads whether that lock is still there.
+/// How long a member waits for the watch to deliver a new lock before it checks with a read that the lock still exists.
 const UNSEEN: Duration = Duration::from_secs(5);
 
 /// A lock that the member holds or is taking.
@@ -147,7 +151,7 @@ where
     let mut releasing = FuturesUnordered::new();
     let mut taking = FuturesUnordered::new();
     let mut holding = FuturesUnordered::new();
-    // At most one.
+    // Holds at most one future.
     let mut checking = FuturesUnordered::new();
     loop {
         while let Some(seat) = member.next_seat() {
@@ -167,7 +171,7 @@ where
                 Err(error) => {
                     // Without the watch, a broken lock would go unnoticed.
                     is_following = false;
-                    // A drain that is cut short is no graceful stop.
+                    // This cuts any drain short, so report the error instead of a graceful shutdown.
                     member.end.take_if(|end| end.is_ok());
                     member.stop(Err(error), Order::Drop);
                 }
@@ -191,7 +195,7 @@ where
                 member.suspects.values_mut().for_each(|removal| _ = removal.poll_unpin(context));
                 Poll::Pending
             }) => {}
-            // Last, because busy work uses up the task's budget.
+            // Poll this branch last, because busy work can exhaust the task's coop budget.
             Some((seat, lock)) = holding.next() => releasing.push(Ownership::release(lock).map(move |()| seat)),
         }
         if member.claims.is_empty()
@@ -215,7 +219,7 @@ impl Member<'_> {
         self.claims.values().for_each(|claim| claim.give(order));
     }
 
-    /// The token of its lock `members`, while it holds that.
+    /// Returns the fencing token of the `members` lock, or `None` if this member does not hold it or is giving it up.
     fn token(&self) -> Option<Revision> {
         self.claims.get(&Seat::Members).filter(|claim| *claim.order.borrow() == Order::Keep)?.token
     }
@@ -231,14 +235,14 @@ impl Member<'_> {
         seats.find(|seat| has_room(seat) && !self.claims.contains_key(seat)).filter(|_| self.end.is_none())
     }
 
-    /// Returns the options of its locks for one membership.
+    /// Starts a new membership, and returns the options for its locks.
     fn join(&mut self, peers: Option<usize>) -> Result<LockOptions> {
         let is_soon = self.joined.replace(Instant::now()).is_some_and(|joined| joined.elapsed() < SOON);
         self.slow = is_soon.then(|| self.slow.map_or(5, |slow| (2 * slow).min(20)));
         lock_options(self.set, &self.id, self.slow, peers)
     }
 
-    /// Drops the locks that the roster lacks. `before` is the roster's revision at the last call.
+    /// Drops the locks that are missing from the roster. `before` is the roster's revision at the previous call.
     fn drop_broken(&mut self, before: Revision) {
         let now = self.roster.revision;
         for (seat, claim) in &mut self.claims {
@@ -252,8 +256,8 @@ impl Member<'_> {
         }
     }
 
-    /// The tokens of the locks that the watch may never show. Without ORDERED_UPDATES it leaves out a lock that is taken and
-    /// broken between two snapshots (contract 7.6).
+    /// Returns the tokens of the locks that the watch may never deliver. Without ORDERED_UPDATES, the watch omits a lock
+    /// that is acquired and broken between two snapshots (contract 7.6).
     fn unseen(&self) -> BTreeMap<Seat, Revision> {
         if self.set.kv.capabilities().contains(Capabilities::ORDERED_UPDATES) {
             return BTreeMap::new();
@@ -271,13 +275,13 @@ impl Member<'_> {
         }
     }
 
-    /// Gives the orders that follow from the roster.
+    /// Reconciles this member with the roster: decides which shards to acquire, drain or drop, and which members to suspect.
     fn steer(&mut self, before: Revision) {
         self.drop_broken(before);
         if let Err(error) = self.roster.check_count() {
             self.stop(Err(error), Order::Drain);
         }
-        // A take that has lost its race would wait for as long as the winner lives.
+        // Cancel acquisitions that have lost the race, because they would wait for as long as the winner lives.
         for (seat, claim) in &self.claims {
             if claim.token.is_none()
                 && matches!(seat, Seat::Shard(shard) if self.roster.has_other_owner(*shard, &self.id))
@@ -287,7 +291,7 @@ impl Member<'_> {
         }
         self.wanted.clear();
         let mut suspects = std::mem::take(&mut self.suspects);
-        // A member that has to join again keeps its shards meanwhile.
+        // A member keeps its shards while it rejoins.
         if !self.token().is_some_and(|token| self.roster.admits(token)) {
             return;
         }
@@ -326,7 +330,7 @@ fn lock_options(set: &Shards, member: &str, slow: Option<u8>, peers: Option<usiz
     })
 }
 
-/// Takes a lock, through outages. Returns `None` if the member no longer wants it, or has to join again.
+/// Acquires a lock, retrying through outages. Returns `None` if the member no longer wants the lock, or has to rejoin.
 async fn take(
     set: &Shards,
     supervisor: &Supervisor<'_>,
@@ -335,7 +339,8 @@ async fn take(
     orders: watch::Receiver<Order>,
 ) -> (Seat, Result<Option<LockGuard>>) {
     let mode = if seat == Seat::Members { LockMode::Shared } else { LockMode::Exclusive };
-    // A dropped call would leave the queue in the background, and so after the end of `run`.
+    // Cancel the call instead of dropping it. A dropped call leaves the lock's queue in the background, after `run` has
+    // returned.
     let (cancel, is_cancelled) = watch::channel(false);
     let options = LockOptions { mode, cancellation: Cancellation::by(is_cancelled), ..options };
     let mut patiently = pin!(async {
@@ -343,7 +348,7 @@ async fn take(
         while !options.cancellation.is_cancelled() {
             match set.kv.lock_opts(&seat.lock_name(&set.name), options.clone()).await {
                 Err(_) if options.cancellation.is_cancelled() => break,
-                // It was removed while it joined, so it joins again with a new record.
+                // The member was removed while joining, so it rejoins with a new record.
                 Err(error) if error == ErrorKind::LockLost && seat == Seat::Members => _ = cancel.send_replace(true),
                 Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) && seat != Seat::Members => {
                     let message = "one member cannot hold more shards on this store: use fewer shards";
@@ -387,7 +392,7 @@ where
     (seat, lock)
 }
 
-/// Waits for [`UNSEEN`], and returns those of these locks that the store lacks; none if the read fails.
+/// Sleeps for [`UNSEEN`], and then returns the locks in `tokens` that no longer exist. Returns an empty map if the read fails.
 async fn find_broken(set: &Shards, mut tokens: BTreeMap<Seat, Revision>) -> BTreeMap<Seat, Revision> {
     sleep(UNSEEN).await;
     let Ok(locks) = set.kv.engine().locks_below(&set.name).await else { return BTreeMap::new() };
@@ -397,14 +402,15 @@ async fn find_broken(set: &Shards, mut tokens: BTreeMap<Seat, Revision>) -> BTre
     tokens
 }
 
-/// Removes a member from the set if it does not take a shard that the store grants. The shards that it holds stay its own.
+/// Removes a suspect from the set if it does not acquire a shard that a probe can acquire. The suspect keeps the shards
+/// that it holds.
 ///
-/// The future is dropped when the member takes the shard, or is gone.
+/// The caller drops this future when the suspect acquires the shard or leaves the set.
 async fn remove_if_stuck(set: &Shards, suspect: Suspect, slow: Option<u8>) -> Infallible {
     sleep(PATIENCE + Duration::from_secs(slow.unwrap_or(0).into())).await;
     loop {
-        // In an outage, a lock delay or a recovery delay, the store refuses the probe. The probe is a task, so that it releases
-        // the shard also if this member gets stuck.
+        // The probe fails during an outage, a lock delay or a recovery delay. It runs as a separate task, so that it
+        // releases the shard even if this member gets stuck.
         let probed = set.kv.engine().runtime().spawn(probe(set.clone(), suspect.shard)).await;
         sleep(GRACE).await;
         let members = Seat::Members.lock_name(&set.name);

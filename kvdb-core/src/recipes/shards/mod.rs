@@ -1,13 +1,14 @@
-//! Partitions that the living replicas share (contract 13.24 to 13.27).
+//! Distributes shards among the live replicas of a service, which are the set's *members* (contract 13.24 to 13.27).
 //!
-//! Keys: the lock `<name>/<number>` for each shard, and the shared lock `<name>/members`. The value of each is JSON:
-//! `{"of":64,"member":"<random>","address":"10.0.0.7:80"}`, see [`roster::Record`]. All locks of a member have one lease, so a
-//! crash ends them together.
+//! Each shard is the lock `<name>/<number>`, and every member holds the shared lock `<name>/members`. Their values are
+//! JSON ([`roster::Record`]): `{"of":64,"member":"<random>","address":"10.0.0.7:80"}`. A member's locks share one lease,
+//! so they expire together if it crashes.
 //!
-//! Timing: there is no leader. Each member follows these locks with one watch, and computes the same plan from them
-//! ([`roster`]). It takes and releases its own shards ([`member`]), and runs their work ([`work`]).
+//! There is no leader. Each member follows these locks with one watch, and computes the same *plan* from them, which
+//! assigns every shard to a member ([`roster`]). The member then acquires and releases its own shards ([`member`]), and
+//! runs their work ([`work`]).
 //!
-//! Loss: the work is dropped, and the member joins again when the store is back.
+//! If a member loses its locks, its work is cancelled, and it rejoins when the store is reachable again.
 
 mod admission;
 mod log;
@@ -30,7 +31,7 @@ use crate::{AdminRequest, Error, Handle, Kvdb as _, LockLayout, LockOptions, Res
 use roster::Roster;
 pub use work::Shard;
 
-/// Each member has the owners of all shards in memory.
+/// The count is limited because each member keeps the owners of all shards in memory.
 const MOST_SHARDS: u32 = 65_536;
 
 /// Distributes a fixed number of partitions among the replicas of a service.

@@ -1,4 +1,5 @@
-//! The members and owners of a set as its watch shows them, and the plan that follows from them.
+//! Tracks a set's members and shard owners from its watch, and computes the plan that assigns each member its *share* of
+//! the shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -11,7 +12,7 @@ use super::{ShardOwner, Shards};
 use crate::engine::for_recipes::ChangedLocks;
 use crate::{Error, ErrorKind, Result, Revision};
 
-/// One lock of a set.
+/// One of a set's locks: the membership lock, or a shard's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Seat {
     Members,
@@ -37,11 +38,12 @@ impl Seat {
 pub(super) struct Record {
     /// The number of shards.
     pub(super) of: u32,
-    /// Differs for each call of `run`. Empty in a probe, which holds a shard for a moment without work.
+    /// A random id that differs for each call to `run`. Empty for a *probe*, which holds a shard briefly without running
+    /// its work.
     pub(super) member: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) address: String,
-    /// By how many seconds others wait longer before they remove the member.
+    /// How many extra seconds the other members wait before they remove this member as stuck.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) slow: Option<u8>,
     /// How many members were established when this one first joined, see [`super::admission`].
@@ -55,7 +57,7 @@ pub(super) struct Occupant {
     token: Revision,
     holds: bool,
     pub(super) since: Option<SystemTime>,
-    /// `None` if it has taken the lock without this recipe.
+    /// `None` if the lock was requested without this recipe.
     pub(super) record: Option<Record>,
 }
 
@@ -63,16 +65,16 @@ pub(super) struct Roster {
     name: String,
     count: u32,
     pub(super) revision: Revision,
-    /// The queue of each seat that has one, without probes.
+    /// The holders and waiters of each occupied seat, excluding probes.
     seats: BTreeMap<Seat, Vec<Occupant>>,
-    /// The seats that a lock delay keeps closed.
+    /// The seats that cannot be acquired because of a lock delay.
     pub(super) delayed: BTreeSet<Seat>,
 }
 
 /// A member, and the shards that it should own.
 pub(super) struct Share<'a> {
     pub(super) member: &'a str,
-    /// The token of its lock `members`.
+    /// The fencing token of the member's `members` lock.
     pub(super) token: Revision,
     /// See [`Record::slow`].
     pub(super) slow: Option<u8>,
@@ -147,7 +149,7 @@ impl Roster {
         self.seats.get(&seat).map_or(&[], Vec::as_slice)
     }
 
-    /// Fails if the set has another number of shards. The oldest of its locks decides that.
+    /// Fails if the set is running with a different shard count. The set's oldest lock determines the count.
     pub(super) fn check_count(&self) -> Result<()> {
         let records = self.seats.values().flatten().filter_map(|it| Some((it, it.record.as_ref()?.of)));
         let Some((oldest, theirs)) = records.min_by_key(|(it, _)| it.token).filter(|(_, of)| *of != self.count) else {
@@ -161,7 +163,8 @@ impl Roster {
         Err(Error::invalid(message).with_key(self.name.as_str()))
     }
 
-    /// Returns whether the member with this token may take shards: no owner and no older member has another number.
+    /// Returns whether the member with this token may acquire shards. It may if no shard owner or older member uses a
+    /// different count.
     pub(super) fn admits(&self, token: Revision) -> bool {
         let differs = |it: &Occupant| it.record.as_ref().is_some_and(|record| record.of != self.count);
         let blocks = |seat: Seat, it: &Occupant| differs(it) && (seat != Seat::Members || it.token < token);
@@ -191,7 +194,7 @@ impl Roster {
         let mut positions = BTreeMap::new();
         for it in self.queue(Seat::Members) {
             let Some(record) = it.record.as_ref().filter(|record| record.of == self.count) else { continue };
-            // A member that has joined again can still have its old key.
+            // A member that has rejoined may still have its old key, so count it only once.
             positions.entry(record.member.as_str()).or_insert_with(|| {
                 shares.push(Share { member: &record.member, token: it.token, slow: record.slow, shards: Vec::new() });
                 shares.len() - 1
@@ -206,7 +209,7 @@ impl Roster {
             }
         }
         let Some(least) = (self.count as usize).checked_div(shares.len()) else { return shares };
-        // The remainder stays with members that have more than the least already, so that fewer shards move.
+        // Give the remainder first to members that already own more than the minimum, so that fewer shards move.
         let mut extra = self.count as usize % shares.len();
         let mut quotas = vec![least; shares.len()];
         for has_more in [true, false] {

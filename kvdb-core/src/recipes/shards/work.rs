@@ -1,4 +1,4 @@
-//! The work of one shard, which starts again after a failure.
+//! Runs one shard's work, and restarts it after a failure.
 
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -30,7 +30,7 @@ impl Shard {
     }
 }
 
-/// The work of a member, for all its shards.
+/// The app's closure and the log, which all of a member's shards share.
 pub(super) struct Work<'a, F> {
     pub(super) start: Mutex<F>,
     pub(super) log: ShardLog<'a>,

@@ -1,4 +1,4 @@
-//! One call of the app's work: its panic, its time limit, and the warnings about work that hangs or blocks.
+//! Runs one attempt of the app's work: catches panics, enforces the job timeout, and warns if the work hangs or blocks.
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -14,13 +14,13 @@ use super::{Failure, LOG_INTERVAL, Supervisor};
 use crate::backend::sleep;
 use crate::{Error, Result};
 
-/// An attempt without a limit is logged after this time, and whenever its age has doubled.
+/// If there is no job timeout, a warning is logged after this time, and again whenever the attempt's age doubles.
 const SLOW: Duration = Duration::from_secs(600);
 
-/// A longer poll is logged.
+/// A warning is logged if a single poll of the work takes longer than this.
 const LONGEST_POLL: Duration = Duration::from_secs(1);
 
-/// The option `job_timeout`.
+/// The `job_timeout` option.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct JobTimeout(pub(crate) Option<Duration>);
 
@@ -39,9 +39,9 @@ impl JobTimeout {
         self,
         attempt: impl Future<Output = Result<(), Failure>>,
     ) -> impl Future<Output = Result<(), Failure>> {
-        // Boxed, because each future around it would have another copy of its size.
+        // Boxed, because every enclosing future would otherwise reserve space for another copy.
         let attempt = Box::pin(attempt);
-        // Busy work can have used up the task's budget, which the timer would wait for.
+        // The timer is unconstrained, so that it fires even if busy work has exhausted the task's coop budget.
         async move { select(attempt, pin!(unconstrained(self.expiry().map(Err)))).await.factor_first().0 }
     }
 
@@ -69,7 +69,7 @@ impl Supervisor<'_> {
     {
         let mut work = pin!(AssertUnwindSafe(async { work().await.map_err(Into::into) }).catch_unwind());
         let timed = poll_fn(|context| {
-            // The paused clock of a test stands still during a poll.
+            // Use the real clock, because tokio's paused test clock does not advance during a poll.
             let began = std::time::Instant::now();
             let polled = work.as_mut().poll(context);
             self.note_poll(began.elapsed());

@@ -1,7 +1,8 @@
 //! The lifecycle that every `run_until` shares (contract 13.28 to 13.31).
 //!
-//! A recipe acquires a lock or a job, and passes its work to the [`Supervisor`]. The supervisor drains that work at a stop,
-//! drops it at a loss, and decides which errors of the store end the call.
+//! A recipe acquires a lock or a job, and passes the app's work to the [`Supervisor`]. On shutdown, which begins when the
+//! `stop` future resolves, the supervisor *drains* the work: it asks the work to return, and allows it a limited time. If
+//! ownership is lost, it cancels the work. It also decides which store errors end the call.
 
 mod attempt;
 mod ownership;
@@ -30,19 +31,20 @@ use crate::backend::{Backoff, sleep};
 use crate::types::{Cancellation, Mutex};
 use crate::{Error, ErrorKind, Handle, Kvdb as _, LockOptions, Result};
 
-/// The error of work.
+/// An error from the app's work.
 pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) const DEFAULT_DRAIN: Duration = Duration::from_secs(10);
 
-/// How long a stop waits for the store after the drain time. With the default drain, and a `close` that waits for the store
-/// too, a shutdown in an outage can take 35 s.
+/// How long a shutdown waits for the store after the drain time. During an outage, a shutdown can take 35 s with the
+/// default drain, because `close` also waits for the store.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A user who may read but not write is refused within this time after the first reply.
+/// If `PermissionDenied` occurs this soon after the store's first reply and before any work has started, the user is
+/// assumed to be read-only and the call fails.
 const FIRST_WRITE_WINDOW: Duration = Duration::from_secs(2);
 
-/// How often an error of the store, or work that blocks, is logged while it lasts.
+/// The minimum interval between warnings about a persistent store error or about blocking work.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The callback of `on_failure`. `T` identifies the work.
@@ -69,12 +71,12 @@ impl<T> fmt::Debug for OnFailure<T> {
 /// How supervised work has ended.
 pub(super) enum Ended {
     Done,
-    /// It has returned an error, has panicked, or has outlasted its job timeout or the drain time.
+    /// The work returned an error, panicked, or exceeded its job timeout or the drain time.
     Failed(Failure),
     Lost,
 }
 
-/// How far a call has come with the store.
+/// Which kinds of request have succeeded so far. This determines which errors count as misconfiguration.
 #[derive(Clone, Copy)]
 enum Contact {
     None,
@@ -112,7 +114,8 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Runs the loop of a recipe. After `stop` it has a limited time to return; its releases then go on in the background.
+    /// Runs a recipe's main loop. Once `stop` resolves, the loop has a limited time to return. After that, it is dropped
+    /// and its releases continue in the background.
     pub(super) async fn run(&self, stop: impl Future, recipe: impl Future<Output = Result<()>>) -> Result<()> {
         let overdue = stop.map(drop).then(|()| {
             self.is_stopping.send_replace(true);
@@ -130,7 +133,8 @@ impl<'a> Supervisor<'a> {
         *self.is_stopping.borrow()
     }
 
-    /// Cancels the wait for a lock at the stop. A dropped wait would leave the lock's queue only after the call has returned.
+    /// Returns a signal that cancels a lock wait on shutdown. If the wait were dropped instead, it would leave the lock's
+    /// queue only after `run_until` had returned.
     pub(super) fn cancellation(&self) -> Cancellation {
         Cancellation::by(self.is_stopping.subscribe())
     }
@@ -142,7 +146,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Sleeps until the time is over, the call stops, or the handle is closed.
+    /// Sleeps for `time`, or until shutdown begins or the handle is closed.
     pub(super) async fn pause(&self, time: Duration) -> Result<()> {
         tokio::select! {
             biased;
@@ -153,13 +157,13 @@ impl<'a> Supervisor<'a> {
         Ok(())
     }
 
-    /// Waits for the store's first good reply. Returns `None` at the stop.
+    /// Retries `read` until the store's first successful reply. Returns `None` on shutdown.
     pub(super) async fn start<T, F: Future<Output = Result<T>>>(&self, read: impl FnMut() -> F) -> Result<Option<T>> {
         let Some(read) = self.unless_stopped(self.retry(read)).await else { return Ok(None) };
         read.inspect(|_| self.note_reply())
     }
 
-    /// Runs a step, and drops it at the stop.
+    /// Runs `step`. On shutdown, cancels it and returns `None`.
     pub(super) async fn unless_stopped<T>(&self, step: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -168,8 +172,8 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Tries a lock without waiting, and releases it. So a TTL that the server refuses, or a missing permission, ends a call at
-    /// its start, also if that call has nothing to write yet.
+    /// Acquires a lock without waiting, and releases it. This makes `run_until` fail at startup if the server rejects the
+    /// TTL or a permission is missing, even if there is nothing to write yet.
     pub(super) async fn check_writes(&self, lock: &str, options: LockOptions) -> Result<()> {
         let options = LockOptions { wait: Some(Duration::ZERO), reports_recovery: false, ..options };
         let try_lock = || async {
@@ -191,7 +195,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Logs an error of the store that can pass, and returns any other.
+    /// Logs a store error and returns `Ok` if it is transient. Otherwise, returns the error.
     pub(super) fn tolerate(&self, error: Error) -> Result<()> {
         if is_temporary(&error) || matches!(error.kind(), ErrorKind::LockLost | ErrorKind::LeaseNotFound) {
             tracing::debug!(%error, name = self.name, "waiting for the store");
@@ -214,7 +218,7 @@ impl<'a> Supervisor<'a> {
         Ok(())
     }
 
-    /// Repeats a step while its errors can pass. Returns `None` at the stop.
+    /// Retries `step` as long as its errors are transient. Returns `None` on shutdown.
     pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
         &self,
         mut step: impl FnMut() -> F,
@@ -233,7 +237,7 @@ impl<'a> Supervisor<'a> {
         Ok(None)
     }
 
-    /// Repeats the fenced write that records finished work, so that a passing error does not repeat the work.
+    /// Retries the fenced write that records finished work, so that a transient error does not cause the work to run again.
     pub(super) async fn record<F: Future<Output = Result<()>>>(
         &self,
         owned: &impl Owned,
@@ -271,7 +275,8 @@ impl<'a> Supervisor<'a> {
         }
         let tenure = ownership.tenure();
         let mut work = pin!(self.turns.run(&tenure, work));
-        // After a freeze of the process, the work can wake before the task that reports the loss.
+        // Check ownership before each poll. After the process was suspended, the work can wake before the task that
+        // reports the loss.
         let checked = poll_fn(|context| match tenure.valid_until() {
             Some(_) => work.as_mut().poll(context).map(|result| result.map_or_else(Ended::Failed, |()| Ended::Done)),
             None => Poll::Ready(Ended::Lost),
@@ -285,7 +290,8 @@ impl<'a> Supervisor<'a> {
             sleep(self.drain).await;
             Ended::Failed(format!("the work was dropped at the end of the drain time of {:?}", self.drain).into())
         };
-        // Busy work can have used up the task's budget, which `tokio::select!` and these futures would wait for.
+        // Busy work can exhaust the task's coop budget, which would stall these futures and `tokio::select!`. Use
+        // `unconstrained` and a plain `select` instead.
         let lost = pin!(unconstrained(ownership.lost().map(|()| Ended::Lost)));
         let drained = pin!(unconstrained(drained));
         let running = select(checked, drained).map(|either| either.factor_first().0);
@@ -297,11 +303,12 @@ impl<'a> Supervisor<'a> {
     }
 }
 
-/// Returns whether an error of a store that has worked can pass: an outage, or a refusal that an operator can end.
+/// Returns whether an error is transient, given that the store has worked before. That covers outages, and rejections
+/// that an operator can fix.
 pub(super) fn can_pass(kv: &Handle, error: &Error) -> bool {
     use ErrorKind::{Internal, InvalidConfig, PermissionDenied, StorageFull, StoreNotFound, Unauthenticated};
     match error.kind() {
-        // A store in this process has to be opened again after these.
+        // An embedded store has to be reopened after these errors.
         Internal | InvalidConfig | PermissionDenied | StorageFull | StoreNotFound | Unauthenticated => {
             !kv.engine().is_embedded()
         }

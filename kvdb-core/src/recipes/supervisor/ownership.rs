@@ -1,4 +1,5 @@
-//! A lock or a job that work runs under, and the view that the work has of it.
+//! Ownership of the lock or job under which work runs. The recipe holds an [`Ownership`], through which it sends each
+//! [`Order`]. The work holds a [`Tenure`], through which it observes those orders and whether it is still the owner.
 
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -10,7 +11,7 @@ use tokio::sync::watch;
 use super::Failure;
 use crate::{Fence, LockGuard};
 
-/// What a recipe wants of running work. It only moves forward.
+/// A recipe's instruction to running work. It only advances, from `Keep` towards `Drop`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Order {
     Keep,
@@ -24,7 +25,7 @@ impl Order {
     }
 }
 
-/// Resolves when at least this order is given, or the ownership has ended.
+/// Resolves when `order` or a later order has been given, or the ownership has ended.
 pub(crate) async fn until(orders: &watch::Receiver<Order>, order: Order) {
     let _ = orders.clone().wait_for(|given| *given >= order).await;
 }
@@ -56,7 +57,7 @@ impl Owned for LockGuard {
     }
 }
 
-/// The recipe's side.
+/// The recipe's handle to a lock or a job.
 pub(crate) struct Ownership<T> {
     pub(crate) owned: Arc<T>,
     pub(crate) order: watch::Sender<Order>,
@@ -86,18 +87,18 @@ impl<T: Owned> Ownership<T> {
 }
 
 impl Ownership<LockGuard> {
-    /// If the store does not reply, the release goes on in the background.
+    /// Releases the lock. If the store does not reply, the release continues in the background.
     pub(crate) async fn release(self) {
         Order::Drop.give(&self.order);
         let _ = self.owned.release().await;
     }
 }
 
-/// The work's side.
+/// The work's view of an [`Ownership`].
 #[derive(Clone, Debug)]
 pub(crate) struct Tenure {
     pub(crate) fence: Fence,
-    /// Weak, so that a clone in another task does not keep the lock or the job.
+    /// Weak, so that a clone in another task does not keep the lock or the job alive.
     owned: Weak<dyn Owned>,
     orders: watch::Receiver<Order>,
 }
@@ -115,13 +116,13 @@ impl Tenure {
         self.valid_until().is_none() || *self.orders.borrow() != Order::Keep
     }
 
-    /// Fails for work that has returned although it should run until it is leaving.
+    /// Checks that long-running work did not return early. Fails unless the work has been asked to stop or ownership is lost.
     pub(crate) fn ensure_leaving(&self) -> Result<(), Failure> {
         if self.is_leaving() { Ok(()) } else { Err("the work returned before `leaving()`".into()) }
     }
 }
 
-/// Adds the methods that the argument of all work has, to a type with the field `tenure`.
+/// Implements the methods that every work closure's argument has. The type must have a `tenure` field.
 macro_rules! has_tenure {
     ($type:ty) => {
         impl $type {

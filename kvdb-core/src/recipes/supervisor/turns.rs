@@ -1,7 +1,7 @@
-//! Shares one task among the work of a call.
+//! Schedules a call's work futures fairly within their one task.
 //!
-//! All work shares the [budget](tokio::task::coop) of that task. Without turns, work that is always ready would use up each new
-//! budget, and other work would never run.
+//! The futures share that task's [budget](tokio::task::coop), so they take turns being polled. Otherwise, a future that
+//! is always ready would exhaust each new budget and starve the others.
 
 use std::pin::pin;
 use std::task::Poll;
@@ -13,7 +13,7 @@ use tokio::task::coop::{consume_budget, unconstrained};
 use super::Tenure;
 
 pub(super) struct Turns {
-    /// Work that is leaving skips this queue, so that a handover does not wait for all other work.
+    /// Work that has been asked to stop skips this queue, so that a handover does not wait for all other work.
     admission: Semaphore,
     turn: Semaphore,
 }
