@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::mutex::locked;
 
-/// The clock of a store. Tests replace it by a [`ManualClock`].
+/// The clock of a store. Tests replace it with a [`ManualClock`].
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Monotonic time since a fixed start. Deadlines of leases are on this clock.
     fn now(&self) -> Duration;
@@ -53,14 +53,14 @@ pub struct ManualClock {
 
 impl Default for ManualClock {
     fn default() -> Self {
-        // A whole second of 2024, so that nothing is rounded differently from run to run.
+        // Start at a fixed whole second in 2024, so that rounding is deterministic.
         let wall = SystemTime::UNIX_EPOCH + Duration::from_secs(1_704_067_200);
         Self { hands: Mutex::new((Duration::ZERO, wall)), hooks: Mutex::default() }
     }
 }
 
 impl ManualClock {
-    /// A clock at zero, its wall clock at a fixed date.
+    /// Creates a clock with the monotonic time at zero and the wall clock at a fixed date.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -9,13 +9,13 @@ use kvdb_core::backend::Revision;
 use crate::mutex::locked;
 use crate::mvcc::{Chain, Mvcc, Payload};
 
-/// How much history a store keeps by itself.
+/// The policy for automatic compaction.
 #[derive(Debug)]
 pub struct Retention {
     revisions: u64,
     age: Option<Duration>,
     bytes: u64,
-    /// Which revision was the current one at which time, sampled.
+    /// Samples of the current revision over time.
     samples: VecDeque<(Duration, Revision)>,
 }
 
@@ -27,8 +27,10 @@ impl Retention {
         Self { revisions, age, bytes, samples: VecDeque::new() }
     }
 
-    /// The revision to compact to, once there is enough to drop. `now` is called only with an age bound and while a
-    /// revision is pinned: reading a clock costs more than a hash look-up.
+    /// Returns the revision to compact to, once there is enough history to drop.
+    ///
+    /// Reading a clock costs more than a hash lookup, so `now` is called only if there is an age limit or a pin is
+    /// delaying pruning.
     pub fn due<V: Payload>(&mut self, index: &Mvcc<V>, now: impl Fn() -> Duration) -> Option<Revision> {
         let mut target = index.compacted;
         let kept = index.revision.get().saturating_sub(index.compacted.get());
@@ -39,8 +41,8 @@ impl Retention {
         if let Some(age) = self.age {
             target = target.max(self.older_than(age, index.revision, now()).unwrap_or_default());
         }
-        // Pinned versions stay, whatever their size. While there are any, this does not look for others, because every
-        // write would then scan the history.
+        // Pinned versions are kept regardless of their size. Skip the size limit while a pin is delaying pruning, because
+        // every write would otherwise scan the history.
         if self.bytes > 0 && index.history_bytes > self.bytes && index.floor == index.compacted {
             target = target.max(index.within(self.bytes - self.bytes / 8));
         }
@@ -49,7 +51,7 @@ impl Retention {
     }
 
     fn older_than(&mut self, age: Duration, revision: Revision, now: Duration) -> Option<Revision> {
-        // Sixteen samples within the age: history is kept at most a sixteenth longer than configured.
+        // Sample sixteen times per `age`, so that history is kept at most a sixteenth longer than configured.
         let due = self.samples.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= age / 16);
         if due {
             self.samples.push_back((now, revision));
@@ -75,7 +77,7 @@ struct PinTable {
     live: BTreeMap<u64, (Revision, Duration)>,
 }
 
-/// Keeps the history from one revision on, until it is dropped or its time is over.
+/// Retains the history from one revision onwards, until the pin is dropped or expires.
 #[derive(Debug)]
 pub struct Pin {
     pins: Arc<Pins>,
@@ -83,7 +85,7 @@ pub struct Pin {
 }
 
 impl Pins {
-    /// Pins `revision` until `until`. Call it under the same lock of the index under which the revision was read.
+    /// Pins `revision` until `until`. Do not unlock the index between reading the revision and calling this.
     #[must_use]
     pub fn hold(self: &Arc<Self>, revision: Revision, until: Duration) -> Pin {
         let mut table = locked(&self.0);
@@ -117,7 +119,7 @@ impl<V: Payload> Mvcc<V> {
         self.prune(floor);
     }
 
-    /// Refuses reads below `before` from now on. Returns how far [`Mvcc::prune`] may go: not above the oldest pin.
+    /// Rejects later reads below `before`. Returns the floor to pass to [`Mvcc::prune`], which is never above the oldest pin.
     pub fn refuse_below(&mut self, before: Revision, now: Duration) -> Revision {
         self.compacted = self.compacted.max(before.min(self.revision));
         self.prune_limit(self.compacted, now)
@@ -142,7 +144,8 @@ impl<V: Payload> Mvcc<V> {
         to
     }
 
-    /// The versions that [`Mvcc::prune`] to this floor drops, by revision and position in it, unsorted.
+    /// Returns the versions that [`Mvcc::prune`] would drop for `floor`, unsorted. Each is identified by its revision and
+    /// its position within that revision.
     #[must_use]
     pub fn prunable(&self, floor: Revision) -> Vec<(Revision, u32)> {
         let mut seen = HashSet::new();
@@ -179,8 +182,8 @@ impl<V: Payload> Mvcc<V> {
     }
 }
 
-/// The versions that pruning removes from a chain: a number of older ones, and also the last one if it is a deletion
-/// and no other is left.
+/// The versions that pruning removes from a chain. `older` counts the oldest versions to remove, and `last` is set if
+/// only a deletion would remain.
 struct Pruned {
     older: usize,
     last: bool,

@@ -1,4 +1,4 @@
-//! Watches: a cursor over the history.
+//! Implements watches as cursors over the history.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -25,21 +25,22 @@ const QUIET: u64 = 1000;
 
 /// Registers a watch.
 ///
-/// The feed is a cursor over the history. A slow reader costs no memory: the feed keeps at most what it reads at once,
-/// and ends with `Compacted` when a change that it has not delivered leaves the history. While its range does not
-/// change, a feed costs no time.
+/// The feed is a cursor over the history, and buffers only one read's worth of changes, so a slow reader uses no extra
+/// memory. If an undelivered change is compacted, the feed ends with `Compacted`. A feed uses no CPU time while its range
+/// is unchanged.
 ///
 /// # Errors
-/// `Compacted` and `FutureRevision` when `after` is not in the history, `Closed`, and errors of the store.
+/// Returns `Compacted` or `FutureRevision` if `after` is not in the history, and `Closed` if the handle is closed. Also
+/// fails if the store cannot be read.
 pub fn watch<S: Store>(store: &Arc<S>, gate: &Gate, spec: &WatchSpec) -> Result<Feed> {
     start(store, gate, spec, None)
 }
 
-/// Registers a watch as [`watch`] does. While only other keys change, it sends `Progress` at this interval: for a reader that may
-/// have to resume.
+/// Like [`watch`], but sends `Progress` every `interval` while only other keys change. Use this if the reader may have to
+/// resume.
 ///
 /// # Errors
-/// The errors of [`watch`].
+/// Returns the same errors as [`watch`].
 pub fn watch_with_progress<S: Store>(
     store: &Arc<S>,
     gate: &Gate,
@@ -56,7 +57,7 @@ fn start<S: Store>(store: &Arc<S>, gate: &Gate, spec: &WatchSpec, progress: Opti
         if let Some(after) = spec.after {
             index.mvcc.check_readable(after)?;
         }
-        // Under the lock of the index, so that no later change is missed.
+        // Subscribe while the index is locked, so that no later change is missed.
         Ok::<_, Error>((index.mvcc.revision(), index.watchers.subscribe(spec.range.clone())))
     })??;
     let cursor = Cursor {
@@ -70,7 +71,7 @@ fn start<S: Store>(store: &Arc<S>, gate: &Gate, spec: &WatchSpec, progress: Opti
         backlog: spec.after.is_some().then_some(revision),
         ready: VecDeque::new(),
     };
-    // Boxed, because the future of the stream has room for several copies of its state.
+    // Boxed, because the stream's future reserves space for several copies of its state.
     let changes = stream::try_unfold(Box::new(cursor), |mut cursor| async { Ok(Some((cursor.next().await?, cursor))) });
     Ok(Feed { revision, changes: Box::pin(changes) })
 }
@@ -83,8 +84,8 @@ struct Cursor<S> {
     progress: Option<Duration>,
     /// All changes at or below this revision were read.
     position: Revision,
-    /// Whether the history may have unread changes that did not mark the subscriber: those from before it subscribed,
-    /// and those that the last read has left.
+    /// Whether the history may contain unread changes that the subscriber's mark does not cover. These are changes from
+    /// before the subscription, and changes left over from the last read.
     behind: bool,
     /// Send `Progress` once the history up to this revision is delivered.
     backlog: Option<Revision>,
@@ -93,7 +94,7 @@ struct Cursor<S> {
 }
 
 impl<S: Store> Cursor<S> {
-    /// The next item of the feed. Dropping the future loses nothing: changes are in `ready` before any wait.
+    /// Returns the feed's next item. This is cancel safe, because changes are stored in `ready` before any await.
     async fn next(&mut self) -> Result<Changes> {
         let (sent, mut is_due) = (self.position, false);
         loop {
@@ -112,7 +113,7 @@ impl<S: Store> Cursor<S> {
             } else if is_due && self.position > sent {
                 return Ok(Changes::Progress(self.position));
             } else {
-                // Boxed, so that a watch without it needs no memory for a timer.
+                // Boxed, so that a watch without a progress interval reserves no memory for a timer.
                 let timer = OptionFuture::from(self.progress.map(|interval| Box::pin(tokio::time::sleep(interval))));
                 tokio::select! {
                     biased;

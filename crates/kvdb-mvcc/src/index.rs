@@ -10,21 +10,21 @@ use crate::mvcc::{Journaled, Meta, Mvcc, Payload, Version};
 use crate::stage::{LeaseUpdate, Staged};
 use crate::watchers::Watchers;
 
-/// A version of a key that was found in the index, its value not loaded yet.
+/// A version of a key that was found in the index. Its value may still have to be loaded.
 #[derive(Clone, Debug)]
 pub struct Found<V> {
     /// The key.
     pub key: Key,
     /// Everything except the value.
     pub meta: Meta,
-    /// What the index keeps of the value.
+    /// The value's payload.
     pub value: V,
     /// The granted TTL of its lease, while the lease exists.
     pub ttl: Option<Duration>,
 }
 
 impl<V> Found<V> {
-    /// The entry with its loaded value.
+    /// Builds an entry from this version and its loaded value.
     #[must_use]
     pub fn into_entry(self, value: Bytes) -> Entry {
         Entry {
@@ -47,7 +47,7 @@ pub struct Index<V> {
     pub mvcc: Mvcc<V>,
     /// The leases.
     pub leases: Leases,
-    /// The watches. Keep a clone outside of the lock, to call [`Watchers::wake`] after each [`Index::apply`].
+    /// The watches. Keep a clone outside the lock, to call [`Watchers::wake`] after each [`Index::apply`].
     pub watchers: Arc<Watchers>,
 }
 
@@ -61,11 +61,11 @@ impl<V: Payload> Index<V> {
     /// The current version of a key.
     #[must_use]
     pub fn get(&self, key: &Key) -> Option<Found<V>> {
-        // Clones the caller's key, which is in the CPU cache, and not the equal one in the index.
+        // Clone the caller's key rather than the index's copy, because the caller's is already in the CPU cache.
         self.mvcc.head(key.as_bytes()).and_then(|(_, version)| self.found(key, version))
     }
 
-    /// The version of a key as a result; `None` for a deletion.
+    /// Converts a version into a [`Found`], or returns `None` if it is a deletion.
     #[must_use]
     pub fn found(&self, key: &Key, version: &Version<V>) -> Option<Found<V>> {
         let value = version.state.clone()?;
@@ -73,10 +73,10 @@ impl<V: Payload> Index<V> {
         Some(Found { key: key.clone(), meta: version.meta, value, ttl })
     }
 
-    /// Publishes what was staged against exactly this state of the index, and marks the watches that it concerns.
+    /// Publishes staged writes, and marks the affected watches. The index must not have changed since the writes were staged.
     pub fn apply(&mut self, staged: Staged) {
         self.watchers.mark(&staged.rows);
-        // New leases first: rows attach keys to them.
+        // Add new leases first, because the rows attach keys to them.
         for update in &staged.leases {
             if let LeaseUpdate::Set { id, ttl, deadline } = update {
                 self.leases.set(*id, *ttl, *deadline);
@@ -103,16 +103,17 @@ impl<V: Payload> Index<V> {
     }
 }
 
-/// Reading an index back from a file: [`Index::restore`], then each row, then [`Index::restored`].
+/// To load an index from a file, call [`Index::restore`], then [`Index::restore_row`] for each row, and then
+/// [`Index::restored`].
 impl<V: Payload> Index<V> {
-    /// An index at the last revision and the compacted revision of a file, still without keys.
+    /// Creates an empty index with a file's latest revision and compacted revision.
     #[must_use]
     pub fn restore(revision: Revision, compacted: Revision) -> Self {
         Self { mvcc: Mvcc { revision, compacted, floor: compacted, ..Mvcc::default() }, ..Self::default() }
     }
 
-    /// Adds one row of the file, in the order of history. Returns the rows that are no longer needed: those overwritten
-    /// at or below the compacted revision, and deletions there.
+    /// Adds one row from the file. Rows must be added in revision order. Returns the rows that are no longer needed,
+    /// because their key was overwritten or deleted at or below the compacted revision. This includes the deletion rows.
     pub fn restore_row(&mut self, key: Key, meta: Meta, state: Option<V>) -> Vec<(Revision, u32)> {
         let mvcc = &mut self.mvcc;
         let mut garbage = Vec::new();
@@ -152,7 +153,7 @@ impl<V: Payload> Index<V> {
 
     /// Sorts the keys and attaches them to their leases, after the last row.
     ///
-    /// Sorting a million keys at once takes a third of the time that inserting them one by one takes.
+    /// Sorting a million keys in bulk takes a third as long as inserting them one by one.
     pub fn restored(&mut self) {
         let slots = self.mvcc.slots.iter().enumerate();
         self.mvcc.order = slots.filter_map(|(id, slot)| Some((slot.as_ref()?.key.clone(), id))).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvdb_core::backend::{Error, ErrorKind, Key, LeaseId, Result};
 
-/// The number of a lease: positive.
+/// A lease's numeric id, which is positive.
 pub type LeaseNumber = NonZeroI64;
 
 /// The shortest TTL, and its granularity.
@@ -18,7 +18,7 @@ pub(crate) const TTL_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 /// How long after its TTL a key may still be visible: a sleeping thread wakes up late on a busy machine.
 pub(crate) const TTL_SLACK: Duration = Duration::from_millis(500);
 
-/// The number of a lease id; `LeaseNotFound` for an id that no lease of these stores can have.
+/// Returns a lease id's number, or `LeaseNotFound` if the id is not a nonzero number.
 pub(crate) fn lease_number(id: &LeaseId) -> Result<LeaseNumber> {
     id.number().and_then(NonZeroI64::new).ok_or_else(|| not_found(id))
 }
@@ -27,7 +27,7 @@ pub(crate) fn not_found(id: &LeaseId) -> Error {
     Error::new(ErrorKind::LeaseNotFound, format!("lease {id} was revoked, has expired or never existed"))
 }
 
-/// The TTL to grant, rounded up to whole milliseconds; `TtlNotSupported` outside of [`TTL_MIN`] to [`TTL_MAX`].
+/// Rounds a TTL up to whole milliseconds. Returns `TtlNotSupported` unless it is between [`TTL_MIN`] and [`TTL_MAX`].
 pub(crate) fn checked_ttl(ttl: Duration) -> Result<Duration> {
     if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
         return Err(Error::new(

@@ -1,14 +1,14 @@
 //! An internal crate of kvdb: apps depend on `kvdb-client` instead.
 //!
-//! The multi-version index that stores in this process are built on: keys with their history, leases and watches.
+//! The multi-version index that embedded stores are built on. It holds keys with their history, leases and watches.
 //!
-//! Keys are always in memory. Values may be elsewhere, such as in a file. A store on this crate
+//! Keys are always in memory. Values may be elsewhere, such as in a file. A store built on this crate
 //!
-//! 1. keeps an [`Index`] behind a lock and implements [`Store`], which shows the index to readers;
+//! 1. keeps an [`Index`] behind a lock and implements [`Store`], which gives readers access to the index;
 //! 2. gets [`get`], [`list()`], [`watch`], [`lease_info`] and [`pin`] from here, as functions over a [`Store`];
 //! 3. writes in three steps: a [`Stage`] evaluates the requests without changing the index, the store makes the result
 //!    durable (or not, in memory), and [`Index::apply`] publishes it. Then it calls [`Watchers::wake`];
-//! 4. ends leases by calling [`Stage::expire`] when [`Leases::next_deadline`] has come, and drops old versions when
+//! 4. expires leases by calling [`Stage::expire`] at [`Leases::next_deadline`], and drops old versions when
 //!    [`Retention::due`] returns a revision.
 
 mod clock;

@@ -1,4 +1,4 @@
-//! Lists: a range in pages of one revision.
+//! Lists a range in pages that all show the same revision.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -11,14 +11,13 @@ use crate::index::Found;
 use crate::mvcc::Payload;
 use crate::store::{Store, load};
 
-/// The most rows that are read at once. After that, other tasks can use the lock and the thread.
+/// The most rows to read before releasing the lock and yielding to other tasks.
 const ROWS: usize = 256;
 
-/// The number of rows that memory is reserved for at first. Most lists are short.
+/// The initial capacity in rows. Most lists are short.
 const FIRST_ROWS: usize = 32;
 
-/// Lists a range in pages that all show one revision. The stream keeps the history that it reads for at most
-/// [`Store::list_life`].
+/// Lists a range in pages that all show the same revision. The stream pins that revision for at most [`Store::list_life`].
 ///
 /// The stream ends with `Compacted` or `FutureRevision` when its revision cannot be read, and with `Closed` when the
 /// handle is closed.
@@ -67,7 +66,7 @@ struct Rows<V, W> {
     found: Vec<Found<V>>,
     view: W,
     revision: Revision,
-    /// The range after these rows; `None` at its end.
+    /// The remaining range, or `None` if these rows are the last.
     rest: Option<KeyRange>,
     pin: Option<Pin>,
 }
@@ -130,7 +129,7 @@ impl<S: Store> Listing<S> {
         self.at.as_ref().map_or(self.scan.read.at.unwrap_or(current), |(revision, _)| *revision)
     }
 
-    /// Reads the next rows, at most [`ROWS`] and about `bytes` of them.
+    /// Reads the next rows, stopping after [`ROWS`] rows or about `bytes` bytes.
     fn read(&self, bytes: usize) -> Result<Rows<S::Value, S::View>> {
         let now = self.store.clock().now();
         self.store.read(|index, view| {
@@ -175,7 +174,7 @@ impl<S: Store> Listing<S> {
                 let mut seen = 0;
                 let last: ControlFlow<Key> = index.mvcc.scan(&range, revision, false, |key, _| {
                     seen += 1;
-                    // Counting reads no values: ten times the rows take the time of a page.
+                    // Counting reads no values, so it covers ten times as many rows in the same time.
                     if seen >= 10 * ROWS as u64 { ControlFlow::Break(key.clone()) } else { ControlFlow::Continue(()) }
                 });
                 Ok::<_, Error>((seen, last.break_value()))

@@ -1,5 +1,5 @@
-//! Random requests: a group in one stage must have the same results as one stage for each, and pruning must not change
-//! what can still be read.
+//! Tests with random requests. Staging them as a group must give the same results as staging each separately, and pruning
+//! must not change any revision that is still readable.
 
 use std::ops::ControlFlow;
 use std::time::Duration;

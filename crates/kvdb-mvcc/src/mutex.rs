@@ -1,8 +1,8 @@
-//! Mutexes that a panic does not make unusable.
+//! Locks mutexes without regard to poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks a mutex, also after a thread has panicked while it held the mutex.
+/// Locks a mutex, even if it is poisoned.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

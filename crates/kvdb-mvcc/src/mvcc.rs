@@ -1,4 +1,7 @@
-//! Every known version of every key.
+//! Stores every known version of every key.
+//!
+//! Each key has a *slot*, which holds the *chain* of its versions. The *journal* lists changes in revision order. The
+//! *floor* is the revision up to which old versions have been dropped.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
@@ -11,9 +14,9 @@ use crate::leases::LeaseNumber;
 use crate::stage::Row;
 use crate::table::Table;
 
-/// What the index keeps of a value: the value itself, or what is needed to find it.
+/// A value as the index stores it: either the value itself, or the information needed to load it.
 pub trait Payload: Clone + Send + Sync + 'static {
-    /// What to keep of a value that was just written.
+    /// Creates the payload for a newly written value.
     fn of(value: Bytes) -> Self;
 
     /// The size of the value in bytes.
@@ -37,13 +40,13 @@ pub struct Meta {
     pub modified: Revision,
     /// Its position among the changes of that revision, from 0.
     pub sub: u32,
-    /// The revision that created the key; for a deletion, that of the deleted key.
+    /// The revision that created the key. For a deletion, this refers to the deleted key.
     pub created: Revision,
-    /// 1 at creation, one more with every write; 0 for a deletion.
+    /// Starts at 1 and increases with every write. It is 0 for a deletion.
     pub version: u64,
     /// The lease that the key is attached to.
     pub lease: Option<LeaseNumber>,
-    /// Whether this is a deletion because a lease expired.
+    /// Whether this is a deletion caused by a lease's expiry.
     pub expired: bool,
 }
 
@@ -56,7 +59,7 @@ pub struct Version<V> {
     pub state: Option<V>,
 }
 
-/// The known versions of one key. The last one is stored apart, so that a key that was written once needs no list.
+/// The known versions of one key. The latest is stored inline, so a key that was written once needs no `Vec` allocation.
 #[derive(Debug)]
 pub(crate) struct Chain<V> {
     pub(crate) last: Version<V>,
@@ -100,9 +103,9 @@ pub(crate) struct Journaled {
 
 /// Every known version of every key.
 ///
-/// A hash table finds a key in one look-up. An ordered map serves lists and changes only when a key appears or
-/// disappears. A journal of all changes above the floor serves watches and pruning. A slot keeps its number while any
-/// version of its key is known, so that the journal needs no keys.
+/// A hash table serves point lookups. An ordered map serves lists, and is updated only when a key is added or removed. A
+/// journal of the retained changes serves watches and pruning. A key keeps its slot number while any of its versions is
+/// known, so the journal does not need to store keys.
 #[derive(Debug)]
 pub struct Mvcc<V> {
     pub(crate) revision: Revision,
@@ -123,7 +126,7 @@ pub struct Mvcc<V> {
 }
 
 impl<V> Default for Mvcc<V> {
-    /// An empty store: at revision 1, nothing compacted.
+    /// Creates an empty index at revision 1, with nothing compacted.
     fn default() -> Self {
         Self {
             revision: Revision::new(1),
@@ -183,7 +186,7 @@ impl<V: Payload> Mvcc<V> {
         self.slots.iter().flatten().map(of_slot).sum()
     }
 
-    /// The last version of a key, which may be a deletion, and its slot.
+    /// Returns a key's slot and its latest version, which may be a deletion.
     pub(crate) fn head(&self, key: &[u8]) -> Option<(usize, &Version<V>)> {
         let id = self.find(key)?;
         self.slot(id).map(|slot| (id, &slot.chain.last))
@@ -229,10 +232,10 @@ impl<V: Payload> Mvcc<V> {
         if reverse { keys.rev().try_for_each(&mut one) } else { keys.try_for_each(&mut one) }
     }
 
-    /// Checks whether `revision` can be read. A pinned revision can, even if it was compacted since.
+    /// Checks whether `revision` can be read. A pinned revision stays readable even after compaction.
     ///
     /// # Errors
-    /// `Compacted` if its history is gone, `FutureRevision` above the current revision.
+    /// Returns `Compacted` if the revision's history is gone, or `FutureRevision` if it is above the current revision.
     pub fn check_readable(&self, revision: Revision) -> Result<()> {
         if revision < self.compacted && !(self.holds(revision) && self.pins.has(revision)) {
             return Err(Error::new(
@@ -243,10 +246,10 @@ impl<V: Payload> Mvcc<V> {
         self.check_not_future(revision)
     }
 
-    /// Refuses a revision above the current one.
+    /// Checks that `revision` is not in the future.
     ///
     /// # Errors
-    /// `FutureRevision`.
+    /// Returns `FutureRevision` if it is above the current revision.
     pub fn check_not_future(&self, revision: Revision) -> Result<()> {
         if revision > self.revision {
             return Err(Error::new(
@@ -257,12 +260,12 @@ impl<V: Payload> Mvcc<V> {
         Ok(())
     }
 
-    /// Whether the state at `revision` is still complete. Only a reader that has pinned it may rely on that.
+    /// Returns whether the state at `revision` is still complete. A reader may rely on this only if it has pinned the revision.
     pub(crate) fn holds(&self, revision: Revision) -> bool {
         revision >= self.floor
     }
 
-    /// Publishes one row. Rows come in the order of history.
+    /// Publishes one row. Rows must be pushed in revision order.
     pub(crate) fn push(&mut self, row: Row) {
         let Row { key, meta, value, slot } = row;
         let version = Version { meta, state: value.map(V::of) };
@@ -297,7 +300,7 @@ impl<V: Payload> Mvcc<V> {
         self.journal.push_back(change);
     }
 
-    /// Adds a key that is missing in `order`.
+    /// Adds a new key without inserting it into `order`, and returns its slot.
     pub(crate) fn insert_unordered(&mut self, key: Key, version: Version<V>) -> usize {
         let tag = self.table.tag(key.as_bytes());
         self.key_bytes += key.len();
@@ -331,8 +334,8 @@ impl<V: Payload> Mvcc<V> {
         self.slots.get(id).and_then(Option::as_ref)
     }
 
-    /// The changes of a range above `cursor`, in order and with whole revisions only, and the revision up to which they
-    /// are complete.
+    /// Returns the changes in `range` after `cursor`, in order, and the revision up to which they are complete. A
+    /// revision is never split.
     ///
     /// Stops after about `max` changes or `bytes` of values, at the end of a revision.
     pub(crate) fn changes_after(
@@ -342,7 +345,7 @@ impl<V: Payload> Mvcc<V> {
         max: usize,
         bytes: usize,
     ) -> (Vec<KeyChange<V>>, Revision) {
-        /// How many journal entries one call reads, so that the index is locked for some ten microseconds at most.
+        /// How many journal entries one call reads. This keeps the index locked for tens of microseconds at most.
         const SCAN: usize = 4096;
         let start = self.journal.partition_point(|entry| entry.revision <= cursor);
         let mut found: Vec<KeyChange<V>> = Vec::new();
@@ -380,6 +383,6 @@ impl<V: Payload> Mvcc<V> {
 pub(crate) struct KeyChange<V> {
     pub(crate) key: Key,
     pub(crate) version: Version<V>,
-    /// The version before, if the key existed.
+    /// The previous version, if the key existed.
     pub(crate) before: Option<(Meta, V)>,
 }

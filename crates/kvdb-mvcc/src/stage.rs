@@ -1,4 +1,7 @@
-//! Evaluating writes: what a group of requests changes and returns, before any of it is published.
+//! Evaluates a group of write requests before any of them is published.
+//!
+//! Each write becomes a *row*, which is a new version of one key. Later requests see the staged rows through an *overlay*
+//! on the unchanged index.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +28,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// A row as a stage makes it, for the tests of a file format.
+    /// Creates a row without a stage, for testing a file format.
     #[must_use]
     pub fn new(key: Key, meta: Meta, value: Option<Bytes>) -> Self {
         Self { key, meta, value, slot: None }
@@ -35,13 +38,13 @@ impl Row {
 /// A staged change of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseUpdate {
-    /// A new lease, or one whose time starts again.
+    /// A lease was granted or renewed.
     Set {
         /// Its number.
         id: LeaseNumber,
         /// The granted TTL.
         ttl: Duration,
-        /// On the monotonic clock.
+        /// When the lease expires, on the monotonic clock.
         deadline: Duration,
     },
     /// The lease ended.
@@ -51,7 +54,7 @@ pub enum LeaseUpdate {
 /// What a group of requests writes. Publish it with [`Index::apply`] once it is durable.
 #[derive(Debug, Default)]
 pub struct Staged {
-    /// The rows, in the order of history.
+    /// The rows, in revision order.
     pub rows: Vec<Row>,
     /// The changes of leases, in order.
     pub leases: Vec<LeaseUpdate>,
@@ -65,10 +68,10 @@ impl Staged {
     }
 }
 
-/// Loads the value of a version in the index: for requests that return or compare the values before them.
+/// Loads the value of a version in the index, for requests that return or compare existing values.
 pub type Load<'a, V> = &'a dyn Fn(&Found<V>) -> Result<Bytes>;
 
-/// Evaluates requests against an index, each one after everything that was staged before it. The index does not change.
+/// Evaluates requests against an index without changing it. Each request sees everything that was staged before it.
 ///
 /// Each request that changes keys takes the next revision. A request that fails leaves nothing behind.
 pub struct Stage<'a, V> {
@@ -77,12 +80,12 @@ pub struct Stage<'a, V> {
     load: Load<'a, V>,
     revision: Revision,
     rows: Vec<Row>,
-    /// The last staged row of each key, from earlier requests. Empty in a stage with one request, the usual case in
-    /// memory.
+    /// The position in `rows` of each key's latest visible row. Stays empty if the stage only commits one batch, as is
+    /// usual for the in-memory store.
     overlay: BTreeMap<Key, usize>,
     /// How many rows are in `overlay`.
     overlaid: usize,
-    /// No row from this place on attaches a key to a lease.
+    /// The position after the last put. Later rows cannot attach a key to a lease.
     puts: usize,
     leases: Vec<LeaseUpdate>,
     /// The TTL and deadline of each lease in `leases`; `None` if it has ended.
@@ -95,7 +98,7 @@ impl<V> fmt::Debug for Stage<'_, V> {
     }
 }
 
-/// A key before the current request.
+/// The state of a key before the current write.
 #[derive(Clone, Copy, Debug)]
 struct Prior {
     slot: Option<usize>,
@@ -123,7 +126,7 @@ impl<'a, V: Payload> Stage<'a, V> {
         }
     }
 
-    /// Returns what is to be written.
+    /// Returns the staged writes.
     #[must_use]
     pub fn finish(self) -> Staged {
         Staged { rows: self.rows, leases: self.leases }
@@ -132,7 +135,8 @@ impl<'a, V: Payload> Stage<'a, V> {
     /// Checks the guards of a batch and stages its writes.
     ///
     /// # Errors
-    /// `LeaseNotFound` for a put to a lease that does not exist, and errors of loading values. Nothing is staged then.
+    /// Returns `LeaseNotFound` if a put's lease does not exist. Also fails if a value cannot be loaded. Nothing is staged
+    /// after an error.
     pub fn commit(&mut self, batch: &Batch) -> Result<Outcome> {
         let start = self.begin_request();
         if !batch.guards.iter().all(|guard| self.holds(guard)) {
@@ -217,7 +221,7 @@ impl<'a, V: Payload> Stage<'a, V> {
         self.rows.len()
     }
 
-    /// Ends a request: it takes a revision if it wrote anything. Returns the revision of the store after it.
+    /// Ends a request, and returns the resulting revision. The revision advances only if the request wrote anything.
     pub(crate) fn end_request(&mut self, start: usize) -> Revision {
         if self.rows.len() > start {
             self.revision = self.revision.next();
@@ -235,7 +239,7 @@ impl<'a, V: Payload> Stage<'a, V> {
         }
     }
 
-    /// Makes all rows so far visible to what follows.
+    /// Makes all staged rows visible to later operations.
     pub(crate) fn overlay_rows(&mut self) {
         for (place, row) in self.rows.iter().enumerate().skip(self.overlaid) {
             self.overlay.insert(row.key.clone(), place);
@@ -261,7 +265,7 @@ impl<'a, V: Payload> Stage<'a, V> {
         }
     }
 
-    /// The entry of a key after everything that was staged and overlaid.
+    /// Returns a key's entry, taking the overlay into account.
     pub(crate) fn entry(&self, key: &Key) -> Result<Option<Entry>> {
         self.entry_before(key, self.prior(key))
     }
@@ -277,14 +281,14 @@ impl<'a, V: Payload> Stage<'a, V> {
         Ok(Some(found.into_entry(value)))
     }
 
-    /// The existing keys of a range after everything that was staged and overlaid, in order.
+    /// Returns the existing keys in a range, in order, taking the overlay into account.
     pub(crate) fn keys_of(&self, range: &KeyRange) -> Vec<Key> {
         self.first_keys_of(range, usize::MAX)
     }
 
-    /// As [`Stage::keys_of`], but only the first `count` keys.
+    /// Like [`Stage::keys_of`], but returns only the first `count` keys.
     pub(crate) fn first_keys_of(&self, range: &KeyRange, count: usize) -> Vec<Key> {
-        // Staged writes can have deleted some of them.
+        // Read extra keys, because staged writes may have deleted some.
         let needed = count.saturating_add(self.overlay.len());
         let mut keys = Vec::new();
         let mvcc = &self.index.mvcc;
@@ -312,7 +316,7 @@ impl<V: Payload> Stage<'_, V> {
     /// Stages a new lease. Returns its id and the granted TTL.
     ///
     /// # Errors
-    /// `TtlNotSupported`.
+    /// Returns `TtlNotSupported` if the TTL is out of range.
     pub fn grant(&mut self, ttl: Duration) -> Result<(LeaseId, Duration)> {
         let ttl = checked_ttl(ttl)?;
         let id = loop {
@@ -326,10 +330,10 @@ impl<V: Payload> Stage<'_, V> {
         Ok((LeaseId::Number(id.get()), ttl))
     }
 
-    /// Stages that the TTL of a lease starts again. Returns the TTL.
+    /// Stages a lease's renewal, and returns its TTL.
     ///
     /// # Errors
-    /// `LeaseNotFound`, also past the deadline when the keys of the lease still exist.
+    /// Returns `LeaseNotFound` if the lease does not exist or is past its deadline, even if its keys still exist.
     pub fn keep_alive(&mut self, lease: &LeaseId) -> Result<Duration> {
         let (id, ttl) = self.live_lease(lease)?;
         self.start_ttl(id, ttl);
@@ -345,7 +349,7 @@ impl<V: Payload> Stage<'_, V> {
     /// Stages the end of a lease and the deletion of its keys, in one revision if it has any.
     ///
     /// # Errors
-    /// `LeaseNotFound`.
+    /// Returns `LeaseNotFound` if the lease does not exist.
     pub fn revoke(&mut self, lease: &LeaseId) -> Result<()> {
         let id = lease_number(lease)?;
         if self.lease(id).is_none() {
@@ -355,7 +359,7 @@ impl<V: Payload> Stage<'_, V> {
         Ok(())
     }
 
-    /// Stages the end of every expired lease, one revision for each that has keys.
+    /// Stages the removal of every expired lease. Each lease that has keys takes one revision.
     pub fn expire(&mut self) {
         let expired: Vec<LeaseNumber> = self.index.leases.expired(self.now).collect();
         for id in expired {
@@ -368,7 +372,7 @@ impl<V: Payload> Stage<'_, V> {
 
     fn end_lease(&mut self, id: LeaseNumber, expired: bool) {
         let start = self.begin_request();
-        // Only as far as there are puts: a million leases may end together, and each adds rows.
+        // Scan only up to the last put, because a million leases may expire together and each adds deletion rows.
         let staged = self.rows.iter().take(self.puts).filter(|row| row.value.is_some() && row.meta.lease == Some(id));
         let mut keys: Vec<Key> = self.index.leases.keys(id).cloned().collect();
         keys.extend(staged.map(|row| row.key.clone()));

@@ -48,22 +48,22 @@ pub fn limits(value_bytes: usize) -> Limits {
 /// A store whose keys are in an [`Index`]. [`get`], [`list()`](crate::list()), [`watch`](crate::watch()),
 /// [`lease_info`] and [`pin`] read it.
 pub trait Store: Send + Sync + 'static {
-    /// What the index keeps of a value.
+    /// A value as the index stores it.
     type Value: Payload;
 
     /// Where values are loaded from, such as a read transaction of a file. One page of a list keeps a clone.
     type View: Clone + Send + 'static;
 
-    /// Calls `look` with the locked index and the view that belongs to its state.
+    /// Calls `query` with the locked index and the matching view.
     ///
     /// # Errors
-    /// Why the store can no longer be read.
+    /// Fails if the store can no longer be read.
     fn read<R>(&self, query: impl FnOnce(&Index<Self::Value>, &Self::View) -> R) -> Result<R>;
 
-    /// Loads the value of a version that was in the index together with `view`. Called without the lock.
+    /// Loads a version's value from the `view` that was obtained with it. The index is not locked during this call.
     ///
     /// # Errors
-    /// The errors of the storage.
+    /// Fails if the underlying storage cannot be read.
     fn load(&self, view: &Self::View, meta: &Meta, value: Self::Value) -> Result<Bytes>;
 
     /// The store's clock.
@@ -76,7 +76,8 @@ pub trait Store: Send + Sync + 'static {
 /// Reads one key.
 ///
 /// # Errors
-/// `Compacted` and `FutureRevision` for a past revision that cannot be read, and errors of the store.
+/// Returns `Compacted` or `FutureRevision` if the requested revision is not in the history. Also fails if the store
+/// cannot be read.
 pub fn get<S: Store>(store: &S, key: &Key, read: &Read) -> Result<Fetched> {
     let (found, view, revision) = store.read(|index, view| {
         let (found, revision) = match read.at {
@@ -100,7 +101,7 @@ pub(crate) fn load<S: Store>(store: &S, view: &S::View, found: Found<S::Value>) 
 /// Returns the remaining time of a lease, and its keys.
 ///
 /// # Errors
-/// `LeaseNotFound`, and errors of the store.
+/// Returns `LeaseNotFound` if the lease does not exist or has expired. Also fails if the store cannot be read.
 pub fn lease_info<S: Store>(store: &S, lease: &LeaseId) -> Result<LeaseInfo> {
     let number = lease_number(lease)?;
     let now = store.clock().now();

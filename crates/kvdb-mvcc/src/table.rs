@@ -2,14 +2,14 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-/// Finds slots by key: open addressing with linear probing and 8 bytes for each place. The keys themselves are in the
-/// slots.
+/// Maps keys to slot numbers, using open addressing with linear probing. Each bucket ([`Place`]) takes 8 bytes, because
+/// the keys themselves are stored in the slots.
 ///
-/// A standard hash map of keys takes five times the memory, and one more cache miss for each look-up; cache misses are
-/// nearly all that a look-up costs.
+/// A standard hash map would take five times the memory and one more cache miss per lookup. Cache misses dominate the
+/// cost of a lookup.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    /// A power of two of places, or none.
+    /// The buckets. Their number is zero or a power of two.
     places: Vec<Place>,
     used: usize,
     /// Random for each table, so that nobody can choose keys that collide.
@@ -36,7 +36,7 @@ impl Table {
         (self.hasher.hash_one(key) >> 32) as u32
     }
 
-    /// The slot with this tag for which `is_it` holds.
+    /// Returns the slot that has this tag and satisfies `is_it`.
     pub(crate) fn find(&self, tag: u32, mut is_it: impl FnMut(usize) -> bool) -> Option<usize> {
         let mut at = self.home(tag)?;
         loop {
@@ -53,12 +53,12 @@ impl Table {
 
     /// Adds a slot that is not in the table.
     pub(crate) fn insert(&mut self, tag: u32, slot: usize) {
-        // At most four fifths full: a search reads two or three places, which are neighbours in memory. A table that is
-        // half as large causes fewer cache misses.
+        // Allow a load factor of up to 4/5. A lookup then reads two or three adjacent buckets, and the table causes fewer
+        // cache misses than one twice its size.
         if (self.used + 1) * 5 > self.places.len() * 4 {
             self.grow();
         }
-        // Memory is full long before 32 bits of slots are used.
+        // Memory runs out long before a slot number overflows 32 bits.
         let Ok(slot) = u32::try_from(slot) else { return };
         self.used += 1;
         self.place(Place { tag, slot });
@@ -75,7 +75,7 @@ impl Table {
             }
         }
         self.used -= 1;
-        // Later entries move up as far as their home allows, so that no search ends too early.
+        // Shift later entries back into the hole, but never before their home bucket, so that no lookup stops early.
         let mut at = hole;
         loop {
             at = self.after(at);
@@ -111,7 +111,7 @@ impl Table {
         }
     }
 
-    /// The first place for a tag, given by its upper bits.
+    /// Returns a tag's home bucket, where probing starts. The tag's upper bits select it.
     fn home(&self, tag: u32) -> Option<usize> {
         let bits = self.places.len().checked_ilog2()?;
         Some(((u64::from(tag) << bits) >> 32) as usize)
@@ -132,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    /// Few tags, so that runs of places grow long and wrap around.
+    /// Compares the table with a model. Uses few distinct tags, so that probe sequences grow long and wrap around.
     fn check(seed: u64, tags: u64) {
         let mut state = seed;
         let mut random = move || {

@@ -1,4 +1,4 @@
-//! Evaluating an if/then/else transaction on a stage.
+//! Evaluates if/then/else transactions on a stage.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +22,8 @@ impl<V: Payload> Stage<'_, V> {
     /// Evaluates a transaction and stages its writes, in one revision.
     ///
     /// # Errors
-    /// `NotFound` when a put keeps the value or lease of an absent key, `InvalidArgument` when a key is written twice,
-    /// `LeaseNotFound`, and errors of loading values. Nothing is staged then.
+    /// Returns `NotFound` if a put keeps an absent key's value or lease, `InvalidArgument` if a key is written twice, and
+    /// `LeaseNotFound` if a lease is missing. Also fails if a value cannot be loaded. Nothing is staged after an error.
     pub fn txn(&mut self, txn: &NativeTxn) -> Result<NativeReply> {
         let start = self.begin_request();
         let mut branches = Vec::new();
@@ -114,7 +114,7 @@ impl<V: Payload> Stage<'_, V> {
             }
         }
         let result = self.write(op, run.start)?;
-        // Later operations of the transaction see it.
+        // Make the write visible to the transaction's later operations.
         self.overlay_rows();
         Ok(result)
     }
@@ -143,7 +143,7 @@ fn branch(txn: &NativeTxn, succeeded: bool) -> &[NativeOp] {
     if succeeded { &txn.then } else { &txn.otherwise }
 }
 
-/// Sets the revision of a reply and of all replies inside it, which is known only at the end.
+/// Sets the revision of a reply and its nested replies. The revision is known only once the transaction has ended.
 fn set_revision(reply: &mut NativeReply, revision: Revision) {
     reply.revision = revision;
     for result in &mut reply.results {

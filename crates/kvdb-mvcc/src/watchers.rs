@@ -1,4 +1,7 @@
-//! Which watches a write has to wake.
+//! Finds the watches that a write has to wake.
+//!
+//! Each watch has a *mark*, which holds the revision of its first unread change. A write sets the marks while the index
+//! is locked, and wakes the marked watches after unlocking it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -13,10 +16,9 @@ use kvdb_core::backend::{Key, KeyRange, Revision};
 use crate::mutex::locked;
 use crate::stage::Row;
 
-/// The watches of a store, found by the keys that they watch, so that a write wakes only those that it concerns.
+/// A store's watches, indexed by key so that a write wakes only the watches that it affects.
 ///
-/// [`Index::apply`](crate::Index::apply) marks them while the index is locked. [`Watchers::wake`] wakes them after
-/// that.
+/// [`Index::apply`](crate::Index::apply) marks them while the index is locked, and [`Watchers::wake`] wakes them afterwards.
 #[derive(Default)]
 pub struct Watchers {
     /// The number of subscribers, so that a store without any does not lock `subscribers`.
@@ -30,17 +32,17 @@ pub struct Watchers {
 struct Subscribers {
     keys: HashMap<Key, Vec<Arc<Mark>>>,
     prefixes: HashMap<Key, Vec<Arc<Mark>>>,
-    /// How many entries of `prefixes` have this length. A key is looked up once for each length and not for each
-    /// prefix.
+    /// The number of entries in `prefixes`, by length. This lets a write do one lookup per length instead of testing
+    /// every prefix.
     lengths: BTreeMap<usize, usize>,
     /// Ranges that are neither one key nor one prefix.
     others: Vec<Arc<Mark>>,
 }
 
-/// Shows a watch that there are changes to read.
+/// Signals to a watch that there are changes to read.
 struct Mark {
     range: KeyRange,
-    /// The first revision with a change that the watch has not read; [`NONE`] or [`WAKE`] without one.
+    /// The revision of the watch's first unread change, or [`NONE`] or [`WAKE`] if there is none.
     first: AtomicU64,
     waker: AtomicWaker,
 }
@@ -50,7 +52,7 @@ const NONE: u64 = 0;
 const WAKE: u64 = u64::MAX;
 
 impl Mark {
-    /// Sets the mark. Returns whether there was none before.
+    /// Sets the mark, and returns whether it was previously unset.
     fn set(&self, first: u64) -> bool {
         let empty = |at: u64| (at == NONE || (at == WAKE && first != WAKE)).then_some(first);
         self.first.fetch_update(Ordering::AcqRel, Ordering::Acquire, empty).is_ok_and(|before| before == NONE)
@@ -58,7 +60,7 @@ impl Mark {
 }
 
 impl Watchers {
-    /// Marks the watches that these rows concern. Call it while the index is locked for writing, so that a reader of
+    /// Marks the watches that these rows affect. Call it while the index is locked for writing, so that a reader of
     /// the index sees a change and its mark, or neither.
     pub(crate) fn mark(&self, rows: &[Row]) {
         if self.count.load(Ordering::Acquire) == 0 {
@@ -98,7 +100,8 @@ impl Watchers {
 }
 
 impl Subscribers {
-    /// The list that a range belongs in, or `None` for [`Subscribers::others`]; `true` for a single key.
+    /// Returns the key or prefix under which a range is indexed, with `true` for a single key. Returns `None` if the
+    /// range belongs in [`Subscribers::others`].
     fn place(range: &KeyRange) -> Option<(&Key, bool)> {
         range.as_single().map(|key| (key, true)).or_else(|| range.as_prefix().map(|prefix| (prefix, false)))
     }
@@ -133,7 +136,7 @@ impl Subscribers {
         }
     }
 
-    /// The watches of a key.
+    /// Returns the watches whose ranges contain `key`.
     fn of<'a>(&'a self, key: &'a Key) -> impl Iterator<Item = &'a Arc<Mark>> {
         let prefixes = self.lengths.keys().map_while(|length| key.as_bytes().get(..*length));
         let prefixes = prefixes.filter_map(|prefix| self.prefixes.get(prefix)).flatten();
@@ -152,7 +155,7 @@ impl fmt::Debug for Watchers {
     }
 }
 
-/// The registration of one watch, until it is dropped.
+/// A watch's registration. Dropping it unsubscribes the watch.
 pub(crate) struct Subscriber {
     watchers: Arc<Watchers>,
     mark: Arc<Mark>,
@@ -163,8 +166,8 @@ impl Subscriber {
         &self.mark.range
     }
 
-    /// The first change of the range since the last call, if there was one. Call it while the index is locked for
-    /// reading.
+    /// Clears the mark, and returns the revision of the range's first change since the last call. Call it while the index
+    /// is locked for reading.
     pub(crate) fn take(&self) -> Option<Revision> {
         match self.mark.first.swap(NONE, Ordering::AcqRel) {
             NONE | WAKE => None,
