@@ -62,12 +62,12 @@ async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Bac
     Ok(if config.batch { kvdb_net::batched(backend, config.max_txn_ops, |_, _| ()) } else { backend })
 }
 
-/// The longest time between two requests for a watch's progress, whatever is configured.
+/// The upper bound for the `watch_progress_interval` option.
 const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// A handle of an etcd cluster.
+/// A handle to an etcd cluster.
 ///
-/// Every verb is one round trip. No read is served from memory.
+/// Each get, commit and transaction takes one round trip. Reads are never served from a client-side cache.
 #[derive(Debug)]
 pub struct EtcdBackend {
     pub(crate) shared: Arc<Shared>,
@@ -86,10 +86,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The connection.
+    /// Returns the client.
     ///
     /// # Errors
-    /// `Closed`.
+    /// Returns `Closed` if the handle has been closed.
     pub(crate) fn client(&self) -> Result<Arc<Client>> {
         self.client.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or_else(Gate::closed_error)
     }
@@ -99,7 +99,7 @@ impl Shared {
         let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
     }
 
-    /// How often the progress of a quiet watch is requested.
+    /// Returns the interval between progress requests on an idle watch.
     pub(crate) fn interval(&self) -> Duration {
         self.interval
     }
@@ -115,7 +115,8 @@ impl EtcdBackend {
     /// Connects to a cluster. Without endpoints, connects to the local server.
     ///
     /// # Errors
-    /// `InvalidConfig` for invalid endpoints and options. With a user also `Unauthenticated` and `Unavailable`.
+    /// Returns `InvalidConfig` if an endpoint or option is invalid. If a user is configured, logging in can also fail
+    /// with `Unauthenticated` or `Unavailable`.
     pub async fn connect(endpoints: &[String], config: &EtcdConfig) -> Result<Self> {
         let client = Client::connect(endpoints, config).await?;
         let shared = Shared {
@@ -204,7 +205,7 @@ impl Backend for EtcdBackend {
         admin::admin(&*self.shared.client()?, request).await
     }
 
-    /// The Go library puts the domain before the name twice, and stores the holder's id as JSON.
+    /// portworx/kvdb prefixes the name with the domain twice, and stores the holder's id as JSON.
     fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
         let domain = if domain.is_empty() { String::new() } else { format!("{domain}/") };
         let value = serde_json::json!({ "LockerID": id }).to_string();
@@ -216,7 +217,7 @@ impl Backend for EtcdBackend {
         endpoints.map(|endpoints| vec![(details::ENDPOINTS, endpoints)]).unwrap_or_default()
     }
 
-    /// Ends this handle and its watches. The connections end with the last call on them.
+    /// Closes the handle and ends its watches. Each connection closes once its last call has finished.
     async fn close(&self) -> Result<()> {
         self.shared.client.write().unwrap_or_else(PoisonError::into_inner).take();
         self.shared.closed.send_replace(true);

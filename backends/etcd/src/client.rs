@@ -21,14 +21,14 @@ use crate::router::Router;
 /// etcd's port for clients.
 const PORT: u16 = 2379;
 
-/// One connected client of a cluster, shared by all calls of a handle. Sub-clients are cheap clones.
+/// The client that all calls on a handle share. Its sub-clients are cheap clones.
 pub(crate) struct Client {
     inner: etcd_client::Client,
     router: Router,
     access: Access,
 }
 
-/// What a connection to any member of the cluster needs.
+/// The settings and credentials for connecting to any member.
 #[derive(Clone, Debug)]
 struct Access {
     tls: bool,
@@ -38,12 +38,12 @@ struct Access {
 }
 
 impl Client {
-    /// Prepares a client. With a user, it connects to a member and authenticates; without one, the first call connects.
+    /// Creates a client. If a user is configured, this connects and logs in. Otherwise the first call connects.
     ///
     /// # Errors
-    /// `InvalidConfig` for invalid endpoints, options and files, before anything is connected. With a user
-    /// `Unauthenticated` if the cluster does not accept it, `Unavailable` or `Timeout` if no member replies within
-    /// `timeout`.
+    /// Returns `InvalidConfig` before connecting if an endpoint, option or file is invalid. Logging in fails with
+    /// `Unauthenticated` if the cluster rejects the user, and with `Unavailable` or `Timeout` if no member replies
+    /// within `timeout`.
     pub(crate) async fn connect(endpoints: &[String], config: &EtcdConfig) -> Result<Self> {
         let (access, endpoints) = Access::new(endpoints, config)?;
         let router = Router::new(endpoints, Arc::clone(&access.connection));
@@ -55,12 +55,12 @@ impl Client {
         self.inner.kv_client()
     }
 
-    /// For replies of any size.
+    /// Returns a KV client that accepts replies of any size.
     pub(crate) fn kv_unbounded(&self) -> KvClient {
         self.kv().max_decoding_message_size(usize::MAX)
     }
 
-    /// Watches end when their member loses the leader.
+    /// Returns the watch client. A watch ends if its member loses the leader.
     pub(crate) fn watch(&self) -> WatchClient {
         self.inner.watch_client()
     }
@@ -77,40 +77,40 @@ impl Client {
         self.inner.cluster_client()
     }
 
-    /// Use it on a client of one endpoint. Otherwise the router chooses which member the call is about.
+    /// Maintenance calls apply to whichever member the router picks. Use [`Client::alone`] to target a specific member.
     pub(crate) fn maintenance(&self) -> MaintenanceClient {
         self.inner.maintenance_client()
     }
 
-    /// Returns a client that only uses one endpoint, with the same user. It is for calls about one member, such as
+    /// Returns a client for a single endpoint, with the same user. Use it for calls that target one member, such as
     /// status and defragmentation.
     ///
     /// # Errors
-    /// As [`Client::connect`].
+    /// Same as [`Client::connect`].
     pub(crate) async fn alone(&self, endpoint: &str) -> Result<etcd_client::Client> {
         self.among(&[endpoint.to_owned()]).await
     }
 
-    /// Does the same for several endpoints. Any of them may reply.
+    /// Like [`Client::alone`], but any of the given endpoints may serve a call.
     ///
     /// # Errors
-    /// As [`Client::connect`].
+    /// Same as [`Client::connect`].
     pub(crate) async fn among(&self, endpoints: &[String]) -> Result<etcd_client::Client> {
         let endpoints = self.access.endpoints(endpoints)?;
         self.access.client(&Router::new(endpoints, Arc::clone(&self.access.connection))).await
     }
 
-    /// Repeats calls that wait for a sick member.
+    /// Returns the [`Failover`], which retries calls that are stuck on an unhealthy member.
     pub(crate) fn failover(&self) -> &Failover {
         &self.router.failover
     }
 
-    /// For calls whose replies etcd's client does not return.
+    /// Returns a raw gRPC client, for calls whose replies `etcd_client` discards.
     pub(crate) fn grpc(&self) -> Grpc<Channel> {
         Grpc::new(self.access.channel(&self.router))
     }
 
-    /// Opens a stream, and once more with a new token if the token is refused. Other calls do this by themselves.
+    /// Opens a stream. If etcd rejects the token, logs in again and retries once. The channel handles this for unary calls.
     pub(crate) async fn stream<T, F: Future<Output = Result<T>>>(&self, open: impl Fn() -> F) -> Result<T> {
         let open = || self.failover().repeat(&open);
         let Some(login) = &self.access.user else { return open().await };
@@ -128,10 +128,10 @@ impl Client {
         self.router.endpoints()
     }
 
-    /// Sends calls to these endpoints from now on. Without any, to the local server.
+    /// Routes later calls to these endpoints, or to the local server if the list is empty.
     ///
     /// # Errors
-    /// `InvalidConfig` for an invalid endpoint or another scheme. The endpoints are then unchanged.
+    /// Returns `InvalidConfig` and keeps the old endpoints if a new one is invalid or has a different scheme.
     pub(crate) fn set_endpoints(&self, endpoints: &[String]) -> Result<()> {
         self.router.set_endpoints(&self.access.endpoints(endpoints)?);
         Ok(())
@@ -170,7 +170,7 @@ impl Access {
         parse_endpoints(endpoints, self.tls, PORT)
     }
 
-    /// Returns a client that sends its calls through a router. With a user, tries to authenticate until the deadline.
+    /// Returns a client that sends its calls through `router`. If a login is needed, retries it until the timeout.
     async fn client(&self, router: &Router) -> Result<etcd_client::Client> {
         let deadline = Instant::now() + self.timeout;
         let (mut backoff, mut last) = (kvdb_net::backoff(), None);
@@ -203,7 +203,6 @@ fn needs_token(failed: &Error) -> bool {
     status.is_some_and(|status| messages::needs_token(status.message()))
 }
 
-/// Returns the error of a cluster that does not reply.
 pub(crate) fn unanswered(limit: Duration) -> Error {
     Error::new(ErrorKind::Timeout, format!("no member replied within {limit:?}")).with_retry(Retry::Safe)
 }

@@ -1,7 +1,7 @@
 //! Sends the frames of a call in one write.
 //!
-//! Hyper flushes after the headers of a call, after a body of 256 bytes or more, and after its end. Each write is a system
-//! call and a packet, and wakes the server.
+//! Hyper flushes after a call's headers, after a body of 256 bytes or more, and at the end of the call. Each write
+//! costs a system call and a packet, and wakes the server.
 
 use std::io;
 use std::pin::Pin;
@@ -9,8 +9,8 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 
-/// A connection that puts off a flush until its task has been polled again without writing more. It uses no timer, so a call
-/// never waits for a later one. A full buffer is written at once.
+/// A connection that defers each flush until its task is polled again and writes nothing more. There is no timer, so a
+/// call never waits for a later one. A full buffer is written immediately.
 pub(crate) struct Coalesce<T> {
     io: BufWriter<T>,
     /// Whether bytes were written since the last attempt to flush.

@@ -1,4 +1,4 @@
-//! Commits: each batch is one round trip.
+//! Commits each batch in one round trip.
 
 use bytes::Bytes;
 use etcd_client::proto::{PbDeleteResponse, PbPutResponse, PbTxnOpResponse};
@@ -16,17 +16,17 @@ use crate::txn::lower_compare;
 pub(crate) async fn commit(client: &Client, batch: &Batch) -> Result<Outcome> {
     match (batch.guards.as_slice(), batch.ops.as_slice()) {
         ([], [op]) => single(client, op).await,
-        // Boxed, because it would make the futures of all callers several times as large, and they are moved.
+        // Boxed, because it would make every caller's future several times larger, and those futures get moved.
         _ => Box::pin(transaction(client, batch)).await,
     }
 }
 
 /// Writes one op without conditions.
 ///
-/// A put requests the previous entry, value included, and computes the created revision and the version from it. A
-/// transaction (put, then a keys-only read of the new entry) would not return the old value. Its throughput was 0.82 to
-/// 0.96 of this up to 1 KiB, the same at 4 KiB, and 1.2 times as much at 32 KiB (medians of 20 pairs, one task and 16,
-/// one node without fsync). Coordination data is small, so a plain put is used.
+/// A put requests the previous entry, including its value, and derives the create revision and the version from it. A
+/// transaction (a put, then a keys-only read) would avoid transferring the old value. But it reached only 0.82 to 0.96
+/// of a plain put's throughput for values up to 1 KiB, the same at 4 KiB, and 1.2 times as much at 32 KiB (medians of
+/// 20 pairs, 1 and 16 tasks, one node without fsync). Coordination data is small, so the plain put wins.
 async fn single(client: &Client, op: &Op) -> Result<Outcome> {
     let mut kv = client.kv_unbounded();
     let failed = |source| error(Call::Write, source);
@@ -90,7 +90,7 @@ pub(crate) fn lower(op: &Op, guards: &[Guard]) -> Result<Option<TxnOp>> {
     })
 }
 
-/// Returns the result of an op from the next reply. An op that was not sent to etcd has no reply.
+/// Builds the result of `op` from the next reply. An op that was not sent to etcd consumes no reply.
 pub(crate) fn result(
     op: &Op,
     guards: &[Guard],
@@ -115,18 +115,18 @@ fn put<'a>(op: &'a Op, guards: &[Guard]) -> Option<Put<'a>> {
     Some(Put { key, value: Some(value), lease: LeaseChange::Set(lease.clone()), fresh, previous: *previous })
 }
 
-/// A read that returns no entry, but makes the member wait until it knows everything that was committed.
+/// Returns a count-only read, which makes the member wait until it has applied all committed writes.
 pub(crate) fn up_to_date(key: Vec<u8>) -> TxnOp {
     TxnOp::get(key, Some(GetOptions::new().with_count_only()))
 }
 
-/// Marks an error after a successful write: the write was applied, but its result is not known.
+/// Marks an error as ambiguous. Used when a write was applied but its result cannot be read.
 pub(crate) fn unsure(error: Error) -> Error {
     error.with_retry(Retry::Ambiguous)
 }
 
-/// A put. Its created revision and version are computed from the previous entry, which etcd returns with the put. With
-/// `fresh` there cannot be one.
+/// A put. Its create revision and version are derived from the previous entry, which etcd returns in the reply. `fresh`
+/// means that a guard ensures the key is absent, so the previous entry is not requested.
 pub(crate) struct Put<'a> {
     pub(crate) key: &'a Key,
     /// `None` keeps the value.
@@ -138,7 +138,7 @@ pub(crate) struct Put<'a> {
 
 impl Put<'_> {
     /// # Errors
-    /// `LeaseNotFound` for a lease that cannot exist.
+    /// Returns `LeaseNotFound` if the lease id is not valid for etcd.
     pub(crate) fn request(&self) -> Result<(Vec<u8>, Vec<u8>, PutOptions)> {
         let mut options = PutOptions::new();
         if !self.fresh {
@@ -180,7 +180,6 @@ impl Put<'_> {
     }
 }
 
-/// A deletion of one key.
 fn delete_options(previous: bool) -> DeleteOptions {
     if previous { DeleteOptions::new().with_prev_key() } else { DeleteOptions::new() }
 }

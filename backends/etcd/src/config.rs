@@ -15,10 +15,9 @@ pub struct EtcdConfig {
     pub username: Option<String>,
     /// The password of `username`.
     pub password: Option<Secret>,
-    /// A PEM file of the authorities that sign the servers' certificates. Default: the authorities that the system
-    /// trusts.
+    /// A PEM file with the CA certificates that verify the servers. Default: the system's trusted CAs.
     pub ca_file: Option<String>,
-    /// The same under the name that portworx/kvdb also accepts. It wins over `ca_file`.
+    /// An alias for `ca_file` that portworx/kvdb also accepts. It takes precedence if both are set.
     pub trusted_ca_file: Option<String>,
     /// A PEM file of the client's certificate, with all intermediate certificates; needs `cert_key_file`.
     pub cert_file: Option<String>,
@@ -29,13 +28,12 @@ pub struct EtcdConfig {
     /// `http` or `https`: the scheme of endpoints without one. Default: `https` if any TLS option is set, otherwise
     /// `http`.
     pub transport_scheme: Option<String>,
-    /// Accepts any certificate of a server. Cannot be combined with a CA file. Only for tests: anybody on the network
-    /// path could read and change everything.
+    /// Disables verification of server certificates. Cannot be combined with a CA file. Use it only in tests: anybody
+    /// on the network path could read and modify the traffic.
     pub insecure_skip_verify: bool,
     /// The name that the servers' certificates must have. Default: the host of the endpoint.
     pub server_name: Option<String>,
-    /// Has no effect. It is accepted because portworx/kvdb has it. Calls that are safe to repeat are repeated until
-    /// their deadline.
+    /// Ignored, and accepted only for compatibility with portworx/kvdb. Idempotent calls are retried until their deadline.
     pub retry_count: Option<i64>,
     /// How long one attempt to connect to one endpoint may take, TLS included. Default 2 s.
     #[serde(with = "duration")]
@@ -47,16 +45,16 @@ pub struct EtcdConfig {
     /// How long the reply to a ping or a health check may take before the connection counts as broken. Default 2 s.
     #[serde(with = "duration")]
     pub keep_alive_timeout: Duration,
-    /// How often a quiet watch requests its progress. Default 5 s.
+    /// How often an idle watch requests a progress notification. Default 5 s.
     #[serde(with = "duration")]
     pub watch_progress_interval: Duration,
-    /// The servers' `--max-request-bytes`, from which the limits of values and transactions follow. Default 1.5 MiB.
+    /// The servers' `--max-request-bytes`, which determines the size limits for values and transactions. Default 1.5 MiB.
     pub max_request_bytes: usize,
     /// The servers' `--max-txn-ops`. Each operation reserves 64 bytes of a request. Default 128.
     pub max_txn_ops: usize,
-    /// Whether concurrent puts and gets share transactions. Only a handle from a URI or [`Options`] does that.
+    /// Whether concurrent puts and gets are batched into transactions. Applies only to handles opened from a URI or [`Options`].
     pub(crate) batch: bool,
-    /// The option `timeout`, which every store has. It limits authenticating and asking for the version.
+    /// The `timeout` option common to all stores. Here it limits logins and version queries.
     #[serde(skip)]
     pub(crate) timeout: Duration,
     /// The file from which `password` was read.
@@ -95,7 +93,7 @@ impl EtcdConfig {
     /// Reads a store's options.
     ///
     /// # Errors
-    /// `InvalidConfig` for an unknown name or an invalid value.
+    /// Returns `InvalidConfig` if an option is unknown or has an invalid value.
     pub(crate) fn read(options: &Options) -> Result<Self> {
         let mut config: Self = options.backend_config()?;
         config.timeout = kvdb_net::timeout(options, config.timeout)?;
@@ -114,15 +112,15 @@ impl EtcdConfig {
         }
     }
 
-    /// Returns the name of an option that only TLS needs, if one is set.
+    /// Returns the name of a TLS-only option that is set, if any.
     pub(crate) fn tls_option(&self) -> Option<&'static str> {
         self.tls_options().given().or_else(|| self.client_cert_auth.then_some("client_cert_auth"))
     }
 
-    /// Reads and checks the files of TLS.
+    /// Loads and validates the TLS files.
     ///
     /// # Errors
-    /// `InvalidConfig` naming the option and the next step.
+    /// Returns `InvalidConfig` with the option's name and a suggested fix.
     pub(crate) fn tls(&self) -> Result<ClientConfig> {
         let is_set = |path: &Option<String>| path.as_ref().is_some_and(|path| !path.is_empty());
         if self.client_cert_auth && !is_set(&self.cert_file) && !is_set(&self.cert_key_file) {
@@ -133,10 +131,10 @@ impl EtcdConfig {
         Ok(config)
     }
 
-    /// Refuses durations of 0.
+    /// Checks the duration options.
     ///
     /// # Errors
-    /// `InvalidConfig` naming the option.
+    /// Returns `InvalidConfig`, naming the option, if a duration is zero.
     pub(crate) fn check_durations(&self) -> Result<()> {
         [
             (self.dial_timeout, "dial_timeout"),
@@ -168,15 +166,15 @@ impl EtcdConfig {
         }
     }
 
-    /// The bytes of a request besides its keys and values.
+    /// Returns the bytes that a request needs in addition to its keys and values.
     fn overhead_bytes(&self) -> usize {
         self.max_txn_ops.saturating_mul(OP_BYTES).saturating_add(HEAD_BYTES)
     }
 
-    /// Refuses sizes that leave no room for the longest key with a value, or for the writes of a lock.
+    /// Checks that the size limits leave room for the longest key with a value, and for a lock's writes.
     ///
     /// # Errors
-    /// `InvalidConfig` naming the option.
+    /// Returns `InvalidConfig`, naming the option, if a limit is out of range.
     pub(crate) fn check_sizes(&self) -> Result<()> {
         let (ops, least) = (self.max_txn_ops, self.overhead_bytes().saturating_add(2 * KEY_BYTES));
         if !(16..=1 << 20).contains(&ops) {
@@ -191,19 +189,19 @@ impl EtcdConfig {
     }
 }
 
-/// The most bytes of a request, as encoded in etcd's log: its `--max-request-bytes`, 1.5 MiB unless set.
+/// The default of etcd's `--max-request-bytes` (1.5 MiB). It limits a request's size as encoded in etcd's log.
 pub(crate) const REQUEST_BYTES: usize = 1536 << 10;
-/// The bytes of an op besides its key and value: at most about 50.
+/// The overhead reserved per op, excluding its key and value. The actual overhead is at most about 50 bytes.
 const OP_BYTES: usize = 64;
-/// The bytes of a request besides its ops, such as the user's name.
+/// The overhead reserved per request, for fields such as the user name.
 const HEAD_BYTES: usize = 8 << 10;
-/// The most bytes of a key. etcd has no limit for keys alone. With this one, the longest key and the longest value fit
+/// The maximum key size. etcd has no separate limit for keys. This limit lets the longest key and the longest value fit
 /// in one request.
 const KEY_BYTES: usize = 64 << 10;
 /// etcd's `--max-txn-ops`, 128 unless set. It applies to compares, `then` and `otherwise` separately.
 pub(crate) const BATCH_OPS: usize = 128;
 /// etcd's own bound (`lease.MaxLeaseTTL`).
 pub(crate) const TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
-/// The leader looks for expired leases every 500 ms. No lease ends during an election, which takes one to two election
-/// timeouts (1 s by default). A new leader restarts the time of every lease.
+/// How long a lease may outlive its TTL. The leader checks for expired leases every 500 ms. No lease expires during an
+/// election, which takes one to two election timeouts (1 s by default). A new leader restarts every lease's TTL.
 const TTL_SLACK: Duration = Duration::from_secs(3);

@@ -1,4 +1,4 @@
-//! HTTP/2 connections to one member, and what breaks them.
+//! Opens HTTP/2 connections to a member, and defines the connection errors.
 
 use std::error::Error;
 use std::fmt;
@@ -34,7 +34,6 @@ pub(crate) struct ConnectionOptions {
     pub(crate) keep_alive_timeout: Duration,
 }
 
-/// A new connection.
 pub(crate) struct Opened {
     pub(crate) sender: SendRequest<Body>,
     /// Drives the connection until it ends.
@@ -42,12 +41,12 @@ pub(crate) struct Opened {
     pub(crate) address: SocketAddr,
 }
 
-/// Connects and waits for the server's first frame. Without it, the connection may be useless: a stopped process
-/// accepts connections but never replies, and a server that requires a client certificate refuses the connection only
-/// then. Each read sets `received`.
+/// Connects and waits for the server's first frame. Only that frame shows that the connection is usable: a suspended
+/// process accepts connections but never replies, and a server that requires a client certificate rejects the
+/// connection only at this point. Each later read sets `received`.
 ///
 /// # Cancel safety
-/// A dropped future leaves nothing.
+/// This function is cancel safe.
 pub(crate) async fn connect(
     endpoint: &Endpoint,
     options: &ConnectionOptions,
@@ -58,7 +57,7 @@ pub(crate) async fn connect(
     within(options.connector.timeout, options.connector.reach(endpoint, greet)).await
 }
 
-/// Does the same for one address of the endpoint.
+/// Like [`connect`], but for one specific address of the endpoint.
 pub(crate) async fn connect_to(
     address: SocketAddr,
     endpoint: &Endpoint,
@@ -76,7 +75,7 @@ async fn greet(
     calls: Calls,
     received: Arc<AtomicBool>,
 ) -> Result<Opened, ConnectError> {
-    // This fails if the server has reset the connection. The handshake then has the better error.
+    // This fails if the server has reset the connection. Defer the error, because the handshake reports a more useful one.
     let address = tcp.peer_addr();
     let io = options.connector.secure(endpoint, tcp).await?;
     match start_http2(io, options, calls, received).await {
@@ -89,13 +88,13 @@ async fn greet(
     }
 }
 
-/// Returns a call with which the backend checks a connection. `message` has the framing of gRPC.
+/// Builds a raw gRPC request for checking a connection. `message` must include the gRPC framing.
 pub(crate) fn own_call(path: &str, message: &'static [u8]) -> Option<Request<Body>> {
     let request = Request::post(path).header(CONTENT_TYPE, "application/grpc").header(TE, "trailers");
     request.body(Body::new(Full::new(Bytes::from_static(message)))).ok()
 }
 
-/// The largest window of HTTP/2.
+/// The largest flow-control window that HTTP/2 allows.
 const MOST_WINDOW: u32 = (1 << 31) - 1;
 
 async fn start_http2(
@@ -112,7 +111,7 @@ async fn start_http2(
         .keep_alive_timeout(options.keep_alive_timeout)
         // etcd closes the connections of clients that ping while no call is open.
         .keep_alive_while_idle(false)
-        // Each stream has a limit for unread data. A limit for the whole connection would let unread pages and events block all
+        // Flow control already limits each stream. A connection-wide limit would let unread pages and events block all
         // other calls.
         .initial_connection_window_size(MOST_WINDOW)
         .handshake(TokioIo::new(Coalesce::new(io)))
@@ -145,15 +144,15 @@ async fn start_http2(
     }
 }
 
-/// Returns the I/O error behind an error of the HTTP/2 client, with its kind.
+/// Converts a hyper error to an I/O error, preserving the kind of any underlying I/O error.
 fn io_error(error: hyper::Error) -> io::Error {
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
     let kind = causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map_or(io::ErrorKind::Other, io::Error::kind);
     io::Error::new(kind, error)
 }
 
-/// Returns whether the member certainly did not process a call: it refused the stream, or it is shutting down and named the
-/// last stream that it processes (RFC 9113, 6.8 and 8.7).
+/// Returns whether the member definitely did not process a call: it either refused the stream, or sent a graceful
+/// GOAWAY that excludes the stream (RFC 9113, 6.8 and 8.7).
 pub(crate) fn is_unprocessed(error: &hyper::Error) -> bool {
     let cause = error.source().and_then(|source| source.downcast_ref::<h2::Error>()).filter(|cause| cause.is_remote());
     cause.is_some_and(|cause| match cause.reason() {
@@ -173,12 +172,11 @@ impl Unreached {
         self.attempts.push((endpoint.to_string(), error));
     }
 
-    /// A connection ended before it sent the call.
+    /// Creates the error for a call whose connection ended before the call was sent.
     pub(crate) fn unsent(endpoint: &Endpoint, error: hyper::Error) -> Self {
         Self { attempts: vec![(endpoint.to_string(), Arc::new(io::Error::other(error).into()))] }
     }
 
-    /// Returns how the attempt with each endpoint failed.
     pub(crate) fn errors(&self) -> impl Iterator<Item = &ConnectError> {
         self.attempts.iter().map(|(_, error)| &**error)
     }

@@ -3,13 +3,11 @@
 use etcd_client::proto::{PbKeyValue, PbResponseHeader};
 use kvdb_core::{Entry, Error, ErrorKind, Key, LeaseId, Result, Revision};
 
-/// etcd's number as a revision.
 pub(crate) fn revision(number: i64) -> Revision {
     Revision::new(u64::try_from(number).unwrap_or_default())
 }
 
-/// A revision as etcd's number. A revision that is too large for it becomes the largest number, which is also above
-/// every revision of the store.
+/// Converts a revision to etcd's `i64`. Saturates at `i64::MAX`, which is still above every revision in the store.
 pub(crate) fn number(revision: Revision) -> i64 {
     i64::try_from(revision.get()).unwrap_or(i64::MAX)
 }
@@ -19,7 +17,6 @@ pub(crate) fn shown(header: Option<&PbResponseHeader>) -> Result<Revision> {
     header.map(|header| revision(header.revision)).ok_or_else(mismatched)
 }
 
-/// A stored key.
 pub(crate) fn entry(kv: PbKeyValue) -> Entry {
     Entry {
         key: Key::new(kv.key),
@@ -32,25 +29,23 @@ pub(crate) fn entry(kv: PbKeyValue) -> Entry {
     }
 }
 
-/// The number of a lease, or `None` if no lease can have this id: for etcd, 0 means no lease.
+/// Returns etcd's id for a lease, or `None` if the id is not valid for etcd, where 0 means "no lease".
 pub(crate) fn lease_number(lease: &LeaseId) -> Option<i64> {
     lease.number().filter(|number| *number != 0)
 }
 
-/// The lease of a put, 0 for none.
+/// Returns the lease id to send with a put, or 0 if the put has no lease.
 ///
 /// # Errors
-/// `LeaseNotFound` for an id that etcd never uses.
+/// Returns `LeaseNotFound` if the id is not valid for etcd.
 pub(crate) fn lease_of_put(lease: Option<&LeaseId>) -> Result<i64> {
     lease.map_or(Ok(0), |lease| lease_number(lease).ok_or_else(|| no_lease(lease)))
 }
 
-/// Returns the error for a lease that does not exist.
 pub(crate) fn no_lease(lease: &LeaseId) -> Error {
     Error::new(ErrorKind::LeaseNotFound, format!("lease {lease} has expired or never existed; grant a new one"))
 }
 
-/// Returns the error for a reply that does not fit the request.
 pub(crate) fn mismatched() -> Error {
     Error::new(ErrorKind::Internal, "etcd's reply does not fit the request")
 }

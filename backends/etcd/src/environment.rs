@@ -1,4 +1,4 @@
-//! The variables of `etcdctl`. Those that choose the endpoints are not read: only the URI says where the keys are.
+//! Reads `etcdctl`'s environment variables. Those that select endpoints are ignored, because only the URI selects the store.
 
 use kvdb_core::registry::Environment;
 use kvdb_core::{Options, Result};
@@ -10,7 +10,7 @@ const AUTHORITY: (&str, &str) = ("ca_file", "ETCDCTL_CACERT");
 const IDENTITY: [(&str, &str); 2] = [("cert_file", "ETCDCTL_CERT"), ("cert_key_file", "ETCDCTL_KEY")];
 
 pub(crate) fn read(endpoints: &[String], mut options: Options, environment: &Environment) -> Result<Options> {
-    // Opening the store reports invalid options and endpoints.
+    // Invalid options and endpoints are reported later, when the store is opened.
     let Ok(own) = EtcdConfig::read(&options) else { return Ok(options) };
     let Ok(mut tls) = uses_tls(endpoints, own.transport_scheme.as_deref(), own.tls_option()) else {
         return Ok(options);
@@ -19,7 +19,7 @@ pub(crate) fn read(endpoints: &[String], mut options: Options, environment: &Env
         if flag(environment, "ETCDCTL_INSECURE_TRANSPORT")? == Some(false) {
             (options, tls) = (options.set("transport_scheme", "https"), true);
         } else if IDENTITY.iter().chain([&AUTHORITY]).any(|(_, variable)| environment.get(variable).is_some()) {
-            // etcdctl would use TLS now. This URI does not, so the password must not be sent.
+            // etcdctl would use TLS with these variables. This URI is plaintext, so the password must not be sent.
             return Ok(options);
         }
     }
@@ -37,7 +37,7 @@ fn with_tls(own: &EtcdConfig, mut options: Options, environment: &Environment) -
     let authority = (!unverified && !own.insecure_skip_verify && !has_authority).then_some(AUTHORITY);
     for (option, variable) in authority.into_iter().chain(IDENTITY) {
         if let (None, Some(path)) = (options.get(option), environment.get(variable)) {
-            // The error leaves out the path, which may be the text of a private key.
+            // The error omits the path, in case the variable contains the private key itself.
             std::fs::metadata(path).map_err(|error| {
                 invalid(format!(
                     "cannot read the file in the environment variable {variable}: {error}; correct or unset it"
@@ -49,8 +49,8 @@ fn with_tls(own: &EtcdConfig, mut options: Options, environment: &Environment) -
     Ok(options)
 }
 
-/// As in etcdctl, a colon separates the name from the password only without `ETCDCTL_PASSWORD`. The password of one user
-/// is never sent for another.
+/// Applies `ETCDCTL_USER` and `ETCDCTL_PASSWORD`. As in etcdctl, `name:password` is split only if `ETCDCTL_PASSWORD` is
+/// unset. One user's password is never sent for another user.
 fn with_user(options: Options, environment: &Environment) -> Options {
     let (user, password) = (environment.get("ETCDCTL_USER"), environment.get("ETCDCTL_PASSWORD"));
     let (name, password) = match user.and_then(|user| user.split_once(':')) {
@@ -64,7 +64,7 @@ fn with_user(options: Options, environment: &Environment) -> Options {
     };
     match (options.get("password"), password) {
         (None, Some(password)) => options.username(&name).set("password", password),
-        // etcdctl would ask for the password. The store may need no user at all.
+        // etcdctl would prompt for the password. Continue without a user, because the store may not need one.
         (None, None) if options.get("username").is_none() && environment.get("KVDB_PASSWORD").is_none() => {
             tracing::warn!(target: "kvdb::notice", "ETCDCTL_USER is not used, because it has no password: set ETCDCTL_PASSWORD");
             options

@@ -1,8 +1,8 @@
-//! Runs a connection in one task, together with all tasks that hyper would spawn for it.
+//! Runs a connection in one task, together with its *parts*: the tasks that hyper would otherwise spawn for it.
 //!
-//! With separate tasks, a call wakes a second thread, and both threads then compete for the connection's lock. Measured
-//! with one task that puts: three futex calls per put instead of one and a half. That costs 2 % of its puts, and yielding
-//! between the steps of a call costs another 5 % (`kvdb-bench etcd-put-alone`).
+//! With separate tasks, a call wakes a second thread, and the two threads contend for the connection's lock. For a
+//! single task doing puts, that took 3 futex calls per put instead of 1.5 and cost 2% of the throughput. Yielding
+//! between the steps of a call cost another 5% (`kvdb-bench etcd-put-alone`).
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -17,10 +17,10 @@ use futures_util::task::AtomicWaker;
 use hyper::rt::Executor;
 use kvdb_net::locked;
 
-/// How often the parts are polled in a row before other tasks get the thread.
+/// How many times in a row the parts are polled before yielding to other tasks.
 const ROUNDS: usize = 16;
 
-/// Counts the calls that wait for a reply: each one has a strong reference, and so has the owner of the connection.
+/// Counts the calls that are waiting for a reply. Each call holds a strong reference, and the connection's owner holds one more.
 pub(crate) type Calls = Weak<()>;
 
 /// Collects the tasks that hyper wants to spawn. Hyper only does that before [`ConnectionExecutor::drive`], or while
@@ -65,11 +65,11 @@ impl ConnectionExecutor {
     }
 }
 
-/// Like [`poll_fn`], but polls again at once after a wake-up that arrives meanwhile. The parts wake each other in every call,
-/// and tokio would wake another thread each time to offer it the task.
+/// Like [`poll_fn`], but polls again immediately if it is woken during a poll. The parts wake each other in every call,
+/// and tokio would otherwise wake another thread each time to offer it the task.
 ///
-/// With several calls it does yield, so that other callers add their requests to the same write. Without that, 128 tasks
-/// reached 0.89 of the raw client (`kvdb-bench etcd-put`).
+/// If several calls are in flight, it yields instead, so that other callers can add their requests to the same write.
+/// Without that, 128 tasks reached only 0.89 of the raw client's throughput (`kvdb-bench etcd-put`).
 async fn poll_in_place(calls: &Calls, mut poll: impl FnMut(&mut Context<'_>) -> Poll<()>) {
     let signal = Arc::new(Signal::default());
     let waker = Waker::from(Arc::clone(&signal));

@@ -1,8 +1,9 @@
-//! Leaves a member that does not serve for one that does, also if both have the same endpoint.
+//! Fails over from an unhealthy member to a healthy one, even if both are behind the same endpoint.
 //!
-//! A name can have several addresses, and a balancer can pass each connection to another member. So a late or refused call
-//! starts a search: the same read is sent on the doubted connection and on other ones, and the first that serves it gets the
-//! calls. A search closes no connection and ends no call, so a member that was only slow loses nothing.
+//! A host name can have several addresses, and a load balancer can send each connection to a different member. When a call is
+//! rejected or *late* (see [`Patience`]), its connection becomes suspect (`doubted`) and a *search* starts. The search sends
+//! the same probe read on the suspect connection and on others (the *trials*). The first connection to serve the read gets
+//! all later calls. A search never closes a connection or cancels a call, so nothing is lost if the member was only slow.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -22,30 +23,30 @@ use crate::connection::{ConnectionOptions, own_call};
 use crate::error::{foreign, messages};
 use crate::router::{Connection, Member, require_leader};
 
-/// How long the doubted connection has for its read before other connections are tried.
+/// How long the suspect connection has to answer the probe before the trials start.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// When each further connection of a search is tried, in milliseconds. A balancer may choose the sick member again.
+/// The delay before each trial, in milliseconds. Several are needed because a load balancer may pick the unhealthy member again.
 const TRIALS: [u64; 4] = [0, 250, 750, 1750];
 
-/// How long the trials of a search may take together. A later call starts the next search.
+/// The time limit for all trials of a search. If it passes, a later call starts a new search.
 const SEARCH: Duration = Duration::from_secs(4);
 
-/// How often a search asks a member again that has refused.
+/// The delay before probing the suspect connection again after a failed probe.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// When a read of one key is sent again although no search has found a better member.
+/// How long a single-key read waits before it is hedged, even if no search has found a better member.
 const SECOND_SEND: Duration = Duration::from_secs(3);
 
 /// A gRPC message with a `RangeRequest` that counts the key `health`, which `etcdctl endpoint health` reads too.
 const COUNT_ONE_KEY: &[u8] = b"\0\0\0\0\x0a\x0a\x06health\x48\x01";
 
-/// The shortest and the longest time after which a call is late, in milliseconds.
+/// The bounds for [`Patience::limit`], in milliseconds.
 const LEAST_PATIENCE: u64 = 500;
 const MOST_PATIENCE: u64 = 5000;
 
-/// When a call on a connection is late: after twice the time of the faster of the last two replies. A member that is always
-/// slow is not doubted for each call, and one slow reply does not delay the next search.
+/// Decides when a call is late: after twice the latency of the faster of the connection's last two replies. This way, a
+/// consistently slow member does not trigger a search on every call, and one slow reply does not delay the next search.
 #[derive(Debug, Default)]
 pub(crate) struct Patience {
     last_millis: AtomicU64,
@@ -67,13 +68,13 @@ impl Patience {
     }
 }
 
-/// The searches of a router, of which one runs at a time.
+/// Runs a router's searches, one at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Failover {
     running: Mutex<Running>,
     /// Notified when a search has found a better connection.
     found: Arc<Notify>,
-    /// Each late call has a clone until its reply begins.
+    /// Counts late calls. Each holds a clone until its reply starts to arrive.
     pub(crate) late: Arc<()>,
 }
 
@@ -84,7 +85,7 @@ struct Running {
 }
 
 impl Failover {
-    /// Starts a search unless one runs. A search for the current connection replaces one for another connection.
+    /// Starts a search unless one is running. A search that suspects the current connection replaces one that suspects another.
     pub(crate) fn start(&self, search: Search) {
         let mut running = locked(&self.running);
         running.task.try_join_next();
@@ -95,19 +96,19 @@ impl Failover {
         }
     }
 
-    /// Makes a call that is safe to repeat, and makes it again if a search finds a better connection meanwhile.
+    /// Runs an idempotent call, and sends it again if a search finds a better connection while the call is pending.
     pub(crate) async fn repeat<F: Future>(&self, call: impl Fn() -> F) -> F::Output {
         self.race(call, || self.found.notified()).await
     }
 
-    /// Does the same for a read of single keys, and also makes it again after [`SECOND_SEND`]. A gateway that passes each call
-    /// to another member looks healthy to a search.
+    /// Like [`Failover::repeat`], but also hedges after [`SECOND_SEND`], because a search cannot detect an unhealthy
+    /// member behind a gateway that balances individual calls. Use it for single-key reads.
     pub(crate) async fn read<F: Future>(&self, call: impl Fn() -> F) -> F::Output {
         self.race(|| self.repeat(&call), || sleep(SECOND_SEND)).await
     }
 
-    /// Returns the first result of two calls. The second is made when `due` resolves, but only while some call has no reply
-    /// at all: a second download would slow down a large reply that is arriving.
+    /// Runs `call`, sends a second copy when `due` resolves, and returns the first result. The copy is sent only while
+    /// some call is late, because a second download would slow down a large reply that is already arriving.
     async fn race<F: Future, D: Future>(&self, call: impl Fn() -> F, due: impl Fn() -> D) -> F::Output {
         let second = async {
             due().await;
@@ -125,7 +126,7 @@ impl Failover {
     }
 }
 
-/// A search for a connection that serves better than `doubted`.
+/// A search for a healthy connection to replace `doubted`.
 pub(crate) struct Search {
     pub(crate) members: Arc<ArcSwap<Pool<Member>>>,
     pub(crate) options: Arc<ConnectionOptions>,
@@ -161,11 +162,12 @@ impl Search {
         }
     }
 
-    /// Tries one connection, and sends later calls there if it serves. The endpoints take turns, the doubted one last.
+    /// Probes one connection, and routes later calls to it if the probe succeeds. Trials cycle through the endpoints,
+    /// with the suspect one last.
     async fn trial(&self, number: usize, delay: u64) -> Option<()> {
         sleep(Duration::from_millis(delay)).await;
         let pool = self.members.load_full();
-        // Not `Pool::candidates`, which ejects a suspect member.
+        // Avoid `Pool::candidates` here, because it would eject a suspect member.
         let doubted = pool.servers().iter().position(|member| Arc::ptr_eq(member, &self.member)).unwrap_or_default();
         let member = pool.servers().iter().cycle().nth(doubted + 1 + number)?;
         let connection = match member.connection().filter(|open| !Arc::ptr_eq(open, &self.doubted)) {
@@ -183,15 +185,15 @@ impl Search {
         Some(())
     }
 
-    /// Returns whether new calls go to the doubted connection.
+    /// Returns whether new calls still go to the suspect connection.
     pub(crate) fn is_current(&self) -> bool {
         let current = self.members.load().current().and_then(|member| member.connection());
         current.is_some_and(|current| Arc::ptr_eq(&current, &self.doubted))
     }
 }
 
-/// Returns whether a member serves a read that needs a quorum. The read has no token: etcd waits for the quorum first, so a
-/// refusal of the user is a proof, too.
+/// Probes a member with a read that needs a quorum. The read carries no token. etcd waits for the quorum before it
+/// checks the user, so an authentication or permission error also proves that the member is healthy.
 async fn serves(member: &Member, connection: &Connection) -> bool {
     let Some(mut request) = own_call("/etcdserverpb.KV/Range", COUNT_ONE_KEY) else { return false };
     require_leader(&mut request);

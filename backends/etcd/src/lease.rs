@@ -1,4 +1,4 @@
-//! Leases. A grant, a keep-alive and a read of a lease are safe to repeat: an unused lease expires by itself.
+//! Leases. Grants, keep-alives and lease reads are safe to retry. A duplicate grant leaves an unused lease, which expires.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,10 +18,9 @@ use crate::convert::{lease_number, no_lease};
 use crate::error::{error, status_error};
 use crate::router::KEEP_ALIVE;
 
-/// What this handle knows about TTLs.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// The shortest TTL that the server is known to grant, in seconds; 0 until the server has raised a TTL.
+    /// The server's minimum TTL in seconds. It is 0 until the server grants a longer TTL than requested.
     shortest: AtomicU64,
 }
 
@@ -30,8 +29,8 @@ impl Leases {
         self.shortest.load(Ordering::Relaxed).max(1)
     }
 
-    /// Grants a lease with a TTL of whole seconds, at least one. If the server returns a longer TTL, that is its
-    /// minimum: 1.5 election timeouts, rounded up.
+    /// Grants a lease, rounding `ttl` up to whole seconds (at least one). If the server grants a longer TTL, that is
+    /// its minimum: 1.5 election timeouts, rounded up.
     pub(crate) async fn grant(&self, client: &Client, ttl: Duration) -> Result<(LeaseId, Duration)> {
         let whole = ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0)).max(1);
         let seconds = i64::try_from(whole).unwrap_or(i64::MAX);
@@ -52,14 +51,14 @@ pub(crate) async fn keep_alive(client: &Client, lease: &LeaseId) -> Result<Durat
     u64::try_from(ttl).ok().filter(|ttl| *ttl > 0).map(Duration::from_secs).ok_or_else(|| no_lease(lease))
 }
 
-/// Sends one request on a new stream, and returns the TTL of the reply, which etcd's client would drop.
+/// Sends one keep-alive on a new stream and returns the reply's TTL, which `etcd_client` would discard.
 ///
 /// [`etcd grpc-proxy`](https://github.com/etcd-io/etcd/blob/0739142ee3f1d7a834b618b26748d8bbcf3d6c6b/server/proxy/grpcproxy/lease.go)
-/// replies to a second request only at its own next renewal, and to none once the client has closed its side.
+/// delays the reply to a second request until its own next renewal, and stops replying once the client half-closes the stream.
 async fn renew(client: &Client, id: i64) -> Result<i64> {
     let broken = |status| status_error(Call::Read, status);
     let (sender, mut receiver) = mpsc::channel(1);
-    // The client does not export the type of the request. This one has the same single field.
+    // `etcd_client` does not export the request type, but `PbLeaseStatus` has the same single field.
     sender.try_send(PbLeaseStatus { id }).map_err(|_| ended())?;
     let requests = Request::new(stream::poll_fn(move |context| receiver.poll_recv(context)));
     let (mut grpc, codec) = (client.grpc(), ProstCodec::<PbLeaseStatus, PbLeaseKeepAliveResponse>::default());

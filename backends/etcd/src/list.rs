@@ -1,5 +1,5 @@
-//! Lists: pages of about equal size, all at one revision. The next page is requested while the caller uses the present
-//! one.
+//! Lists a range in pages of roughly equal size, all at one revision. The next page is prefetched while the caller
+//! processes the current one.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,13 +18,13 @@ use crate::error::error;
 use crate::range::{Span, probe_key};
 use crate::read::{ReadMode, explain};
 
-/// The limits for the number of keys in the first page, which is one for each kilobyte of the page size. Most lists
-/// have no more keys. Other clients of etcd request all keys at once.
+/// The bounds for the number of keys in the first page, which requests one key per kilobyte of page size. Most lists
+/// fit in that page. Other etcd clients request all keys in one call.
 const FIRST: std::ops::RangeInclusive<usize> = 256..=16_000;
-/// A page has at most this many times the keys of the previous page, because large values can follow small ones. Few
-/// large pages are faster than many small ones: for each page, etcd counts all remaining keys of the range.
+/// The maximum factor by which the key count grows from one page to the next. Growth is limited because large values can follow
+/// small ones. A few large pages are faster than many small ones, because etcd counts all remaining keys for each page.
 const GROWTH: usize = 64;
-/// If a page is too large, it is requested again with this fraction of its keys.
+/// If a page is too large, its key count is divided by this and it is requested again.
 const SHRINK: usize = 8;
 /// A reply may be this many times larger than the page size. If it is larger still, it is requested again in smaller
 /// pieces.
@@ -62,7 +62,6 @@ fn shape(mut options: GetOptions, scan: &Scan, limit: Option<usize>) -> GetOptio
     options.with_limit(limit.map_or(0, |limit| i64::try_from(limit).unwrap_or(i64::MAX)))
 }
 
-/// Converts a reply to a page.
 pub(crate) fn page_of(mut response: PbRangeResponse, scan: &Scan, revision: Revision) -> Page {
     if Newest::of(scan).is_some() {
         response.kvs.sort_unstable_by(|one, other| one.key.cmp(&other.key));
@@ -77,7 +76,6 @@ pub(crate) fn page_of(mut response: PbRangeResponse, scan: &Scan, revision: Revi
     page
 }
 
-/// Lists a range.
 pub(crate) fn list(shared: &Arc<Shared>, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
     let lister = Lister {
         shared: Arc::clone(shared),
@@ -96,7 +94,7 @@ pub(crate) fn list(shared: &Arc<Shared>, range: &KeyRange, scan: &Scan) -> BoxSt
     }))
 }
 
-/// A page that was requested.
+/// A pending page request.
 type Asked = Pin<Box<dyn Future<Output = Result<Reply>> + Send>>;
 
 struct Reply {
@@ -109,7 +107,7 @@ struct Reply {
 
 struct Lister {
     shared: Arc<Shared>,
-    /// The key to read for the store's revision if the range cannot contain a key.
+    /// The key that is read to get the store's revision when the range cannot contain a key.
     probe: Vec<u8>,
     scan: Scan,
     left: usize,
@@ -189,8 +187,8 @@ impl Lister {
     }
 }
 
-/// Whether the client refused a reply because of its size, before reading it. It has the same code as a refusal by
-/// etcd; only the text is different.
+/// Returns whether the client rejected a reply as too large before reading it. etcd uses the same code for its own
+/// errors, so only the message distinguishes them.
 fn is_too_long(source: &etcd_client::Error) -> bool {
     matches!(source, etcd_client::Error::GRpcStatus(status) if status.message().contains("message length too large"))
 }

@@ -1,4 +1,4 @@
-//! The user of a handle, and the token that its calls have.
+//! Logs in and attaches the auth token to each call.
 
 use std::sync::Arc;
 
@@ -15,8 +15,9 @@ use tower::util::{BoxCloneSyncService, service_fn};
 use crate::error::messages::{AUTH_OFF, WRONG_PASSWORD, needs_token, text};
 use crate::router::{KEEP_ALIVE, Router, WATCH};
 
-/// `None` before the first login. It is empty while authentication is off: etcd ignores it then, and refuses it later. Without
-/// any token, etcd would take the user from the client's certificate.
+/// The auth token, or `None` before the first login. While authentication is disabled, the token is an empty string,
+/// which etcd ignores until authentication is enabled and then rejects. If no token were sent, etcd would take the user
+/// from the client certificate.
 pub(crate) type Token = Option<Arc<HeaderValue>>;
 
 #[derive(Debug)]
@@ -24,7 +25,7 @@ pub(crate) struct Login {
     name: String,
     password: Credential,
     token: ArcSwapOption<HeaderValue>,
-    /// Locked during a login, so that all refused calls share one.
+    /// Held during a login, so that calls whose token was rejected share a single login.
     renewing: Mutex<()>,
 }
 
@@ -62,8 +63,8 @@ impl Login {
         Ok(())
     }
 
-    /// Returns a channel that adds the token to each call, and repeats the call once with a new token if that is refused.
-    /// It cannot repeat a stream: [`Client::stream`](crate::client::Client::stream) does that.
+    /// Returns a channel that adds the token to each call. If etcd rejects the token, the channel logs in again and
+    /// retries once. It cannot retry streams; [`Client::stream`](crate::client::Client::stream) does that.
     pub(crate) fn channel(self: &Arc<Self>, router: &Router) -> Channel {
         let (login, router) = (Arc::clone(self), router.clone());
         Channel::Custom(BoxCloneSyncService::new(service_fn(move |request| {

@@ -1,4 +1,4 @@
-//! The first bytes from a server, which show that it is alive and speaks HTTP/2.
+//! Inspects the first bytes from a server (its preface) to check that it is alive and speaks HTTP/2.
 
 use std::io;
 use std::pin::Pin;
@@ -9,13 +9,13 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-/// The bytes of a frame's head up to its type.
+/// The length of a frame header up to and including its type field.
 const HEAD: usize = 4;
 
 /// The type of the frame with which an HTTP/2 server begins (RFC 9113, 3.4 and 6.5).
 const SETTINGS: u8 = 4;
 
-/// What the first bytes of a server show.
+/// The protocol detected from a server's first bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Preface {
     Http2,
@@ -38,7 +38,7 @@ impl Preface {
     }
 }
 
-/// A connection that reports what the first bytes of the server show.
+/// Wraps a connection and reports the server's [`Preface`].
 pub(crate) struct PrefaceReader<T> {
     io: T,
     listener: Option<oneshot::Sender<io::Result<Preface>>>,
@@ -60,8 +60,8 @@ impl<T> PrefaceReader<T> {
         }
     }
 
-    /// Holds back the error of a write until the preface is read. A server that refuses a connection sends the reason and
-    /// closes it, and the reason helps more than "broken pipe". The pending read wakes the task.
+    /// Defers a write error until the preface has been read. A server that rejects a connection sends the reason before
+    /// closing it, and that reason is more useful than "broken pipe". The pending read wakes the task.
     fn after_preface<R>(&self, written: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
         if matches!(written, Poll::Ready(Err(_))) && self.listener.is_some() { Poll::Pending } else { written }
     }
@@ -91,7 +91,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for PrefaceReader<T> {
                 Poll::Ready(Ok(()))
             }
             Err(error) => {
-                // The caller gets the error itself, with its source.
+                // Report the original error, with its source, to the code that is connecting. Hyper gets a copy.
                 let copy = io::Error::new(error.kind(), error.to_string());
                 this.report(Err(error));
                 Poll::Ready(Err(copy))

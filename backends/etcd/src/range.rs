@@ -38,8 +38,8 @@ impl Span {
         begins_before_the_end_of(self, other) && begins_before_the_end_of(other, self)
     }
 
-    /// Returns the part after `last`, or before it with `reverse`. `last` is in the span, so for a span of one key
-    /// nothing is left.
+    /// Returns the part of the span after `last`, or before it if `reverse` is set. `last` must be in the span, so a
+    /// single-key span has nothing left.
     pub(crate) fn beyond(mut self, last: &Key, reverse: bool) -> Option<Self> {
         if self.end.is_empty() {
             return None;

@@ -1,4 +1,4 @@
-//! Reads of one key, and the errors of reads at a revision that is not available.
+//! Reads single keys, and builds the errors for compacted and future revisions.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::convert::{entry, number, revision, shown};
 use crate::error::error;
 
-/// How long a member may take to refuse a watch on compacted history: it checks every 100 ms.
+/// How long to wait for a member to reject a watch on compacted history. etcd checks every 100 ms.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The revision and the consistency of a read.
@@ -19,7 +19,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ReadMode {
     /// A past revision, or 0 for the present state.
     at: i64,
-    /// The member replies from its own state, which can be old.
+    /// Whether the member may reply from its local state, which can be stale.
     stale: bool,
 }
 
@@ -29,7 +29,7 @@ impl ReadMode {
         Self { at: read.at.map_or(0, |at| number(at).max(1)), stale: read.consistency == Consistency::Stale }
     }
 
-    /// Reads a past revision from any member. Once a member has reached that revision, it shows all of it.
+    /// Reads a past revision from any member. A member that has reached the revision returns complete data for it.
     pub(crate) fn pinned(at: Revision) -> Self {
         Self { at: number(at).max(1), stale: true }
     }
@@ -39,13 +39,12 @@ impl ReadMode {
         if self.stale { options.with_serializable() } else { options }
     }
 
-    /// Reads from an up-to-date member next time. Returns whether that can help.
+    /// Makes the next attempt linearizable. Returns whether to retry, which helps if a stale read hit a lagging member.
     pub(crate) fn freshen(&mut self, failed: &Error) -> bool {
         std::mem::take(&mut self.stale) && matches!(failed.kind(), ErrorKind::FutureRevision { .. })
     }
 }
 
-/// Reads one key.
 pub(crate) async fn get(client: &Client, key: &Key, read: &Read) -> Result<Fetched> {
     let mut mode = ReadMode::of(read);
     loop {
@@ -66,28 +65,27 @@ pub(crate) async fn get(client: &Client, key: &Key, read: &Read) -> Result<Fetch
     }
 }
 
-/// Returns the store's present revision, by a read of this key that returns no entry.
+/// Returns the store's current revision, using a count-only read of `key`.
 pub(crate) async fn present(client: &Client, key: Vec<u8>) -> Result<Revision> {
     shown(range(client, &key, GetOptions::new().with_count_only()).await?.header.as_ref())
 }
 
-/// Returns etcd's reply to one read.
 pub(crate) async fn range(client: &Client, key: &[u8], options: GetOptions) -> Result<PbRangeResponse> {
     let get = || async { client.kv_unbounded().get(key, Some(options.clone())).await };
     Ok(client.failover().repeat(get).await.map_err(|source| error(Call::Read, source))?.0)
 }
 
-/// Returns the revision of the member. This call needs no permission for keys.
+/// Returns the current member's revision. This needs no key permissions.
 pub(crate) async fn at_member(client: &Client) -> Result<Revision> {
     let status = client.maintenance().status().await.map_err(|source| error(Call::Read, source))?.0;
     shown(status.header.as_ref())
 }
 
-/// Adds the revisions that are missing in etcd's refusal to read `key` at `at`.
+/// Adds the current or oldest revision to a `FutureRevision` or `Compacted` error, because etcd's reply omits it.
 pub(crate) async fn explain(client: &Client, key: Vec<u8>, at: Option<Revision>, failed: Error) -> Error {
     match failed.kind() {
         ErrorKind::FutureRevision { .. } => match (present(client, key).await, at) {
-            // The store may have reached `at` since the refusal. Then the revision before `at` is returned.
+            // The store may have reached `at` since the read failed, so cap the reported revision at `at - 1`.
             (Ok(current), Some(at)) => future_revision(current.min(Revision::new(at.get().saturating_sub(1)))),
             (Ok(current), None) => future_revision(current),
             (Err(error), _) => error,
@@ -100,7 +98,7 @@ pub(crate) async fn explain(client: &Client, key: Vec<u8>, at: Option<Revision>,
     }
 }
 
-/// Returns the oldest revision that can be read. Only the refusal of a watch contains it.
+/// Returns the oldest readable revision. etcd reports it only when it cancels a watch on compacted history.
 async fn oldest(client: &Client, key: Vec<u8>) -> Result<Revision> {
     let response = async {
         let options = WatchOptions::new().with_start_revision(1);
@@ -115,7 +113,7 @@ async fn oldest(client: &Client, key: Vec<u8>) -> Result<Revision> {
         }
         Ok(None)
     };
-    // A member that has not compacted yet sends nothing or events.
+    // A member that has not compacted yet does not cancel the watch. It sends events or stays silent.
     let unknown = || Error::new(ErrorKind::Unavailable, "the members do not yet agree on what is compacted");
     match tokio::time::timeout(REFUSAL_TIMEOUT, response).await {
         Ok(Ok(oldest)) => oldest.ok_or_else(unknown),

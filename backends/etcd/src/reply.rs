@@ -1,4 +1,4 @@
-//! The beginning of a reply, which shows whether the call was refused.
+//! Reads the start of a reply to find out whether etcd rejected the call.
 
 use futures_util::{StreamExt, stream};
 use http::Response;
@@ -8,12 +8,12 @@ use tonic::body::Body;
 
 use crate::error::foreign;
 
-/// Waits for the first frame of a reply, and returns the reply with the status of a refusal in its headers.
+/// Waits for a reply's first frame. If the call was rejected, the returned reply has the gRPC status in its headers.
 ///
-/// Without TLS, etcd sends it there. With TLS it serves gRPC through Go's HTTP server, which sends the headers first and the
-/// status as trailers (`WriteStatus` in `internal/transport/handler_server.go` of grpc-go).
+/// Without TLS, etcd already sends the status in the headers. With TLS, it serves gRPC through Go's HTTP server, which
+/// sends the status as trailers (`WriteStatus` in grpc-go's `internal/transport/handler_server.go`).
 ///
-/// The body keeps `held` until it is dropped.
+/// `held` stays alive until the body is dropped.
 pub(crate) async fn begin(response: Response<Incoming>, held: impl Send + 'static) -> Response<Body> {
     if foreign::describe(&response, None).is_some() {
         return response.map(Body::new);

@@ -1,9 +1,9 @@
 //! Chooses the member that a call is sent to.
 //!
-//! All calls go to one member as long as it works. If it cannot be reached, closes the connection, has no leader or
-//! does not reply for too long, it is ejected for a while, and calls go to another one. A call that was certainly not
-//! sent goes to the next member at once, so that no call fails because of a dead member while another one is alive.
-//! [`Failover`] finds a member that serves if several share one endpoint.
+//! All calls go to one member as long as it is healthy. If it is unreachable, closes the connection, has no leader or
+//! stops replying, it is temporarily ejected and another member takes over. A call that was definitely not sent moves
+//! to the next member immediately, so it does not fail on a dead member while another is alive. If several members
+//! share one endpoint, [`Failover`] finds a healthy one.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -37,8 +37,8 @@ pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// The path of the call that renews a lease.
 pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// The calls that a member without a leader is to refuse. Otherwise it keeps a watch open but sends nothing, and holds a write
-/// until its outcome is unknown. Reads are not among them, because stale ones need no leader.
+/// The calls that a member must reject if it has no leader. Otherwise it would keep a watch open without sending
+/// events, and stall a write until its outcome is unknown. Reads are excluded because stale reads need no leader.
 const NEED_A_LEADER: [&str; 8] = [
     WATCH,
     KEEP_ALIVE,
@@ -50,16 +50,16 @@ const NEED_A_LEADER: [&str; 8] = [
     "/etcdserverpb.Auth/Authenticate",
 ];
 
-/// How many calls on a connection may wait for their replies. Further ones wait here, where they need no memory of the
-/// server and keep-alives pass them.
+/// The maximum number of calls awaiting a reply on one connection. Further calls queue in the client, where they use no
+/// server memory and keep-alives can overtake them.
 const IN_FLIGHT: usize = 256;
 
-/// How often one call may be sent again because its connection ended before sending it.
+/// How many times a call is resent if its connection closes before sending it.
 const RESENDS: usize = 8;
 
-/// How many watches can be open on a connection before the next one opens another connection. Servers and proxies limit the
-/// calls that are open at the same time on a connection, often to 100 (RFC 9113, 6.5.2). A watch is a call that stays open. If
-/// watches alone reached the limit, every other call would wait for the end of one.
+/// The number of watches on a connection at which the next watch opens a new connection. Servers and proxies limit
+/// concurrent streams per connection, often to 100 (RFC 9113, 6.5.2), and each watch occupies a stream. If watches used
+/// up the limit, every other call would block until a watch ended.
 const WATCHES: usize = 64;
 
 /// An open connection. Each call uses a clone of the sender.
@@ -68,9 +68,9 @@ pub(crate) struct Connection {
     pub(crate) sender: SendRequest<Body>,
     pub(crate) address: SocketAddr,
     patience: Patience,
-    /// Each open watch has a clone.
+    /// Counts open watches. Each holds a clone.
     watches: Arc<()>,
-    /// Each call has a clone until its reply begins.
+    /// Counts pending calls. Each holds a clone until its reply starts to arrive.
     calls: Arc<()>,
     /// Has [`IN_FLIGHT`] permits.
     budget: Semaphore,
@@ -82,7 +82,7 @@ impl Connection {
     }
 }
 
-/// Makes a member without a leader refuse the call before it does anything.
+/// Asks the member to reject the call, without processing it, if it has no leader.
 pub(crate) fn require_leader(request: &mut Request<Body>) {
     request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
 }
@@ -102,8 +102,8 @@ pub(crate) struct Member {
 }
 
 impl Server for Member {
-    /// A suspect member also loses its connection: it must accept a new one before it is used again. Calls that are
-    /// open on the old connection may still get a reply.
+    /// Also discards a suspect member's connection, so the member must accept a new one before it is used again. Calls
+    /// in flight on the old connection may still get a reply.
     fn is_ejected(&self) -> bool {
         let state = self.health.state();
         if state == State::Suspect {
@@ -131,7 +131,7 @@ impl Member {
         self.connection.load_full().filter(|connection| !connection.sender.is_closed())
     }
 
-    /// Connects, or waits for the attempt that has begun.
+    /// Returns an open connection other than `full`. If there is none, starts a connection attempt or joins the one in progress.
     ///
     /// # Cancel safety
     /// The attempt continues for other callers until its time limit.
@@ -173,7 +173,7 @@ impl Member {
         attempt.map(move |attempt| attempt.unwrap_or_else(|_| ended())).boxed().shared()
     }
 
-    /// Opens a connection that no call uses yet. It ends when it is dropped.
+    /// Opens a connection without routing calls to it. Dropping the connection closes it.
     pub(crate) async fn open(
         self: &Arc<Self>,
         options: &Arc<ConnectionOptions>,
@@ -190,13 +190,13 @@ impl Member {
         Ok(connection)
     }
 
-    /// Sends later calls on a connection that has just served one.
+    /// Routes later calls to `connection`, which has just passed a probe.
     pub(crate) fn adopt(&self, connection: Arc<Connection>) {
         self.connection.store(Some(connection));
         self.health.replied();
     }
 
-    /// Sends a check of the backend's own. It does not wait behind other calls.
+    /// Sends a probe or health check, bypassing the [`IN_FLIGHT`] limit.
     pub(crate) async fn ask(
         &self,
         mut sender: SendRequest<Body>,
@@ -206,19 +206,19 @@ impl Member {
         Some(reply::begin(sender.send_request(request).await.ok()?, ()).await)
     }
 
-    /// Adds scheme and host, which HTTP/2 requests name.
+    /// Adds the scheme and authority, which HTTP/2 requires.
     fn address(&self, request: &mut Request<Body>) {
         let mut parts = std::mem::take(request.uri_mut()).into_parts();
         (parts.scheme, parts.authority) = (self.scheme.clone(), self.authority.clone());
-        // A request of gRPC has a path, so all three parts are there.
+        // A gRPC request always has a path, so the URI is complete.
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
     }
 
-    /// Sends one request. If it was certainly not sent, the error contains it. Calls `on_late` if the reply is late, and
-    /// keeps its result until the reply begins.
+    /// Sends one request. If it was definitely not sent, the error contains the request. If the reply is late, calls
+    /// `on_late` and holds the returned value until the reply starts to arrive.
     ///
     /// # Cancel safety
-    /// The stream is reset. It is unknown whether the member processes the request.
+    /// Cancelling resets the stream. The member may still process the request.
     async fn send<L>(
         &self,
         connection: &Connection,
@@ -226,7 +226,7 @@ impl Member {
         on_late: impl FnOnce() -> L,
     ) -> Result<Response<Body>, TrySendError<Request<Body>>> {
         self.address(&mut request);
-        // A watch counts for its connection until its reply is dropped.
+        // A watch counts against its connection's limit until its response is dropped.
         let watch = (request.uri().path() == WATCH).then(|| Arc::clone(&connection.watches));
         let _permit = match request.uri().path() {
             KEEP_ALIVE => None,
@@ -252,7 +252,7 @@ impl Member {
     }
 }
 
-/// Waits until the packets of a connection vanish although its member replies on new connections.
+/// Resolves once the connection is silently dropping packets while its member still replies on new connections.
 async fn until_dead(
     member: Weak<Member>,
     connection: Weak<Connection>,
@@ -278,7 +278,7 @@ async fn until_dead(
     tracing::debug!("a connection to etcd does not reply, but a new one does; it is closed");
 }
 
-/// Drives a connection until it ends or is `dead`. Its member is then ejected for a while.
+/// Drives a connection until it ends or `dead` resolves. If it was the member's active connection, temporarily ejects the member.
 async fn drive(driver: BoxFuture<'static, ()>, dead: impl Future<Output = ()>, member: Weak<Member>) {
     tokio::select! {
         biased;
@@ -303,7 +303,7 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    /// Connects to no member before the first call, which goes to any of them.
+    /// Creates a router that starts with a random member. It does not connect until the first call.
     pub(crate) fn new(endpoints: Vec<Endpoint>, options: Arc<ConnectionOptions>) -> Self {
         let members: Vec<_> = endpoints.into_iter().map(Member::new).collect();
         let first = rand::random_range(0..members.len().max(1));
@@ -330,7 +330,7 @@ impl Router {
         });
     }
 
-    /// Returns the router as the channel through which etcd's client sends its calls.
+    /// Wraps the router in a channel for `etcd_client`.
     pub(crate) fn channel(&self) -> Channel {
         let router = self.clone();
         Channel::Custom(BoxCloneSyncService::new(service_fn(move |request| {
@@ -351,7 +351,8 @@ impl Router {
                 // Boxed, because it is large and seldom needed, and the future of every call is allocated and moved.
                 None => Box::pin(self.reach()).await?,
             };
-            // Other calls stay on this connection until the next one is open, and the watch does if none can be opened.
+            // This connection is full, so open another one. Other calls keep using this one in the meantime. If
+            // connecting fails, the watch uses this one too.
             if is_watch
                 && connection.is_full()
                 && Box::pin(member.connect(&self.options, Some(&connection))).await.is_ok()
@@ -392,7 +393,7 @@ impl Router {
             return None;
         }
         let connection = member.connection()?;
-        // Calls with a short timeout end before they are late.
+        // Start the search here, because calls with a short timeout are cancelled before they count as late.
         if pool.servers().len() == 1 && connection.patience.is_least() && member.health.state() == State::Suspect {
             self.failover.start(self.search(member, &connection));
         }
@@ -445,10 +446,11 @@ impl Router {
         Err(failed)
     }
 
-    /// Reads the status of a reply, and leaves a member that cannot serve. Only errors have it in their headers.
+    /// Checks a reply's gRPC status, and fails over if the member cannot serve calls. Only error replies have a status
+    /// in their headers.
     ///
     /// # Errors
-    /// If the reply is not etcd's. The gateway that sent it may have passed the call on.
+    /// Fails if the reply came from a gateway instead of etcd. The gateway may still have forwarded the call.
     fn read_status(
         &self,
         member: &Arc<Member>,
@@ -462,7 +464,7 @@ impl Router {
                 format!("{} replied with {reply}, which is not from etcd: check the gateway there", member.endpoint);
             return Err(Status::unavailable(message).into());
         }
-        // A learner of etcd 3.6 refuses with `FailedPrecondition`.
+        // In etcd 3.6, a learner rejects calls with `FailedPrecondition` rather than `Unavailable`.
         if status.is_some_and(|status| {
             status.code() == Code::Unavailable || messages::text(status.message()) == messages::LEARNER
         }) {
@@ -471,9 +473,9 @@ impl Router {
         Ok(())
     }
 
-    /// Ejects a member that has refused a call, and makes the next member the current one. The ejection alone is not enough:
-    /// it is short, and a call that comes after it would go to the same member again. Without another endpoint, a search
-    /// looks for another member behind this one.
+    /// Ejects a member that rejected a call, and makes the next member current. Ejection alone is not enough, because
+    /// it is brief and later calls would return to the same member. If there is no other endpoint, starts a search for
+    /// another member behind this one.
     fn leave(&self, member: &Arc<Member>, connection: &Arc<Connection>) {
         member.health.failed();
         let pool = self.members.load();

@@ -1,6 +1,6 @@
-//! Finds a connection whose packets vanish while its member replies on new connections.
+//! Detects a connection that silently drops packets while its member still replies on new connections.
 //!
-//! Pings find it too, but etcd allows only one in 5 s. A call has no such limit, so a health check is sent instead.
+//! Pings detect this too, but etcd allows only one ping every 5 s. Calls have no such limit, so a health check is sent instead.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -14,16 +14,17 @@ use crate::connection::own_call;
 /// How often a connection is checked.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Returns a call that needs no right, no leader and no disk. Any reply will do, also a refusal.
+/// Builds a call that needs no permission, leader or disk access. Any reply proves the connection works, even an error.
 pub(crate) fn health_check() -> Option<Request<Body>> {
     own_call("/grpc.health.v1.Health/Check", &[0; 5])
 }
 
-/// Waits until a connection counts as dead: calls wait, it has received no byte since a health check, and the same check got a
-/// reply on a new connection `limit` ago. A member that was only slow has replied on both by then.
+/// Resolves once a connection is considered dead. That is the case if calls are pending, a health check gets no reply,
+/// the same check succeeds on a new connection, and the old connection stays silent for another `limit`. A member that
+/// was only slow would have replied on both connections by then.
 ///
-/// The reader of the connection sets `received`. `check` sends the health check, and `connects` does that on a new
-/// connection. A handshake would prove nothing, because a gateway makes it without the member.
+/// The connection's reader sets `received`. `check` sends the health check on the old connection, and `connects` sends
+/// it on a new one. A handshake alone would prove nothing, because a gateway completes it without the member.
 pub(crate) async fn until_dead<C: Future, N: Future<Output = bool>>(
     received: &AtomicBool,
     limit: Duration,

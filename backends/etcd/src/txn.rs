@@ -19,7 +19,7 @@ use crate::range::Span;
 /// accepts fewer than 100.
 const DEPTH: usize = 32;
 
-/// Evaluates a transaction whose sizes are checked.
+/// Runs a transaction. The caller must have checked its size limits.
 pub(crate) async fn run(client: &Client, txn: &NativeTxn) -> Result<NativeReply> {
     let call = if writes(txn) { Call::Write } else { Call::Read };
     let mut request = lower(txn)?;
@@ -41,7 +41,7 @@ pub(crate) async fn run(client: &Client, txn: &NativeTxn) -> Result<NativeReply>
 }
 
 /// # Errors
-/// `InvalidArgument` for transactions that are nested too deep. Checked before anything else walks through them.
+/// Returns `InvalidArgument` if the nesting is too deep. Call this before any other function that recurses into `txn`.
 pub(crate) fn check_depth(txn: &NativeTxn) -> Result<()> {
     fn deeper(txn: &NativeTxn, left: usize) -> bool {
         left == 0 || nested(txn).any(|txn| deeper(txn, left - 1))
@@ -52,11 +52,11 @@ pub(crate) fn check_depth(txn: &NativeTxn) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a transaction that could write a key twice through nested transactions beside each other. etcd does so for
-/// puts, but accepts a put and a deletion of the same key if they are nested deep enough.
+/// Rejects a transaction in which sibling nested transactions could write the same key. etcd rejects two such puts, but
+/// accepts a put and a delete of the same key if they are nested deeply enough.
 ///
 /// # Errors
-/// `InvalidArgument`.
+/// Returns `InvalidArgument` if the writes overlap.
 pub(crate) fn check_once(txn: &NativeTxn) -> Result<()> {
     for branch in [&txn.then, &txn.otherwise] {
         if !branch.iter().any(|op| matches!(op, NativeOp::Txn(_))) {
@@ -144,13 +144,13 @@ fn never(txn: &NativeTxn) -> bool {
     txn.compares.iter().any(|compare| known(compare) == Some(false))
 }
 
-/// The result of a condition that cannot be sent to etcd: no key fits its range, or its lease cannot exist.
+/// Evaluates a compare locally if it cannot be sent to etcd, because its range cannot contain a key or its lease id is invalid.
 fn known(compare: &NativeCompare) -> Option<bool> {
     let NativeCompare { range, comparison, subject } = compare;
     if let NativeSubject::Lease(Some(lease)) = subject
         && lease_number(lease).is_none()
     {
-        // In the order of lease ids, none and all numbers come before a text.
+        // A missing lease and all numeric ids sort before any string id.
         return Some(matches!(comparison, Comparison::NotEqual | Comparison::Less));
     }
     if Span::of(range).is_some() {
@@ -189,7 +189,7 @@ pub(crate) fn lower_compare(compare: &NativeCompare) -> Option<Compare> {
     Some(if end.is_empty() { compare } else { compare.with_range(end) })
 }
 
-/// The keys that do not exist if the compares hold. etcd need not look up their previous entries.
+/// Returns the keys that must be absent if the compares hold. etcd need not look up their previous entries.
 fn absent(txn: &NativeTxn) -> Vec<Guard> {
     let is_absent = |compare: &&NativeCompare| {
         compare.comparison == Comparison::Equal && compare.subject == NativeSubject::Created(Revision::ZERO)
@@ -260,7 +260,7 @@ fn result(
 }
 
 /// # Errors
-/// `TooLarge` for a transaction that etcd would refuse as a request.
+/// Returns `TooLarge` if the transaction exceeds etcd's request size limit.
 pub(crate) fn check_size(txn: &NativeTxn, limit: usize) -> Result<()> {
     let size = size(txn);
     if size > limit {

@@ -26,7 +26,7 @@ impl Address {
         Self::read(text).ok_or_else(|| Error::invalid(format!("{} is neither a host nor host:port", shown(text))))
     }
 
-    /// Whether `url` has this host and port. Without a port here, any port matches.
+    /// Returns whether `url` has this host and port. If this address has no port, any port matches.
     pub(crate) fn is_of(&self, url: &str) -> bool {
         let found = url.contains("://").then(|| Self::read(url)).flatten();
         found.is_some_and(|found| found.host == self.host && (self.port.is_none() || found.port == self.port))
@@ -75,12 +75,11 @@ pub(crate) fn peer_url(scheme: &str, host: &str, port: u16) -> Result<String> {
     }
 }
 
-/// The scheme of the first URL.
 pub(crate) fn scheme_of(urls: &[String]) -> Option<&str> {
     urls.first()?.split_once("://").map(|(scheme, _)| scheme)
 }
 
-/// Refuses a text that is not an endpoint for clients.
+/// Checks that `endpoint` is a valid client endpoint.
 pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
     let known = endpoint.split_once("://").is_none_or(|(scheme, _)| ["http", "https"].contains(&scheme));
     if known && Address::read(endpoint).is_some() {

@@ -15,7 +15,7 @@ use crate::error::messages::{MEMBER_NOT_FOUND, NOT_A_LEARNER};
 /// Peer URLs by name.
 type PeerUrls = BTreeMap<String, Vec<String>>;
 
-/// The scheme of peer URLs if no member has one yet.
+/// The scheme to use if no member has a peer URL yet.
 const SCHEME: &str = "http";
 
 pub(crate) async fn add(client: &Client, host: &str, port: u16, name: &str, learner: bool) -> Result<PeerUrls> {
@@ -41,7 +41,7 @@ pub(crate) async fn add(client: &Client, host: &str, port: u16, name: &str, lear
     })))
 }
 
-/// Makes a learner a voting member. If it votes already, that is no error.
+/// Promotes a learner to a voting member. Succeeds if the member already votes.
 pub(crate) async fn promote(client: &Client, id: u64) -> Result<()> {
     unless(NOT_A_LEARNER, client.cluster().member_promote(id).await).map(drop)
 }
@@ -69,7 +69,7 @@ pub(crate) async fn remove(client: &Client, name: &str, host: &str) -> Result<()
     }
 }
 
-/// Removes a member. If it does not exist, that is no error.
+/// Removes a member. Succeeds if the member does not exist.
 pub(crate) async fn remove_by_id(client: &Client, id: u64) -> Result<()> {
     leave(client, &now(client, client.endpoints()).await?, id).await
 }
@@ -95,7 +95,7 @@ async fn leave(client: &Client, members: &[Member], id: u64) -> Result<()> {
     }
     let removal = client.among(&endpoints).await?.cluster_client().member_remove(id).await;
     if let Err(error) = unless(MEMBER_NOT_FOUND, removal) {
-        // An endpoint with another host name can still lead to the removed member.
+        // The request may have reached the removed member after all, under another host name.
         let has_left = error.retry() != Retry::Never
             && now(client, [&endpoints[..], &staying].concat())
                 .await
@@ -107,7 +107,7 @@ async fn leave(client: &Client, members: &[Member], id: u64) -> Result<()> {
     client.set_endpoints(&endpoints)
 }
 
-/// Lists the members, with all changes by calls that have returned. Uses the first reply of any endpoint.
+/// Lists the members, reflecting every membership change that has completed. Queries all endpoints and uses the first reply.
 async fn now(client: &Client, endpoints: Vec<String>) -> Result<Vec<Member>> {
     let mut replies: FuturesUnordered<_> = endpoints.into_iter().map(|endpoint| members_of(client, endpoint)).collect();
     let mut failed = None;
@@ -120,17 +120,17 @@ async fn now(client: &Client, endpoints: Vec<String>) -> Result<Vec<Member>> {
     Err(failed.unwrap_or_else(|| Error::invalid("there is no endpoint to talk to")))
 }
 
-/// Returns the members that the member at `endpoint` knows. The linearizable read before it, on the same connection,
-/// waits until the member is up to date.
+/// Returns the member list from `endpoint`. A linearizable read on the same connection first ensures that this member
+/// is up to date.
 async fn members_of(client: &Client, endpoint: String) -> Result<Vec<Member>> {
     let one = client.alone(&endpoint).await?;
     one.kv_client().get("\0", None).await.map_err(read)?;
     Ok(one.cluster_client().member_list().await.map_err(read)?.members().to_vec())
 }
 
-/// Finds the member with this name. If several have it, the one with this address is chosen. If none has it, the member
-/// without a name at this address is chosen: it was added but has not started yet. If the name and the address belong
-/// to different members, one of them is mistyped, and that is an error.
+/// Finds the member to remove by name, using `address` to choose between members with the same name. If no name
+/// matches, looks for an unnamed member at `address` (one that was added but has not started yet). Fails if the name
+/// and the address belong to different members, because one of them must be mistyped.
 fn chosen(members: &[Member], name: &str, address: &Address) -> Result<Option<u64>> {
     let at = |member: &&Member| member.peer_urls().iter().any(|url| address.is_of(url));
     let named: Vec<&Member> = members.iter().filter(|member| !name.is_empty() && member.name() == name).collect();

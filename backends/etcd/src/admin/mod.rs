@@ -1,4 +1,4 @@
-//! Administration: maps each request to calls of etcd.
+//! Maps admin requests to etcd calls.
 
 mod address;
 mod members;
@@ -15,15 +15,14 @@ use crate::client::{Client, unanswered};
 use crate::config::EtcdConfig;
 use crate::error::messages;
 
-/// How long a member may take if the request sets no limit. The engine always sets one.
+/// How long to wait for a member's status if the request sets no limit. The engine always sets one.
 const WITHIN: Duration = Duration::from_secs(2);
 
-/// Runs a request of administration. Except for a new user, each request is one write of etcd, or several that are safe
-/// to repeat.
+/// Runs an admin request. Except for adding a user, each request is a single etcd write or several idempotent writes.
 ///
 /// # Cancel safety
-/// A dropped call was applied completely or not at all. Only adding or removing a user can stop halfway; the same call
-/// made again completes it.
+/// A cancelled request is applied completely or not at all. The exceptions are adding and removing a user, which can
+/// stop halfway. Repeat the call to complete them.
 pub(crate) async fn admin(client: &Client, request: &AdminRequest) -> Result<AdminReply> {
     match request {
         AdminRequest::AddUser { name, password } => users::add(client, name, password).await.map(done),
@@ -76,10 +75,10 @@ async fn defragment(client: &Client, endpoint: &str) -> Result<()> {
 /// Returns the version of the server at `endpoint`, or of the local one if it is empty.
 ///
 /// # Errors
-/// As [`Client::connect`]; `Timeout` if the server does not reply within the option `timeout`.
+/// Fails like [`Client::connect`], or with `Timeout` if the server does not reply within the `timeout` option.
 ///
 /// # Cancel safety
-/// A dropped future leaves nothing.
+/// This function is cancel safe.
 pub(crate) async fn version(endpoint: String, options: Options) -> Result<String> {
     let config = EtcdConfig::read(&options)?;
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
@@ -89,7 +88,6 @@ pub(crate) async fn version(endpoint: String, options: Options) -> Result<String
     Ok(status.version().to_owned())
 }
 
-/// Returns the error of a failed call of administration.
 fn error(call: Call, source: etcd_client::Error) -> Error {
     let error = crate::error::error(call, source);
     match error.kind() {
@@ -117,7 +115,7 @@ fn unless<T>(expected: &str, response: Result<T, etcd_client::Error>) -> Result<
     }
 }
 
-/// Returns whether the store refuses the user. All other members would refuse it too.
+/// Returns whether authentication or authorization failed. Every other member would return the same error.
 fn is_refusal(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unauthenticated)
 }

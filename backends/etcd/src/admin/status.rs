@@ -1,4 +1,4 @@
-//! The members and the status of each. All are asked at the same time.
+//! Lists the members and queries their status concurrently.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::pin::pin;
@@ -22,14 +22,13 @@ struct Reply {
     members: Option<Vec<Member>>,
 }
 
-/// The replies so far, by member.
 #[derive(Default)]
 struct Replies {
     by_member: BTreeMap<u64, Reply>,
 }
 
-/// Asks the endpoints, and the members that they list, for at most `within`. A member that has not replied by then
-/// counts as unhealthy. Needs no quorum.
+/// Queries the endpoints, and the members that they list, for at most `within`. A member that has not replied by then
+/// counts as unhealthy. This works without a quorum.
 pub(crate) async fn list(client: &Client, within: Duration) -> Result<BTreeMap<u64, MemberInfo>> {
     let mut over = pin!(tokio::time::sleep(within));
     let mut asked = HashSet::new();
@@ -76,8 +75,7 @@ async fn ask(client: &Client, endpoint: String) -> Result<Reply> {
 }
 
 impl Replies {
-    /// Keeps one reply of each member, which can have several URLs: the first one, or the first one that lists the
-    /// members.
+    /// Keeps one reply per member, although a member may reply on several URLs. The first reply with a member list is preferred.
     fn keep(&mut self, response: Reply) {
         let Some(id) = response.status.header().map(|header| header.member_id()) else { return };
         let better = self.by_member.get(&id).is_none_or(|known| known.members.is_none() && response.members.is_some());
@@ -119,7 +117,7 @@ fn info(member: &Member, response: Option<&Reply>, leader: u64) -> MemberInfo {
     let Some(Reply { status, latency, .. }) = response else { return info };
     info.leader = member.id() == leader;
     info.db_size = status.db_size();
-    // `errors` has the alarms, and "no leader".
+    // `errors` contains the active alarms and, if it applies, "no leader".
     info.healthy = status.leader() != 0 && status.errors().is_empty();
     let alarms = status.errors().iter().filter_map(|error| Some(error.split_once("alarm:")?.1.trim()));
     info.alarms = alarms.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect();

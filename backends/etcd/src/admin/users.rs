@@ -1,4 +1,4 @@
-//! Users. Each one has a role of the same name, which has its permissions.
+//! Manages users. A user's permissions are stored in a role of the same name.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use super::{read, unless, write};
 use crate::client::Client;
 use crate::error::messages::{NOT_GRANTED, ROLE_EXISTS, ROLE_NOT_FOUND, USER_EXISTS, USER_NOT_FOUND};
 
-/// Limits the search for remaining grants, so that it leaves most of the default timeout to the revocation itself.
+/// Limits the check for overlapping grants, so that most of the default timeout is left for the revocation itself.
 const OVERLAP_CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Adds a role and a user, and gives the role to the user: three writes of etcd. A role without permissions, or a user
-/// without roles, is treated as left over from an earlier try and completed. The user then gets this password.
+/// Adds a role and a user, and grants the role to the user, in three etcd writes. An existing role without permissions or
+/// user without roles is treated as a leftover of an earlier attempt and is reused. A reused user gets the new password.
 pub(crate) async fn add(client: &Client, name: &str, password: &Secret) -> Result<()> {
     named(name)?;
     if password.reveal().is_empty() {
@@ -37,8 +37,8 @@ pub(crate) async fn add(client: &Client, name: &str, password: &Secret) -> Resul
     auth.user_grant_role(name, name).await.map(drop).map_err(write)
 }
 
-/// Removes the user and then its role. Returns `NotFound` only if neither exists, so that a second try can complete the
-/// first. A role that other users also have is kept.
+/// Removes the user and then its role. The role is kept if other users have it too. Returns `NotFound` only if neither
+/// exists, so a retry can finish an interrupted removal.
 pub(crate) async fn remove(client: &Client, name: &str) -> Result<()> {
     named(name)?;
     let mut auth = client.auth();
@@ -69,7 +69,7 @@ pub(crate) async fn grant(client: &Client, name: &str, permission: PermissionTyp
     client.auth().role_grant_permission(name, granted).await.map(drop).map_err(write)
 }
 
-/// Revokes the grant for `prefix`. If there is none, that is no error. Warns if the user still has access there.
+/// Revokes the grant for `prefix`, if there is one. Logs a warning if the user still has access to keys with that prefix.
 pub(crate) async fn revoke(client: &Client, name: &str, prefix: &str) -> Result<()> {
     named(name)?;
     let range = RoleRevokePermissionOptions::new();
@@ -87,7 +87,7 @@ pub(crate) async fn revoke(client: &Client, name: &str, prefix: &str) -> Result<
     Ok(())
 }
 
-/// Returns whether a grant is the one for locks that accompanies the grant of a directory.
+/// Returns whether `prefix` lies under `_kvdb`, like the extra grant for locks that accompanies a directory grant.
 fn is_for_locks(prefix: &[u8]) -> bool {
     prefix.split(|byte| *byte == b'/').any(|segment| segment == b"_kvdb")
 }
@@ -136,7 +136,7 @@ fn describe(granted: &Permission) -> String {
     }
 }
 
-/// Lists the users with what their roles grant below a prefix. Users and roles that are removed meanwhile are left out.
+/// Lists the users and the prefix grants of their roles. Skips users and roles that are removed concurrently.
 pub(crate) async fn list(client: &Client) -> Result<BTreeMap<String, Vec<UserGrant>>> {
     let mut auth = client.auth();
     let mut roles = BTreeMap::new();
@@ -145,7 +145,7 @@ pub(crate) async fn list(client: &Client) -> Result<BTreeMap<String, Vec<UserGra
             roles.insert(name.clone(), role.permissions().iter().filter_map(user_grant).collect::<Vec<_>>());
         }
     }
-    // This role has all permissions, and lists none.
+    // The `root` role has all permissions, but etcd lists none for it.
     let all = UserGrant { permission: PermissionType::ReadWrite, subtree: String::new() };
     roles.insert("root".to_owned(), vec![all]);
     let mut users = BTreeMap::new();

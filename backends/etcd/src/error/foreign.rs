@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 
 use super::messages;
 
-/// Describes a reply if it is not etcd's. `status` is the one in its headers.
+/// Describes a reply that did not come from etcd, and returns `None` otherwise. `status` is the gRPC status from its headers.
 pub(crate) fn describe<B>(response: &Response<B>, status: Option<&Status>) -> Option<String> {
     let is_grpc =
         response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -17,7 +17,7 @@ pub(crate) fn describe<B>(response: &Response<B>, status: Option<&Status>) -> Op
     Some(format!("gRPC {:?} ({})", status.code(), status.message()))
 }
 
-/// A gateway that speaks gRPC uses the same codes as etcd, so only the words tell them apart.
+/// A gRPC gateway uses the same status codes as etcd, so only the message can distinguish them.
 fn may_be_etcds(status: &Status) -> bool {
     let words = status.message();
     messages::failure(words).is_some()
@@ -25,9 +25,9 @@ fn may_be_etcds(status: &Status) -> bool {
             .iter()
             .any(|start| words.starts_with(start))
         || match status.code() {
-            // An outage, whoever reports it.
+            // These codes mean an outage, whether etcd or a gateway sent them.
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => true,
-            // An error of a Go package that etcd passes on, such as "bcrypt: ..".
+            // etcd forwards errors from Go packages, such as "bcrypt: ..".
             Code::Unknown => words.contains(": "),
             _ => false,
         }

@@ -1,4 +1,4 @@
-//! What etcd's messages mean. The texts are those of its package rpctypes, the same from 3.4 to 3.6.
+//! Classifies etcd's error messages. The strings come from its `rpctypes` package and are the same from 3.4 to 3.6.
 
 use kvdb_core::{ErrorKind, Revision};
 
@@ -21,25 +21,23 @@ const NO_TOKEN: &str = "user name is empty";
 const INVALID_TOKEN: &str = "invalid auth token";
 const OLD_TOKEN: &str = "revision of auth store is old";
 
-/// Returns whether a call was refused for its token, so that it can be repeated with a new one.
+/// Returns whether etcd rejected a call because its token was missing or invalid. A retry with a new token can succeed.
 pub(crate) fn needs_token(message: &str) -> bool {
     matches!(text(message), NO_TOKEN | INVALID_TOKEN | OLD_TOKEN)
 }
 
-/// Returns a message without the name of the part of etcd that it comes from.
+/// Strips etcd's component prefixes from a message.
 pub(crate) fn text(message: &str) -> &str {
     ["etcdserver: ", "mvcc: ", "auth: "]
         .into_iter()
         .fold(message, |message, part| message.strip_prefix(part).unwrap_or(message))
 }
 
-/// Returns what a message means, if it is one of etcd's.
 pub(super) fn failure(message: &str) -> Option<Failure> {
     let message = text(message);
     cluster(message).or_else(|| data(message)).or_else(|| users(message)).or_else(|| administration(message))
 }
 
-/// Messages that only calls of administration return.
 fn administration(message: &str) -> Option<Failure> {
     let (kind, effect, advice) = match message {
         USER_EXISTS => (ErrorKind::AlreadyExists, Refused, "the user exists already"),
@@ -54,7 +52,7 @@ fn administration(message: &str) -> Option<Failure> {
         "member ID already exist" => (ErrorKind::AlreadyExists, Refused, "the member exists already"),
         "Peer URLs already exists" => (ErrorKind::AlreadyExists, Refused, "a member has this address already"),
         NOT_A_LEARNER => (ErrorKind::InvalidArgument, Refused, "the member votes already"),
-        // For about 5 s after the start of a member.
+        // etcd returns this for about 5 s after a member starts.
         "unhealthy cluster" => (ErrorKind::Unavailable, NotDone, "a member is down or has just connected: try again"),
         "can only promote a learner member which is in sync with leader" => {
             (ErrorKind::Unavailable, NotDone, "the learner is not in sync with the leader yet")
@@ -81,7 +79,7 @@ fn cluster(message: &str) -> Option<Failure> {
             "the members did not agree in time: check that most of them run and reach each other",
         ));
     }
-    // The words of tonic for a reply that a gateway has ended early.
+    // tonic reports these errors when a gateway truncates a reply.
     if ["Missing response message", "Unexpected EOF decoding stream", "protocol error: missing grpc-status"]
         .iter()
         .any(|start| message.starts_with(start))
@@ -176,7 +174,7 @@ fn data(message: &str) -> Option<Failure> {
     Some(Failure::new(kind, Refused, advice))
 }
 
-/// Messages about gRPC's own limits. They end with the limit.
+/// Classifies gRPC's own message size errors, whose text ends with the limit.
 fn too_long(message: &str) -> Option<Failure> {
     let number = |text: &str| {
         text.bytes().take_while(u8::is_ascii_digit).fold(0_usize, |number, digit| {

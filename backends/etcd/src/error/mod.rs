@@ -1,10 +1,10 @@
-//! The error table: what each error of etcd and its client means.
+//! Maps errors from etcd and `etcd_client` to kvdb errors.
 //!
-//! A server's message decides first, because several of etcd's errors arrive with the wrong code. An unknown message is
-//! judged by its gRPC code; then a write that was sent counts as ambiguous.
+//! Errors are classified by message first, because etcd sends several of them with the wrong gRPC code. Unknown
+//! messages are classified by code. Unless that code shows a rejection, a write that was sent counts as ambiguous.
 //!
-//! If the client and the server do not accept each other's certificates, the error is `Unauthenticated`, as on every
-//! store, and the call is not repeated.
+//! If either side rejects the other's certificate, the error is `Unauthenticated`, as on every store, and the call is
+//! not retried.
 
 pub(crate) mod foreign;
 pub(crate) mod messages;
@@ -17,7 +17,6 @@ use tonic::{Code, Status};
 
 use crate::connection::{Lost, Unreached};
 
-/// The error of a failed call.
 pub(crate) fn error(call: Call, source: etcd_client::Error) -> Error {
     use etcd_client::Error as Client;
     let (kind, fate, message) = match source {
@@ -41,8 +40,8 @@ pub(crate) fn error(call: Call, source: etcd_client::Error) -> Error {
     Failure::new(kind, fate, message).error(call).with_source(source)
 }
 
-/// Returns the error for a status or for the reason of a cancelled watch. The status is its source, unless the message has
-/// the words of the status.
+/// Converts a gRPC status, or a watch's cancel reason, to an error. The status is attached as the source unless the
+/// error message already quotes it.
 pub(crate) fn status_error(call: Call, status: Status) -> Error {
     if let Some(failure) = transport(&status) {
         return failure.error(call);
@@ -54,7 +53,7 @@ pub(crate) fn status_error(call: Call, status: Status) -> Error {
     if quotes { error } else { error.with_source(status) }
 }
 
-/// Returns what an unknown message means.
+/// Classifies an unknown message by its gRPC code.
 fn by_code(code: Code, text: &str) -> Failure {
     use Effect::{NotDone, Refused, Unknown};
     match code {
@@ -82,7 +81,7 @@ fn by_code(code: Code, text: &str) -> Failure {
     }
 }
 
-/// Returns what a status means that does not come from a server.
+/// Classifies a status that was caused by a transport failure rather than sent by a server.
 fn transport(status: &Status) -> Option<Failure> {
     let source = status.source()?;
     if let Some(unreached) = source.downcast_ref::<Unreached>() {
@@ -97,8 +96,8 @@ fn transport(status: &Status) -> Option<Failure> {
         .and_then(|broken| unavailable(format!("the stream broke: {}", root_cause(broken))))
 }
 
-/// Returns the error of a call that reached no endpoint. If TLS fails with all of them, this is the TLS error of the
-/// first one, and the call is not repeated.
+/// Classifies a call that reached no endpoint. If TLS failed on every endpoint, the first TLS error decides the kind,
+/// and the call is not retried.
 fn no_endpoint(unreached: &Unreached) -> Failure {
     let problems: Option<Vec<_>> = unreached.errors().map(|error| tls_problem(error)).collect();
     match problems.and_then(|problems| problems.into_iter().next()) {

@@ -1,5 +1,5 @@
-//! Watches. Each one has its own stream, which is only read when the watch's reader wants more. While the stream is
-//! quiet, the watch requests its progress.
+//! Watches. Each watch has its own gRPC stream, which is read only when the consumer asks for more. While the stream is idle,
+//! the watch requests progress notifications. A feed's *position* is the revision up to which it has delivered every change.
 
 mod lineage;
 mod proxy;
@@ -32,8 +32,8 @@ pub(crate) use turns::Turns;
 
 /// Registers a watch.
 ///
-/// A member can lag behind the store. So a feed of new changes starts after the store's own revision, which is read
-/// while the watch is registered. Older changes that the member receives late are not delivered.
+/// A member can lag behind the cluster, so a feed of new changes starts after the cluster's current revision, which is
+/// read during registration. Older changes that reach the member late are not delivered.
 pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed> {
     let Some(span) = Span::of(&spec.range) else { return quiet(shared, spec).await };
     let client = shared.client()?;
@@ -47,7 +47,7 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
     Ok(feed)
 }
 
-/// `before` is the lineage of the broken feed that this one resumes.
+/// `before` is the lineage of the interrupted feed that this one resumes, if any.
 async fn register(
     shared: &Arc<Shared>,
     client: &Client,
@@ -65,7 +65,7 @@ async fn register(
         lineage = before;
         match lineage.check(client, &span.key, after).await {
             Ok(current) => revision = current,
-            // It is an item of the feed, because the engine takes a refusal for that of a member that lags.
+            // Deliver the error through the feed. If registration failed with it, the engine would assume a lagging member.
             Err(error) if matches!(error.kind(), ErrorKind::FutureRevision { .. }) => {
                 return Ok(Feed { revision: after, changes: Box::pin(stream::iter([Err(error)])) });
             }
@@ -97,16 +97,16 @@ async fn register(
     Ok(Feed { revision, changes: feed(follower) })
 }
 
-/// Returns a stream with a registered watch, and the member's header. The stream delivers every change above its revision.
-/// There is none if `etcd grpc-proxy` adds the watch to one that it has, because it then
+/// Registers a watch on a new stream. Returns the stream and the member's header. The stream delivers every change after the
+/// header's revision. The header is `None` if `etcd grpc-proxy` merges the watch into an existing one, because the proxy then
 /// [makes a revision up](https://github.com/etcd-io/etcd/blob/11da6aeca17e1c55e8095f35c34d23dc514a25c9/server/proxy/grpcproxy/watch_broadcast.go).
 async fn create(client: &Client, spec: &WatchSpec, span: Span) -> Result<(WatchStream, Option<PbResponseHeader>)> {
     let broken = |source| error(Call::Read, source);
     // The previous entry is always requested, because a deletion needs it (contract 2.4).
     let mut options = WatchOptions::new().with_range(span.end).with_fragment().with_prev_key();
     if let Some(after) = spec.after {
-        // The start revision is inclusive. A watch from a future revision gets changes at once, one from the past every
-        // 100 ms.
+        // The start revision is inclusive. etcd sends changes immediately to a watch that starts in the future, but
+        // only every 100 ms to one that starts in the past.
         options = options.with_start_revision(number(after).saturating_add(1));
     }
     let mut watch = client.watch().max_decoding_message_size(usize::MAX);
@@ -143,45 +143,44 @@ fn silent(interval: Duration) -> Error {
     Error::new(ErrorKind::Unavailable, format!("etcd reported no progress within {:?}", interval.saturating_mul(2)))
 }
 
-/// How soon a feed requests the progress that it has promised. etcd sends history every 100 ms, and does not reply to a
-/// request for progress before that.
+/// How long a feed that is catching up waits before it requests progress. etcd sends history every 100 ms, and ignores
+/// progress requests until it has done so.
 const CATCH_UP: Duration = Duration::from_millis(110);
 
-/// The reader's end of a watch.
+/// The receiving end of a watch.
 ///
-/// While the stream is quiet, its progress is requested every [`Shared::interval`]. The reply proves that the member is
-/// alive. It also advances the feed's position, so that the position is not compacted when the watch reconnects. If
-/// nothing arrives for two intervals, the feed ends, and the engine registers it on another member. Many quiet
-/// watches ask less often, see [`Turns`]; the time that one waits for its turn does not count as silence.
+/// While the stream is idle, the follower requests progress every [`Shared::interval`]. The reply proves that the
+/// member is alive. It also advances the feed's position, so that a reconnect does not start at a compacted revision.
+/// If nothing arrives for two intervals, the feed ends and the engine registers it on another member. When many watches
+/// are idle, [`Turns`] rate-limits their requests. Time spent waiting for a turn does not count as silence.
 ///
-/// At most one reply of etcd is queued. If the reader stops, the stream's window fills up, and the member waits.
+/// At most one reply is buffered. If the consumer stops reading, flow control makes the member wait.
 ///
-/// This relies on etcd sending all changes up to a revision before it reports that revision as progress. That is so
-/// since etcd 3.4.25 and 3.5.8; [`Batches::complete`] explains how older versions are handled.
+/// This relies on etcd sending all changes up to a revision before it reports that revision as progress, which holds
+/// since etcd 3.4.25 and 3.5.8. [`Batches::complete`] explains how older versions are handled.
 struct Follower {
     shared: Arc<Shared>,
     stream: WatchStream,
     peer: Peer,
-    /// The store has not reached the first revision of the watch. Until it does, etcd ignores requests for progress
+    /// Whether the store has yet to reach the watch's start revision. Until it does, etcd ignores progress requests
     /// (`progressIfSync` in its `mvcc/watchable_store.go`).
     is_ahead: bool,
     range: KeyRange,
     span: Span,
-    /// Every change up to this revision is delivered.
+    /// Every change up to this revision has been delivered.
     position: Revision,
     lineage: Lineage,
     batches: Batches,
-    /// Whether puts have the previous entry.
+    /// Whether put events include the previous entry.
     previous: bool,
     /// A reply whose missing previous entries are being read.
     unfinished: Option<PbWatchResponse>,
-    /// When the last reply arrived.
     last_reply: Instant,
     /// When progress is requested next.
     ask_at: Instant,
     /// The pause after the next request.
     pause: Duration,
-    /// It has got a turn since the last reply.
+    /// Whether this watch has been given a turn since the last reply.
     has_turn: bool,
 }
 
@@ -209,15 +208,15 @@ impl Follower {
         }
     }
 
-    /// Notes that there is no history up to `revision`.
+    /// Records that there is no history to replay up to `revision`.
     fn caught_up(&mut self, revision: Revision) {
         self.is_ahead = true;
         self.batches.promise(revision);
         self.batches.advance(revision);
     }
 
-    /// Promises to report progress after the history up to `revision`. Waits for the first change of the history,
-    /// because only then it is certain that the history is not compacted.
+    /// Arranges to report progress once the history up to `revision` has been delivered. Waits for the first change or
+    /// progress report, because only that proves that the history has not been compacted.
     async fn catch_up(&mut self, revision: Revision) -> Result<()> {
         self.batches.promise(revision);
         self.pause = CATCH_UP.min(self.shared.interval());
@@ -268,7 +267,7 @@ impl Follower {
         }
         let may_be_late = matches!(self.peer, Peer::Proxy(_)) && !reply.canceled;
         self.take(reply).map_err(|error| match error.kind() {
-            // To resume at the position would skip this change. The detail shows a mirror that etcd has lost nothing.
+            // Resuming at the position would skip this change. The detail lets a mirror see that etcd itself lost no data.
             ErrorKind::Compacted { .. } if may_be_late => {
                 diverged(self.position, "a proxy delivered a change too late").with_detail(WatchRevisionCompacted)
             }
@@ -285,10 +284,10 @@ impl Follower {
         Ok(())
     }
 
-    /// Reads the previous entries that etcd has left out. It registers a watch first, and only then notes that the watch
-    /// wants them (`recvLoop` in its `v3rpc/watch.go`). So on a busy server the first events can come without them.
+    /// Fetches the previous entries that etcd omitted. etcd registers a watch before it records that the watch wants
+    /// them (`recvLoop` in `v3rpc/watch.go`), so on a busy server the first events can arrive without them.
     async fn read_missing_previous(&mut self) -> Result<()> {
-        // The newest first: if one is compacted, all earlier ones are, too.
+        // Start with the newest event: if its previous revision is compacted, so are all earlier ones.
         for event in self.unfinished.iter_mut().flat_map(|reply| &mut reply.events).rev() {
             let (Some(kv), None) = (&event.kv, &event.prev_kv) else { continue };
             if event.r#type != DELETE && !(self.previous && kv.version > 1) {
@@ -309,7 +308,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Leaves the member a whole interval for its reply, however long the wait for the turn was.
+    /// Gives the member a full interval to reply, however long the watch waited for its turn.
     fn begin_turn(&mut self) {
         let now = Instant::now();
         self.last_reply = self.last_reply.max(now.checked_sub(self.shared.interval()).unwrap_or(now));
@@ -326,7 +325,7 @@ impl Follower {
         }
         let (now, interval) = (Instant::now(), self.shared.interval());
         if now.duration_since(self.last_reply) >= interval.saturating_mul(2) {
-            // If the feed was not read for a while, it could not receive anything.
+            // If the consumer has not polled the feed for a while, the silence is not the member's fault.
             let unread = now.duration_since(self.ask_at) > interval / 2;
             if !unread {
                 return Err(silent(interval));
@@ -341,13 +340,13 @@ impl Follower {
             _ => {}
         }
         self.ask_at = self.ask_at.min(self.last_reply + interval.saturating_mul(2));
-        // Without history, the first reply completes the range. With a long history, more frequent requests do not
-        // help.
+        // Back off. If there is no history, the first reply completes the catch-up. If the history is long, frequent
+        // requests do not help.
         self.pause = self.pause.saturating_mul(2).min(interval);
         Ok(())
     }
 
-    /// Reads the store's revision. While that is the feed's position, the read stands in for a report of progress.
+    /// Returns whether the store is still at the feed's position. If so, this read counts as a progress notification.
     async fn is_still_ahead(&mut self) -> Result<bool> {
         let (client, interval) = (self.shared.client()?, self.shared.interval());
         let current = tokio::time::timeout(interval, self.lineage.check(&client, &self.span.key, self.position));
@@ -359,9 +358,9 @@ impl Follower {
         Ok(self.is_ahead)
     }
 
-    /// Requests progress. The client sends the request at once unless a hundred are queued already.
+    /// Requests progress. `etcd_client` sends the request immediately unless 100 requests are already queued.
     fn ask(&mut self) {
-        // A proxy logs each one as an error.
+        // A proxy logs each progress request as an error.
         if !matches!(self.peer, Peer::Proxy(_)) {
             let _ = self.stream.request_progress().now_or_never();
         }
@@ -371,7 +370,7 @@ impl Follower {
     /// fragments.
     ///
     /// # Errors
-    /// The reason why etcd ended the watch; `Compacted` if progress was reported before the changes that it covers.
+    /// Fails if etcd cancelled the watch. Returns `Compacted` if progress was reported before the changes that it covers.
     fn take(&mut self, response: PbWatchResponse) -> Result<()> {
         if !self.lineage.accept(response.header.as_ref()) {
             return Err(restored(shown(response.header.as_ref())?));
@@ -423,12 +422,12 @@ impl Source for Follower {
 /// etcd's `EventType::Delete`.
 const DELETE: i32 = 1;
 
-/// Converts an event. A put has the previous entry only if `wanted`, a deletion always.
+/// Converts an event. A delete always includes the previous entry, and a put includes it only if `wanted` is set.
 fn change(event: PbEvent, wanted: bool) -> Result<(Revision, Change)> {
     let kv = event.kv.ok_or_else(mismatched)?;
     let at = revision(kv.mod_revision);
     let change = if event.r#type == DELETE {
-        // etcd does not show whether a lease's end deleted the key.
+        // etcd does not report whether the key was deleted because its lease ended.
         let previous = event.prev_kv.map(entry);
         Change::Delete { key: Key::new(kv.key), revision: at, expired: false, previous }
     } else {

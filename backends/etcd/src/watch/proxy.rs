@@ -1,6 +1,6 @@
-//! The progress of a feed behind `etcd grpc-proxy`, which
-//! [ignores requests for it](https://github.com/etcd-io/etcd/blob/1caaf260c00d881836219552784bbf0749af2cb1/server/proxy/grpcproxy/watch.go).
-//! Reads show instead that the range has not changed.
+//! Tracks a feed's progress behind `etcd grpc-proxy`, which
+//! [ignores progress requests](https://github.com/etcd-io/etcd/blob/1caaf260c00d881836219552784bbf0749af2cb1/server/proxy/grpcproxy/watch.go).
+//! The feed uses reads instead to confirm that its range has not changed.
 
 use std::time::Duration;
 
@@ -13,25 +13,25 @@ use super::{Follower, silent};
 use crate::convert::{number, shown};
 use crate::read::range;
 
-/// How long the stream must stay quiet after the reads. They do not show a key that was created and deleted again, whose
-/// events may be on their way.
+/// How long the stream must stay idle after the reads. The reads miss a key that was created and then deleted, and its
+/// events may still be in flight.
 const SETTLE: Duration = Duration::from_secs(1);
 
 /// What is at the other end of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Peer {
     Unknown,
-    /// It has not replied to a request for progress yet. A member does not reply either while it sends history.
+    /// A progress request is unanswered. The peer may still be a member, which also does not reply while it sends history.
     Asked,
-    /// It was sent the request of [`Follower::identify_peer`].
+    /// The request from [`Follower::identify_peer`] is unanswered.
     Identifying,
     Member,
-    /// Has the revision that is reported as progress if the stream stays quiet.
+    /// A proxy. Holds the revision to report as progress if the stream stays idle.
     Proxy(Option<Revision>),
 }
 
 impl Follower {
-    /// Requests a watch of an empty range. Both refuse it, but only a member's refusal has the id of the cluster.
+    /// Requests a watch on an empty range. Members and proxies both reject it, but only a member's reply includes the cluster id.
     pub(super) fn identify_peer(&mut self) {
         let key = [self.span.key.as_slice(), &[0]].concat();
         let _ = self.stream.watch(key.clone(), Some(WatchOptions::new().with_range(key))).now_or_never();
@@ -58,13 +58,13 @@ impl Follower {
     /// Returns the present revision if the range is the same as at the feed's position.
     async fn unchanged_until(&mut self) -> Result<Option<Revision>> {
         let (client, key) = (self.shared.client()?, &self.span.key);
-        // The proxy keeps the stream open during a restore.
+        // Check the lineage, because the proxy keeps the stream open while the cluster is restored.
         if self.lineage.check(&client, key, self.position).await? == self.position {
             return Ok(Some(self.position));
         }
         let (all, position) = (GetOptions::new().with_range(self.span.end.clone()), number(self.position).max(1));
         let newer = all.clone().with_keys_only().with_min_mod_revision(position.saturating_add(1)).with_limit(1);
-        // Its count is that of the whole range.
+        // The reply's `count` covers the whole range, regardless of the filter and limit.
         let now = range(&client, key, newer).await?;
         let has_deletions = match range(&client, key, all.with_count_only().with_revision(position)).await {
             Ok(before) => before.count != now.count,

@@ -1,4 +1,4 @@
-//! Limits the requests for progress of a handle's quiet watches, which take turns.
+//! Rate-limits the progress requests of a handle's idle watches. An idle watch must wait for a *turn* before it asks.
 
 use std::pin::pin;
 use std::sync::Mutex;
@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep_until};
 /// How many watches get a turn in one interval.
 const TURNS: usize = 20;
 
-/// After this many intervals a watch asks without a turn, so that its position is not compacted. By default that is 250 s,
-/// and Kubernetes keeps five minutes of history.
+/// After this many intervals, a watch requests progress without a turn, so that its position is not compacted. That is
+/// 250 s by default, and Kubernetes keeps five minutes of history.
 const LONGEST: u32 = 50;
 
-/// The feeds of a handle take turns in order of arrival, without a background task. An unread feed does not block the others.
+/// Hands out turns in FIFO order, without a background task. A feed that is not being polled does not block the others.
 #[derive(Debug)]
 pub(crate) struct Turns {
     free: Semaphore,
@@ -46,12 +46,13 @@ impl Turns {
         }
     }
 
-    /// Lets all waiting watches ask now: a member did not reply to one, and may serve others too.
+    /// Lets all waiting watches request progress immediately. Called when a member stops replying to one watch, since
+    /// it may serve others too.
     pub(super) fn report_silence(&self) {
         self.silence.notify_waiters();
     }
 
-    /// Adds the turns that are due, and returns when the next ones are.
+    /// Adds the turns that are due, and returns the time of the next refill.
     fn refill(&self, interval: Duration) -> Instant {
         let (mut due, now) = (locked(&self.due), Instant::now());
         if now >= *due {
