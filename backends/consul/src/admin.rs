@@ -1,4 +1,4 @@
-//! The servers of a datacenter, and an agent's version.
+//! Lists a datacenter's servers and reads an agent's version.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -18,7 +18,7 @@ struct Configuration {
     servers: Vec<Server>,
 }
 
-/// A server as Raft knows it.
+/// A server in the Raft configuration.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Server {
@@ -30,7 +30,7 @@ struct Server {
     voter: bool,
 }
 
-/// A node as gossip knows it.
+/// A node in the gossip pool.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Member {
@@ -40,7 +40,7 @@ struct Member {
     status: i64,
 }
 
-/// The servers as the leader's autopilot knows them.
+/// The server health report from the leader's autopilot.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Report {
@@ -56,20 +56,20 @@ struct Reported {
     version: String,
 }
 
-/// How long the report may take. A new leader has its first one after about 2 s (measured on 1.8.7).
+/// How long to wait for the autopilot report. A new leader needs about 2 s to produce its first one (measured on 1.8.7).
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The status of a node that replies to gossip.
+/// The gossip status of a live node.
 const ALIVE: i64 = 1;
 
 pub(crate) async fn admin(client: &Client, request: &AdminRequest) -> Result<AdminReply> {
     match request {
-        // Gossip shows which members are alive, so they are not asked one by one.
+        // Gossip shows which members are alive, so there is no need to query each one.
         AdminRequest::ListMembers { .. } => members(client).await.map(AdminReply::Members),
         _ if request.needs() == Capabilities::USERS => Err(Error::unsupported(Capabilities::USERS)),
         AdminRequest::Endpoints => Ok(AdminReply::Endpoints(client.endpoints())),
         AdminRequest::SetEndpoints(endpoints) => client.set_endpoints(endpoints).map(|()| AdminReply::Done),
-        // Raft's log is compacted by the servers themselves.
+        // The servers compact the Raft log themselves.
         AdminRequest::Defragment { .. } => Err(Error::unsupported(Capabilities::COMPACT)),
         _ => Err(Error::new(
             ErrorKind::Unsupported(Capabilities::MEMBERS),
@@ -85,11 +85,11 @@ async fn members(client: &Client) -> Result<BTreeMap<u64, MemberInfo>> {
     let raft: Configuration = raft.json()?;
     let gossip: Vec<Member> = gossip.json()?;
     let mut members: Vec<_> = raft.servers.into_iter().map(|server| info(server, &gossip)).collect();
-    // The agent's gossip lacks other datacenters, and nodes that the token may not read.
+    // The agent's gossip pool omits other datacenters and nodes that the token may not read, so fall back to autopilot.
     if members.iter().any(|member| member.version.is_empty()) && members.iter().any(|member| member.leader) {
         let report = timeout(REPORT_TIMEOUT, report(client)).await;
         let report = match report.unwrap_or_else(|_| Err(silent(Call::Read, REPORT_TIMEOUT))) {
-            // Gossip also forgets dead servers.
+            // A server may be missing only because gossip forgets dead servers, so tolerate a failed report.
             Err(_) if members.iter().any(|member| member.healthy) => Vec::new(),
             report => report?,
         };
@@ -112,7 +112,7 @@ async fn report(client: &Client) -> Result<Vec<Reported>> {
     }
 }
 
-/// Names the rights that the list of members takes, if it was denied.
+/// Rewrites a `PermissionDenied` error to name the permissions needed to list the members.
 fn with_rights(error: Error) -> Error {
     const RIGHTS: &str =
         r#"to list the servers, the token needs operator = "read" and node_prefix "" { policy = "read" }"#;
@@ -138,7 +138,7 @@ fn info(server: Server, gossip: &[Member]) -> MemberInfo {
     info
 }
 
-/// The first 64 bits of a server's UUID. An id that is no UUID is hashed.
+/// Derives a numeric member id from the first 64 bits of a server's UUID. Other ids are hashed.
 fn number(id: &str) -> u64 {
     let digits: String = id.chars().filter(|char| *char != '-').take(16).collect();
     u64::from_str_radix(&digits, 16).unwrap_or_else(|_| {
@@ -150,7 +150,7 @@ fn number(id: &str) -> u64 {
 /// Returns the version of the agent. The token needs `agent:read`.
 ///
 /// # Errors
-/// `Timeout` if it does not reply within `limit`.
+/// Returns `Timeout` if the agent does not reply within `limit`.
 pub(crate) async fn version(client: &Client, limit: Duration) -> Result<String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_member_has_a_number_that_stays() {
         assert_eq!(number("b81d1dda-e121-4c64-d871-6dee0cffaf2c"), 0xb81d_1dda_e121_4c64);
-        // A server of an old Raft protocol is named by its address.
+        // With an old Raft protocol version, a server's id is its address.
         assert_eq!(number("127.0.0.1:8300"), number("127.0.0.1:8300"));
         assert_ne!(number("127.0.0.1:8300"), number("127.0.0.2:8300"));
     }

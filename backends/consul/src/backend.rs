@@ -37,8 +37,7 @@ const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::MEMBERS)
     .union(Capabilities::PORTWORX_LOCKS);
 
-/// How long opening waits for the bounds of a TTL. Also how long `version` waits for the agent's reply if the option
-/// `timeout` is not set.
+/// How long `open` waits for the servers' TTL bounds. It is also the default timeout for `version`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This store's entry in the registry.
@@ -74,27 +73,27 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
     admin::version(&Client::new(&config, &endpoints)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
 }
 
-/// A handle of a Consul datacenter's keys.
+/// A handle to a Consul datacenter's key-value store.
 ///
-/// Each write is a transaction that stores a new random number with every key. Reads are `consistent`. Each lease is a
-/// session. Requests go to one agent as long as it replies. Between calls a handle keeps only the last known state of
-/// keys, which saves requests.
+/// Each write is a transaction that stores a new random number with every key. Reads use the `consistent` mode by
+/// default, and each lease is a session. Requests go to one agent as long as it replies. The handle caches the last
+/// known state of keys, but only to save requests.
 #[derive(Debug)]
 pub struct ConsulBackend(Arc<Shared>);
 
 impl ConsulBackend {
-    /// Prepares the connections to these agents (`127.0.0.1:8500` if none are given), and asks for the bounds of a TTL,
-    /// for 2 s at most. If no agent can be reached, the first call fails.
+    /// Opens a handle for these agents (`127.0.0.1:8500` if none are given), waiting up to 2 s for the servers' TTL
+    /// bounds. Opening succeeds even if no agent is reachable; the first call then fails.
     ///
     /// # Errors
-    /// `InvalidConfig` for invalid options and endpoints, before anything is connected.
+    /// Returns `InvalidConfig` before connecting if an option or endpoint is invalid.
     pub async fn open(endpoints: &[String], config: &ConsulConfig) -> Result<Self> {
         Self::open_with(endpoints, &Settings::from(config)).await
     }
 
     async fn open_with(endpoints: &[String], config: &Settings) -> Result<Self> {
         let client = Client::new(config, endpoints)?;
-        // Without them, the first refused grant shows the bounds.
+        // If this fails, the bounds are taken from the first rejected grant.
         let bounds =
             tokio::time::timeout(DEFAULT_TIMEOUT, ttl_bounds::read(&client, config.datacenter.as_deref())).await;
         let shared = Shared {
@@ -188,20 +187,20 @@ impl Backend for ConsulBackend {
         self.open_shared()?.revoke(lease).await
     }
 
-    /// Lists the members, which needs `operator:read` and `node:read`, and returns or sets the endpoints. Consul has no
-    /// other administration.
+    /// Lists the members (which needs `operator:read` and `node:read`), or gets or sets the endpoints. Other admin
+    /// requests are not supported on Consul.
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
         admin::admin(&self.open_shared()?.client, request).await
     }
 
-    /// The Go library merges repeated slashes, drops the first one, and stores the holder's id as text. Its lock key
-    /// can collide with a data key of the same name, and so can this one.
+    /// portworx/kvdb collapses repeated slashes, drops the leading one, and stores the holder's id as plain text. As in
+    /// that library, the lock key can collide with a data key of the same name.
     fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
         let segments = domain.split('/').chain(name.split('/')).filter(|segment| !segment.is_empty());
         Ok((Key::from(segments.collect::<Vec<_>>().join("/")), Bytes::copy_from_slice(id.as_bytes())))
     }
 
-    /// When a session of the Go library ends, Consul releases its key but does not delete it.
+    /// When a portworx/kvdb session ends, Consul releases its lock key but does not delete it.
     async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
         let shared = self.open_shared()?;
         let (item, _) = shared.item(key, "consistent").await?;

@@ -1,4 +1,4 @@
-//! How URIs and the environment of this store are read, and its help.
+//! Defines the Consul store's URI syntax, environment variables and help text.
 
 use kvdb_core::registry::Conventions;
 

@@ -1,4 +1,4 @@
-//! The error table: what each error of Consul and its HTTP API means.
+//! Maps errors from Consul's HTTP API to kvdb errors.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -10,7 +10,7 @@ use kvdb_net::{Call, Effect, Failure, root_cause, tls_problem};
 use crate::protocol::sizes::DEFAULT_BYTES;
 use crate::protocol::{duration, origin};
 
-/// A refusal of the agent, as the source of an error.
+/// An agent's error reply, kept as the source of an error.
 #[derive(Debug)]
 struct Refusal {
     status: u16,
@@ -29,7 +29,7 @@ fn refusal(error: &Error) -> Option<&Refusal> {
     error.source()?.downcast_ref()
 }
 
-/// Whether the agent has refused a request with this text.
+/// Returns whether the agent's error reply contains `text`.
 pub(crate) fn has_text(error: &Error, text: &str) -> bool {
     refusal(error).is_some_and(|refusal| refusal.text.contains(text))
 }
@@ -38,7 +38,7 @@ pub(crate) fn has_status(error: &Error, status: u16) -> bool {
     refusal(error).is_some_and(|refusal| refusal.status == status)
 }
 
-/// Returns the error of a gateway that asks for basic authentication. It has not passed the request on.
+/// Returns the error for a gateway's basic authentication challenge. The gateway has not forwarded the request.
 pub(crate) fn challenged(call: Call) -> Error {
     let message = "a gateway in front of Consul asks for a user, or refuses this one: check `username` and `password`, \
         or CONSUL_HTTP_AUTH";
@@ -50,19 +50,19 @@ pub(crate) fn is_challenged(error: &Error) -> bool {
     *error.kind() == ErrorKind::Unauthenticated && has_status(error, 401)
 }
 
-/// Whether the agent may have refused the key in a path. Status and words differ between its versions.
+/// Returns whether the agent may have rejected the key in the URL path. The status and message vary between Consul versions.
 pub(crate) fn is_about_key(error: &Error) -> bool {
     refusal(error).is_some_and(|it| matches!(it.status, 400 | 500) && it.text.to_ascii_lowercase().contains("key"))
 }
 
 pub(crate) const NO_PATH: &str = "No path to datacenter";
 
-/// Returns the error of a datacenter that has replied before, so its name is right.
+/// Returns the error for an unreachable datacenter. It has replied before, so its name is not the problem.
 pub(crate) fn datacenter_lost(call: Call) -> Error {
     Failure::new(ErrorKind::Unavailable, Effect::NotDone, "the servers have no path to the datacenter").error(call)
 }
 
-/// The source of the error of a read that is given up in order to send it again.
+/// The error source that marks a read as abandoned so that it can be resent.
 #[derive(Debug)]
 struct Rerouted;
 
@@ -82,7 +82,7 @@ pub(crate) fn is_rerouted(error: &Error) -> bool {
     error.source().is_some_and(<dyn StdError>::is::<Rerouted>)
 }
 
-/// Removes what each server on the way puts in front of the leader's text.
+/// Strips the prefixes that forwarding servers add to the leader's error message.
 fn innermost(mut text: &str) -> &str {
     const WRAPPERS: [&str; 3] = ["rpc error making call: ", "raft apply failed: ", "apply failed: "];
     while let Some(rest) = WRAPPERS.iter().find_map(|wrapper| text.strip_prefix(wrapper)) {
@@ -91,7 +91,7 @@ fn innermost(mut text: &str) -> &str {
     text
 }
 
-/// Returns the error of a reply that is no result. `marked`: it has a header that only Consul sends.
+/// Converts an error reply to an error. `marked` means that the reply has a header that only Consul sends.
 pub(crate) fn refused(call: Call, status: u16, marked: bool, body: &[u8]) -> Error {
     /// The longest text that is kept; Consul's own are far shorter.
     const SHOWN: usize = 300;
@@ -156,7 +156,7 @@ const AT_LIMIT: &str = "if the agent runs, this host may have reached its `limit
 
 const DENIED: &str = "the token may not do this: `acl_token` needs key_prefix and session_prefix rules for the domain";
 
-/// Returns the refusal of a token. It can be the text of a whole reply or of one operation in a transaction.
+/// Classifies an ACL error. `text` can come from a whole reply or from one operation in a transaction.
 fn identity(text: &str) -> Option<Failure> {
     let is = |kind, message: &'static str| Some(Failure::new(kind, Effect::Refused, message));
     if text.starts_with("Permission denied") {
@@ -171,8 +171,8 @@ fn identity(text: &str) -> Option<Failure> {
     }
 }
 
-/// Returns a failure inside the servers. A write that was refused before it reached the leader's log was certainly not
-/// applied. Most texts are in [`errors.go`][1].
+/// Classifies a server-side failure. A write that was rejected before it reached the leader's log was definitely not
+/// applied. Most messages are defined in [`errors.go`][1].
 ///
 /// [1]: https://github.com/hashicorp/consul/blob/03658a093a6e785221f04380a4d86f87e9c0792a/agent/structs/errors.go
 fn server_failure(text: &str) -> Failure {
@@ -202,7 +202,7 @@ fn server_failure(text: &str) -> Failure {
     }
 }
 
-/// Returns why one operation of a transaction was refused, unless the key's state was the reason.
+/// Converts a failed transaction operation to an error. Returns `None` if it failed because of the key's state.
 pub(crate) fn operation_refused(what: &str) -> Option<Error> {
     let text = innermost(what);
     let reply = || Refusal { status: 409, text: what.to_owned() };
@@ -226,20 +226,19 @@ pub(crate) fn lease_gone() -> Error {
     Error::new(ErrorKind::LeaseNotFound, "the session was destroyed, has expired or never existed")
 }
 
-/// The bounds in `Invalid Session TTL '1', must be between [10s=24h0m0s]`.
+/// Parses the bounds from `Invalid Session TTL '1', must be between [10s=24h0m0s]`.
 fn ttl_bounds(text: &str) -> Option<(Duration, Duration)> {
     let bounds = text.strip_prefix("Invalid Session TTL")?.rsplit_once('[')?.1.strip_suffix(']')?;
     let (min, max) = bounds.split_once('=')?;
     Some((duration::parse(min)?, duration::parse(max)?))
 }
 
-/// The limit in `too large, max size: 512 bytes` or in `too large (513 > 512 bytes)`.
+/// Parses the limit from `too large, max size: 512 bytes` or `too large (513 > 512 bytes)`.
 fn size_limit(text: &str) -> Option<usize> {
     let (_, rest) = text.rsplit_once(" > ").or_else(|| text.split_once("max size: "))?;
     rest.split([' ', ')']).next()?.parse().ok()
 }
 
-/// Returns the error of a request that got no reply.
 pub(crate) fn unanswered(call: Call, source: reqwest::Error) -> Error {
     let source = source.without_url();
     let cause = root_cause(&source);
@@ -265,30 +264,28 @@ fn was_closed(error: &(dyn StdError + 'static)) -> bool {
     }
 }
 
-/// Returns the error of a request that left the queue unsent.
 pub(crate) fn queued() -> Error {
     let message =
         "earlier calls kept all connections to the agent busy; make fewer concurrent calls, or raise `timeout`";
     Error::new(ErrorKind::Timeout, message).with_retry(Retry::Safe)
 }
 
-/// Returns the error of a request whose task ended with its runtime.
+/// Returns the error for a request whose task was stopped by runtime shutdown.
 pub(crate) fn interrupted(call: Call, source: tokio::task::JoinError) -> Error {
     Failure::new(ErrorKind::Unavailable, Effect::Unknown, "the request was interrupted").error(call).with_source(source)
 }
 
-/// Returns the error of a request that got no reply in time.
 pub(crate) fn silent(call: Call, limit: Duration) -> Error {
     Failure::new(ErrorKind::Timeout, Effect::Unknown, format!("the agent was silent for {limit:?}")).error(call)
 }
 
-/// Returns the error of a write whose connection swallows packets.
+/// Returns the error for a write whose connection silently drops packets.
 pub(crate) fn dead_connection() -> Error {
     let message = "the connection to the agent stopped replying; later calls use new connections";
     Failure::new(ErrorKind::Unavailable, Effect::Unknown, message).error(Call::Write)
 }
 
-/// Returns the error of a reply that cannot be parsed. The write may still have been applied.
+/// Returns the error for a reply that cannot be parsed. A write may still have been applied.
 pub(crate) fn unreadable(call: Call, source: serde_json::Error) -> Error {
     let message = "the agent's reply does not follow its API";
     Failure::new(ErrorKind::Internal, Effect::Unreadable, message).error(call).with_source(source)

@@ -1,4 +1,4 @@
-//! Leases. Each one is a session of its own. The servers delete its keys when it ends.
+//! Leases. Each lease is a separate Consul session, whose keys the servers delete when it ends.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const NAME: &str = "kvdb";
 /// Returns the session id of a lease.
 ///
 /// # Errors
-/// `LeaseNotFound` for an id that no session can have.
+/// Returns `LeaseNotFound` if the id is not a valid session id.
 pub(crate) fn session(lease: &LeaseId) -> Result<&str> {
     match lease {
         LeaseId::Text(text) if text.len() == 36 && text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-') => Ok(text),
@@ -27,7 +27,7 @@ pub(crate) fn session(lease: &LeaseId) -> Result<&str> {
 
 impl Shared {
     pub(crate) async fn grant(&self, ttl: Duration, lock_delay: Duration) -> Result<(LeaseId, Duration)> {
-        // The refusal names the bounds only if Go can parse the duration.
+        // Cap the TTL, because Consul's error includes the bounds only if Go can parse the duration.
         let granted = duration::parse(&duration::milliseconds(ttl.min(2 * LONGEST))).unwrap_or(ttl);
         let asked = self.bounds.session_ttl(ttl)?.min(2 * LONGEST);
         let made = match self.create(asked, lock_delay).await {
@@ -38,8 +38,8 @@ impl Shared {
         Ok((LeaseId::Text(made.id.into()), granted))
     }
 
-    /// Returns whether another program may have created a session. A session that the token may not read looks like one
-    /// that has ended: [the list is empty][1].
+    /// Returns whether the session may belong to another program. A session that the token may not read is
+    /// indistinguishable from one that has ended: [the list is empty][1].
     ///
     /// [1]: https://github.com/hashicorp/consul/blob/057ff9d91b8fe2a715d2a081fbf9f1b1eff5a0ac/agent/consul/session_endpoint.go
     pub(crate) async fn is_of_others(&self, id: &str) -> Result<bool> {
@@ -53,13 +53,13 @@ impl Shared {
                 Ok(sessions.iter().all(|session| session.name != NAME))
             }
             Ok(_) => Ok(true),
-            // This token could read a session that it was able to create.
+            // A token that can create a session can also read it, so this session is not ours.
             Err(error) if *error.kind() == ErrorKind::PermissionDenied => Ok(true),
             Err(error) => Err(error),
         }
     }
 
-    /// Creates a session. Another datacenter does not know the agent's node, so one of its servers is taken there.
+    /// Creates a session. A remote datacenter does not know the agent's node, so the session falls back to one of its servers.
     async fn create(&self, ttl: Duration, lock_delay: Duration) -> Result<Created> {
         let node = self.node.name().clone();
         match self.create_on(node.as_deref(), ttl, lock_delay).await {
@@ -100,7 +100,7 @@ impl Shared {
         Ok(duration::parse(&session.ttl).filter(|ttl| !ttl.is_zero()).unwrap_or(LONGEST))
     }
 
-    /// Consul reports no error if the session does not exist, so this reads it first.
+    /// Destroys a session. Consul reports no error if the session does not exist, so this reads it first.
     pub(crate) async fn revoke(&self, lease: &LeaseId) -> Result<()> {
         let id = session(lease)?;
         let found = self.client.send(&Request::get(format!("/v1/session/info/{id}?consistent"))).await?;
@@ -116,7 +116,6 @@ impl Shared {
     }
 }
 
-/// The reply to the creation of a session.
 #[derive(serde::Deserialize)]
 struct Created {
     #[serde(rename = "ID")]

@@ -13,18 +13,18 @@ use crate::keys::commit::{encode, unknown_refusal};
 use crate::keys::transaction::{Role, Step};
 use crate::protocol::key_path::name;
 
-/// The servers shorten a longer delay to this.
+/// The maximum lock delay. The servers cap longer delays at this value.
 pub(crate) const LONGEST: Duration = Duration::from_secs(60);
 
 const NO_SESSION: &str = "00000000-0000-0000-0000-000000000000";
 
-/// Returns whether the delay of a key still runs. Changes no key.
+/// Returns whether a key's lock delay is still in effect. Does not modify the key.
 pub(crate) async fn is_delayed(client: &Client, key: &Key) -> Result<bool> {
-    // A new leader may not have applied the end of the session yet. It has once the first probe went through its log.
+    // Probe twice. A new leader may not have applied the session's end until the first probe has gone through its log.
     Ok(probe(client, key).await? || probe(client, key).await?)
 }
 
-/// Locks a key for a session that does not exist. The leader [checks the delay first][1], outside of its log.
+/// Tries to lock a key with a nonexistent session. The leader [checks the delay first][1], before it appends to its log.
 ///
 /// [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
 async fn probe(client: &Client, key: &Key) -> Result<bool> {

@@ -22,7 +22,7 @@ pub(crate) struct Item {
     #[serde(default, deserialize_with = "from_base64")]
     pub(crate) value: Option<Bytes>,
     pub(crate) flags: u64,
-    /// How often the key was locked.
+    /// How many times the key has been locked.
     #[serde(default)]
     pub(crate) lock_index: u64,
     #[serde(default)]
@@ -32,8 +32,8 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    /// Whether the key is a lock of Consul's Go client that nobody holds. Keys with data have other flags, or were
-    /// never locked.
+    /// Returns whether the key is a lock from Consul's Go client that nobody holds. Data keys have different flags or
+    /// have never been locked.
     pub(crate) fn is_abandoned_lock(&self) -> bool {
         /// `LockFlagValue` of `github.com/hashicorp/consul/api`.
         const LOCK: u64 = 0x2ddc_cbc0_58a5_0c18;
@@ -60,7 +60,7 @@ impl Item {
 }
 
 fn from_base64<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Bytes>, D::Error> {
-    /// Borrows from the reply, which a bare `Cow` does not.
+    /// Lets serde borrow from the reply, which it does not do for a bare `Cow`.
     #[derive(Deserialize)]
     struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
@@ -84,7 +84,6 @@ struct Scoped<'a> {
     scope: &'a Scope,
 }
 
-/// Returns the body of a transaction.
 pub(crate) fn txn_body<'a>(ops: impl IntoIterator<Item = KvOp<'a>>, scope: &'a Scope) -> kvdb_core::Result<Vec<u8>> {
     let ops: Vec<_> = ops.into_iter().map(|op| TxnOp { kv: Scoped { op, scope } }).collect();
     serde_json::to_vec(&ops)
@@ -145,8 +144,8 @@ pub(crate) struct TxnError {
     pub(crate) what: String,
 }
 
-/// A request to create a session. Its keys are deleted when it ends. It lives until it
-/// is no longer renewed: without the empty `NodeChecks` it would also end when its agent fails.
+/// A request to create a session whose keys are deleted when it ends. The session lasts as long as it is renewed.
+/// `NodeChecks` must be empty, or the session would also end when its agent fails.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct NewSession<'a> {
@@ -160,7 +159,6 @@ pub(crate) struct NewSession<'a> {
     pub(crate) node_checks: [&'a str; 0],
 }
 
-/// A session as the server returns it.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Session {
     #[serde(rename = "ID")]

@@ -1,4 +1,4 @@
-//! The connections of a handle. Each open request takes one, and an agent allows 200 for all programs of a host.
+//! Limits a handle's connections. Each request in flight uses one, and an agent allows only 200 per client host.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,22 +8,22 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-/// Open calls to one agent.
+/// The maximum number of concurrent calls to one agent.
 pub(crate) const CALLS: usize = 12;
-/// Further requests to one agent, which only keep-alives may use.
+/// Additional connections to each agent that are reserved for keep-alives.
 const KEEP_ALIVES: usize = 3;
-/// Blocking queries that serve one watch each.
+/// The maximum number of watches that run their own blocking query.
 pub(crate) const OWN_QUERIES: usize = 8;
-/// Blocking queries that serve all other watches.
+/// The maximum number of blocking queries shared by the remaining watches.
 pub(crate) const SHARED_QUERIES: usize = 4;
-/// When an unused connection may be closed. Keep-alives of locks with the default TTL come more often.
+/// How long a connection may be idle before it is closed. Locks with the default TTL send keep-alives more often than this.
 pub(crate) const IDLE: Duration = Duration::from_secs(6);
 
-/// The requests that wait for a connection to one agent, in the order of their arrival.
+/// A FIFO queue of requests waiting for a connection to one agent.
 pub(crate) struct Queue {
     calls: Arc<Semaphore>,
     keep_alives: Arc<Semaphore>,
-    /// When the last request left at its deadline.
+    /// When a request last reached its deadline while still queued.
     overdue: Mutex<Option<Instant>>,
 }
 
@@ -36,7 +36,7 @@ impl Queue {
         }
     }
 
-    /// Takes a permit if no call waits for one.
+    /// Takes a permit if one is available without waiting.
     pub(crate) fn try_enter(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.calls).try_acquire_owned().ok()
     }
@@ -49,12 +49,12 @@ impl Queue {
         }
     }
 
-    /// Notes that a request leaves at its deadline.
     pub(crate) fn note_overdue(&self) {
         *locked(&self.overdue) = Some(Instant::now());
     }
 
-    /// Whether the queue was full after this deadline. The retry of such a call would have no time for its reply.
+    /// Returns whether a queued request timed out at or after `deadline`. If so, retrying a call with this deadline
+    /// would leave no time for the reply.
     pub(crate) fn was_full_after(&self, deadline: Instant) -> bool {
         *locked(&self.overdue) >= Some(deadline)
     }

@@ -1,5 +1,5 @@
-//! The connections to one agent. A firewall or a failover can swallow the packets of open connections while new ones work.
-//! The HTTP client cannot close its unused connections, so the whole client is replaced after a silence.
+//! Manages the connections to one agent. A firewall or a failover can silently drop the packets of existing connections while
+//! new ones work. The HTTP client cannot close its idle connections, so the whole client is replaced when a reply is overdue.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,17 +10,17 @@ use reqwest::Client;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the reply on a new connection may take before the agent counts as cut off.
+/// How long to wait for a reply on a new connection before the agent is considered unreachable.
 pub(crate) const NEW_REPLY: Duration = Duration::from_secs(2);
 
 /// How long an old connection may stay silent after a new one has replied. An agent that was only slow replies on both.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The HTTP client that a request uses.
+/// Selects the HTTP client for a request.
 #[derive(Clone, Copy)]
 pub(crate) enum Lane {
     Requests,
-    /// The probes of blocking queries. No other request takes their connection, so it is as old as the queries.
+    /// For the probes sent during blocking queries. No other request uses their connection, so it is as old as the queries' own.
     WatchProbes,
 }
 
@@ -64,7 +64,7 @@ impl Connections {
         }
     }
 
-    /// Makes later requests use only connections that were opened after `sent`. Open requests continue.
+    /// Ensures that later requests use only connections opened after `sent`. Requests in flight continue.
     pub(crate) fn replace(&self, sent: Instant) {
         let mut clients = locked(&self.clients);
         if clients.since <= sent
@@ -74,9 +74,10 @@ impl Connections {
         }
     }
 
-    /// Compares a probe that is still unanswered on a replaced connection with the same probe on a new connection.
+    /// Races a probe that is still unanswered on an old connection against the same probe on a new one. If only the new
+    /// one gets a reply, the old connections are marked dead. If neither does, the agent is unreachable.
     ///
-    /// It runs in a task, because other requests need the result also if the caller gives up.
+    /// This runs in its own task, because other requests need the result even if the caller is cancelled.
     pub(crate) fn compare<F: Future<Output: Send> + Send + 'static>(
         self: &Arc<Self>,
         old: F,
@@ -105,12 +106,12 @@ impl Connections {
         });
     }
 
-    /// Waits until the connection of a request that was sent at `sent` counts as dead.
+    /// Waits until the connections in use at `sent` are marked dead.
     pub(crate) async fn until_dead(&self, sent: Instant) {
         let _ = self.dead_before.subscribe().wait_for(|before| sent < *before).await;
     }
 
-    /// Waits until the agent replies neither on an old connection nor on a new one.
+    /// Waits until the agent is unreachable on both an old and a new connection.
     pub(crate) async fn until_cut_off(&self) {
         self.cut_off.notified().await;
     }

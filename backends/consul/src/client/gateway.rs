@@ -1,4 +1,4 @@
-//! A gateway in front of the agents: the path below which it serves Consul, and its basic authentication.
+//! Supports a gateway in front of the agents, with a path prefix and basic authentication.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,7 @@ use reqwest::header::{HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 use crate::config::Settings;
 use crate::protocol::key_path::encoded;
 
-/// Returns the option `path_prefix` as the start of a URL's path: empty, or `/a/b`.
+/// Normalizes the `path_prefix` option to an empty string or a URL path such as `/a/b`.
 pub(crate) fn prefix(option: &str) -> Result<String> {
     let path = option.trim_matches('/');
     if path.is_empty() {
@@ -23,7 +23,7 @@ pub(crate) fn prefix(option: &str) -> Result<String> {
     Ok(format!("/{}", encoded(path)))
 }
 
-/// The user that a gateway asks for. Consul itself ignores it.
+/// Basic authentication credentials for a gateway. Consul itself ignores them.
 pub(crate) struct User {
     name: String,
     pub(crate) password: Credential,
@@ -32,7 +32,7 @@ pub(crate) struct User {
 impl User {
     pub(crate) fn read(settings: &Settings) -> Result<Option<Self>> {
         let user = match (settings.username.as_deref(), &settings.password) {
-            // Some gateways take a key as the name, with an empty password.
+            // Some gateways expect an API key as the user name, with an empty password.
             (Some(name), Some(password)) if !name.is_empty() => Some((name, password)),
             (name, password) => kvdb_net::user(name, password.as_ref())?,
         };
@@ -46,7 +46,6 @@ impl User {
         Ok(Some(Self { name: name.to_owned(), password: Credential::new(password.clone(), file) }))
     }
 
-    /// Returns the value of the header `Authorization`.
     pub(crate) fn header(&self, password: &Secret) -> Result<HeaderValue> {
         let text = format!("Basic {}", STANDARD.encode(format!("{}:{}", self.name, password.reveal())));
         let mut value = HeaderValue::try_from(text).map_err(|_| invalid("`password` cannot be sent in a header"))?;

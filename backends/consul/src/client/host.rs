@@ -1,5 +1,5 @@
-//! The addresses of an endpoint's host. One name can stand for several agents, as in Kubernetes. Each address counts as
-//! an agent of its own, so that a sick one is left in the same way as with several names.
+//! Resolves an endpoint's host name, which can stand for several agents, as in Kubernetes. Each address is treated as a separate
+//! agent, so failover works as it does with several endpoints. A *slot* is an agent's stable index among those addresses.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,13 +11,13 @@ use rustls::ClientConfig;
 
 pub(crate) struct Host {
     pub(crate) endpoint: Endpoint,
-    /// `https://host:port`, with the name that its certificate must have as host.
+    /// The base URL, such as `https://host:port`. Its host is the name that the certificate must match.
     pub(crate) base: String,
     pub(crate) tls: Option<ClientConfig>,
     pub(crate) slots: Mutex<Slots>,
 }
 
-/// The address of each agent of a host. An agent can have one in each family, as `localhost` does.
+/// A host's addresses, indexed by slot. An agent can have both an IPv4 and an IPv6 address, as `localhost` does.
 #[derive(Default)]
 pub(crate) struct Slots {
     v4: Vec<SocketAddr>,
@@ -29,8 +29,8 @@ impl Slots {
         self.v4.len().max(self.v6.len()).max(1)
     }
 
-    /// Notes the result of a lookup, and returns the addresses of one slot. An address keeps its slot in any order of
-    /// the results, until it is gone and a new one takes its place.
+    /// Records a DNS result and returns the addresses for `slot`. An address keeps its slot regardless of the result's
+    /// order, until it disappears and a new address replaces it.
     fn assign(&mut self, found: Vec<SocketAddr>, slot: usize) -> Vec<SocketAddr> {
         for address in &found {
             let family = if address.is_ipv4() { &mut self.v4 } else { &mut self.v6 };
@@ -67,7 +67,7 @@ impl Resolve for Slot {
             let mut slots = host.slots();
             let agents = slots.agents();
             let own = slots.assign(found, number);
-            // The request then begins again, and can go to the new agents, too.
+            // This error restarts the request, so that it can also use the new agents.
             if slots.agents() > agents {
                 return Err(io::Error::other("the host has new addresses").into());
             }

@@ -46,18 +46,18 @@ use crate::protocol::key_path::{Paths, encoded};
 use crate::protocol::origin;
 use crate::protocol::sizes::Sizes;
 
-/// How long an agent may take to begin its reply to a read. After that, the read is also sent to the next agent, and again on a
-/// new connection.
+/// How long to wait for a read's reply to start. After that, the read is hedged: it is also sent to the next agent, and
+/// to the same agent on a new connection.
 ///
-/// An election can take longer: the longest one measured took 3.7 s from the leader's death. That only costs extra requests,
-/// because the first one stays open and its reply still counts.
+/// An election can take longer (the longest measured was 3.7 s from the leader's death). That only costs extra
+/// requests, because the first request stays open and its reply is still used.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long an agent may take to begin any reply. A call of an app usually ends sooner, by its own timeout. A
-/// background task has no other timeout.
+/// How long to wait for any reply to start. An application's call usually hits its own timeout first, but background
+/// tasks have no other timeout.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a reply that has begun may pause.
+/// How long to wait for the next chunk of a reply's body.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a request in the queue checks whether its agent has failed.
@@ -71,13 +71,12 @@ pub(crate) struct Request {
     path: String,
     body: Bytes,
     call: Call,
-    /// How long the agent is asked to hold its reply.
+    /// The wait time, if this is a blocking query.
     hold: Option<Duration>,
     keep_alive: bool,
 }
 
 impl Request {
-    /// A request that reads.
     pub(crate) fn get(path: impl Into<String>) -> Self {
         Self {
             method: Method::GET,
@@ -89,7 +88,6 @@ impl Request {
         }
     }
 
-    /// A request that writes.
     pub(crate) fn put(path: impl Into<String>, body: impl Into<Bytes>) -> Self {
         Self { method: Method::PUT, body: body.into(), call: Call::Write, ..Self::get(path) }
     }
@@ -104,35 +102,34 @@ impl Request {
         Self { keep_alive: true, ..self.repeatable() }
     }
 
-    /// The agent may hold its reply for this long. It adds up to a sixteenth at random. Such a request is not queued:
-    /// the caller has a permit for its connection.
+    /// Marks the request as a blocking query that waits up to `hold`. The agent adds up to 1/16 of that as jitter.
+    /// Blocking queries bypass the queue, because the caller already holds a connection permit.
     pub(crate) fn held(self, hold: Duration) -> Self {
         Self { hold: Some(hold), ..self }
     }
 }
 
-/// A result of Consul.
+/// A reply from Consul with a result, which may be a missing key or a rejected transaction.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
     /// `X-Consul-Index`, or 0 if the reply has none.
     pub(crate) index: u64,
-    /// Whether keys were left out that the token may not read. Consul reports that from 1.11 on.
+    /// Whether Consul omitted keys that the token may not read. Reported since Consul 1.11.
     pub(crate) filtered: bool,
-    /// Whether the default policy of the ACLs is `allow`. Consul reports that from 1.9 on.
+    /// Whether the default ACL policy is `allow`. Reported since Consul 1.9.
     pub(crate) allows_by_default: Option<bool>,
     pub(crate) body: Bytes,
     call: Call,
 }
 
 impl Reply {
-    /// The body as JSON.
     pub(crate) fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.body).map_err(|source| unreadable(self.call, source))
     }
 }
 
-/// Whether the token was refused, or has too few rights for a whole list. Nothing was written then.
+/// Returns whether the token was rejected, or ACLs filtered a read's result. In both cases nothing was written.
 fn lacks_rights(result: &Result<Reply>) -> bool {
     let denies = |error: &Error| matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::PermissionDenied);
     match result {
@@ -147,12 +144,12 @@ fn lacks_rights(result: &Result<Reply>) -> bool {
 
 pub(crate) struct Agent {
     slot: Slot,
-    /// The start of all paths, behind a gateway.
+    /// The gateway's path prefix, if any.
     prefix: String,
-    /// Encoded for a URL.
+    /// The datacenter's name, percent-encoded.
     datacenter: Option<String>,
     scope: Scope,
-    /// Whether the agent has shown that it knows the namespace and the partition.
+    /// Whether the agent has confirmed that it supports the namespace and the partition.
     knows_scope: AtomicBool,
     pub(crate) connections: Arc<Connections>,
     pub(crate) health: Health,
@@ -166,7 +163,7 @@ impl Server for Agent {
     }
 }
 
-/// The agents of a store. They can be replaced; the lock is only held to copy or replace the pointer.
+/// Sends requests to a store's agents. The agent pool can be replaced, and its lock is held only to clone or replace the pointer.
 pub(crate) struct Client {
     settings: Settings,
     agents: RwLock<Arc<Pool<Agent>>>,
@@ -203,7 +200,7 @@ impl Client {
         })
     }
 
-    /// Returns the agents, with one for each address that a lookup has found so far.
+    /// Returns the agent pool, after adding an agent for each newly resolved address.
     fn agents(&self) -> Arc<Pool<Agent>> {
         let agents = Arc::clone(&self.agents.read().unwrap_or_else(PoisonError::into_inner));
         if hosts(&agents).map(|host| host.slots().agents()).sum::<usize>() == agents.servers().len() {
@@ -229,7 +226,7 @@ impl Client {
         hosts(&self.agents()).map(|host| host.endpoint.to_string()).collect()
     }
 
-    /// Returns the options that select the keys, or `None` if all of them have their defaults.
+    /// Formats the options that select the keyspace. Returns `None` if they all have their defaults.
     pub(crate) fn keyspace(&self) -> Option<String> {
         let route = [
             ("path_prefix", self.settings.path_prefix.trim_matches('/')),
@@ -251,7 +248,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a request, and once more if its token or password is refused and the file has another one.
+    /// Sends a request. If the token or password is rejected and its file now has a different one, retries once with that.
     pub(crate) async fn send(&self, request: &Request) -> Result<Reply> {
         let (mut reloaded, mut renewed) = (false, false);
         loop {
@@ -277,8 +274,8 @@ impl Client {
         }
     }
 
-    /// Repeats a read if the token is replaced meanwhile, or can be after a denial. Consul hides keys without a refusal,
-    /// so the rights of the new token prove nothing about a list of the old one.
+    /// Runs `read`, and repeats it if the token changed in the meantime. A denial reloads the token. Consul silently hides
+    /// unreadable keys, so a permission check with the new token proves nothing about a list that was read with the old one.
     pub(crate) async fn with_one_token<T, F: Future<Output = Result<T>>>(&self, read: impl Fn() -> F) -> Result<T> {
         loop {
             let token = self.token.current();
@@ -292,8 +289,8 @@ impl Client {
         }
     }
 
-    /// Sends a request to the current agent. If that fails and certainly nothing was written, tries the other agents
-    /// one by one. A read that is late stays open meanwhile, because the servers may only be slow.
+    /// Sends a request to the current agent. If that fails and definitely wrote nothing, tries the other agents in
+    /// turn. A late read stays open while the next agent is tried, because the servers may only be slow.
     async fn send_with(&self, request: &Request, token: &Secret, login: Option<&(&User, Secret)>) -> Result<Reply> {
         let mut headers = token::headers(token).inspect_err(|_| {
             self.token.reload(token);
@@ -317,7 +314,7 @@ impl Client {
             let ended = tokio::select! {
                 biased;
                 ended = open.next() => ended,
-                // The check of the scope before a write can be late, too.
+                // Hedge only plain reads. The scope probe before a write can also signal `late`.
                 () = late.notified(), if request.call == Call::Read && request.hold.is_none() => continue,
             };
             let Some((result, candidate)) = ended else { break };
@@ -345,7 +342,7 @@ impl Client {
                 }
                 Outcome::NoQuorum(error) => {
                     agent.health.failed();
-                    // Only a new connection looks up the host, which may have other addresses by now.
+                    // The host may have new addresses, and only a new connection resolves it again.
                     agent.connections.replace(Instant::now());
                     return Err(error);
                 }
@@ -363,7 +360,7 @@ impl Client {
         Err(failure.unwrap_or_else(|| invalid("there are no endpoints")))
     }
 
-    /// Like [`Client::ask`], but an agent gets no request for a namespace or partition that it does not know.
+    /// Like [`Client::ask`], but first verifies that the agent supports the configured namespace and partition.
     async fn ask_in_scope(
         &self,
         agent: &Arc<Agent>,
@@ -386,8 +383,8 @@ impl Client {
         self.ask(agent, next, request, agents, headers, late).await
     }
 
-    /// Returns `None` if the request leaves the queue unsent: its time is over, or `next` is the better agent now.
-    /// Notifies `late` if the reply to a read has not begun after [`FAILOVER_TIMEOUT`].
+    /// Sends a request to one agent. Returns `None` if it was never sent, because its deadline passed in the queue or
+    /// `next` became the healthier agent. Notifies `late` if a read's reply has not started after [`FAILOVER_TIMEOUT`].
     async fn ask(
         &self,
         agent: &Arc<Agent>,
@@ -404,9 +401,10 @@ impl Client {
         let resends = call == Call::Read && hold.is_none();
         let late = Arc::clone(late);
         let (asked, agents, headers) = (Arc::clone(agent), Arc::clone(agents), headers.clone());
-        // If a handle has worked without a user, a gateway that asks for one has lost its route to Consul.
+        // If the handle has already worked without a user, an authentication challenge means that the gateway lost its
+        // route to Consul.
         let may_need_user = self.user.is_some() || !self.reached.load(Relaxed);
-        // Boxed, because every watch has room for its largest future.
+        // Boxed, because this large future would otherwise increase the size of every watch.
         let exchange = Box::pin(async move {
             let (connections, sent) = (&asked.connections, Instant::now());
             let send = || {
@@ -434,7 +432,7 @@ impl Client {
             }
             receive(response, &asked.prefix, call).await
         });
-        // An agent holds the request of a watch on purpose, so a late reply does not count as a failure.
+        // An agent delays the reply to a blocking query on purpose, so the wait must not count against its health.
         if hold.is_some() {
             return Some(exchange.await);
         }
@@ -470,8 +468,8 @@ impl Agent {
         url
     }
 
-    /// Sends a read, and once more on a new connection if the reply is late. The first request stays open if the budget
-    /// has room for both, because the agent may only be slow.
+    /// Sends a read, and resends it on a new connection if the reply is late. The agent may only be slow, so the first
+    /// request stays open if the connection budget allows both.
     async fn send_twice<F: Future>(&self, send: impl Fn() -> F, late: &Notify) -> F::Output {
         let (sent, mut first) = (Instant::now(), Box::pin(send()));
         if let Ok(response) = timeout(FAILOVER_TIMEOUT, &mut first).await {
@@ -492,7 +490,8 @@ impl Agent {
 
     /// Runs a request when a connection is free. Returns `None` if it was not started.
     ///
-    /// It runs in a task, because a caller that stops polling, such as the slow reader of a watch, must not keep a permit.
+    /// The request runs in its own task, so that a caller that stops polling, such as a slow watch consumer, cannot
+    /// hold the permit.
     async fn in_turn(
         self: &Arc<Self>,
         next: Option<Arc<Self>>,
@@ -525,7 +524,7 @@ impl Agent {
         });
         let _abort = Task(task.abort_handle());
         if let Some(deadline) = deadline {
-            // The result must be there before the call's own timeout, however busy the runtime is.
+            // Use `unconstrained` so that this fires before the call's own timeout, however busy the runtime is.
             let sent = unconstrained(timeout_at(deadline, &mut started)).await.map_or_else(
                 |_| {
                     self.queue.note_overdue();
@@ -585,7 +584,7 @@ fn agents(config: &Settings, endpoints: &[String]) -> Result<Arc<Pool<Agent>>> {
     let (endpoints, options) = config.servers(endpoints)?;
     let tls = options.map(|options| options.client_config()).transpose()?;
     let name = options.map(|options| options.server_name()).transpose()?.flatten();
-    // An IP address in the URL would be connected to directly, past `Slot`.
+    // With an IP address in the URL, the HTTP client would connect to it directly and bypass the `Slot` resolver.
     let name = match name {
         Some(ServerName::DnsName(name)) => Some(name.as_ref().to_owned()),
         Some(_) => return Err(invalid("`server_name` is not the name of a host")),
@@ -623,7 +622,7 @@ fn http(dial_timeout: Duration, slot: &Slot) -> Result<reqwest::Client> {
 fn with_tls(builder: reqwest::ClientBuilder, tls: Option<&ClientConfig>) -> Result<reqwest::ClientBuilder> {
     Ok(match tls {
         Some(tls) => builder.tls_backend_preconfigured(tls.clone()),
-        // Plain HTTP needs no certificates. Reading the system's authorities would take most of the time of opening.
+        // Plain HTTP needs no certificates, and loading the system's CAs would dominate the time to open a handle.
         None => builder.tls_certs_only([]),
     })
 }

@@ -10,7 +10,7 @@ use crate::error::is_rerouted;
 pub(super) enum Outcome {
     /// The agent has replied, perhaps with an error that any other agent would return too. Later requests go to this agent.
     Replied(Result<Reply>),
-    /// The client has given up the attempt, because its connection is dead or it now prefers another agent. The request starts
+    /// The client abandoned the attempt, because its connection is dead or it prefers another agent. The request starts
     /// over, unless an attempt at another agent is still open.
     Rerouted(Error),
     /// The attempt had no effect, and a lookup has found more addresses in the meantime. The request starts over with them.
@@ -20,7 +20,7 @@ pub(super) enum Outcome {
     /// The agent is unreachable, but the request must not go to another one. Either it may have been applied, or it is a blocking
     /// query that has timed out. Another agent would hold that query just as long, so its watch would not notice the outage.
     RequestFailed(Error),
-    /// The agent has waited for a leader in vain. The request fails, because the other agents would wait just as long.
+    /// The agent timed out waiting for a leader. The request fails, because the other agents would wait just as long.
     NoQuorum(Error),
     /// The agent reports that it knows no leader, so the next one is asked. A write would wait for a leader at this agent, and
     /// could not be sent elsewhere in the meantime.

@@ -1,6 +1,6 @@
-//! Finds reads that wait in vain. A blocking query on a frozen leader looks like one whose keys do not change, also if
-//! another agent has forwarded it. So an agent is asked for its leader while requests wait for it. These probes
-//! also find dead connections.
+//! Detects reads that will never get a reply. A blocking query on a frozen leader looks like one whose keys do not
+//! change, even if another agent forwarded it. While requests are pending, the client therefore *probes* the agent by
+//! asking for its leader. The probes also detect dead connections.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -15,17 +15,17 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::client::Agent;
 use crate::client::connections::Lane;
 
-/// The address of the leader. It takes no right, and no round trip between the servers.
+/// The endpoint that returns the leader's address. It needs no permission and no round trip between servers.
 pub(crate) const LEADER: &str = "/v1/status/leader";
 
-/// How often an agent is asked, and how long it may take to reply.
+/// The interval between probes, and the timeout for each.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// After so many misses, reads are sent again even to the same leader: a client agent may use another server by then. One
-/// slow reply is too little, because the agent counts the connection of each query that is given up.
+/// After this many failed probes, reads are resent even if the leader is unchanged, because a client agent may have switched
+/// servers. One slow reply is not enough, because each abandoned query still counts against the agent's connection limit.
 const MISSES: u8 = 3;
 
-/// The way from one agent to the leader.
+/// Tracks which leader an agent forwards to.
 #[derive(Default)]
 pub(crate) struct Route {
     state: Mutex<State>,
@@ -35,7 +35,7 @@ pub(crate) struct Route {
 #[derive(Default)]
 struct State {
     leader: Option<String>,
-    /// Probes in a row that have found no leader.
+    /// The number of consecutive probes that found no leader.
     misses: u8,
     next_probe: Option<Instant>,
     next_watch_probe: Option<Instant>,
@@ -55,7 +55,7 @@ impl Route {
         state.misses = state.misses.saturating_add(1);
     }
 
-    /// Returns whether the caller sends the probe of this period, and when the next period begins.
+    /// Returns whether the caller should send this period's probe, and when the next period begins.
     fn claim(&self, lane: Lane) -> (bool, Instant) {
         let mut state = locked(&self.state);
         let now = Instant::now();
@@ -71,8 +71,8 @@ impl Route {
 }
 
 impl Agent {
-    /// Waits until a read should be sent again: this agent has another leader, or only other agents have one. For a
-    /// write it only sends the probes, and never returns.
+    /// Sends probes until a read should be resent: either this agent's leader has changed, or it has none while another
+    /// agent does. For a write, this never returns.
     pub(crate) async fn until_rerouted(&self, call: Call, lane: Lane, agents: &Pool<Self>, headers: &HeaderMap) {
         let probes = async {
             let mut due = Instant::now() + PERIOD;
@@ -103,7 +103,7 @@ impl Agent {
         while let Some(reply) = replies.next().await {
             if let Some(other) = reply {
                 self.health.failed();
-                // The reply to a blocking query would choose that agent too late for the writes until then.
+                // Switch agents now. Waiting for the blocking query's reply would leave writes on the failed agent until then.
                 if agents.current().is_some_and(|current| std::ptr::eq(current.as_ref(), self)) {
                     other.choose();
                 }

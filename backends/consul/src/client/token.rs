@@ -6,7 +6,7 @@ use reqwest::header::{HeaderMap, HeaderValue};
 
 use crate::config::Settings;
 
-/// Reads the token from the options or its file. It is empty if there is none.
+/// Reads the token from `acl_token` or `acl_token_file`. The token is empty if neither is set.
 pub(crate) fn read(settings: &Settings) -> Result<Credential> {
     let token = match (&settings.acl_token, &settings.acl_token_file) {
         (Some(_), Some(_)) => return Err(invalid("set `acl_token` or `acl_token_file`, not both")),
@@ -19,7 +19,6 @@ pub(crate) fn read(settings: &Settings) -> Result<Credential> {
     Ok(token)
 }
 
-/// Returns the headers that carry a token.
 pub(crate) fn headers(token: &Secret) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     if !token.reveal().is_empty() {

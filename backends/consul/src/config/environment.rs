@@ -1,5 +1,5 @@
-//! The variables of the `consul` command, as [its client][1] reads them. Those that choose an agent, a namespace or a
-//! partition are not read: only the URI says where the keys are.
+//! Reads the `consul` CLI's environment variables the way [its client][1] does. Those that select an agent, namespace
+//! or partition are ignored, because only the URI selects the store.
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/01ad3e9e5c327375bf47fef3bb537cb875ff90e0/api/api.go
 
@@ -22,7 +22,7 @@ fn with_token(options: Options, environment: &Environment) -> Result<Options> {
         return Ok(options);
     }
     if let Some(path) = environment.get(FILE) {
-        // A pipe can be read only once, so the handle does that.
+        // A pipe can be read only once, so leave that read to the handle.
         let is_empty = metadata(FILE, path)?.is_file() && Secret::from_file(path)?.reveal().trim().is_empty();
         if !is_empty {
             return Ok(options.set("acl_token_file", path));
@@ -31,7 +31,7 @@ fn with_token(options: Options, environment: &Environment) -> Result<Options> {
     Ok(or_set(options, "acl_token", environment.get("CONSUL_HTTP_TOKEN").map(str::trim)))
 }
 
-/// The password of one user is never sent for another.
+/// Applies `CONSUL_HTTP_AUTH`. One user's password is never sent for another user.
 fn with_user(options: Options, environment: &Environment) -> Options {
     let Some(both) = environment.get("CONSUL_HTTP_AUTH") else { return options };
     let (name, password) = both.split_once(':').unwrap_or((both, ""));
@@ -42,7 +42,7 @@ fn with_user(options: Options, environment: &Environment) -> Options {
 }
 
 fn with_tls(endpoints: &[String], mut options: Options, environment: &Environment) -> Result<Options> {
-    // Opening the store reports invalid options and endpoints.
+    // Invalid options and endpoints are reported later, when the store is opened.
     let Ok(own) = Settings::read(&options) else {
         return Ok(options);
     };
@@ -52,7 +52,7 @@ fn with_tls(endpoints: &[String], mut options: Options, environment: &Environmen
         if !may_switch || flag(environment, "CONSUL_HTTP_SSL")? != Some(true) {
             return Ok(options);
         }
-        // With TLS the default port is another one.
+        // Switching to TLS would change the default port.
         if parse_endpoints(endpoints, false, 0)?.iter().any(|agent| agent.port == 0) {
             return Err(invalid(
                 "CONSUL_HTTP_SSL asks for TLS, but the URI has no port: add one, or write consul+https:// for port \
@@ -77,7 +77,7 @@ fn with_tls(endpoints: &[String], mut options: Options, environment: &Environmen
         }
     }
     let name = environment.get("CONSUL_TLS_SERVER_NAME").map(without_port);
-    // The option takes no address, and an agent's own needs no option.
+    // Skip a name that equals every agent's host. It is redundant, and `server_name` would reject it if it is an IP address.
     let name = name.filter(|name| !has_name && agents.iter().any(|agent| agent.host != *name));
     Ok(or_set(options, "server_name", name))
 }
@@ -106,7 +106,7 @@ fn flag(environment: &Environment, variable: &str) -> Result<Option<bool>> {
     }
 }
 
-/// The error leaves out the path, which may be a secret that was put into the wrong variable.
+/// Returns a file's metadata. The error omits the path, in case a secret was put in the wrong variable.
 fn metadata(variable: &str, path: &str) -> Result<Metadata> {
     std::fs::metadata(path).map_err(|error| {
         invalid(format!("cannot read the file in the environment variable {variable}: {error}; correct or unset it"))

@@ -27,8 +27,7 @@ pub(crate) const BOUNDS: (Duration, Duration) = (Duration::from_secs(10), LONGES
 pub struct ConsulConfig {
     /// The ACL token that every request carries.
     pub acl_token: Option<Secret>,
-    /// A PEM file of the authorities that sign the agents' certificates. Default: the authorities that the system
-    /// trusts.
+    /// A PEM file with the CA certificates that verify the agents. Default: the system's trusted CAs.
     pub ca_file: Option<PathBuf>,
     /// A PEM file of the client's certificate; needs [`ConsulConfig::cert_key_file`].
     pub cert_file: Option<PathBuf>,
@@ -48,14 +47,13 @@ pub struct ConsulConfig {
     /// How long connecting may take. Default 5 s.
     #[serde(with = "duration")]
     pub dial_timeout: Duration,
-    /// How long the agent holds a request of a watch when nothing changes, from 1 s to 10 minutes. A watch notices a
-    /// store that was restored between two requests after this duration. A query without a reply is given up after 1.5
-    /// times this duration. A watch of large values waits with queries that return no values. Default 5 s.
+    /// How long the agent holds a watch's blocking query when nothing changes, from 1 s to 10 minutes. If the store is
+    /// restored between two queries, a watch notices after this duration. A query times out after 1.5 times this
+    /// duration. A watch on large values waits with queries that return no values. Default 5 s.
     #[serde(with = "duration")]
     pub watch_wait: Duration,
-    /// The most bytes that a watch reads per second while its directory changes all the time. Consul sends the whole
-    /// directory for each change. With the default, 8 MiB, a directory of 2 MiB is read four times a second. 0 means no
-    /// limit.
+    /// The maximum bytes per second that a watch reads while its directory keeps changing. Consul sends the whole directory
+    /// for each change. With the default of 8 MiB, a 2 MiB directory is read four times a second. 0 means no limit.
     pub watch_rate: u32,
 }
 
@@ -89,7 +87,7 @@ impl ConsulConfig {
             (one, other) => one.or(other),
         };
         Ok(TlsOptions {
-            // Ignored together with `insecure_skip_verify`.
+            // `insecure_skip_verify` overrides `ca_file`.
             ca_file: self.ca_file.as_deref().filter(|_| !self.insecure_skip_verify),
             cert_file: self.cert_file.as_deref(),
             cert_key_file: self.cert_key_file.as_deref(),
@@ -99,10 +97,10 @@ impl ConsulConfig {
         })
     }
 
-    /// Reads the endpoints and, if they are https, the options of TLS.
+    /// Parses the endpoints, and returns the TLS options if the endpoints use HTTPS.
     ///
     /// # Errors
-    /// `InvalidConfig` for options and endpoints that are wrong or do not fit together.
+    /// Returns `InvalidConfig` if the options or endpoints are invalid or inconsistent.
     pub(crate) fn servers(&self, endpoints: &[String]) -> Result<(Vec<Endpoint>, Option<TlsOptions<'_>>)> {
         if self.dial_timeout.is_zero() {
             return Err(invalid("`dial_timeout` is zero"));
@@ -116,13 +114,13 @@ impl ConsulConfig {
         Ok((endpoints, tls.then_some(options)))
     }
 
-    /// The store's limits; `bounds` are those of a TTL, `None` while no server has returned them.
+    /// Returns the store's limits. `bounds` is the minimum and maximum TTL, or `None` if no server has reported them yet.
     pub(crate) fn limits(bounds: Option<(Duration, Duration)>, sizes: &Sizes) -> Limits {
         let (ttl_min, ttl_max) = bounds.unwrap_or(BOUNDS);
         Limits {
             key_bytes: KEY_BYTES,
             value_bytes: sizes.value_bytes(),
-            // A write takes two operations, and deletions one more together.
+            // Each write takes two operations. A batch of deletions needs one more for its marker.
             batch_ops: (sizes.max_txn_ops - 1) / 2,
             batch_bytes: sizes.payload_bytes() + KEY_BYTES,
             // Each put may attach its key to another session.
@@ -131,30 +129,30 @@ impl ConsulConfig {
             ttl_min,
             ttl_max: Some(ttl_max),
             ttl_granularity: Duration::from_millis(1),
-            // Servers can end a session one TTL late. This allows for the shortest TTL, and the same again for the
-            // network.
+            // Servers can expire a session up to one TTL late. Allow for that at the minimum TTL, and as much again for
+            // the network.
             ttl_slack: ttl_min.saturating_mul(2),
         }
     }
 }
 
-/// All options. Programs can build a [`ConsulConfig`] field by field, so it cannot get further fields.
+/// All options. New ones go here, because applications can construct [`ConsulConfig`] with a struct literal.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default)]
 pub(crate) struct Settings {
     #[serde(skip)]
     config: ConsulConfig,
-    /// A file with the ACL token, which is read again after a refusal.
+    /// A file with the ACL token. It is reloaded when the token is rejected.
     pub(crate) acl_token_file: Option<PathBuf>,
     /// The node that sessions belong to.
     pub(crate) session_node: Option<String>,
-    /// Whether a successor waits for a holder whose session has ended early.
+    /// Whether a lock's next holder must wait out the lock delay if the previous holder's session ended early.
     pub(crate) lock_delay: bool,
     /// Whether concurrent puts and gets share transactions.
     pub(crate) batch: bool,
     /// The path below which a gateway serves Consul.
     pub(crate) path_prefix: String,
-    /// The user of a gateway.
+    /// The user for a gateway's basic authentication.
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Secret>,
     /// The file from which `password` was read.
@@ -172,8 +170,8 @@ impl Settings {
         let mut others = [names::<Self>(), names::<Scope>(), names::<Sizes>()].concat();
         others.retain(|name| !USER.contains(name));
         let rest = options.clone().except(&others);
-        // Under the names of portworx/kvdb a user is meant for the store, and is refused (contract 13.20). Only such a one
-        // is ignored for local use.
+        // A user set under portworx/kvdb's option names is meant for Consul itself and must be rejected (contract 13.20).
+        // `for_local_use` ignores only those names, so an error here indicates a gateway user, which `ConsulConfig` must not see.
         let rest = match rest.for_local_use().backend_config::<ConsulConfig>() {
             Ok(_) => rest,
             Err(_) => rest.except(&USER),

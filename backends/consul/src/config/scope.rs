@@ -1,7 +1,7 @@
 //! The namespace and the admin partition of Consul Enterprise.
 //!
-//! A transaction takes them [from each operation][1], not from its URL. An agent without namespaces ignores the name
-//! there and writes into the default one (measured on 1.8.7). So each agent must first show that it knows both.
+//! A transaction takes them [from each operation][1], not from its URL. An agent without namespace support ignores them
+//! and writes to the default namespace (measured on 1.8.7), so the client probes each agent for support first.
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/057ff9d91b8fe2a715d2a081fbf9f1b1eff5a0ac/agent/txn_endpoint.go
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{has_status, has_text};
 
-/// It is read from the options, and written into each operation.
+/// The partition and namespace. They are deserialized from the options and serialized into each transaction operation.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
 pub(crate) struct Scope {
@@ -35,7 +35,7 @@ impl Scope {
             .filter(|(_, name)| !name.is_empty())
     }
 
-    /// Refuses the wildcard `*`, and names that a URL cannot contain as they are.
+    /// Rejects the wildcard `*` and names that would need escaping in a URL.
     pub(crate) fn checked(self) -> Result<Self> {
         let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
         if let Some((option, _)) = self.options().find(|(_, name)| !is_name(name)) {
@@ -44,13 +44,13 @@ impl Scope {
         Ok(self)
     }
 
-    /// Whether a request needs the scope. Requests about the servers do not: those are in the default partition.
+    /// Returns whether a request needs the scope. Requests about the servers do not, because servers are in the default
+    /// partition.
     pub(crate) fn applies_to(&self, path: &str) -> bool {
         self.options().next().is_some()
             && ["/v1/kv/", "/v1/txn", "/v1/session/"].iter().any(|start| path.starts_with(start))
     }
 
-    /// Returns the parameters for the URL of a request.
     pub(crate) fn parameters(&self, path: &str) -> impl Iterator<Item = (&'static str, &str)> {
         let applies = self.applies_to(path);
         let parameter = |(option, name)| (if option == "namespace" { "ns" } else { option }, name);
@@ -74,7 +74,7 @@ impl Probe<'_> {
     pub(crate) fn check(&self, reply: Result<Option<serde_json::Value>>) -> Result<()> {
         match reply {
             Ok(Some(found)) if found.get("Name").is_some() => Ok(()),
-            // Only an agent that has the endpoint checks the rights for it.
+            // A denial proves support, because only an agent that has the endpoint checks permissions for it.
             Err(error) if *error.kind() == ErrorKind::PermissionDenied && has_text(&error, "Permission denied") => {
                 Ok(())
             }

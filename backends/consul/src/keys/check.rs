@@ -1,7 +1,7 @@
-//! Checks of absent keys that take only the right to read.
+//! Checks that keys are absent, using only read permission.
 //!
-//! Consul's `check-not-exists` takes the right to write ([`kvsPreApply`][1]). But a refused transaction names all
-//! operations that failed at one index, so the refusal of `check-index` proves the same.
+//! Consul's `check-not-exists` needs write permission ([`kvsPreApply`][1]). However, a rejected transaction lists every
+//! failed operation, all evaluated at one index, so the error from `check-index` can prove absence too.
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
 
@@ -20,7 +20,7 @@ impl Shared {
     /// Returns whether all guards hold at one index.
     pub(crate) async fn all_hold(&self, guards: &[Guard]) -> Result<bool> {
         let steps = guards.iter().map(|guard| {
-            // No key has the index 0.
+            // No key has index 0, so a check for it always fails, and the error shows whether the key exists.
             let index = Some(if let Guard::Unchanged(_, revision) = guard { revision.get() } else { 0 });
             Step {
                 op: KvOp { verb: "check-index", key: name(guard.key()), index, ..KvOp::default() },
@@ -42,7 +42,7 @@ impl Shared {
         }))
     }
 
-    /// Reads each key, then checks that all are as they were read. Returns `None` if one has changed.
+    /// Reads each key, then verifies that none has changed. Returns `None` if one has.
     pub(crate) async fn get_and_check(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
         let read = Read::default();
         let found = try_join_all(keys.iter().map(|key| self.get(key, &read))).await?;

@@ -1,5 +1,8 @@
-//! Commits. Sends the form of a batch that fits the expected state of its keys. If a refusal shows another state, sends
-//! the form that fits it. If a reply is lost, the random number in `Flags` can prove that the write was applied (contract 10.4).
+//! Commits batches. The transaction for a batch (its *form*) depends on the expected state of its keys. If Consul
+//! rejects it and reports a different state, the batch is resent in the form for that state.
+//!
+//! Each write stores a random number in `Flags`. If the reply is lost, finding that number in the store proves that the
+//! write was applied (contract 10.4).
 
 use std::sync::Arc;
 
@@ -15,7 +18,7 @@ use crate::protocol::key_path::name;
 use crate::protocol::marker::marker;
 use crate::state::Shared;
 
-/// How often a batch is sent in another form. That is needed when another client changed one of its keys in between.
+/// How many forms of a batch are tried. Another attempt is needed whenever another client changes one of its keys in between.
 const ROUNDS: usize = 32;
 
 /// The result of sending one form of a batch.
@@ -33,8 +36,6 @@ struct Marker {
 }
 
 impl Shared {
-    /// Commits a batch. Each write carries a random number. If the reply is lost and the store has that number, the
-    /// write was applied.
     pub(crate) async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         let absent = batch.guards.iter().any(|guard| matches!(guard, Guard::Absent(_)));
         if batch.ops.is_empty() && batch.guards.len() > 1 && absent {
@@ -90,8 +91,8 @@ impl Shared {
             .with_retry(Retry::Safe))
     }
 
-    /// Notes which keys sessions of other programs hold. Returns whether the batch would attach one of them to a lease,
-    /// which ends that program's lock.
+    /// Updates `expectations` for keys held by other programs' sessions. Returns whether the batch would attach such a
+    /// key to a lease, which would break that program's lock.
     async fn takes_from_others(&self, batch: &Batch, expectations: &mut [Expected]) -> Result<bool> {
         for (op, expected) in batch.ops.iter().zip(expectations) {
             let (Op::Put { key, lease, .. }, State::Held(session)) = (op, &expected.state) else { continue };
@@ -111,8 +112,7 @@ impl Shared {
         Ok(false)
     }
 
-    /// Returns the expected state of the written keys: what the guards require, and otherwise what this handle has seen
-    /// last.
+    /// Returns the expected state of each written key, based on the guards or else on the key cache.
     fn expectations(&self, batch: &Batch) -> Result<Vec<Expected>> {
         let expected = |op: &Op| {
             let cached = self.keys.get(key_of(op)?);
@@ -140,12 +140,13 @@ impl Shared {
         }
         let Some(deleted) = batch.ops.first() else { return Ok(None) };
         let deleted = key_of(deleted)?;
-        // Markers can be needed at a depth that this key's path does not reach. Then a higher directory is tried.
+        // This key's path may be shallower than the current marker depth. If so, fall back to a higher directory.
         let place = (0..=self.depth.get()).rev().find_map(|depth| Some((marker(deleted, depth)?, depth)));
         Ok(place.map(|(key, depth)| Marker { key, depth, flags: rand::random() }))
     }
 
-    /// Checks at most one key without a write. A plain read does that, and also returns the revision.
+    /// Handles a batch that involves at most one key and writes nothing. A plain read checks the key and also returns
+    /// the revision.
     async fn check_without_write(&self, batch: &Batch, expectations: &mut [Expected]) -> Result<Verdict> {
         let nothing = Key::from("_kvdb/deleted");
         let op = batch.ops.first().map(key_of).transpose()?;
@@ -172,7 +173,7 @@ impl Shared {
         }
     }
 
-    /// Decides from the refusals of a transaction how to continue. Nothing of the transaction was written.
+    /// Decides how to continue after Consul rejected a transaction, in which case nothing was written.
     fn judge(
         &self,
         batch: &Batch,
@@ -219,7 +220,7 @@ impl Shared {
         }
     }
 
-    /// Moves the marker one directory deeper after a refusal. Returns false if there is no deeper directory.
+    /// Moves the marker one directory deeper after a permission error. Returns `false` if there is no deeper directory.
     fn deepen(&self, batch: &Batch, denied: &Marker) -> bool {
         let deleted = batch.ops.first().and_then(|op| key_of(op).ok());
         let deeper = deleted.and_then(|key| marker(key, denied.depth + 1)).is_some();
@@ -278,8 +279,8 @@ impl Shared {
         Ok(Outcome::Committed { revision, results })
     }
 
-    /// Returns the outcome of a transaction whose reply was lost, if one of its random numbers proves that it was
-    /// applied.
+    /// Recovers the outcome of a transaction whose reply was lost. Returns `None` unless one of its random numbers
+    /// proves that it was applied.
     async fn settle(&self, batch: &Batch, expectations: &[Expected], marker: Option<&Marker>) -> Option<Outcome> {
         let needs_previous = |(op, expected): (&Op, &Expected)| {
             matches!(op, Op::Put { previous: true, .. } | Op::Delete { previous: true, .. })

@@ -16,15 +16,14 @@ use crate::protocol::marker::is_marker;
 use crate::state::Shared;
 use crate::state::sightings::RangeSnapshot;
 
-/// How often a read of several keys is repeated in another form. Each time one of the keys was created or deleted.
+/// The maximum number of attempts for a multi-key read. Each retry means that one of the keys was created or deleted.
 const ROUNDS: usize = 8;
 
-/// How often a limited list begins, before the whole range is read.
+/// The maximum number of attempts for a list with a limit, before it falls back to reading the whole range.
 const LIMITED_ROUNDS: usize = 3;
 
 const STALE: &str = "stale";
 
-/// The consistency mode of a read, as a query parameter.
 fn mode(read: &Read) -> &'static str {
     match read.consistency {
         Consistency::Stale => STALE,
@@ -39,7 +38,7 @@ pub(crate) struct Hold {
 }
 
 impl Shared {
-    /// Reads a key or prefix by its URL. Returns `None` if the agents accept no such URL.
+    /// Reads a key or prefix through `/v1/kv/`. Returns `None` if the agents do not accept `name` in a URL path.
     pub(crate) async fn read_key(&self, name: &str, query: &str, hold: Option<&Hold>) -> Result<Option<Reply>> {
         if self.client.paths.part(name) != name {
             return Ok(None);
@@ -57,7 +56,7 @@ impl Shared {
         }
     }
 
-    /// Reads the longest start of `prefix` that the agents accept.
+    /// Reads `prefix`, shortened if necessary to the part that the agents accept in a URL path.
     pub(crate) async fn read_prefix(&self, prefix: &str, query: &str, hold: Option<&Hold>) -> Result<Reply> {
         loop {
             if let Some(reply) = self.read_key(self.client.paths.part(prefix), query, hold).await? {
@@ -79,7 +78,7 @@ impl Shared {
         Ok(Fetched { entry, revision })
     }
 
-    /// Returns a stored key, and a revision up to which the reply contains all writes.
+    /// Returns a stored key, and a revision up to which the result reflects all writes.
     pub(crate) async fn item(&self, key: &Key, mode: &str) -> Result<(Option<Item>, Revision)> {
         let name = name(key);
         let before = self.last_index.get();
@@ -88,14 +87,14 @@ impl Shared {
         Ok((found::<Item>(&reply)?.into_iter().next(), self.revision(mode, before, reply.index)))
     }
 
-    /// Returns the revision of a reply with this index. `before` is the newest index when the request was sent.
+    /// Converts a reply's index to a revision. `before` is the handle's last index at the time the request was sent.
     fn revision(&self, mode: &str, before: u64, index: u64) -> Revision {
         self.last_index.saw(index);
         Revision::new(if mode == STALE { index } else { index.max(before) })
     }
 
-    /// Reads a key whose name no URL can contain, with a transaction. Transactions return no index, so if none is known
-    /// yet, a key near it is read first.
+    /// Uses a transaction to read a key that cannot appear in a URL. Transactions return no index, so if the handle has
+    /// none yet, it first reads a nearby key.
     async fn item_by_txn(&self, name: &str, mode: &str) -> Result<(Option<Item>, Revision)> {
         let mut index = if mode == STALE { 0 } else { self.last_index.get() };
         if index == 0 {
@@ -151,14 +150,14 @@ impl Shared {
         Ok(RangeSnapshot { index: reply.index, revision, entries, empty_list, listed, bytes: reply.body.len() })
     }
 
-    /// Counts the lists that lack keys because of the token's rights, and warns of the first one.
+    /// Counts the lists that ACLs have filtered, and logs a warning for the first one.
     fn note_filtered(&self, reply: &Reply) {
         if reply.filtered && self.filtered_lists.fetch_add(1, Ordering::Relaxed) == 0 {
             tracing::warn!("Consul hides keys that the token may not read: lists and snapshots may be incomplete");
         }
     }
 
-    /// Returns how long a watch pauses after it has read so many bytes.
+    /// Returns how long a watch must pause after reading `bytes` to stay within `watch_rate`.
     pub(crate) fn time_for(&self, bytes: usize) -> Duration {
         Duration::from_secs(bytes as u64).checked_div(self.watch_rate).unwrap_or_default()
     }
@@ -167,7 +166,7 @@ impl Shared {
     /// a URL can contain the prefix.
     ///
     /// # Errors
-    /// `PermissionDenied` if the token may not read below the range's prefix.
+    /// Returns `PermissionDenied` if the token may not read below the range's prefix.
     pub(crate) async fn check_readable(&self, range: &KeyRange) -> Result<()> {
         let prefix = common_prefix(range);
         let near = if prefix.is_empty() { "_kvdb/deleted" } else { prefix };
@@ -215,8 +214,8 @@ impl Shared {
         Ok(pages(revision, entries, names, scan))
     }
 
-    /// Returns the first entries of a range at one index, in key order. Consul cannot limit a list, so this reads all names and then
-    /// the values. Returns `None` if the whole range is cheaper to read, or the first keys change all the time.
+    /// Returns the first entries of a range at one index, in key order. Consul cannot limit a list, so this reads all names
+    /// and then the values. Returns `None` if the whole range is cheaper to read, or if the first keys keep changing.
     async fn first_entries(
         &self,
         range: &KeyRange,
@@ -239,7 +238,7 @@ impl Shared {
                     Err(error) => return Err(error),
                 };
                 for fetched in all {
-                    // A key that was not written since the names were read had this value then.
+                    // If the key has not been written since the names were read, it had this value at that revision.
                     let Some(entry) = fetched.entry.filter(|entry| entry.modified <= revision) else { continue 'again };
                     entries.push(entry);
                 }
@@ -249,8 +248,8 @@ impl Shared {
         Ok(None)
     }
 
-    /// Returns several keys at one revision. Returns `None` if a transaction cannot hold that many, or the keys are
-    /// created and deleted all the time.
+    /// Reads several keys at one revision. Returns `None` if they do not fit in one transaction, or keep being created
+    /// and deleted.
     pub(crate) async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
         self.client.with_one_token(|| self.get_by_txn(keys)).await
     }
@@ -294,8 +293,8 @@ impl Shared {
 
     fn fetched(&self, keys: &[Key], present: &[bool], response: TxnReply, before: u64) -> Result<Option<Vec<Fetched>>> {
         let items: Vec<Item> = response.results.unwrap_or_default().into_iter().map(|result| result.kv).collect();
-        // Transactions return no index. The read contains every write up to the newest index before it, and up to the
-        // newest index that it returns.
+        // Transactions return no index. The read reflects every write up to `before`, and up to the highest modify
+        // index in its results.
         let index = items.iter().map(|item| item.modify_index).fold(before, u64::max);
         if index == 0 {
             return Ok(None);
@@ -319,7 +318,6 @@ impl Shared {
     }
 }
 
-/// Returns the items of a reply.
 pub(crate) fn found<T: DeserializeOwned>(reply: &Reply) -> Result<Vec<T>> {
     if reply.status == 404 { Ok(Vec::new()) } else { reply.json() }
 }

@@ -1,7 +1,8 @@
 //! Plans the transaction that writes a batch.
 //!
-//! A plain `set` keeps the old session on a key. So a write has one form each for absent, free and locked keys, and
-//! each form checks that state. If the key is in another state, nothing is written, and the refusal contains the state.
+//! A plain `set` leaves the old session on a key. A write therefore has a different *form* (sequence of operations) for
+//! absent, free and locked keys, and each form checks that state. If the key is in another state, nothing is written,
+//! and Consul's error reveals the actual state.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::protocol::key_path::name;
 /// The expected state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Nothing is known. The write is sent in the form for absent keys, or in one that fits absent and free keys.
+    /// The state is unknown. The write uses the form for absent keys, or one that works for both absent and free keys.
     Unknown,
     Absent,
     /// Present, and no session holds it.
@@ -31,19 +32,19 @@ pub(crate) enum State {
 #[derive(Clone, Debug)]
 pub(crate) struct Expected {
     pub(crate) state: State,
-    /// The op's own guard allows no other state.
+    /// Whether the op's guard already implies this state, so that no separate check is needed.
     pub(crate) sure: bool,
-    /// The random number that the write stores with the key. With it, a write of the same value is still a change, and
-    /// a write can be recognized after a lost reply (contract 2.5, 10.4).
+    /// The random number that is stored in the key's `Flags`. It makes rewriting the same value count as a change, and
+    /// identifies the write if the reply is lost (contract 2.5, 10.4).
     pub(crate) flags: u64,
 }
 
-/// What the refusal of an operation means.
+/// What it means if Consul rejects a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// A guard of the batch does not hold.
     Guard,
-    /// The key of this op is not in the expected state.
+    /// The key of the op at this index is not in the expected state.
     State(usize),
     /// The marker cannot be written.
     Marker,
@@ -55,20 +56,20 @@ pub(crate) struct Step<'a> {
     pub(crate) role: Role,
 }
 
-/// The guard on the key of an op. If there are several, the first.
+/// Returns the first guard on the op's key.
 pub(crate) fn guard_of<'a>(batch: &'a Batch, op: &Op) -> Option<&'a Guard> {
     let key = key_of(op).ok()?;
     batch.guards.iter().find(|guard| guard.key() == key)
 }
 
-/// Whether the transaction needs a marker: it deletes a key and has no put, which would return the index.
+/// Returns whether the transaction needs a marker to get its index, which is the case if it deletes a key and has no put.
 pub(crate) fn needs_marker(batch: &Batch, expectations: &[Expected]) -> bool {
     let puts = batch.ops.iter().any(|op| matches!(op, Op::Put { .. }));
     let pairs = batch.ops.iter().zip(expectations);
     !puts && { pairs }.any(|(op, expected)| matches!(op, Op::Delete { .. }) && expected.state != State::Absent)
 }
 
-/// The transaction: guards first, then each write in its form, then the marker.
+/// Builds the transaction: the guards, then each write in its form, then the marker.
 pub(crate) fn steps<'a>(
     batch: &'a Batch,
     expectations: &'a [Expected],
@@ -142,7 +143,6 @@ impl<'a> Forms<'a, '_> {
         KvOp { value: Some(Base64(value)), flags: Some(self.expected.flags), ..self.verb(verb) }
     }
 
-    /// Reads the previous entry if it is wanted.
     fn previous(&mut self, wanted: bool) {
         if wanted {
             self.push(self.verb("get"));
@@ -218,7 +218,7 @@ impl<'a> Forms<'a, '_> {
             }
             return;
         }
-        // Reading an absent key fails, but deleting one does not.
+        // The `get` detects an absent key, which `delete` would silently accept.
         if previous || !matches!(self.guard, Some(Guard::Unchanged(..))) {
             self.push(self.verb("get"));
         }
@@ -226,7 +226,7 @@ impl<'a> Forms<'a, '_> {
     }
 }
 
-/// Returns the state of a key that a refusal contains, if it contains one.
+/// Extracts a key's state from the error message of a failed operation, if possible.
 pub(crate) fn state_in_refusal(what: &str) -> Option<State> {
     // The message quotes the key, so only the text after it is compared.
     if what.ends_with("doesn't exist") {

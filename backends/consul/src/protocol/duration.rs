@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Reads `1h2m3.5s`, `500ms`; `None` for anything that is not a duration or is negative.
+/// Parses a duration such as `1h2m3.5s` or `500ms`. Returns `None` if it is invalid or negative.
 pub(crate) fn parse(text: &str) -> Option<Duration> {
     let mut rest = text.trim();
     if rest == "0" {
@@ -30,7 +30,7 @@ pub(crate) fn parse(text: &str) -> Option<Duration> {
     total
 }
 
-/// Writes whole milliseconds, rounded up.
+/// Formats a duration as whole milliseconds, rounded up.
 pub(crate) fn milliseconds(duration: Duration) -> String {
     format!("{}ms", duration.as_nanos().div_ceil(1_000_000))
 }

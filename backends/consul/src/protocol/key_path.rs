@@ -38,7 +38,7 @@ pub(crate) fn encoded(key: &str) -> String {
     path
 }
 
-/// The longest start of a key or prefix that can be in a URL path.
+/// Returns the longest leading part of a key or prefix that can appear in a URL path.
 ///
 /// The agent refuses paths with characters that its Go release does not consider printable, and redirects paths with
 /// empty, `.` and `..` segments (both measured on 1.8.7). Such keys are read with `/v1/txn`; such prefixes are
@@ -56,22 +56,22 @@ pub(crate) fn plain_part(text: &str) -> &str {
     plain
 }
 
-/// How strict the agents are with keys in a path, as their refusals have shown.
+/// How strictly the agents validate keys in URL paths. The level rises when an agent rejects a key.
 #[derive(Debug, Default)]
 pub(crate) struct Paths(AtomicU8);
 
-/// No outer blanks and no `..`, as in [Consul 1.22](https://github.com/hashicorp/consul/pull/22939).
+/// Rejects leading or trailing spaces and `..`, as in [Consul 1.22](https://github.com/hashicorp/consul/pull/22939).
 const TRIMMED: u8 = 1;
-/// Also only a few characters, as in [Consul 1.21.5](https://github.com/hashicorp/consul/issues/22835).
+/// Also restricts the character set, as in [Consul 1.21.5](https://github.com/hashicorp/consul/issues/22835).
 const NARROW: u8 = 2;
 
 impl Paths {
-    /// The longest start of a key or prefix that the agents accept.
+    /// Returns the longest leading part of a key or prefix that the agents accept.
     pub(crate) fn part<'a>(&self, text: &'a str) -> &'a str {
         accepted(self.0.load(Relaxed), text)
     }
 
-    /// Notes that an agent has refused a key or prefix. Returns whether its part is shorter from now on.
+    /// Records that an agent rejected `text`. Returns whether a stricter level explains that, so that `part` will shorten it.
     pub(crate) fn refused(&self, text: &str) -> bool {
         let level = [TRIMMED, NARROW].into_iter().find(|level| accepted(*level, text) != text);
         level.map(|level| self.0.fetch_max(level, Relaxed)).is_some()

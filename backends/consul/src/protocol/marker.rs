@@ -1,4 +1,5 @@
-//! The marker: a key that each deletion writes, because Consul returns no index for a deletion itself (contract 2.4).
+//! Consul returns no index for a deletion. To get one, a transaction that only deletes keys also writes a *marker* key
+//! (contract 2.4).
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,13 +9,14 @@ use crate::protocol::key_path::name;
 
 const NAME: &str = "_kvdb/deleted";
 
-/// Returns whether a key is a marker, which only this backend sees.
+/// Returns whether a key is a marker. Markers are hidden from users.
 pub(crate) fn is_marker(key: &[u8]) -> bool {
     key.strip_suffix(NAME.as_bytes()).is_some_and(|before| before.is_empty() || before.ends_with(b"/"))
 }
 
-/// The depth of the marker's directory: the root, or the first directory above the deleted key that the token may write
-/// to. In the root, one marker is enough for all keys, and writing it wakes no watch of a domain.
+/// The depth of the directory that holds the marker: the root, or else the highest parent of the deleted key that the
+/// token may write to. The root is preferred, because one marker there serves all keys and writing it does not wake the
+/// watches of any domain.
 #[derive(Debug, Default)]
 pub(crate) struct Depth(AtomicUsize);
 
@@ -29,8 +31,8 @@ impl Depth {
     }
 }
 
-/// The marker for a deletion of `key`, `depth` directories below the root. `None` if the key is not that deep, or the
-/// directory would be the library's own.
+/// Returns the marker for deleting `key`, `depth` directories below the root. Returns `None` if the key is not that
+/// deep, or if the directory is inside `_kvdb`.
 pub(crate) fn marker(key: &Key, depth: usize) -> Option<String> {
     if depth == 0 {
         return Some(NAME.to_owned());

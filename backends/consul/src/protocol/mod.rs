@@ -1,4 +1,4 @@
-//! Consul's forms of keys, durations and replies, and its limits. Nothing here sends a request.
+//! Consul's key, duration and reply formats, and its size limits. Nothing here sends a request.
 
 pub(crate) mod duration;
 pub(crate) mod key_path;

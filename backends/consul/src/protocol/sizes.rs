@@ -1,4 +1,4 @@
-//! The size limits of the agents. A token needs a special right to read them, so they are options.
+//! The agents' size limits. Reading them needs a special permission, so the user sets them as options.
 
 use std::ops::RangeInclusive;
 
@@ -9,10 +9,10 @@ use serde::Deserialize;
 /// The default of `limits.txn_max_req_len` and of `limits.kv_max_value_size`.
 pub(crate) const DEFAULT_BYTES: usize = 512 << 10;
 
-/// The most operations of a transaction up to Consul 1.13; later ones take 128.
+/// The maximum number of operations per transaction up to Consul 1.13. Later versions allow 128.
 const DEFAULT_OPS: usize = 64;
 
-/// Room for keys and JSON in a request, for each operation: a key can appear four times, fully escaped.
+/// The bytes reserved per operation for keys and JSON. A key can appear four times, fully escaped.
 const OP_ROOM: usize = 512;
 
 pub(crate) const KEY_BYTES: usize = 2 << 10;
@@ -32,7 +32,7 @@ impl Default for Sizes {
 }
 
 impl Sizes {
-    /// Refuses sizes that leave no room for the writes of a lock, or that no agent has.
+    /// Rejects limits that are too small for a lock's writes, or that no agent can have.
     pub(crate) fn checked(self) -> Result<Self> {
         let within = |name: &str, value: usize, range: RangeInclusive<usize>| match range.contains(&value) {
             true => Ok(()),
@@ -43,14 +43,14 @@ impl Sizes {
         within("max_txn_ops", self.max_txn_ops, DEFAULT_OPS..=2 * DEFAULT_OPS).map(|()| self)
     }
 
-    /// The most bytes of a transaction's body. A higher limit of values [raises it, too][1].
+    /// Returns the maximum size of a transaction's body. Raising the value limit [raises this one, too][1].
     ///
     /// [1]: https://github.com/hashicorp/consul/blob/057ff9d91b8fe2a715d2a081fbf9f1b1eff5a0ac/agent/txn_endpoint.go
     pub(crate) fn request_bytes(&self) -> usize {
         self.max_request_bytes.unwrap_or(self.max_value_bytes.max(DEFAULT_BYTES))
     }
 
-    /// The most bytes of all values of a transaction, which has them in base64.
+    /// Returns the maximum total size of a transaction's values, allowing for base64 encoding.
     pub(crate) fn payload_bytes(&self) -> usize {
         (self.request_bytes() - self.max_txn_ops * OP_ROOM) / 4 * 3
     }

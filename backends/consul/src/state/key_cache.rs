@@ -1,4 +1,4 @@
-//! The last known state of keys. With it, the first form in which a write is sent is usually the right one.
+//! Caches the last known state of keys, so that a write can usually choose the right transaction form on its first attempt.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -6,10 +6,9 @@ use std::sync::{Arc, Mutex};
 use kvdb_core::{Entry, Key, LeaseId, Revision};
 use kvdb_net::locked;
 
-/// The most keys of a generation. When the younger generation is full, it replaces the older one.
+/// The maximum number of keys per generation. When the young generation is full, it replaces the old one.
 const KEYS: usize = 8192;
 
-/// The last known state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CachedKey {
     pub(crate) modified: Revision,
@@ -17,8 +16,8 @@ pub(crate) struct CachedKey {
     pub(crate) holder: Option<Arc<str>>,
 }
 
-/// The keys that a handle has read or written last, at most 16,384. Any entry can be outdated, so each write checks the
-/// state that it took from here.
+/// Holds up to 16,384 recently read or written keys. Any entry can be stale, so each write verifies the cached state in
+/// its transaction.
 #[derive(Debug, Default)]
 pub(crate) struct KeyCache(Mutex<Generations>);
 

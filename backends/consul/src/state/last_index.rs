@@ -1,10 +1,10 @@
-//! The newest index that a handle has received.
+//! Keeps a handle's revisions monotonic.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The newest index that a handle has received. A consistent read contains every write up to this index, but Consul's
-/// reply only has the index of the last change below the prefix that was read. A read returns the higher of both, so
-/// the revisions of a handle never go back.
+/// The highest index that a handle has received. A consistent read reflects every write up to this index, but Consul's
+/// reply carries only the index of the last change below the prefix that was read. Reads return the higher of the two,
+/// so the handle's revisions never decrease.
 #[derive(Debug, Default)]
 pub(crate) struct LastIndex(AtomicU64);
 
@@ -17,12 +17,13 @@ impl LastIndex {
         self.0.fetch_max(index, Ordering::AcqRel);
     }
 
-    /// Starts again: indexes go back when an operator restores the store.
+    /// Resets the index, which is needed because restoring the store moves indexes backwards.
     pub(crate) fn forget(&self) {
         self.0.store(0, Ordering::Release);
     }
 
-    /// Notes the index of a write. `before` is the newest index when the write was sent.
+    /// Records a write's index. `before` is the last index at the time the write was sent. If `index` is not above
+    /// `before`, the store has been restored.
     pub(crate) fn wrote(&self, before: u64, index: u64) {
         if index <= before {
             self.forget();

@@ -1,4 +1,4 @@
-//! The state of a handle. The modules `keys`, `lease` and `watch` add the calls to it.
+//! Defines a handle's shared state. The `keys`, `lease` and `watch` modules implement its operations.
 
 pub(crate) mod key_cache;
 pub(crate) mod last_index;
@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::client::Client;
 use crate::protocol::marker::Depth;
 
-/// Allows one blocking query at a time. The query shares it with its caller.
+/// A permit for one blocking query at a time. The query's task and its caller both hold a reference.
 pub(crate) type Permit = Arc<OwnedSemaphorePermit>;
 
 /// The state that calls and watches share. None of its locks is held across an await, and no two are held together.
@@ -45,8 +45,8 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Runs a blocking query until it ends or the handle is closed, also if the caller gives up. The agent counts the
-    /// connection until the query ends even if the client closes it (measured on 1.8.7), so the permit is kept as long.
+    /// Runs a blocking query until it ends or the handle is closed, even if the caller is cancelled. The agent counts the
+    /// connection until the query ends, even if the client closes it (measured on 1.8.7), so the permit must be held that long.
     pub(crate) async fn to_its_end<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
         self: &Arc<Self>,
         permit: &Permit,

@@ -7,7 +7,7 @@ use kvdb_net::locked;
 
 use crate::config::Settings;
 
-/// The sessions that a handle has created last. A put on one of their keys need not read the session.
+/// The sessions that this handle created recently. A put on a key that one of them holds can skip the session lookup.
 #[derive(Debug, Default)]
 pub(crate) struct OwnSessions(Mutex<HashSet<String>>);
 
@@ -30,9 +30,9 @@ impl OwnSessions {
 /// The node that new sessions belong to. They end when it is deregistered.
 #[derive(Debug)]
 pub(crate) struct SessionNode {
-    /// `None` is the node of the agent that gets the request.
+    /// `None` means the node of the agent that receives the request.
     name: Mutex<Option<String>>,
-    /// The user has chosen a datacenter, but no node.
+    /// Whether another node may be chosen, which is the case if the user set a datacenter but no node.
     pub(crate) may_change: bool,
 }
 

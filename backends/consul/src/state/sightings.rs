@@ -1,7 +1,7 @@
-//! Passes reads on to the feeds of the same range.
+//! Forwards the results of ordinary reads (*sightings*) to the feeds that watch the same range.
 //!
-//! A watch starts with a read beside its feed. If that read has a key that is created and deleted between two reads of
-//! the feed, the feed would find no difference, and the watch would keep the key.
+//! A watch starts with a snapshot that is read separately from its feed. That snapshot may include a key that is created and
+//! deleted between two of the feed's own reads. The feed would then never report the deletion, and the watch would keep the key.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 /// A range at one index.
 #[derive(Default)]
 pub(crate) struct RangeSnapshot {
-    /// The index for the next blocking query: that of the last change below the prefix.
+    /// The index of the last change below the prefix, for use in the next blocking query.
     pub(crate) index: u64,
     pub(crate) revision: Revision,
     /// In key order.
@@ -32,7 +32,7 @@ pub(crate) struct Sightings(Mutex<HashMap<KeyRange, Vec<Weak<Inbox>>>>);
 
 #[derive(Default)]
 pub(crate) struct Inbox {
-    /// The position of the feed, and the newest read with a key that was created after it.
+    /// The feed's position, and the newest read that contains a key created after that position.
     state: Mutex<(Revision, Option<RangeSnapshot>)>,
     filled: Notify,
 }
@@ -72,7 +72,7 @@ impl Inbox {
         locked(&self.state).0 = position;
     }
 
-    /// Waits for a read after the position of the feed.
+    /// Waits for a read that is newer than the feed's position.
     pub(crate) async fn next(&self) -> RangeSnapshot {
         loop {
             self.filled.notified().await;

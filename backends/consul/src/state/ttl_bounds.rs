@@ -1,5 +1,5 @@
-//! The servers' bounds of a TTL. An agent logs each refused request as an error, so only requests that it is known to
-//! allow are sent to find them.
+//! Discovers the servers' TTL bounds. An agent logs each denied request as an error, so discovery sends only requests
+//! that are known to be allowed.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use crate::config::{BOUNDS, ConsulConfig};
 use crate::protocol::duration;
 use crate::protocol::sizes::Sizes;
 
-/// What a handle knows of the bounds.
+/// The TTL bounds as known to a handle.
 ///
-/// If it could not read them when it was opened, it reports Consul's default, and programs choose their TTLs by that. So
-/// it goes on accepting those TTLs if the servers' minimum is higher. Their sessions get that minimum, which `ttl_slack`
-/// covers.
+/// If the handle could not read the bounds when it was opened, it reports Consul's defaults, and applications choose
+/// their TTLs accordingly. It therefore keeps accepting those TTLs even if the servers' minimum turns out to be higher.
+/// Such sessions get the servers' minimum, and `ttl_slack` covers the difference.
 #[derive(Debug)]
 pub(crate) struct Bounds {
-    /// The servers' shortest and longest TTL; `None` until one has returned them.
+    /// The servers' minimum and maximum TTL, or `None` until a server has reported them.
     known: Mutex<Option<(Duration, Duration)>>,
     /// The shortest TTL that the handle reported at first.
     promised: Duration,
@@ -46,7 +46,7 @@ impl Bounds {
         Ok(ttl.max(min))
     }
 
-    /// Notes the bounds that a refusal names. Returns false for any other error.
+    /// Records the bounds from a `TtlNotSupported` error. Returns `false` for any other error.
     pub(crate) fn learn(&self, error: &Error) -> bool {
         let ErrorKind::TtlNotSupported { min, max: Some(max) } = *error.kind() else { return false };
         let is_new = locked(&self.known).replace((min, max)) != Some((min, max));
@@ -57,12 +57,13 @@ impl Bounds {
     }
 }
 
-/// Reads the bounds from the settings of the agent, if that is a server of the datacenter and shows them to everybody.
+/// Reads the bounds from the agent's configuration, if the agent is a server in the target datacenter and ACLs allow
+/// access by default.
 pub(crate) async fn read(client: &Client, datacenter: Option<&str>) -> Option<(Duration, Duration)> {
     let get = async |path: &str| client.send(&Request::get(path)).await;
     let allowed = match get("/v1/status/leader").await.ok()?.allows_by_default {
         Some(allowed) => allowed,
-        // This takes no right. Without ACLs the reply is 401, which is not logged (measured on 1.8.7).
+        // This endpoint needs no permission. If ACLs are disabled, it returns 401, which is not logged (measured on 1.8.7).
         None => get("/v1/acl/replication").await.is_err_and(|error| *error.kind() == ErrorKind::PermissionDenied),
     };
     if !allowed {

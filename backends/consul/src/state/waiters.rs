@@ -15,17 +15,17 @@ use crate::state::sightings::Sightings;
 pub(crate) struct SharedQueries {
     state: Mutex<State>,
     pub(crate) permits: Arc<Semaphore>,
-    /// The token may not list a common prefix (`acl.enable_key_list_policy`), so the watches poll.
+    /// Set if the token may not list a common prefix (`acl.enable_key_list_policy`). The watches then poll instead.
     pub(crate) denied: AtomicBool,
     pub(crate) sightings: Sightings,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    /// By prefix and a number.
+    /// Keyed by prefix and a unique number.
     pub(crate) waiters: BTreeMap<(String, u64), Arc<Waiter>>,
     pub(crate) numbers: u64,
-    /// By prefix. None begins with another one.
+    /// Keyed by prefix. No key is a prefix of another.
     pub(crate) queries: BTreeMap<String, Query>,
 }
 
@@ -78,7 +78,7 @@ impl SharedQueries {
         self.state().below(prefix).for_each(|waiter| waiter.wake());
     }
 
-    /// Whether a watch that still waits has keys below a prefix.
+    /// Returns whether any watch that is still waiting below `prefix` has a non-empty range.
     pub(crate) fn has_keys(&self, prefix: &str) -> bool {
         self.state().below(prefix).any(|waiter| !waiter.empty && waiter.seen.load(Relaxed) != u64::MAX)
     }

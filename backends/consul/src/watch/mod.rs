@@ -1,5 +1,5 @@
-//! Watches. A range has a blocking query of its own while a connection is free, and otherwise waits for a shared one.
-//! Each read is a snapshot. Its differences from the previous one are delivered as one batch (contract 7.6).
+//! Watches. A watch runs its own blocking query if a connection is free, and otherwise waits on a shared query. Each read
+//! returns a snapshot of the range, and its differences from the previous snapshot are delivered as one batch (contract 7.6).
 
 mod names;
 mod shared_query;
@@ -23,16 +23,18 @@ use crate::state::sightings::{Inbox, RangeSnapshot};
 use crate::state::{Permit, Shared};
 use crate::watch::names::{Listed, SMALL};
 
-/// A watch reads its range after one to two times this, in any case. No index shows a lost right, or a restore that
-/// other writes have followed.
+/// A watch rereads its range after one to two times this interval, even if nothing seems to have changed. The index
+/// reveals neither a revoked permission nor a restore that was followed by more writes.
 const REFRESH: Duration = Duration::from_secs(300);
 
-/// Registers a watch. Reads the present state, and compares every later reply with the previous one.
+/// Registers a watch. Reads the current state, and compares each later snapshot with the previous one.
 ///
 /// # Errors
-/// `Compacted` if the range has changed after `spec.after`, because Consul keeps no history; `FutureRevision` if the
-/// store has not reached `spec.after`. A deletion is not noticed any more after 15 minutes, when Consul has removed its
-/// tombstone. A range without keys counts as changed by any write, which may have deleted its parent.
+/// Returns `Compacted` if the range has changed since `spec.after`, because Consul keeps no history. A deletion goes
+/// unnoticed after 15 minutes, once Consul has removed its tombstone. An empty range counts as changed by any write,
+/// because that write may have deleted its parent.
+///
+/// Returns `FutureRevision` if the store has not reached `spec.after`.
 pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed> {
     let closed = shared.gate.subscribe();
     let present = present(shared, &spec.range).await?;
@@ -75,7 +77,7 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
     Ok(Feed { revision: position, changes: feed(follower) })
 }
 
-/// Reads a range now, and makes sure that it is not empty for lack of rights.
+/// Reads a range without blocking. Fails if the range looks empty only because the token may not read it.
 async fn present(shared: &Shared, range: &KeyRange) -> Result<RangeSnapshot> {
     let read = || async {
         let snapshot = shared.snapshot(range, "consistent", None).await?;
@@ -94,7 +96,7 @@ struct Follower {
     index: u64,
     /// The index of the last reply.
     last: u64,
-    /// All changes up to this revision are delivered.
+    /// All changes up to this revision have been delivered.
     position: Revision,
     /// The revision of the last read. `None` if that failed.
     seen: Option<Revision>,
@@ -105,7 +107,7 @@ struct Follower {
     listed: bool,
     /// The size of the last reply.
     bytes: usize,
-    /// The bytes of the lists that have not found a change of the key, less those of queries for its value.
+    /// The bytes spent on lists that found no change to the key, minus the bytes of value queries. See `by_longer_names`.
     spent: AtomicUsize,
     closed: watch::Receiver<bool>,
     /// The earliest time of the next read.
@@ -150,8 +152,8 @@ impl Source for Follower {
                     self.listed = snapshot.listed;
                     self.bytes = snapshot.bytes;
                     self.ready = Instant::now() + self.shared.time_for(snapshot.bytes);
-                    // When an operator restores the store, Consul ends the query with the state from before the restore
-                    // (seen with 1.8.7). The next query would then wait for an index that is far away.
+                    // When an operator restores the store, Consul ends the query early with the old state (seen with
+                    // 1.8.7). Read again without blocking, or the next query would wait for an index far in the future.
                     let woken = held && snapshot.index == self.index && asked.elapsed() < self.shared.wait;
                     self.last = snapshot.index.max(1);
                     self.index = if woken { 0 } else { self.last };
@@ -168,7 +170,7 @@ impl Source for Follower {
 }
 
 impl Follower {
-    /// Reports an outage if the read after a failure is late. That read can take a minute to fail.
+    /// Reports an outage if the read after a failure is slow, because that read can take a minute to fail.
     async fn report_silence(&self) -> Infallible {
         const LATE: Duration = Duration::from_secs(1);
         let began = Instant::now().max(self.ready);
@@ -181,7 +183,7 @@ impl Follower {
     async fn ask(&self) -> Result<(RangeSnapshot, bool)> {
         tokio::time::sleep_until(self.ready).await;
         let (shared, prefix) = (&self.shared, common_prefix(&self.range));
-        // The store may have been restored during an outage.
+        // After a failed read, skip this wait, because the store may have been restored during the outage.
         if let Some(seen) = self.seen {
             let token = shared.client.token();
             let (snapshot, held) = self.after_change(seen).await?;
@@ -191,12 +193,12 @@ impl Follower {
             }
             // The index goes back when Consul removes a tombstone, a parent is deleted, or the store is restored.
             let went_back = snapshot.index < self.last || emptied && snapshot.index <= self.position.get();
-            // `check_readable` proves nothing about the list of another token.
+            // If the token has changed, `check_readable` proves nothing about a list that was read with the old one.
             if !went_back && shared.client.token() == token {
                 return Ok((snapshot, held));
             }
         }
-        // The next read gets this index as its revision, which is not below that of a deletion.
+        // Refresh the last index, so that the next read's revision is not below that of any deletion.
         if shared.store_index(prefix).await?.is_none() && self.seen.is_some() {
             shared.last_index.forget();
         }
@@ -210,7 +212,7 @@ impl Follower {
             let refresh = REFRESH.mul_f64(rand::random_range(1.0..2.0));
             match Arc::clone(&shared.own_queries).try_acquire_owned().map(Arc::new) {
                 Ok(permit) => {
-                    // Boxed, because every watch has room for its largest future.
+                    // Boxed, because this large future would otherwise increase the size of every watch.
                     if self.bytes > SMALL
                         && timeout(refresh, Box::pin(self.by_names(&permit))).await.unwrap_or(Ok(true))?
                     {
@@ -233,7 +235,7 @@ impl Follower {
         read().await
     }
 
-    /// Waits for a change with queries for names. Returns false if a query for the value is the better way to go on.
+    /// Waits for a change using queries that return only names. Returns `false` if the watch should query the value instead.
     async fn by_names(&self, permit: &Permit) -> Result<bool> {
         let shared = &self.shared;
         let prefix = self.key().map_or(common_prefix(&self.range).into(), name);
@@ -257,10 +259,11 @@ impl Follower {
         }
     }
 
-    /// Like [`Follower::by_names`] for one key. A list also has the keys whose names begin with `name`. If those are many
-    /// or change often, the watch pays for the lists by as many bytes of queries for the value.
+    /// Like [`Follower::by_names`], for a single key. A list also includes other keys that start with `name`, which is
+    /// wasteful if they are numerous or change often. Once the lists have cost as many bytes as the value, the watch
+    /// sends a value query instead.
     async fn by_longer_names(&self, permit: &Permit, name: &str) -> Result<bool> {
-        /// About the bytes of the headers of a list, and of the reply to a check.
+        /// The approximate size of a list's headers plus the reply to a check.
         const CHECK: usize = 600;
         let mut index = self.index;
         while self.spent.load(Relaxed) < self.bytes {
@@ -277,7 +280,8 @@ impl Follower {
         Ok(false)
     }
 
-    /// Waits for a change with a shared query, which also wakes a watch for keys with longer names, and to poll.
+    /// Waits for a change using a shared query. A wake-up can be spurious: it may come from a key with a longer name,
+    /// or from polling.
     async fn by_shared_query(&self, seen: Revision) {
         let mut seen = seen.get();
         loop {
@@ -289,7 +293,7 @@ impl Follower {
         }
     }
 
-    /// Returns whether a request without values proves that the range is as it was read.
+    /// Returns whether the range is provably unchanged since the last read, without fetching any values.
     async fn is_unchanged(&self) -> bool {
         let unchanged = match self.key() {
             Some(key) => self.shared.all_hold(&[Guard::Unchanged(key.clone(), Revision::new(self.index))]).await,
@@ -301,7 +305,7 @@ impl Follower {
         unchanged.unwrap_or(false)
     }
 
-    /// The key, if the range is read as one key. `index` is then that of its last write.
+    /// Returns the key if the range is read as a single key. `index` is then that key's modify index.
     fn key(&self) -> Option<&Key> {
         self.range.as_single().filter(|_| !self.listed)
     }

@@ -1,5 +1,5 @@
-//! Blocking queries for names. Consul sends the whole result also when a query ends without a change, and a proxy may
-//! end a long query. So a watch of large values waits with short queries for names, whose index is the same
+//! Blocking queries that return only key names. Consul sends the full result even if a query times out without a change, and a
+//! proxy may terminate long queries. A watch on large values therefore waits with short name queries, which report the same index
 //! ([`ListKeys`][1]).
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
@@ -13,10 +13,11 @@ use crate::keys::read::Hold;
 use crate::protocol::key_path::encoded;
 use crate::state::{Permit, Shared};
 
-/// The most bytes of a reply that is not worth another round trip. The probes during one query cost about as much.
+/// The largest reply that is cheaper to fetch again than to avoid with an extra round trip. The probes during one
+/// blocking query cost about as many bytes.
 pub(super) const SMALL: usize = 2048;
 
-/// What the list of a prefix shows.
+/// A summary of a name list.
 #[derive(Clone, Copy)]
 pub(super) struct Listed {
     pub(super) index: u64,
@@ -37,7 +38,8 @@ impl Shared {
         Ok(Listed { index: reply.index.max(1), empty: reply.status == 404, bytes: reply.body.len() })
     }
 
-    /// Sends one query for a change above `index`. Returns `None` if it ends early without one, as at a restore.
+    /// Sends one blocking query for a change after `index`. Returns `None` if it ends early without a change, as
+    /// happens on a restore.
     pub(super) async fn held_list(
         self: &Arc<Self>,
         permit: &Permit,
@@ -57,9 +59,10 @@ impl Shared {
 
     /// Waits until the list of `prefix` differs from `last`. Returns `None` if the store may have been restored.
     ///
-    /// The names of a large directory are large, too. While it is quiet, the queries take the last character of the
-    /// prefix as their separator: the list of `a/b` up to `/` has one name for all keys in `a/b/`. Its index also
-    /// rises with `a/bc`, so a query for the prefix itself then decides.
+    /// In a large directory, even the name list is large. While the directory is idle, the query is therefore *folded*:
+    /// it uses the prefix's last character as the separator. For example, listing `a/b` with the separator `/` returns
+    /// a single name for all keys in `a/b/`. That list's index also rises when `a/bc` changes, so a query for the
+    /// prefix itself must confirm the change.
     pub(super) async fn next_listed(
         self: &Arc<Self>,
         permit: &Permit,

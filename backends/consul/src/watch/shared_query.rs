@@ -1,8 +1,8 @@
 //! Blocking queries that many watches share.
 //!
-//! A shared query lists the names directly below a common prefix, and no values. Its index is that of the last change
-//! anywhere below the prefix, also if the token may read only some of the keys ([`ListKeys`][1]). When the index rises,
-//! lists of ever longer prefixes find the watches that may be concerned. These wake up and read their own ranges.
+//! A shared query lists the names directly below a common prefix, without values. Its index is that of the last change anywhere
+//! below the prefix, even if the token may read only some of the keys ([`ListKeys`][1]). When the index rises, a *search* lists
+//! successively longer prefixes to find the watches that may be affected. Those watches wake up and read their own ranges.
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
 
@@ -22,17 +22,18 @@ use crate::state::Shared;
 use crate::state::waiters::{Place, Query, State, Waiter};
 use crate::watch::names::Listed;
 
-/// The most prefixes. One connection is left for a query whose prefix was just replaced.
+/// The maximum number of shared prefixes. One connection is reserved for a query whose prefix was just replaced.
 const PREFIXES: usize = SHARED_QUERIES - 1;
-/// The pause for each list. It bounds the requests while keys change all the time.
+/// The delay per list request, which limits the request rate while keys keep changing.
 const PACE: Duration = Duration::from_millis(10);
-/// How often a prefix is listed while replaced queries still have all connections.
+/// The polling interval while replaced queries still occupy all connections.
 const POLL: Duration = Duration::from_millis(100);
-/// The lists of one search that are open at a time.
+/// The maximum number of concurrent list requests in one search.
 const PARALLEL: usize = 4;
 
 impl Shared {
-    /// Waits until a range below `prefix` may have changed after the index `seen`, at which it was `empty` or not.
+    /// Waits until a range below `prefix` may have changed after the index `seen`. `empty` is whether the range was
+    /// empty at that index.
     pub(crate) async fn until_changed(self: &Arc<Self>, prefix: &str, seen: u64, empty: bool) {
         let waiter = Arc::new(Waiter { prefix: prefix.to_owned(), empty, seen: seen.into(), woken: Notify::new() });
         let (_place, limit) = {
@@ -51,9 +52,9 @@ impl Shared {
         let _ = timeout(limit, waiter.woken.notified()).await;
     }
 
-    /// Makes sure that a query covers `prefix`. If there are too many, the two most similar ones become one.
+    /// Ensures that a query covers `prefix`. If there are too many queries, merges the two with the longest common prefix.
     fn cover(self: &Arc<Self>, state: &mut State, prefix: &str) {
-        // A task ends with the runtime that started it.
+        // A task may have ended because the runtime that spawned it shut down.
         state.queries.retain(|_, query| !query.task.0.is_finished());
         if let Some((_, query)) = state.queries.iter().find(|(covered, _)| prefix.starts_with(*covered)) {
             return query.joined.notify_one();
@@ -85,7 +86,7 @@ impl Shared {
             if !denied {
                 let _ = timeout(Duration::from_secs(1), self.store_index(&prefix)).await;
             }
-            // Each watch gets the error, or the restored state, by its own read.
+            // Each watch then discovers the error, or the restored state, through its own read.
             self.queries.wake_all(&prefix);
             if denied {
                 return;
@@ -97,7 +98,7 @@ impl Shared {
 
     /// Wakes the waiters whose ranges change. Returns when the store may have been restored, or a parent deleted.
     async fn follow(self: &Arc<Self>, prefix: &str, joined: &Notify) -> Result<()> {
-        // Watches often start together, and then this prefix is replaced before it takes a connection.
+        // Watches often start together. Wait briefly, in case this prefix is replaced before it occupies a connection.
         sleep(PACE).await;
         let mut last = self.listed(prefix).await?;
         loop {
@@ -129,7 +130,7 @@ impl Shared {
         self.next_listed(&Arc::new(permit), prefix, last).await
     }
 
-    /// Wakes the waiters below `prefix` that may lack a change up to the index of `top`, its list.
+    /// Wakes the waiters below `prefix` that may have missed a change up to `top.index`. `top` is the list of `prefix`.
     async fn search(&self, prefix: &str, top: Listed) -> Result<()> {
         let behind: Vec<_> = self
             .queries
@@ -156,11 +157,11 @@ impl Shared {
     }
 }
 
-/// Wakes the waiters for which the list of `prefix` decides. Returns those that a longer prefix must decide, in groups
-/// with that prefix. `waiters` are in order.
+/// Wakes the waiters that the list of `prefix` shows to be affected. Returns the undecided waiters, grouped by the
+/// longer prefix to list next. `waiters` must be sorted by prefix.
 fn narrow(prefix: &str, listed: Listed, mut waiters: Vec<Arc<Waiter>>) -> Vec<(String, Vec<Arc<Waiter>>)> {
     waiters.retain(|waiter| {
-        // The index of an empty list proves nothing: the deletion of a whole tree leaves one tombstone, at its top.
+        // An empty list's index proves nothing, because deleting a whole tree leaves only one tombstone, at its root.
         let changed = if listed.empty { !waiter.empty } else { listed.index > waiter.seen.load(Relaxed) };
         let decided = listed.empty || waiter.prefix == prefix;
         if changed && decided {

@@ -1,8 +1,8 @@
-//! Deletions that the index of a list does not show.
+//! Detects deletions that do not raise a list's index.
 //!
-//! That index is the highest one of the keys and tombstones below the prefix ([`kvsListTxn`][1]). The recursive deletion
-//! of a parent leaves its tombstone above the prefix. If there is an older one below it, the index does not rise, and no
-//! blocking query ends.
+//! A list's index is the highest index among the keys and tombstones below its prefix ([`kvsListTxn`][1]). Recursively
+//! deleting a parent leaves a tombstone above the prefix. If an older tombstone exists below the prefix, the index does
+//! not rise, so no blocking query returns.
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/00827ca55c5501eb59f175aff9954fa28854f5a2/agent/consul/state/kvs.go
 
@@ -16,8 +16,8 @@ use crate::state::Shared;
 const PERIOD: Duration = Duration::from_secs(1);
 
 impl Shared {
-    /// Waits until a key below `prefix` is gone while `has_keys` holds. The deletion of a parent takes all keys, so it is
-    /// enough to ask for the name of one.
+    /// Polls while `has_keys` holds, and returns once a key below `prefix` has disappeared. Deleting a parent removes
+    /// all keys, so it is enough to check one name.
     pub(crate) async fn until_emptied(&self, prefix: &str, has_keys: impl Fn() -> bool) {
         let mut witness = prefix.to_owned();
         loop {
@@ -30,14 +30,15 @@ impl Shared {
                 Ok(Some(name)) => witness = name,
                 Ok(None) => return,
                 Err(error) if error.retry() == Retry::Safe => {}
-                // The agent logs each refusal. The blocking query reports those that concern the watch.
+                // Stop polling, because the agent logs each rejected request. The blocking query reports any error that
+                // affects the watch.
                 Err(_) => std::future::pending().await,
             }
         }
     }
 
-    /// Returns the index of the last change of any key, which the reply for an absent key has. Returns `None` if the token
-    /// may read no such key below `prefix`.
+    /// Returns the index of the last change to any key, which Consul reports when an absent key is read. Returns `None`
+    /// if the token may not read such a key below `prefix`.
     pub(crate) async fn store_index(&self, prefix: &str) -> Result<Option<u64>> {
         let before = self.last_index.get();
         let absent = format!("{}_kvdb/none/{:016x}", self.client.paths.part(prefix), rand::random::<u64>());
