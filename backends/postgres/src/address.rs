@@ -12,10 +12,10 @@ use percent_encoding::percent_decode_str;
 const DEFAULT_PORT: u16 = 5432;
 /// The server of a URI without a host.
 const LOCAL: &str = "127.0.0.1";
-/// The directories of the server's socket in builds of libpq: Debian's, Fedora's and PostgreSQL's own.
+/// libpq's default socket directories in the Debian, Fedora and upstream builds.
 const USUAL_SOCKETS: [&str; 3] = ["/var/run/postgresql", "/run/postgresql", "/tmp"];
 
-/// The options `host`, `hostaddr` and `port`. Each is a list with commas, and replaces that part of the endpoints.
+/// The `host`, `hostaddr` and `port` options. Each is a comma-separated list that overrides that part of the endpoints.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lists {
     pub(crate) host: Option<String>,
@@ -92,7 +92,7 @@ impl Address {
         }
     }
 
-    /// Returns whether `localhost` in a password file means this server, too.
+    /// Returns whether `localhost` in a password file also matches this server.
     pub(crate) fn is_default(&self) -> bool {
         self.hostaddr.is_none() && (self.host.is_empty() || USUAL_SOCKETS.contains(&self.host.as_str()))
     }
@@ -164,7 +164,7 @@ fn ip(text: &str) -> Result<Option<IpAddr>> {
 mod tests {
     use super::*;
 
-    /// Reads endpoints with blanks between them, and the options `host`, `hostaddr` and `port`.
+    /// Parses whitespace-separated endpoints with the `host`, `hostaddr` and `port` options.
     fn read(endpoints: &str, lists: [&str; 3]) -> Result<Vec<Address>> {
         let endpoints: Vec<_> = endpoints.split_whitespace().map(str::to_owned).collect();
         let [host, hostaddr, port] = lists.map(|list| (!list.is_empty()).then(|| list.to_owned()));

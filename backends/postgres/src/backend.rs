@@ -65,7 +65,7 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
 
 /// A handle of a store in PostgreSQL.
 ///
-/// Every verb is one call of a function of the store, in one round trip. Nothing is kept in memory between calls.
+/// Every operation calls one of the store's SQL functions, in one round trip. Nothing is cached between calls.
 #[derive(Debug)]
 pub struct PostgresBackend(Shared);
 
@@ -78,7 +78,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// # Errors
-    /// `Closed`.
+    /// Returns `Closed` once the handle is closed.
     pub(crate) fn writer(&self) -> Result<Arc<Writer>> {
         locked(&self.writer).clone().ok_or_else(Gate::closed_error)
     }

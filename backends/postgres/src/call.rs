@@ -12,7 +12,7 @@ use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
 use crate::error::empty_table;
 
-/// A call of a function of the store.
+/// A call to one of the store's SQL functions.
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) function: &'static str,
@@ -20,7 +20,7 @@ pub(crate) struct Call {
     filter: Filter,
 }
 
-/// What the statement takes out of the rows of its function. That works on every level of the schema.
+/// What the statement removes from the function's rows. Filtering in the statement works at every schema level.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Filter {
     Nothing,
@@ -71,7 +71,8 @@ impl Call {
         self
     }
 
-    /// Follows a hint for the list whose rows have the number `op`, if that list is complete. Call it last.
+    /// Applies the `Scan::newest` hint to the list numbered `op`, unless that list is truncated. Call this after adding all
+    /// arguments.
     pub(crate) fn only_newest(mut self, op: i32, newest: Option<Newest>) -> Self {
         let Some(Newest { keys, until }) = newest else { return self };
         self.filter = Filter::OlderEntries;
@@ -82,7 +83,7 @@ impl Call {
         StatementId { function: self.function, filter: self.filter }
     }
 
-    /// What the call returns on a store that was never written, if it leaves the store so.
+    /// Returns the reply that an empty store would send, or `None` if the call needs a real store.
     pub(crate) fn on_empty_store(&self) -> Option<Vec<ReplyRow>> {
         let horizon = ReplyRow { modified: Some(1), created: Some(1), ..ReplyRow::new(0, 0, 1) };
         match self.function {
@@ -93,13 +94,13 @@ impl Call {
         }
     }
 
-    /// Whether a call that is no write can still wait for writers or for a replica.
+    /// Returns whether this maintenance call can block on writers or a replica, as a write does.
     pub(crate) fn waits_like_a_write(&self) -> bool {
         ["compact", "prune", "shrink", "kvdb_rewrite", "kvdb_trim"].contains(&self.function)
     }
 
-    /// The statement, for a store in this schema. Its last parameter is a tag, which it returns as the last column of each
-    /// row. If the function returns no row, there is one with the tag alone.
+    /// Builds the SQL statement. Its last parameter is a *tag*, which is echoed in the last column of each row to match the
+    /// reply to its call. If the function returns no rows, the statement returns one row with only the tag.
     pub(crate) fn sql(&self, schema: &str) -> String {
         let own = self.arguments.len() - if self.filter == Filter::OlderEntries { 3 } else { 0 };
         let arguments: Vec<String> = (1..=own).map(|number| format!("${number}")).collect();
@@ -130,7 +131,7 @@ impl Call {
     }
 }
 
-/// Bytes that are sent without another copy.
+/// A `bytea` argument that avoids an extra copy.
 pub(crate) struct Blob(pub(crate) Bytes);
 
 impl fmt::Debug for Blob {
@@ -209,7 +210,7 @@ impl ReplyRow {
         }))
     }
 
-    /// The entry that the row describes. `key` and `value` are those that the client knows already.
+    /// Converts the row to an entry. `key` and `value` supply what the client already knows.
     pub(crate) fn entry(self, key: Key, value: Option<Bytes>) -> Entry {
         Entry {
             key: self.key.unwrap_or(key),
@@ -238,7 +239,8 @@ impl ReplyRow {
         self.op == 0 && self.version == Some(1)
     }
 
-    /// From the last row of a write: a number that `publish` returns, too, unless the server has crashed in between.
+    /// If this is a write's last row, returns a random number that changes when the server crashes or fails over. The write
+    /// may have been lost if `publish` returns a different number.
     pub(crate) fn life(&self) -> Option<i64> {
         self.ttl.filter(|_| self.op == 0)
     }
@@ -262,9 +264,9 @@ impl ReplyRow {
 pub(crate) struct Horizon {
     /// The last revision that is on disk.
     pub(crate) newest: Revision,
-    /// The oldest one that new reads may ask for.
+    /// The oldest revision that new reads may request.
     pub(crate) oldest: Revision,
-    /// The oldest one whose rows all exist, for lists and watches that have begun.
+    /// The oldest revision whose rows all still exist. Running lists and watches can read back to it.
     pub(crate) pruned: Revision,
 }
 
@@ -272,7 +274,7 @@ pub(crate) fn revision(number: Option<i64>) -> Revision {
     Revision::new(number.unwrap_or_default().unsigned_abs())
 }
 
-/// A revision as the server's number. A revision that is too large for it becomes the largest number.
+/// Converts a revision to a `bigint`, saturating at `i64::MAX`.
 pub(crate) fn number(revision: Revision) -> i64 {
     i64::try_from(revision.get()).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,7 @@
-//! The connections of a handle.
+//! A handle's connection pool.
+//!
+//! A connection is *silent* once its calls have waited for `SILENT` without any reply. It then gets no new calls, and its
+//! pending reads are sent again on another connection.
 
 use std::error::Error as _;
 use std::fmt;
@@ -26,19 +29,18 @@ use crate::upkeep;
 
 /// A connection gets no new calls if a reply is missing for this long.
 pub(crate) const SILENT: Duration = Duration::from_secs(3);
-/// Calls prefer other connections to one whose reply is missing for this long.
+/// Calls prefer other connections if a reply is missing for this long.
 const SLOW: Duration = Duration::from_millis(250);
 /// After this time without a reply, the connection is closed, and the calls on it fail.
 const DEAD: Duration = Duration::from_secs(15);
-/// Connections beyond the first are closed if they were not used for so long.
+/// Connections beyond the first are closed after being idle for this long.
 const IDLE: Duration = Duration::from_secs(60);
 /// The next host is dialled, too, if the earlier ones have not accepted a login within this time.
 const NEXT_HOST: Duration = Duration::from_millis(500);
 /// The pause after a failed attempt to open another connection.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The connections to the server that accepts writes. They are opened when they are needed: one for calls that come one
-/// after the other, more for calls that come together.
+/// The connections to the primary. They are opened on demand: sequential calls share one, and concurrent calls open more.
 pub(crate) struct Client {
     pub(crate) config: PostgresConfig,
     pub(crate) extras: Extras,
@@ -104,10 +106,10 @@ impl Client {
         self.hosts.servers().iter().map(|host| host.address.to_string()).collect()
     }
 
-    /// Makes a call that changes nothing, or that may be repeated.
+    /// Makes a read-only or idempotent call.
     ///
     /// # Cancel safety
-    /// A call that was sent goes on.
+    /// Dropping the future does not cancel a call that has been sent.
     pub(crate) async fn ask(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
         if store::is_missing(self).await? {
             return call.on_empty_store().ok_or_else(unexpected);
@@ -143,14 +145,14 @@ impl Client {
         }
     }
 
-    /// Returns when a connection falls silent. The network may have lost the other connections, too, and each would take as
-    /// long to show it. So those without a reply in that time get no further calls.
+    /// Waits until `link` falls silent, then stops using every connection that has had no reply for as long. The network may
+    /// have dropped those too, and detecting that would take another `SILENT` for each.
     pub(crate) async fn loses(&self, link: &Link) {
         link.falls_silent().await;
         locked(&self.links).iter().filter(|other| other.since_reply() >= SILENT).for_each(|other| other.leave());
     }
 
-    /// Makes a call that may be repeated. If it is queued behind a slow call, it is also sent on another connection.
+    /// Makes an idempotent call. If it is queued behind a slow call, it is also sent on another connection.
     pub(crate) async fn ask_urgently(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
         if store::is_missing(self).await? {
             return self.ask(call).await;
@@ -179,14 +181,15 @@ impl Client {
             return Ok(best);
         }
         self.open().await.map_err(|error| match error.kind() {
-            // The role lacks the rights for the whole store, not for one key.
+            // The role lacks permission for the whole store, not for one key.
             ErrorKind::PermissionDenied => error.with_operation(Operation::Connect),
             _ => error,
         })
     }
 
-    /// Returns a connection for a call that can wait for other writers or a replica. One connection of the budget takes no such
-    /// calls, so that reads and keep-alives go on. No connection begins to take them while earlier ones wait.
+    /// Returns a connection for a call that can block on other writers or a replica. If `connections` allows, one connection
+    /// is kept free of such calls, so that reads and keep-alives continue. No further connection takes writes while earlier
+    /// writes are stalled.
     pub(crate) async fn link_for_writes(self: &Arc<Self>) -> Result<Arc<Link>> {
         let writes = |link: &Link| link.takes_writes.load(Relaxed);
         let has_room = |links: &[Arc<Link>]| {
@@ -215,7 +218,7 @@ impl Client {
         }
     }
 
-    /// Returns the least busy of the open connections that fit.
+    /// Returns the least busy open connection that satisfies `fits`.
     fn choose(self: &Arc<Self>, fits: impl Fn(&Link) -> bool) -> Option<Arc<Link>> {
         let best = {
             let mut links = locked(&self.links);
@@ -229,14 +232,14 @@ impl Client {
         Some(best)
     }
 
-    /// Opens a connection for later calls, if the budget allows it.
+    /// Opens a connection in the background, if `connections` allows another.
     fn grow(self: &Arc<Self>) {
         if locked(&self.links).len() < self.config.connections {
             self.attempts.begin(PAUSE, Arc::clone(self).add());
         }
     }
 
-    /// Opens a connection, or takes the one that another call has opened meanwhile.
+    /// Opens a connection, or reuses one that another call has just opened.
     async fn open(self: &Arc<Self>) -> Result<Arc<Link>> {
         let opened = || locked(&self.links).iter().find(|link| link.takes_calls()).cloned();
         self.attempts.make(opened, Arc::clone(self).add()).await
@@ -246,7 +249,7 @@ impl Client {
     async fn add(self: Arc<Self>) -> Result<Arc<Link>> {
         let link = Arc::new(self.connect().await?);
         if link.lacks_store {
-            // This waits, so it must not count for the time limit of dialling.
+            // This waits for a restore, so it must run outside the dial timeout.
             store::replace(&self, &link).await?;
         }
         if !self.maintained.load(Relaxed) && self.store.level() > 0 {
@@ -259,7 +262,7 @@ impl Client {
         }
         {
             let mut links = locked(&self.links);
-            // `close` first closes the gate, and then these connections.
+            // `close` closes the gate before it drains `links`, so checking under the lock cannot leak a connection.
             self.gate.check()?;
             links.push(Arc::clone(&link));
         }
@@ -310,7 +313,9 @@ impl Client {
             self.begin_session(host, route)
         };
         let link = socket::reach(&host.address, self.config.dial_timeout, begin).await?;
-        // An overtaken server may have been replaced. The other addresses may all lead to one server, in a changing order.
+        // If an address was tried before the one that succeeded, its server may have been replaced, so stop using its
+        // connections. Keep the connections to other addresses, which may all lead to one server and resolve in a changing
+        // order.
         for peer in locked(&tried).iter().take_while(|peer| **peer != link.peer) {
             locked(&self.links).iter().filter(|old| old.peer == *peer).for_each(|old| old.leave());
         }
@@ -331,7 +336,8 @@ impl Client {
 
     async fn log_in(&self, server: &Address, mut route: Route) -> Result<Link> {
         self.login.to(server, &mut route).await.map_err(|error| match error.kind() {
-            // These options have worked, so a gateway replies in place of the server. A server's error has no source.
+            // The same options worked before, so a gateway must be replying instead of the server. Errors from the server
+            // itself have no source.
             ErrorKind::InvalidConfig | ErrorKind::Internal
                 if self.maintained.load(Relaxed) && error.source().is_some() =>
             {
@@ -367,11 +373,10 @@ impl Client {
         });
     }
 
-    /// Ends all calls and connections.
     pub(crate) fn close(&self) {
         self.gate.close();
         for link in locked(&self.links).drain(..) {
-            // The other connections end when their last call has its reply.
+            // Connections that are not silent close after their last reply.
             if link.silence() >= SILENT {
                 link.abort();
             }

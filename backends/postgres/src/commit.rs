@@ -1,4 +1,4 @@
-//! Writes. Calls that arrive while others wait for the disk are sent together, and share the next wait.
+//! Group commit. Writes that arrive while others are waiting for the disk are sent as one group, and share the next flush.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,11 +21,10 @@ use crate::signal::Notification;
 /// One group waits for the disk while the next one is evaluated.
 const GROUPING: Grouping = Grouping { calls: 64, bytes: 4 << 20, groups: 2 };
 
-/// The most bytes of a group that reaches the server at once on any network. While a larger one is on its way, the server
-/// looks as if it had been lost.
+/// A group up to this size reaches the server promptly on any network. While a larger group is in transit, a healthy
+/// connection can look lost.
 const SMALL: usize = 64 << 10;
 
-/// A call that writes.
 struct Job {
     call: Call,
     bytes: usize,
@@ -33,7 +32,6 @@ struct Job {
     done: oneshot::Sender<Result<Vec<ReplyRow>>>,
 }
 
-/// The writes of a handle.
 #[derive(Debug)]
 pub(crate) struct Writer(Grouped<Job>);
 
@@ -43,10 +41,10 @@ impl Writer {
         Self(Grouped::start(GROUPING, move |jobs| send(Arc::clone(&client), jobs)))
     }
 
-    /// Makes a call that writes, and waits until its result is on disk.
+    /// Queues a write, and waits until its result is on disk.
     ///
     /// # Cancel safety
-    /// A write that was sent goes on.
+    /// Dropping the future does not cancel a write that has been sent.
     pub(crate) async fn write(&self, call: Call, bytes: usize, notification: Notification) -> Result<Vec<ReplyRow>> {
         let (done, reply) = oneshot::channel();
         self.0.add(Job { call, bytes, notification, done }, bytes)?;
@@ -54,9 +52,9 @@ impl Writer {
     }
 }
 
-/// Sends a group of calls, and waits for the replies. If the server is silent, the next group need not wait.
+/// Sends a group of calls and waits for the replies. Returns early if the connection falls silent, to unblock the next group.
 async fn send(client: Arc<Client>, mut jobs: Vec<Job>) {
-    // The callers of these have given up, and nothing was sent.
+    // Skip the writes whose callers have already given up.
     jobs.retain(|job| !job.done.is_closed());
     if jobs.is_empty() {
         return;
@@ -91,8 +89,9 @@ async fn abort_if_lost(client: Arc<Client>, silent: Arc<Link>) -> Result<()> {
     Ok(())
 }
 
-/// Sends calls in one go, or behind a pooler one after the other. Each is a transaction of its own, which does not wait for the disk. Then `publish` waits for all of
-/// them, and the watches are notified. A single call waits for the disk itself, unless another client is writing.
+/// Pipelines the calls, or sends them one by one behind a pooler. Each call is a separate transaction that does not wait for
+/// the disk. `publish` then flushes all of them, and the watches are notified. A single call on a direct connection waits for
+/// the disk itself, unless another client is writing.
 async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
     // This needs a direct connection: behind a pooler, a later `publish` could reach another server than the write.
     let alone = jobs.len() == 1 && link.is_direct;
@@ -122,8 +121,7 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
             link.notify_unawaited(payload.clone());
         }
     };
-    // If others watched at the last write, the notification is sent at once. Otherwise the replies show whether it is
-    // needed.
+    // If other clients were watching at the last write, notify immediately. Otherwise the replies show whether to notify.
     let watched = client.watched.load(Relaxed) && link.is_direct;
     let mut is_on_disk = false;
     if alone && let Some(call) = calls.first_mut() {
@@ -168,7 +166,7 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
         let written = rows.last().and_then(ReplyRow::life);
         !link.is_direct && written.is_some() && written != life
     };
-    // The reply does not count this client's own watches, so they are woken here.
+    // `is_unwatched` ignores this client's own watches, so wake them here.
     if client.signal.has_watches() {
         client.signal.notified(&payload);
     }
@@ -184,7 +182,7 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
     }
 }
 
-/// The error of a write that was evaluated, if the wait for the disk failed: a crash may still undo it.
+/// Returns the ambiguous error for a write that ran but was not confirmed on disk. A crash may still undo that write.
 fn unsure(lost: &Error) -> Error {
     Error::new(lost.kind().clone(), lost.message().to_owned()).with_retry(kvdb_core::Retry::Ambiguous)
 }

@@ -13,16 +13,16 @@ use crate::dialects;
 use crate::schema::NOTICE;
 use crate::socket::{KEEPALIVE_SECONDS, Keepalives};
 
-/// The most bytes of a key. An index row has at most 2,704, with the revision and its own header.
+/// The maximum key size. An index row holds at most 2,704 bytes, including the revision and the row header.
 pub(crate) const KEY_BYTES: usize = 2_560;
 const VALUE_BYTES: usize = 16 << 20;
 const BATCH_OPS: usize = 4_096;
 /// One millisecond to 136 years.
 pub(crate) const TTLS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(u32::MAX as u64));
-/// The client that ends expired leases looks for them every 250 ms. After its death another one takes over within 2.5 s.
+/// The client on duty checks for expired leases every 250 ms. If it dies, another client takes over within 2.5 s.
 const TTL_SLACK: Duration = Duration::from_secs(3);
 
-/// The default of `history_revisions`, and the start of `kvdb_kept` in the SQL.
+/// The default for `history_revisions`, and the initial value of `kvdb_kept` in the SQL.
 const HISTORY: u32 = 10_000;
 
 /// Whether connections are encrypted, and what the server's certificate must prove. The names are those of libpq.
@@ -34,20 +34,20 @@ pub enum SslMode {
     Disable,
     /// The same as `Prefer`.
     Allow,
-    /// TLS, and plain text if the server lacks or refuses TLS. If `ca_file` exists, a certificate of another authority
-    /// counts as a refusal.
+    /// Tries TLS, and falls back to plain text if the server lacks or refuses it. If `ca_file` exists, a certificate from
+    /// another CA also causes the fallback.
     Prefer,
     /// TLS. The certificate is checked only if `ca_file` is set.
     Require,
-    /// TLS with a certificate that an authority in `ca_file` has signed. Its name is not checked.
+    /// TLS with a certificate signed by a CA in `ca_file`. The server's name is not checked.
     VerifyCa,
-    /// TLS with a certificate that a trusted authority has signed for the server's name.
+    /// TLS with a certificate that a trusted CA has signed for the server's name.
     VerifyFull,
 }
 
-/// The options of a PostgreSQL store. Those of a URL for libpq work, too: `user`, `dbname`, `sslrootcert`, `sslcert`, `sslkey`
-/// and `connect_timeout`. Some more, such as `host`, `options` and `passfile`, can only be set in a URI or in [`Options`].
-/// [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) opens a backend with any option.
+/// The options of a PostgreSQL store. These libpq names work too: `user`, `dbname`, `sslrootcert`, `sslcert`, `sslkey` and
+/// `connect_timeout`. Other options, such as `host`, `options` and `passfile`, can only be set in a URI or in [`Options`].
+/// [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) accepts every option.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PostgresConfig {
@@ -57,14 +57,14 @@ pub struct PostgresConfig {
     pub password: Option<Secret>,
     /// The database. In a URI, it is the path. Default: the name of the role.
     pub database: Option<String>,
-    /// The schema that the tables of the store are in. Default: `kvdb`. Each schema is a store of its own.
+    /// The schema that holds the store's tables. Each schema is a separate store. Default: `kvdb`.
     pub schema: String,
-    /// Whether the schema and its tables are created if they are missing, and brought to the version of this library. Only that
-    /// needs the rights of an owner. Default: true.
+    /// Whether to create a missing schema and its tables, and migrate them to this library's version. Nothing else needs
+    /// owner privileges. Default: true.
     pub create: bool,
-    /// Whether connections are encrypted. Default: `verify-full` if another option of TLS is set, else `prefer`.
+    /// Whether connections are encrypted. Default: `verify-full` if another TLS option is set, otherwise `prefer`.
     pub sslmode: Option<SslMode>,
-    /// A PEM file of the authorities that sign the servers' certificates.
+    /// A PEM file with the CAs that sign the servers' certificates.
     pub ca_file: Option<PathBuf>,
     /// A PEM file of the client's certificate; needs `cert_key_file`.
     pub cert_file: Option<PathBuf>,
@@ -72,32 +72,33 @@ pub struct PostgresConfig {
     pub cert_key_file: Option<PathBuf>,
     /// The name that the server's certificate must have if it is not the endpoint's host.
     pub server_name: Option<String>,
-    /// Whether the login is bound to the TLS connection, which excludes a man in the middle: `disable`, `prefer` or `require`.
+    /// Whether to bind the login to the TLS connection against man-in-the-middle attacks: `disable`, `prefer` or `require`.
     pub channel_binding: ChannelBinding,
     /// The name of the client in `pg_stat_activity`. Default: `kvdb`.
     pub application_name: String,
     /// How long it may take to connect to one server. Default: 5 s.
     #[serde(with = "duration")]
     pub dial_timeout: Duration,
-    /// The most sessions of a handle on the server, including those that still wait there after their connection was closed.
-    /// It uses one while calls come one after the other. Default: 4.
+    /// The maximum number of server sessions per handle, including sessions that are still blocked after their connection has
+    /// closed. Sequential calls use only one. Default: 4.
     pub connections: usize,
     /// How soon watches see a change if the server sends no notifications, as behind a pooler that does not keep sessions.
     /// Default: 250 ms.
     #[serde(with = "duration")]
     pub poll_interval: Duration,
-    /// How many revisions of history are kept at least. The last minute is always kept, so that a watch that was cut off can go
-    /// on. 0 keeps all until `compact`. Default: 10,000, which gives way to a larger value of another client.
+    /// The minimum number of revisions to keep. The last minute is always kept, so that an interrupted watch can resume. 0
+    /// keeps everything until `compact`. Default: 10,000, unless another client has set a larger value.
     pub history_revisions: u32,
     /// Has no effect. It is accepted because URLs for libpq can have it. The store always uses the server that accepts
     /// writes.
     pub target_session_attrs: Option<String>,
 }
 
-/// Options that only a URI or [`Options`] can set, because programs list all fields of [`PostgresConfig`].
+/// Options that only a URI or [`Options`] can set. Adding fields to [`PostgresConfig`] would break programs that list all of
+/// them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extras {
-    /// Where the password was read.
+    /// The file that the password was read from.
     pub(crate) password_file: Option<PathBuf>,
     /// `create=on-write`: a missing store reads as empty, and the first write creates or migrates it.
     pub(crate) create_on_write: bool,
@@ -115,7 +116,7 @@ pub(crate) struct Extras {
     pub(crate) hides_name: bool,
     /// `ssl_min_protocol_version=TLSv1.3`. Versions below 1.2 are never used.
     pub(crate) needs_tls_1_3: bool,
-    /// `sslmode=require`, which a unix socket ignores even if another option has raised the mode for TCP.
+    /// `sslmode=require`: Unix sockets skip TLS, even if another option has raised the mode for TCP.
     pub(crate) exempts_sockets: bool,
 }
 
@@ -146,12 +147,12 @@ impl Extras {
                 is_off: rest.number("keepalives")? == Some(0),
                 idle: Duration::from_secs(rest.number("keepalives_idle")?.unwrap_or(KEEPALIVE_SECONDS).into()),
                 interval: Duration::from_secs(rest.number("keepalives_interval")?.unwrap_or(KEEPALIVE_SECONDS).into()),
-                // The second name is that of tokio-postgres.
+                // `keepalives_retries` is tokio-postgres's name for this option.
                 count: rest.number("keepalives_count")?.or(rest.number("keepalives_retries")?).unwrap_or(0),
                 user_timeout: Duration::from_millis(rest.number("tcp_user_timeout")?.unwrap_or(0).into()),
             },
             options: rest.text("options"),
-            // The program may change its directory later.
+            // Make the path absolute, because the working directory may change.
             passfile: rest.text("passfile").map(|file| std::path::absolute(&file).unwrap_or_else(|_| file.into())),
             hides_name: rest.number("sslsni")? == Some(0),
             needs_tls_1_3: match rest.text("ssl_min_protocol_version").map(|text| text.to_ascii_lowercase()).as_deref()
@@ -169,7 +170,7 @@ impl Extras {
 struct Rest(Options);
 
 impl Rest {
-    /// Takes an option out. An empty one counts as unset.
+    /// Removes and returns an option. An empty value counts as unset.
     fn text(&mut self, name: &'static str) -> Option<String> {
         let value = self.0.get(name).filter(|value| !value.is_empty()).map(str::to_owned);
         self.0 = std::mem::take(&mut self.0).except(&[name]);
@@ -240,7 +241,7 @@ impl PostgresConfig {
         Ok(config)
     }
 
-    /// Checks what the types do not.
+    /// Checks the constraints that the field types cannot express.
     ///
     /// # Errors
     /// `InvalidConfig` naming the option.
@@ -321,7 +322,7 @@ impl PostgresConfig {
     /// Returns the name that the certificate of a server must have.
     ///
     /// # Errors
-    /// `InvalidConfig` if no certificate can have it.
+    /// Returns `InvalidConfig` if the name is not valid in a certificate.
     pub(crate) fn server_name(&self, server: &Address) -> Result<rustls::pki_types::ServerName<'static>> {
         match self.tls_options().server_name()? {
             Some(name) => Ok(name),
@@ -343,7 +344,6 @@ impl PostgresConfig {
         self.database.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| self.effective_user())
     }
 
-    /// Returns what PostgreSQL's client needs to log in.
     pub(crate) fn login(&self, password: &Secret) -> tokio_postgres::Config {
         use tokio_postgres::config;
         let mut login = tokio_postgres::Config::new();
@@ -368,7 +368,6 @@ fn starts_with_digit(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_digit())
 }
 
-/// The limits of every store.
 pub(crate) fn limits() -> Limits {
     Limits {
         key_bytes: KEY_BYTES,

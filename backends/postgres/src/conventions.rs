@@ -1,4 +1,4 @@
-//! How URIs of this store are read, and its help.
+//! Defines the PostgreSQL store's URI syntax and its help text.
 
 use kvdb_core::registry::{Conventions, UriPath};
 
@@ -10,7 +10,7 @@ pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
     .with_path(UriPath::Option("database"))
     .with_environment(environment::read)
     .with_examples(&[("postgres://me@h1/db", "PostgreSQL; the domain is ?domain=app")])
-    // A command that only reads creates nothing.
+    // Read-only CLI commands must not create the store.
     .with_command_options(&[("create", "on-write")])
     .with_file_options(&["sslrootcert", "sslcert", "sslkey", "passfile"]);
 

@@ -1,6 +1,6 @@
-//! The options that URLs for libpq and other drivers have, in our terms.
+//! Translates the URL options of libpq and other drivers to kvdb's options.
 //!
-//! Those of libpq are in <https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-PARAMKEYWORDS>.
+//! libpq's options are listed at <https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-PARAMKEYWORDS>.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use kvdb_core::options::warn_of_conflict;
 use kvdb_core::{Options, Result};
 use kvdb_net::invalid;
 
-/// Options that have other names in a URL for libpq or JDBC, and ours.
+/// Pairs of a libpq or JDBC option name and kvdb's name for it.
 const ALIASES: &[(&str, &str)] = &[
     ("user", "username"),
     ("dbname", "database"),
@@ -42,7 +42,7 @@ const IGNORED: &[&str] = &[
     "search_path", "statement_timeout", "timezone", "TimeZone",
 ];
 
-/// Options for features that kvdb lacks: the name, the values that ask for nothing, and the next step.
+/// Options for features that kvdb lacks. Each row has the name, the harmless values, and advice for the error message.
 const UNSUPPORTED: &[(&str, &[&str], &str)] = &[
     ("gssencmode", &["disable", "prefer"], "use TLS, with `gssencmode=disable&sslmode=verify-full`"),
     ("sslcertmode", &["allow", "disable"], "remove it"),
@@ -56,7 +56,7 @@ const UNSUPPORTED: &[(&str, &[&str], &str)] = &[
 /// The values of `sslmode` that never use plain text on a network.
 pub(crate) const ENCRYPTED: [&str; 3] = ["require", "verify-ca", "verify-full"];
 
-/// Options that ask for TLS: the name, its values that do, and the default of `sslmode` with them. The strictest is first.
+/// Options that request TLS, strictest first. Each row has the name, the values that request TLS, and the implied `sslmode`.
 const ASK_FOR_TLS: &[(&str, &[&str], &str)] = &[
     ("transport_scheme", &["https"], "verify-full"),
     ("sslaccept", &["strict"], "verify-full"),
@@ -109,7 +109,7 @@ pub(crate) fn translate(options: &Options) -> Result<Options> {
     sslmode(options)
 }
 
-/// Anyone can get a certificate from a public authority, so only a check of the name proves something.
+/// Handles `sslrootcert=system`. It requires `verify-full`, because anyone can get a certificate from a public CA.
 fn system_authorities(options: Options) -> Result<Options> {
     if raised_sslmode(&options).or(options.get("sslmode")).is_some_and(|mode| mode != "verify-full") {
         return Err(invalid("`sslrootcert=system` needs `sslmode=verify-full`: change one of them"));
@@ -120,7 +120,8 @@ fn system_authorities(options: Options) -> Result<Options> {
     Ok(options.without("sslrootcert").set("sslmode", "verify-full"))
 }
 
-/// Calls share an attempt to connect, so an endless one would block the handle for good. It may take as long as a call.
+/// Replaces an unlimited `connect_timeout` with the call timeout, or 10 s if that is longer. Calls share a connection
+/// attempt, so an endless attempt would block the handle forever.
 fn without_connect_timeout(options: Options) -> Result<Options> {
     const CALL: Duration = Duration::from_secs(10);
     let options = options.without("connect_timeout");
@@ -131,8 +132,8 @@ fn without_connect_timeout(options: Options) -> Result<Options> {
     Ok(options.set("dial_timeout", format!("{}ms", limit.as_millis())))
 }
 
-/// Settles what other drivers' options ask for beside an explicit `sslmode`. Those that ask for a check of the certificate
-/// raise the mode. Against all others, `sslmode` wins.
+/// Resolves conflicts between an explicit `sslmode` and other drivers' options. An option that requests certificate
+/// verification raises the mode. Otherwise `sslmode` wins.
 pub(crate) fn settle_sslmode(options: &Options) -> Options {
     let Some(given) = options.get("sslmode").filter(|mode| ENCRYPTED.contains(mode)) else { return options.clone() };
     let mode = raised_sslmode(options).unwrap_or(given);

@@ -88,7 +88,8 @@ fn tls(mut options: Options, given: &Options, settings: &Settings<'_>) -> Result
             "PGSSLNEGOTIATION=direct asks for TLS, but `sslmode` does not require it: change one of them",
         ));
     }
-    // Where an explicit `verify-*` fails, a raised mode only warns, so that running deployments keep connecting.
+    // Problems that are errors with an explicit `verify-*` are only warnings if another option raised the mode, so that
+    // existing deployments keep connecting.
     let raised = dialects::raised_sslmode(&options);
     let mut checks_authority = has_authority || mode.starts_with("verify");
     match settings.file("PGSSLROOTCERT", "root.crt").filter(|_| !has_authority) {

@@ -1,4 +1,4 @@
-//! The error table: what each error of PostgreSQL and its client means.
+//! Maps errors from PostgreSQL and tokio-postgres to kvdb errors.
 //!
 //! An error of severity ERROR proves that the statement was undone. If the connection ended before the reply, it is
 //! unknown whether the statement was applied, even if the server sent a reason.
@@ -11,12 +11,13 @@ use tokio_postgres::error::{DbError, Severity};
 
 use crate::tls::TOO_OLD;
 
-/// The error of a failed login. `has_options` is whether it had settings for the session.
+/// Converts a login error. `has_options` is true if the login sent session settings in `options`.
 pub(crate) fn login_error(source: tokio_postgres::Error, has_options: bool) -> Error {
     if source.source().is_some_and(|cause| cause.to_string() == TOO_OLD) {
         return invalid(TOO_OLD);
     }
-    // Wrong syntax, an unknown setting, a wrong value, a setting that is fixed; and pgbouncer's refusal of any settings.
+    // Matches invalid syntax, an unknown setting, an invalid value, a read-only setting, and pgbouncer's rejection of
+    // settings.
     let is_about_options = |refused: &&DbError| {
         matches!(refused.code().code(), "42601" | "42602" | "42704" | "22023" | "55P02")
             || refused.message().starts_with("unsupported startup parameter")
@@ -43,7 +44,6 @@ impl From<tokio_postgres::Error> for NoResult {
     }
 }
 
-/// The error of a failed call.
 pub(crate) fn error(call: Call, source: impl Into<NoResult>) -> Error {
     let unavailable = |effect, message| Failure::new(ErrorKind::Unavailable, effect, message).error(call);
     let source = match source.into() {
@@ -57,7 +57,7 @@ pub(crate) fn error(call: Call, source: impl Into<NoResult>) -> Error {
         }
     };
     if let Some(refused) = source.as_db_error() {
-        // The error has no source: its detail can contain values.
+        // Do not attach the source, because its detail can contain stored values.
         return by_state(refused).error(call);
     }
     let failure = if let Some((kind, advice)) = tls_problem(&source) {
@@ -73,7 +73,7 @@ pub(crate) fn error(call: Call, source: impl Into<NoResult>) -> Error {
     failure.error(call).with_source(source)
 }
 
-/// Explains an error of the client itself by its text, because it has no codes.
+/// Classifies an error from tokio-postgres itself by its text, because these errors have no codes.
 fn by_text(source: &tokio_postgres::Error) -> Failure {
     let cause = source.source().map(ToString::to_string).unwrap_or_default();
     match cause.as_str() {
@@ -106,14 +106,14 @@ fn by_state(refused: &DbError) -> Failure {
         }
         _ => {}
     }
-    // PostgreSQL names the routine that raised an error. A pooler does not, and its code says little: see `send_pooler_error`
-    // in <https://github.com/pgbouncer/pgbouncer/blob/master/src/proto.c>, and
+    // PostgreSQL names the routine that raised an error. A pooler does not, and its error codes are unspecific: see
+    // `send_pooler_error` in <https://github.com/pgbouncer/pgbouncer/blob/master/src/proto.c>, and
     // <https://github.com/pgflow-dev/pgflow/issues/5> for Supavisor's XX000.
     let is_pooler = refused.routine().is_none();
     let undone = !is_pooler && refused.parsed_severity() == Some(Severity::Error);
     let later = if undone { NotDone } else { Unknown };
     let state = refused.code();
-    // Never the detail, which can contain values.
+    // Leave out the detail, which can contain stored values.
     let text = refused.message().escape_debug().to_string();
     let (kind, effect, advice) = match state.code() {
         "28P01" => (ErrorKind::Unauthenticated, Refused, ": check `username` and `password`"),
@@ -133,7 +133,7 @@ fn by_state(refused: &DbError) -> Failure {
             ": raise `max_connections`, lower the option `connections`, or put a pooler such as pgbouncer in front",
         ),
         "53100" => (ErrorKind::StorageFull, later, ": free space on the server's disk"),
-        // The second one is for tables that a replica cannot write to at all.
+        // A replica returns 0A000 for tables that it cannot write to at all.
         "25006" | "0A000" => (
             ErrorKind::Unavailable,
             NotDone,
@@ -148,7 +148,7 @@ fn by_state(refused: &DbError) -> Failure {
              the network or the pooler was paused",
         ),
         "25P04" => (ErrorKind::Timeout, later, ": the role's `transaction_timeout` is shorter than the call takes"),
-        // A function of the store has missed a table or its row type, which a restore creates after the functions.
+        // A store function could not find a table or its row type. A restore creates those after the functions.
         "42P01" | "42704" if refused.where_().is_some() => (
             ErrorKind::Unavailable,
             later,
@@ -194,7 +194,7 @@ pub(crate) fn no_lease(lease: &LeaseId) -> Error {
     )
 }
 
-/// The error of rows that the called function never returns.
+/// Returns the error for a reply with unexpected rows.
 pub(crate) fn unexpected() -> Error {
     Error::new(ErrorKind::Internal, "a function of the store returned other rows than this version of kvdb expects")
 }

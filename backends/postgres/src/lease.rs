@@ -1,5 +1,4 @@
-//! Leases. A grant and a keep-alive do not wait for the disk, because the time of every lease restarts after a crash of
-//! the server.
+//! Leases. Grants and keep-alives do not wait for the disk, because every lease's TTL restarts after a server crash.
 
 use std::sync::Arc;
 use std::time::Duration;

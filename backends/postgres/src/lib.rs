@@ -2,8 +2,8 @@
 //!
 //! The PostgreSQL backend of kvdb.
 //!
-//! The store is a schema with a few tables, and functions that clients call: see `sql/`. Each write is a row of a log in the
-//! order of revisions; a watch is a position in it.
+//! A store is a schema with a few tables and the functions that clients call (see `sql/`). Each write is appended to a log in
+//! revision order, and a watch is a position in that log.
 
 mod address;
 mod backend;

@@ -28,23 +28,22 @@ use crate::tls::{AsIs, Tls, Transport};
 
 const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)";
 
-/// A connection that is logged in.
+/// An authenticated connection.
 ///
-/// On a direct connection, calls are sent at once, and their replies arrive in the same order. Any other connection has one
-/// call at a time: Supavisor up to 2.9 returns the session to its pool at the first ReadyForQuery, and drops later replies.
+/// A *direct* connection has its own server session, and pipelines its calls. A connection through a pooler runs one call at
+/// a time, because Supavisor up to 2.9 returns the session to its pool at the first ReadyForQuery and drops later replies.
 ///
-/// The reply to a call must be read before later replies can arrive. So every call runs in a task of its own, see
-/// [`crate::client::Client::ask`].
+/// An unread reply blocks all later replies, so every call runs in its own task (see [`crate::client::Client::ask`]).
 pub(crate) struct Link {
     pub(crate) client: tokio_postgres::Client,
     pub(crate) schema: Arc<str>,
-    /// The IP address of the server.
     pub(crate) peer: Option<SocketAddr>,
-    /// The id of the server's process that the server sent at the login.
+    /// The backend process id that the server sent at login.
     pub(crate) process: Option<i32>,
-    /// Whether the server has a session for this connection alone. Otherwise there is a pooler in between.
+    /// False if the connection goes through a pooler.
     pub(crate) is_direct: bool,
-    /// Whether each call must set its isolation level: the default is another one, and the session is shared.
+    /// Whether each call must set its isolation level, because the session is shared and does not default to
+    /// `read committed`.
     pub(crate) needs_begin: bool,
     /// Whether the role may read `pg_stat_activity`.
     pub(crate) sees_activity: bool,
@@ -52,11 +51,11 @@ pub(crate) struct Link {
     pub(crate) sees_locks: bool,
     /// Whether the handle's store was gone when this connection was opened, see [`crate::store::replace`].
     pub(crate) lacks_store: bool,
-    /// Held by the one call of a connection that is not direct.
+    /// Serializes the calls on a connection that is not direct.
     turn: tokio::sync::Semaphore,
     /// See [`crate::client::Client::link_for_writes`].
     pub(crate) takes_writes: AtomicBool,
-    /// Another server takes the writes now.
+    /// Set once the connection must get no new calls, for example after a failover.
     is_left: AtomicBool,
     parsed: Mutex<HashMap<StatementId, Parsed>>,
     driver: AbortHandle,
@@ -76,7 +75,7 @@ impl fmt::Debug for Link {
 }
 
 impl Link {
-    /// Logs in. The notifications of the connection go to `signal`.
+    /// Logs in, and forwards the connection's notifications to `signal`.
     pub(crate) async fn open(
         stream: Connection,
         tls: Option<Tls>,
@@ -119,8 +118,8 @@ impl Link {
         })
     }
 
-    /// Runs a statement at the level `read committed`: a writer must see what was committed while it waited for its turn.
-    /// On a direct connection, it is sent when the future is first polled.
+    /// Runs a statement at `read committed`, because a writer must see what was committed while it waited for the write lock.
+    /// On a direct connection, the statement is sent when the future is first polled.
     async fn isolated<T, S: Stream<Item = Result<T, tokio_postgres::Error>>>(
         &self,
         statement: impl Future<Output = Result<S, tokio_postgres::Error>>,
@@ -129,14 +128,15 @@ impl Link {
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '15s'";
         let waiting = Waiting::new(self);
         let _turn = if self.is_direct { None } else { Some(self.turn.acquire().await.map_err(|_| NoResult::NotSent)?) };
-        // It is dropped before the turn, so the next call finds the connection closed.
+        // `waiting` is dropped before `_turn`, so if this call aborts the connection, the next call finds it closed.
         let mut waiting = waiting.sent();
         if self.needs_begin {
             self.client.batch_execute(BEGIN).await?;
         }
         let reply = match statement.await {
             Ok(rows) => self.read_to_end(rows).await,
-            // The client hides the ReadyForQuery after such an error. Only a direct connection need not wait for it.
+            // tokio-postgres hides the ReadyForQuery that follows this error. A pooled connection cannot be reused without
+            // waiting for that message, so return early, which closes the connection.
             Err(error) if !self.is_direct => return Err(error.into()),
             Err(error) => Err(error),
         };
@@ -151,7 +151,7 @@ impl Link {
         Ok(reply?)
     }
 
-    /// Reads a reply up to its ReadyForQuery, also after an error.
+    /// Reads a reply up to its ReadyForQuery, even after an error.
     async fn read_to_end<T>(
         &self,
         rows: impl Stream<Item = Result<T, tokio_postgres::Error>>,
@@ -178,12 +178,12 @@ impl Link {
         rows.map_err(|source| error(Kind::Read, source))?.pop().ok_or_else(unexpected)
     }
 
-    /// Runs a statement that may be repeated.
+    /// Runs an idempotent statement.
     pub(crate) async fn execute(&self, sql: &str) -> Result<()> {
         self.isolated(self.client.simple_query_raw(sql)).await.map(drop).map_err(|source| error(Kind::Read, source))
     }
 
-    /// Waits for work that may be repeated. If the connection falls silent, it gets no more calls.
+    /// Awaits idempotent `work`. If the connection falls silent first, stops using it and returns `Unavailable`.
     pub(crate) async fn promptly<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             done = work => done,
@@ -238,8 +238,7 @@ impl Link {
         }
     }
 
-    /// Makes the server keep the parsed statement of a function that is called a second time. Parsing it for each call
-    /// takes 60 us.
+    /// Prepares a function's statement the second time it is called. Parsing it for each call takes 60 us.
     ///
     /// Does nothing behind a pooler: the next call can reach another session, which may have another statement with
     /// that name.
@@ -264,15 +263,16 @@ impl Link {
         waiting.replied();
     }
 
-    /// Notifies all clients that watch. The notification does not wait for the disk, and is in a transaction of its own: it
-    /// keeps a lock of the whole server until its commit, and every other application that notifies waits for that.
+    /// Notifies all watching clients. This runs in a separate transaction that does not wait for the disk, because a
+    /// notification holds a server-wide lock until it commits, which blocks other applications' notifications.
     pub(crate) async fn notify(&self, payload: String) -> Result<(), NoResult> {
         let arguments: [(&(dyn ToSql + Sync), Type); 2] = [(&&*self.schema, Type::TEXT), (&payload, Type::TEXT)];
         self.isolated(self.client.query_typed_raw(NOTIFY, arguments)).await?;
         Ok(())
     }
 
-    /// As [`Link::notify`], without waiting for the reply. On a direct connection it is sent now, behind the earlier calls.
+    /// Like [`Link::notify`], but does not wait for the reply. A direct connection sends it immediately, after the earlier
+    /// calls.
     pub(crate) fn notify_unawaited(self: &Arc<Self>, payload: String) {
         if self.is_direct {
             let arguments: [(&(dyn ToSql + Sync), Type); 2] = [(&&*self.schema, Type::TEXT), (&payload, Type::TEXT)];
@@ -290,12 +290,11 @@ impl Link {
         self.run(Call::new(if on { "watch" } else { "unwatch" })).await.map(drop)
     }
 
-    /// How many calls wait for their reply.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.load(Relaxed)
     }
 
-    /// How long the server has not replied although a call waits.
+    /// Returns how long calls have been waiting without any reply, or zero if no call is waiting.
     pub(crate) fn silence(&self) -> Duration {
         match self.waiting() {
             0 => Duration::ZERO,
@@ -305,19 +304,17 @@ impl Link {
         }
     }
 
-    /// How long ago the last reply arrived.
     pub(crate) fn since_reply(&self) -> Duration {
         Duration::from_millis(self.now().saturating_sub(self.last_reply.load(Relaxed)))
     }
 
-    /// Returns when the server has not replied for so long that no new calls are sent here.
+    /// Waits until calls have gone without a reply for `SILENT`.
     pub(crate) async fn falls_silent(&self) {
         while let Some(left) = SILENT.checked_sub(self.silence()).filter(|left| !left.is_zero()) {
             sleep(left).await;
         }
     }
 
-    /// How long the connection was not used.
     pub(crate) fn idle(&self) -> Duration {
         match self.waiting() {
             0 => self.since_reply(),
@@ -329,17 +326,16 @@ impl Link {
         self.client.is_closed()
     }
 
-    /// Sends no new calls here.
+    /// Stops new calls from using this connection. Pending calls still get their replies.
     pub(crate) fn leave(&self) {
         self.is_left.store(true, Relaxed);
     }
 
-    /// Whether new calls can be sent here.
     pub(crate) fn takes_calls(&self) -> bool {
         !self.is_closed() && !self.is_left.load(Relaxed) && self.silence() < SILENT
     }
 
-    /// Ends the connection at once. Calls that wait fail.
+    /// Closes the connection immediately. Pending calls fail.
     pub(crate) fn abort(&self) {
         self.leave();
         self.turn.close();
@@ -352,19 +348,19 @@ pub(crate) fn column<'a, T: FromSql<'a>>(row: &'a Row, name: &str) -> Result<T> 
     row.try_get(name).map_err(|source| error(Kind::Read, source))
 }
 
-/// The statement of a function that was called on a connection.
+/// The state of a function's prepared statement on one connection.
 enum Parsed {
-    /// It was called once.
+    /// The function has been called only once.
     NotYet,
     Begun,
     Kept(Statement),
 }
 
-/// Returns the id of the server's process that the server sent at the login.
+/// Returns the backend process id that the server sent at login.
 async fn process(client: &tokio_postgres::Client) -> Option<i32> {
-    // The client has no function for that, but a request to cancel a call contains it, before the last four bytes.
+    // tokio-postgres does not expose the id, so capture a cancel request, which has it just before the last four bytes.
     let (near, mut far) = tokio::io::duplex(64);
-    // If the connection has TLS, it first asks for that.
+    // On a TLS connection, the cancel request first asks for TLS, and `S` accepts.
     far.write_all(b"S").await.ok()?;
     client.cancel_token().cancel_query_raw(Transport { io: Box::new(near), binding: None }, AsIs).await.ok()?;
     let mut request = Vec::new();
@@ -372,8 +368,8 @@ async fn process(client: &tokio_postgres::Client) -> Option<i32> {
     request.last_chunk::<8>()?.first_chunk().copied().map(i32::from_be_bytes)
 }
 
-/// Counts a call while it waits for its reply. Only a reply proves that the connection lives, so after a call that is dropped
-/// without one, the connection gets no further calls.
+/// Counts a call while it waits for its reply. Only a reply proves that the connection is alive, so if a call is dropped
+/// before its reply, the connection gets no further calls.
 struct Waiting<'a> {
     link: &'a Link,
     is_sent: bool,

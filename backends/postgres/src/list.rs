@@ -1,4 +1,4 @@
-//! Lists, page by page. All pages show the revision of the first one. No transaction stays open between them.
+//! Paginated lists. All pages are read at the first page's revision. No transaction stays open between pages.
 
 use std::sync::Arc;
 
@@ -14,17 +14,17 @@ use crate::error::unexpected;
 use crate::program::{COUNT, bounds, flags, limit, page};
 use crate::read::readable;
 
-/// The most keys of a page.
+/// The maximum number of keys per page.
 const ROWS: i64 = 1_000;
 
 struct Listing {
     client: Arc<Client>,
     scan: Scan,
-    /// The first key that is missing, and the first one after the range.
+    /// The half-open key range that remains to be read.
     rest: (Vec<u8>, Vec<u8>),
     /// How many entries may still be returned.
     left: Option<i64>,
-    /// The revision and the size of the range, once a page was read.
+    /// The revision and the range's key count, set by the first page.
     begun: Option<(Revision, Option<u64>)>,
 }
 
@@ -45,7 +45,7 @@ impl Listing {
         let (first, until) = self.rest.clone();
         let at = self.begun.map(|(revision, _)| revision).or(self.scan.read.at);
         let limit = self.left.map_or(ROWS, |left| left.min(ROWS));
-        // The first page counts for all.
+        // Only the first page counts the keys in the range.
         let flags = if self.begun.is_some() { flags(&self.scan) & !COUNT } else { flags(&self.scan) };
         let call = Call::new("list")
             .bytes(first)
@@ -61,7 +61,7 @@ impl Listing {
         let now = rows.next().ok_or_else(unexpected)?.horizon()?;
         let revision = match self.begun {
             None => readable(at, &now)?,
-            // A list that has begun goes on while its rows exist.
+            // A running list can continue until its rows are pruned.
             Some((revision, _)) if revision < now.pruned || revision > now.newest => return Err(compacted(now.oldest)),
             Some((revision, _)) => revision,
         };

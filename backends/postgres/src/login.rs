@@ -1,4 +1,4 @@
-//! Logs in to one server: with which password, and with or without TLS.
+//! Logs in to one server, choosing the password and whether to use TLS.
 
 use std::error::Error as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -71,7 +71,7 @@ impl Login {
                 ));
             }
         }
-        // With an empty password, the server's refusal names the password as the reason.
+        // Send an empty password if there is none, so that the server's error names the password as the cause.
         let password = Credential::new(config.password.clone().unwrap_or_default(), extras.password_file.clone());
         Ok(Self {
             config: config.clone(),
@@ -83,7 +83,6 @@ impl Login {
         })
     }
 
-    /// Opens a connection that is logged in.
     pub(crate) async fn to(&self, server: &Address, route: &mut Route) -> Result<Link> {
         let password = self.password.current();
         if password.reveal().is_empty()
@@ -92,7 +91,7 @@ impl Login {
             return match passfile::password(file, server, &self.config) {
                 Ok(password) => self.with(server, route, &password).await,
                 Err(unusable) => self.with(server, route, &password).await.map_err(|error| match error.kind() {
-                    // A refusal by the server has no source, unlike a problem with a certificate.
+                    // A rejection by the server has no source, unlike a certificate error.
                     ErrorKind::Unauthenticated if error.source().is_none() => {
                         Error::new(ErrorKind::Unauthenticated, format!("{}; {}", error.message(), unusable.message()))
                     }
@@ -108,9 +107,9 @@ impl Login {
         }
     }
 
-    /// With `prefer` and `allow`, a login that fails over TLS is repeated in plain text: see `PQconnectPoll` in
-    /// <https://github.com/postgres/postgres/blob/master/src/interfaces/libpq/fe-connect.c>. Unlike there, a password that was
-    /// refused over TLS is not sent again in plain text.
+    /// Logs in with `password`. With `prefer` and `allow`, a login that fails over TLS is retried in plain text, as in
+    /// `PQconnectPoll` in <https://github.com/postgres/postgres/blob/master/src/interfaces/libpq/fe-connect.c>. Unlike libpq,
+    /// kvdb does not resend a rejected password in plain text.
     async fn with(&self, server: &Address, route: &mut Route, password: &Secret) -> Result<Link> {
         let tls = self.tls.as_ref().filter(|_| server.socket().is_none());
         let is_optional = matches!(tls, Some((_, SslMode::Allow | SslMode::Prefer)))
@@ -135,7 +134,7 @@ impl Login {
             });
         }
         second.map_err(|second| {
-            // The better error is that of the kind of connection which the server accepts.
+            // Report the error from the transport (TLS or plain text) that the server accepts.
             let is_wrong_kind = matches!(second.cause, Cause::Rules | Cause::Handshake);
             if is_wrong_kind { first.error } else { second.error }
         })
@@ -174,7 +173,7 @@ impl Login {
 }
 
 fn cause(source: &tokio_postgres::Error) -> Cause {
-    // Messages of the server are translated, but the name of the routine is not. A wrong password comes from another one.
+    // Server messages are translated, but routine names are not. A wrong password is reported by a different routine.
     if source.as_db_error().and_then(DbError::routine) == Some("ClientAuthentication") {
         Cause::Rules
     } else if tls_problem(source).is_some() || source.to_string().starts_with("error performing TLS handshake") {

@@ -13,7 +13,7 @@ use crate::config::PostgresConfig;
 /// Returns the password of the first line that matches a login.
 ///
 /// # Errors
-/// The reason why the file gives no password. It matters only if the server wants one.
+/// Explains why the file yields no password. The error matters only if the server asks for a password.
 pub(crate) fn password(file: &Path, address: &Address, config: &PostgresConfig) -> Result<Secret> {
     let unusable = |why: &str| invalid(format!("the password file `{}` {why}", file.to_string_lossy().escape_debug()));
     let metadata = file.metadata().map_err(|error| unusable(&format!("cannot be read: {error}")))?;
@@ -33,7 +33,7 @@ pub(crate) fn password(file: &Path, address: &Address, config: &PostgresConfig) 
     })
 }
 
-/// `wanted` has the accepted texts of each field before the password.
+/// `wanted` lists the accepted values for each of the four fields before the password.
 fn find(text: &str, wanted: [&[&str]; 4]) -> Option<Secret> {
     text.lines().filter(|line| !line.starts_with('#')).find_map(|line| {
         let mut rest = line.trim_end_matches('\r');

@@ -1,7 +1,7 @@
-//! One look at the log for all watches of a handle.
+//! Polls the log once for all of a handle's watches.
 //!
-//! It finds the changes that no notification has reported, because their writer died or a pooler is in between. The other watches
-//! advance without a call of their own.
+//! A poll finds changes whose notification never arrived, because the writer died or a pooler is in between. Watches without
+//! changes advance without making their own calls.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +18,12 @@ use crate::upkeep::FAILOVER;
 /// How often the log is polled on a direct connection, and how often quiet watches report progress.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// How many changes, and about how many bytes of them, a poll passes for each watch. Beyond that, the watches are cheaper.
+/// How many changes, and roughly how many bytes, a poll scans per watch. Beyond that, it is cheaper for each watch to read
+/// for itself.
 const ROWS_PER_WATCH: i64 = 100;
 const BYTES_PER_WATCH: i64 = 64 << 10;
 
-/// Polls until the handle is closed. The task is apart from the upkeep, which can wait for writers.
+/// Polls until the handle is closed. This is a separate task because upkeep can block on writers.
 pub(crate) fn start(client: &Arc<Client>) {
     let client = Arc::clone(client);
     let mut closed = client.gate.subscribe();
@@ -31,7 +32,7 @@ pub(crate) fn start(client: &Arc<Client>) {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 if poll(&client).await.is_err() {
-                    // Each watch gets the error from a read of its own.
+                    // Each watch then gets the error from its own read.
                     client.signal.wake_all();
                 }
                 client.signal.ask_for_progress();
@@ -52,7 +53,7 @@ pub(crate) async fn poll(client: &Arc<Client>) -> Result<()> {
     Ok(())
 }
 
-/// Returns `None` if only the watches can tell: there are too many changes, or a part of the history is deleted or lost.
+/// Returns `None` if each watch must read for itself, because there are too many changes or some history was deleted or lost.
 async fn read(client: &Arc<Client>, span: &Span) -> Result<Option<Changed>> {
     let call = Call::new("changes")
         .number(span.after)

@@ -15,10 +15,10 @@ use crate::config::KEY_BYTES;
 use crate::error::unexpected;
 use crate::signal::Notification;
 
-/// How deep transactions may be nested.
+/// The maximum nesting depth of transactions.
 const DEPTH: usize = 32;
 
-/// The parts of `if_how`.
+/// The bits of `if_how`: the comparison results that a condition accepts.
 const LESS: i32 = 1;
 const EQUAL: i32 = 2;
 const GREATER: i32 = 4;
@@ -51,10 +51,10 @@ pub(crate) struct Program {
     op_value: Vec<Option<Blob>>,
     op_number: Vec<Option<i64>>,
     op_flags: Vec<i32>,
-    /// The first hint of a list, and the number of that operation.
+    /// The first `Scan::newest` hint among the list operations, and that operation's number.
     newest: Option<Newest>,
     newest_op: i32,
-    /// What the notification of watches will contain.
+    /// The changes that watches will be notified of.
     pub(crate) notification: Notification,
     /// The size of all keys and values.
     pub(crate) bytes: usize,
@@ -76,19 +76,19 @@ const DELETE_RANGE: i32 = 2;
 const LIST: i32 = 3;
 const LIST_REVERSE: i32 = 4;
 
-/// The first key of a range, and the first one after it. For a range without an end, that is longer than any key.
+/// Returns a range's inclusive start and exclusive end. An unbounded end becomes a value that sorts after every key.
 pub(crate) fn bounds(range: &KeyRange) -> (Vec<u8>, Vec<u8>) {
     let (start, end) = half_open(range);
     (start, end.unwrap_or_else(|| vec![u8::MAX; KEY_BYTES + 1]))
 }
 
-/// The number of a lease. An id of another store becomes a number that no lease has here.
+/// Returns a lease's number. An id from another store maps to a number that no lease has.
 fn lease_number(lease: &LeaseId) -> i64 {
     lease.number().unwrap_or_default()
 }
 
 impl Program {
-    /// A batch is a transaction whose other branch is empty.
+    /// Converts a batch to a transaction with an empty `otherwise` branch.
     pub(crate) fn batch(batch: &Batch) -> Self {
         let mut program = Self::default();
         program.parent.push(0);
@@ -109,7 +109,7 @@ impl Program {
     }
 
     /// # Errors
-    /// `InvalidArgument` if it is nested too deep.
+    /// Returns `InvalidArgument` if `txn` is nested too deeply.
     pub(crate) fn txn(txn: &NativeTxn) -> Result<Self> {
         let mut program = Self::default();
         program.add(txn, 0, true, DEPTH)?;
@@ -215,7 +215,7 @@ impl Program {
         self.op_flags.push(step.flags);
     }
 
-    /// What `write` returns on a store that was never written; `None` if it would put a key.
+    /// Returns the reply that `write` would send on an empty store, or `None` if the program would put a key.
     pub(crate) fn on_empty_store(&self) -> Option<Vec<ReplyRow>> {
         let holds = |txn: i32| {
             let conditions = self.if_txn.iter().zip(&self.if_what).zip(self.if_how.iter().zip(&self.if_number));
@@ -270,7 +270,7 @@ impl Program {
     }
 }
 
-/// The faster call for a batch that puts one key and has at most a condition on that key.
+/// Returns the faster `put` call if the batch puts one key and has at most one guard, on that same key.
 fn put_one(batch: &Batch) -> Option<(Call, usize, Notification)> {
     let [Op::Put { key, value, lease, previous }] = &batch.ops[..] else { return None };
     let wanted = match &batch.guards[..] {
@@ -326,7 +326,6 @@ fn list(range: &KeyRange, scan: &Scan) -> Step {
     Step { kind, key: start.into(), end: Some(end), value: None, number, flags }
 }
 
-/// The most entries that a list returns.
 pub(crate) fn limit(scan: &Scan) -> Option<i64> {
     if scan.count_only { Some(0) } else { scan.limit.map(|limit| i64::try_from(limit).unwrap_or(i64::MAX)) }
 }
@@ -360,7 +359,7 @@ impl ReplyRows {
         Ok(Self { succeeded: whole.part != 0, revision: revision(whole.number), rows, txn: 0, op: 0 })
     }
 
-    /// The rows of the next operation: its result, then what belongs to it.
+    /// Returns the next operation's result row and its remaining rows.
     fn next(&mut self) -> Option<(ReplyRow, Vec<ReplyRow>)> {
         self.op += 1;
         let mut rows = self.rows.remove(&self.op)?;
@@ -391,7 +390,7 @@ impl ReplyRows {
         Ok(OpResult::Deleted { removed: removed(&result), previous: None })
     }
 
-    /// Returns the reply to a transaction that has run. Skips the rows of one that has not.
+    /// Builds a transaction's reply. If `ran` is false, only skips its operations.
     fn reply(&mut self, txn: &NativeTxn, ran: bool) -> Result<NativeReply> {
         self.txn += 1;
         let succeeded = match self.txn {
@@ -438,7 +437,6 @@ fn removed(result: &ReplyRow) -> u64 {
     result.number.unwrap_or_default().unsigned_abs()
 }
 
-/// The page with the entries or names of these rows.
 pub(crate) fn page(rows: Vec<ReplyRow>, scan: &Scan, count: Option<i64>, revision: Revision) -> Page {
     let mut page = Page { count: count.map(i64::unsigned_abs), revision, ..Page::default() };
     if scan.keys_only {
@@ -450,7 +448,6 @@ pub(crate) fn page(rows: Vec<ReplyRow>, scan: &Scan, count: Option<i64>, revisio
     page
 }
 
-/// Returns the outcome of a batch.
 pub(crate) fn outcome(batch: &Batch, reply: Vec<ReplyRow>) -> Result<Outcome> {
     let mut reply = ReplyRows::read(reply)?;
     if !reply.succeeded {
@@ -460,7 +457,6 @@ pub(crate) fn outcome(batch: &Batch, reply: Vec<ReplyRow>) -> Result<Outcome> {
     Ok(Outcome::Committed { revision: reply.revision, results })
 }
 
-/// Returns the reply to a transaction.
 pub(crate) fn reply(txn: &NativeTxn, reply: Vec<ReplyRow>) -> Result<NativeReply> {
     ReplyRows::read(reply)?.reply(txn, true)
 }

@@ -27,10 +27,10 @@ pub(crate) async fn get(client: &Arc<Client>, keys: &[Key], read: &Read) -> Resu
     Ok(fetched)
 }
 
-/// The revision that a read shows.
+/// Returns the revision to read at.
 ///
 /// # Errors
-/// `FutureRevision` and `Compacted`.
+/// Returns `FutureRevision` or `Compacted` if `at` is outside the history.
 pub(crate) fn readable(at: Option<Revision>, now: &Horizon) -> Result<Revision> {
     match at {
         None => Ok(now.newest),

@@ -1,4 +1,5 @@
-//! The tables and functions of a store: their level, and how they are created and migrated.
+//! Inspects, creates and migrates a store's tables and functions. A store's *level* is the number of migration steps that
+//! have run.
 
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::invalid;
@@ -15,10 +16,10 @@ const STEPS: &[&str] = &[
     include_str!("../sql/004.sql"),
 ];
 
-/// What `hello` returns. Unlike the level, it rises only if older clients can no longer use the store.
+/// The version that `hello` returns. Unlike the level, it increases only if older clients can no longer use the store.
 const VERSION: i32 = 1;
 
-/// The target of warnings that the command prints.
+/// The `tracing` target for warnings that the CLI prints.
 pub(crate) const NOTICE: &str = "kvdb::notice";
 
 /// What a schema contains.
@@ -29,8 +30,8 @@ pub(crate) struct Found {
     is_owner: bool,
 }
 
-/// Returns the query for [`Found`]. It reads only the catalog, because a function or a table with one of our names may belong
-/// to an app. The name of a schema has no character that needs an escape.
+/// Returns the query for [`Found`]. It reads only the catalog, because a function or table with one of our names may belong
+/// to an app. Valid schema names need no escaping.
 fn catalog(schema: &str) -> String {
     format!(
         "SELECT pg_is_in_recovery() AS replica, space.oid AS space, pg_get_userbyid(own.proowner)::text AS owner,
@@ -51,7 +52,7 @@ fn catalog(schema: &str) -> String {
 /// Checks that the server accepts writes, and that the schema is missing, empty, or has a store that this library can use.
 ///
 /// # Errors
-/// `Unavailable` for a replica or an incomplete store, `PermissionDenied` and `InvalidConfig` with the next step.
+/// Returns `Unavailable` for a replica or an incomplete store. `PermissionDenied` and `InvalidConfig` name the next step.
 pub(crate) async fn inspect(link: &Link) -> Result<Found> {
     let schema = &link.schema;
     let row = link.row(&catalog(schema), &[]).await?;
@@ -90,17 +91,17 @@ pub(crate) fn not_found(schema: &str) -> Error {
     )
 }
 
-/// The result of [`create`].
 pub(crate) struct Creation {
     pub(crate) level: usize,
-    /// Whether a restore has brought the store instead.
+    /// Whether a concurrent restore created the store first.
     pub(crate) was_restored: bool,
 }
 
 /// Creates a missing store.
 pub(crate) async fn create(link: &Link) -> Result<Creation> {
     if let Err(error) = run_steps(link).await {
-        // A restore in one transaction hides its schema until it commits. The creation waits for that, and then collides.
+        // A single-transaction restore hides its schema until it commits. The steps wait for that commit, and then collide
+        // with it.
         return match inspect(link).await {
             Ok(Found { level: level @ 1.., .. }) => Ok(Creation { level, was_restored: true }),
             Err(unavailable) if unavailable == ErrorKind::Unavailable && !link.is_closed() => Err(unavailable),
@@ -127,7 +128,8 @@ pub(crate) async fn migrate(link: &Link, found: Found) -> Result<usize> {
     Ok(inspect(link).await?.level)
 }
 
-/// Runs the missing steps. It is one statement, so a client that stops holds no lock. Another client that does the same waits.
+/// Runs the missing steps in one statement, so that a stalled client holds no lock. Concurrent migrations wait for each
+/// other.
 async fn run_steps(link: &Link) -> Result<()> {
     session::check_progress(link).await?;
     let (schema, catalog) = (&link.schema, catalog(&link.schema));

@@ -1,14 +1,14 @@
-//! Sessions on the server: their settings and their number.
+//! Configures server sessions and limits their number.
 //!
-//! A session that waits for a lock or a synchronous replica outlives its connection. It is never cancelled, because that shows
-//! a commit which the replica does not have: see `SyncRepWaitForLSN` in
-//! <https://github.com/postgres/postgres/blob/master/src/backend/replication/syncrep.c>. So the client asks the server before
-//! it adds another one.
+//! A session that waits for a lock or a synchronous replica outlives its connection. kvdb never cancels it, because that
+//! would expose a commit that the replica does not have: see `SyncRepWaitForLSN` in
+//! <https://github.com/postgres/postgres/blob/master/src/backend/replication/syncrep.c>. Instead, the client checks for
+//! waiting sessions before it adds another.
 //!
-//! `pg_stat_activity` does not always have the answer. A state is NULL unless the current role has the rights of the session's
-//! user, which it usually lacks after `SET ROLE`. It is `disabled` without `track_activities`, and the view can be revoked. The
-//! client then reads `pg_locks`, which is the same for all roles. That view briefly blocks the server's table of locks, so it
-//! is the second choice.
+//! `pg_stat_activity` does not always show them. `state` is NULL unless the current role has the privileges of the session's
+//! user, which it usually lacks after `SET ROLE`. `state` is `disabled` without `track_activities`, and access to the view
+//! can be revoked. The client then reads `pg_locks`, which is the same for all roles. That is only a fallback, because it
+//! briefly blocks the server's lock table.
 
 use std::time::Duration;
 
@@ -19,15 +19,15 @@ use tokio_postgres::types::Type;
 
 use crate::link::{Link, column};
 
-/// A call that takes this long counts as stalled. That is less than [`crate::client::SILENT`], so the connection that replaces a
-/// silent one finds it.
+/// A call that takes this long counts as stalled. This is shorter than [`crate::client::SILENT`], so when a silent connection
+/// is replaced, the new connection already sees the call as stalled.
 const STALLED: Duration = Duration::from_secs(2);
 
 /// Whether the session `pid` is in a transaction. A transaction locks its own virtual id until the replica has its commit.
 const IN_TRANSACTION: &str = "pid IN (SELECT pid FROM pg_locks WHERE locktype = 'virtualxid' AND pid IS NOT NULL)";
 
-/// Detects a pooler, which sends a process id of its own at the login. A session that is not shared gets our isolation level,
-/// and limits after which the server ends it if the client is gone or does not read.
+/// Detects a pooler, which sends its own process id at login. On a direct connection, also sets the isolation level, and TCP
+/// timeouts so that the server ends the session if the client disappears or stops reading.
 pub(crate) async fn configure(link: &mut Link) -> Result<()> {
     const SQL: &str = "SELECT current_setting('transaction_isolation') AS isolation, (
         SELECT count(set_config(name, value, false)) > 0 FROM (VALUES
@@ -51,11 +51,11 @@ pub(crate) async fn configure(link: &mut Link) -> Result<()> {
 pub(crate) struct Sessions(Mutex<Vec<i32>>);
 
 impl Sessions {
-    /// Counts the session of a new connection. `used` are those that take calls. Of the others, an idle one does not count:
-    /// the network has lost it, and the server ends it.
+    /// Counts a new connection's session against the limit. `used` lists the sessions that still take calls. Any other
+    /// session counts only while it is busy: an idle one has lost its connection, and the server will end it.
     ///
     /// # Errors
-    /// `Unavailable` if there are `most` already.
+    /// Returns `Unavailable` if there are already `most` sessions.
     pub(crate) async fn admit(&self, link: &Link, used: &[i32], most: usize) -> Result<()> {
         let Some(process) = link.process.filter(|_| link.is_direct) else { return Ok(()) };
         let mut known = self.0.lock().await;
@@ -98,7 +98,7 @@ fn count_sessions(link: &Link) -> String {
 /// Checks that no call of this role has waited in the store for [`STALLED`].
 ///
 /// # Errors
-/// `Unavailable` if one has: a write would only leave one more session waiting.
+/// Returns `Unavailable` if a call has stalled, because another write would only leave one more session waiting.
 pub(crate) async fn check_progress(link: &Link) -> Result<()> {
     let waits = match has_call(link, "wait_event = 'SyncRep' OR wait_event_type = 'Lock'").await? {
         Some(waits) => waits,
@@ -107,10 +107,10 @@ pub(crate) async fn check_progress(link: &Link) -> Result<()> {
     if waits { Err(stalled("earlier writes still wait on the server")) } else { Ok(()) }
 }
 
-/// Returns whether a transaction that now writes to the store, or waits for it, has not ended after [`STALLED`]. `pg_locks` does
-/// not show the age of a transaction, so this looks several times.
+/// Returns whether a transaction that is currently writing to the store, or waiting for it, is still running after
+/// [`STALLED`]. `pg_locks` does not show a transaction's age, so this polls the view.
 async fn has_lasting_write(link: &Link) -> Result<bool> {
-    // The key of the store's advisory locks is the id of a table. This query's own locks have the id of the database.
+    // The write lock is an advisory lock keyed by a table's OID. This query's own locks provide the database's OID.
     const SQL: &str = "WITH locks AS (SELECT * FROM pg_locks)
         SELECT coalesce(array_agg(virtualtransaction), '{}') AS writes
         FROM locks JOIN pg_class ON pg_class.oid = coalesce(relation, objid)
@@ -129,7 +129,7 @@ async fn has_lasting_write(link: &Link) -> Result<bool> {
     Ok(!writes.is_empty())
 }
 
-/// Returns whether the server may still work on a call of the connection `silent`.
+/// Returns whether the server may still be working on a call from the connection `silent`.
 pub(crate) async fn has_slow_call(link: &Link, silent: &Link) -> Result<bool> {
     match has_call(link, "state <> 'idle'").await? {
         Some(found) => Ok(found),
@@ -141,9 +141,10 @@ pub(crate) async fn has_slow_call(link: &Link, silent: &Link) -> Result<bool> {
     }
 }
 
-/// Returns whether a call of the store that began [`STALLED`] ago meets a condition. `None` if the role cannot see that.
+/// Returns whether any store call older than [`STALLED`] meets `condition`, or `None` if the role cannot see the sessions.
 ///
-/// A hidden session has no `backend_start`. A missing state would not tell: a session also lacks it just after its login.
+/// A hidden session is recognized by its NULL `backend_start`. `state` is unsuitable, because it is also NULL just after
+/// login.
 async fn has_call(link: &Link, condition: &str) -> Result<Option<bool>> {
     if !link.sees_activity {
         return Ok(None);

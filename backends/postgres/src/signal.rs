@@ -3,9 +3,9 @@
 //! If there is a watch, a writer notifies all clients after its commit. A notification that is lost delays a watch by
 //! up to 5 s.
 //!
-//! A notification has a hash of each written key and of each directory that the key is in. So a watch reads the log
-//! only if something in its range may have changed. The keys themselves are not sent, because everybody who can connect
-//! to the database can listen.
+//! A notification contains a hash of each written key and of each of its parent directories, so a watch reads the log only if
+//! something in its range may have changed. The keys themselves are not sent, because anyone who can connect to the database
+//! can listen.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -35,7 +35,8 @@ struct Watched {
     interest: Interest,
     first: Vec<u8>,
     until: Vec<u8>,
-    /// The watch has no unread change up to this revision. `None` while it has to read, so that a stopped reader burdens no poll.
+    /// The watch has no unread changes up to this revision. `None` while it needs to read, so that polls skip a stalled
+    /// reader.
     read: Option<i64>,
     notify: Arc<Notify>,
 }
@@ -56,7 +57,7 @@ pub(crate) struct Changed {
 }
 
 impl Changed {
-    /// Returns whether a watch that has read up to `read` can skip to `newest`. It is ahead of that after a restore.
+    /// Returns whether a watch at revision `read` can skip to `newest`. After a restore, `read` can be ahead of `newest`.
     fn spares(&self, watch: &Watched, read: i64) -> bool {
         let later = self.keys.range::<Vec<u8>, _>(&watch.first..);
         read <= self.newest && later.take_while(|(key, _)| **key < watch.until).all(|(_, changed)| *changed <= read)
@@ -81,7 +82,7 @@ impl Interest {
     }
 }
 
-/// The hash (FNV-1a) of each directory that a key is in, and then of the key.
+/// Returns the FNV-1a hash of each parent directory of `key`, and then of `key` itself.
 fn hashes(key: &[u8]) -> impl Iterator<Item = u32> {
     let mut hash = 0x811c_9dc5_u32;
     key.iter().enumerate().filter_map(move |(index, byte)| {
@@ -94,7 +95,7 @@ fn hashes(key: &[u8]) -> impl Iterator<Item = u32> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Notification {
     hashes: BTreeSet<u32>,
-    /// Changes that the hashes do not cover.
+    /// Whether there are changes that the hashes do not cover.
     all: bool,
 }
 
@@ -129,7 +130,7 @@ impl Notification {
 }
 
 impl Signal {
-    /// Wakes a watch of this range from now on, until it is dropped.
+    /// Registers a watch on `range` until the returned `Waker` is dropped.
     pub(crate) fn register(self: &Arc<Self>, range: &KeyRange) -> Waker {
         let id = self.next.fetch_add(1, Relaxed);
         let notify = Arc::new(Notify::new());
@@ -164,7 +165,7 @@ impl Signal {
         }
     }
 
-    /// Lets each quiet watch report how far the polls have advanced it.
+    /// Asks each idle watch to report the revision that polls have advanced it to.
     pub(crate) fn ask_for_progress(&self) {
         self.progress.send_replace(());
     }
@@ -173,7 +174,7 @@ impl Signal {
         self.progress.subscribe()
     }
 
-    /// Reads a notification.
+    /// Wakes the watches that a notification may affect.
     pub(crate) fn notified(&self, payload: &str) {
         let hashes: Option<BTreeSet<u32>> =
             payload.split_ascii_whitespace().map(|hash| u32::from_str_radix(hash, 16).ok()).collect();
@@ -185,12 +186,11 @@ impl Signal {
         }
     }
 
-    /// Wakes every watch.
     pub(crate) fn wake_all(&self) {
         self.notified("*");
     }
 
-    /// Returns when a watch was registered since the last call.
+    /// Waits until a watch has been registered since the previous call.
     pub(crate) async fn registered(&self) {
         self.registered.notified().await;
     }
@@ -209,12 +209,12 @@ pub(crate) struct Waker {
 }
 
 impl Waker {
-    /// Returns when something in the range may have changed since the last call.
+    /// Waits until something in the range may have changed since the previous call.
     pub(crate) async fn woken(&self) {
         self.notify.notified().await;
     }
 
-    /// Notes that the watch has read all its changes up to this revision. Returns how far it has no unread ones.
+    /// Records that the watch has read up to `revision`. Returns the watch's position, which polls may have advanced further.
     pub(crate) fn note_read(&self, revision: i64) -> i64 {
         let mut watches = locked(&self.signal.watches);
         let Some(watch) = watches.get_mut(&self.id) else { return revision };
@@ -253,7 +253,7 @@ mod tests {
             (KeyRange::prefix(b"a/"), "a/b/c", true),
             (KeyRange::prefix(b"a/b/"), "a/b/c", true),
             (KeyRange::prefix(b"a/b/"), "a/c/c", false),
-            // A prefix that is no directory has no hash.
+            // A prefix that is not a directory has no hash.
             (KeyRange::prefix(b"a/b"), "x", true),
             (KeyRange::all(), "x", true),
         ] {

@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 
 use crate::address::Address;
 
-/// The default of `keepalives_idle` and `keepalives_interval`. Load balancers forget a connection that is idle for a minute or so, and
-/// the next write would be ambiguous.
+/// The default for `keepalives_idle` and `keepalives_interval`. Load balancers drop a connection that is idle for about a
+/// minute, which would make the next write ambiguous.
 pub(crate) const KEEPALIVE_SECONDS: u32 = 15;
 
 /// The options `keepalives*` and `tcp_user_timeout`. A zero leaves the default of the operating system.
@@ -98,10 +98,10 @@ impl Route {
     }
 }
 
-/// Returns the result of `greet` for the first IP address of the host at which it succeeds.
+/// Runs `greet` on the host's IP addresses, and returns the first success.
 ///
 /// # Errors
-/// An error that will repeat, such as a missing store, is preferred to the refusal of a replica.
+/// If all addresses fail, prefers a permanent error, such as a missing store, to a replica's rejection.
 pub(crate) async fn reach<T, F: Future<Output = Result<T>>>(
     address: &Address,
     timeout: Duration,

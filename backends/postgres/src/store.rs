@@ -1,4 +1,4 @@
-//! Whether the store of a handle exists, and the work before its first write.
+//! Tracks whether a handle's store exists, creates it if necessary, and prepares the first write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -16,13 +16,12 @@ use crate::link::Link;
 use crate::schema::{self, Found, NOTICE};
 use crate::upkeep;
 
-/// The longest time that a handle waits for a restore before it replaces a store that has vanished. It is half the default
-/// `timeout`, so that a call survives in a program that resets its database.
+/// The longest a handle waits for a restore before it recreates a vanished store. This is half the default `timeout`, so that
+/// a call still succeeds in a program that resets its database.
 const RESTORE_WAIT: Duration = Duration::from_secs(5);
 /// How often a waiting handle checks whether the store has appeared.
 const RESTORE_POLL: Duration = Duration::from_millis(100);
 
-/// What a handle knows about its store.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     level: AtomicUsize,
@@ -58,7 +57,7 @@ fn may_provide(client: &Client) -> bool {
     client.config.create && !is_deferred
 }
 
-/// Returns whether the handle has had a store, and the schema now has none.
+/// Returns whether the handle has seen a store that is no longer in the schema.
 fn has_vanished(client: &Client, found: &Result<Found>) -> bool {
     let is_missing = match found {
         Ok(found) => found.level == 0,
@@ -83,7 +82,7 @@ async fn inspect_after_restore(client: &Client, link: &Link) -> Result<Found> {
     }
 }
 
-/// Makes the store that a new connection has found the handle's store.
+/// Records the store that a new connection has found, after creating or migrating it if necessary.
 async fn adopt(client: &Client, link: &Link, found: Found) -> Result<()> {
     let store = &client.store;
     let level = match found.level {
@@ -92,7 +91,7 @@ async fn adopt(client: &Client, link: &Link, found: Found) -> Result<()> {
         level if !may_provide(client) || (level > 0 && store.level() > 0) => level,
         _ => provide(client, link, found).await?,
     };
-    // Another connection may have created the store since this one looked.
+    // Never store level 0: another connection may have created the store since this one checked.
     if level > 0 {
         store.level.store(level, Relaxed);
     }
@@ -117,13 +116,13 @@ async fn provide(client: &Client, link: &Link, found: Found) -> Result<usize> {
     Ok(creation.level)
 }
 
-/// Tells the store how much history this client wants, so that clients with the default leave it.
+/// Records this client's `history_revisions` in the store, so that clients with the default do not delete that history.
 async fn claim_history(client: &Client, link: &Link, level: usize) -> Result<()> {
     let Some(kept) = client.config.own_history().filter(|_| level >= 2) else { return Ok(()) };
     link.run(Call::new("kvdb_keep").number(kept)).await.map(drop).map_err(|source| error(Kind::Read, source))
 }
 
-/// Returns whether nobody has created the store yet. Only `create=on-write` allows that.
+/// Returns whether the store has yet to be created, which is only possible with `create=on-write`.
 pub(crate) async fn is_missing(client: &Arc<Client>) -> Result<bool> {
     if !client.extras.create_on_write || client.store.level() > 0 {
         return Ok(false);
@@ -136,8 +135,8 @@ pub(crate) async fn is_missing(client: &Arc<Client>) -> Result<bool> {
     Ok(client.store.level() == 0)
 }
 
-/// Runs once before the first write: creates the store if that was deferred, and deletes old history, because this client may
-/// not live long enough to come on duty.
+/// Runs once before the first write. Creates the store if that was deferred, and deletes old history, because a short-lived
+/// client may never go on duty (see `upkeep`).
 pub(crate) async fn before_write(client: &Arc<Client>) -> Result<()> {
     let prepared = || client.store.is_prepared.load(Relaxed).then_some(());
     if prepared().is_some() {
@@ -156,7 +155,7 @@ async fn prepare(client: Arc<Client>) -> Result<()> {
     }
     client.store.is_prepared.store(true, Relaxed);
     if let Some(trim) = upkeep::trim_on_server(&client, true) {
-        // The write does not depend on it.
+        // The write can proceed even if trimming fails.
         let _ = link.promptly(async { Ok(link.call(trim).await) }).await;
     }
     Ok(())

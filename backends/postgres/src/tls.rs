@@ -1,4 +1,4 @@
-//! TLS for connections that the client of the server opens.
+//! Adapts rustls to tokio-postgres.
 
 use std::future::{Future, Ready, ready};
 use std::io;
@@ -23,7 +23,7 @@ pub(crate) struct Tls {
     pub(crate) config: Arc<ClientConfig>,
     pub(crate) name: ServerName<'static>,
     pub(crate) needs_1_3: bool,
-    /// Is set when the handshake begins, which is after the server has agreed to TLS.
+    /// Set when the handshake begins, which means that the server has agreed to TLS.
     pub(crate) began: Arc<AtomicBool>,
 }
 
@@ -79,8 +79,8 @@ impl TlsStream for Transport {
     }
 }
 
-/// The hash of the server's certificate (RFC 5929). The server computes it with the hash of the certificate's signature;
-/// one below SHA-256 counts as SHA-256.
+/// Returns the certificate's hash for channel binding (RFC 5929). It uses the hash function of the certificate's signature,
+/// or SHA-256 if that function is weaker.
 fn binding(certificate: &[u8]) -> Option<Vec<u8>> {
     Some(match signature(certificate)? {
         // ECDSA and RSA with SHA-384, then with SHA-512.
@@ -96,7 +96,7 @@ fn binding(certificate: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// Takes a stream as it is.
+/// A TLS connector that returns the stream unchanged.
 pub(crate) struct AsIs;
 
 impl TlsConnect<Transport> for AsIs {

@@ -1,8 +1,8 @@
-//! The background task of a handle. It listens to writes while there are watches, or looks for them behind a pooler. One client
-//! does the rest for all: it ends expired leases, and deletes history that can no longer be read.
+//! A handle's background task. While there are watches, it listens for notifications, or polls behind a pooler. One client of
+//! the store is also *on duty*: it ends expired leases and deletes history that can no longer be read.
 //!
-//! The client on duty writes its number to the store again and again. Another one takes over when it no longer does:
-//! see `on_duty` in the SQL. This needs no session, so it also works behind a pooler.
+//! The client on duty periodically writes its id to the store, and another client takes over when those writes stop (see
+//! `on_duty` in the SQL). This needs no session, so it also works behind a pooler.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,28 +22,28 @@ use crate::store;
 
 /// How often the client on duty looks for expired leases.
 const TICK: Duration = Duration::from_millis(250);
-/// How often the other clients check that it is still on duty. A random part is added, so that they do not all check at
-/// the same time.
+/// How often the other clients try to take over the duty. Jitter keeps them from all trying at the same time.
 const ASK: Duration = Duration::from_millis(800);
-/// How often it looks for old history.
+/// How often the client on duty trims the history.
 const HISTORY: Duration = Duration::from_secs(1);
-/// How long every change stays in the history at least, so that an interrupted watch can resume. And how long lists and
-/// watches that are already running can read history that new ones cannot.
+/// The minimum time that a change stays in the history, so that an interrupted watch can resume. Running lists and watches
+/// can also read compacted history for this long.
 const GRACE: Duration = Duration::from_secs(60);
-/// A greater step between two looks is a failover: the new primary goes on at least a million revisions higher.
+/// A larger jump between two observed revisions indicates a failover: a new primary continues at least a million revisions
+/// higher.
 pub(crate) const FAILOVER: u64 = 500_000;
-/// The most leases that end, and the most revisions that are deleted, in one transaction. It blocks writers for some
+/// How many leases one transaction may end, and how many revisions it may delete. Such a transaction blocks writers for a few
 /// milliseconds.
 const LEASES: i64 = 100;
 const REVISIONS: i64 = 1_000;
-/// How often it looks for dead rows that vacuum cannot remove, and how many there must be.
+/// How often to check for dead rows that vacuum cannot remove, and how many of them trigger a rewrite.
 const SHRINK: Duration = Duration::from_secs(10);
 const DEAD: i64 = 50_000;
 /// How long a client without watches still listens to writes.
 const UNWATCHED: Duration = Duration::from_secs(10);
-/// How long a client with watches waits for a new connection before it reports an outage. The attempt goes on.
+/// How long a client with watches waits for a new connection before it reports an outage. It keeps connecting afterwards.
 const UNREACHABLE: Duration = Duration::from_secs(2);
-/// How long one round deletes history.
+/// The time budget for one round of deleting history.
 const SLICES: Duration = Duration::from_millis(100);
 
 /// Starts the upkeep of a handle. It ends when the handle is closed.
@@ -67,7 +67,7 @@ pub(crate) fn start(client: &Arc<Client>) {
 
 #[derive(Debug, Default)]
 struct Upkeep {
-    /// The number of this client.
+    /// This client's random id for `on_duty`.
     client: i64,
     on_duty: bool,
     asked: Option<Instant>,
@@ -86,7 +86,7 @@ impl Upkeep {
             sleep(TICK).await;
             client.tidy(None);
         }
-        // A quiet watch makes no call, so only this shows its outage.
+        // An idle watch makes no calls, so this is the only place that can report its outage.
         if client.signal.has_watches() {
             let (began, connected) = (Instant::now(), within(UNREACHABLE, client.link()).await);
             if connected.is_err() {
@@ -105,7 +105,7 @@ impl Upkeep {
     async fn work(&mut self, client: &Arc<Client>, link: &Arc<Link>) -> Result<()> {
         let failed = |source| error(Kind::Read, source);
         let tick = TICK.min(client.config.poll_interval);
-        // If this client listens to writes: when it last had a watch.
+        // When this client last had a watch, or `None` if it is not listening for notifications.
         let mut listening: Option<Instant> = None;
         while link.takes_calls() {
             let watches = client.signal.has_watches();
@@ -172,13 +172,14 @@ impl Upkeep {
     }
 }
 
-/// Returns the call that deletes old history. A store of level 1 has none: there the client remembers the age of revisions.
+/// Returns the call that deletes old history, or `None` at level 1, where the client has to track the age of revisions. If
+/// `passing` is set, the server leaves the work to the client on duty, if there is one.
 pub(crate) fn trim_on_server(client: &Client, passing: bool) -> Option<Call> {
     let kept = client.config.own_history();
     (client.store.level() >= 2).then(|| Call::new("kvdb_trim").number(kept).flag(passing))
 }
 
-/// A revision that rises, and what it was a minute ago.
+/// Tracks what an increasing revision was a minute ago.
 #[derive(Debug, Default)]
 struct Aging {
     seen: VecDeque<(Instant, Revision)>,
@@ -186,11 +187,11 @@ struct Aging {
 }
 
 impl Aging {
-    /// Takes the present revision. Returns the one of [`GRACE`] ago, or zero if that is not known yet.
+    /// Records the current revision. Returns the revision from [`GRACE`] ago, or zero if that is not known yet.
     fn see(&mut self, revision: Revision, now: Instant) -> Revision {
         let last = self.seen.back().map_or(self.old, |(_, last)| *last);
         if revision.get().saturating_sub(last.get()) > FAILOVER {
-            // Between the two there are no changes that could count as history.
+            // The revisions that a failover skips contain no changes, so they must not count as history.
             *self = Self::default();
         }
         if self.seen.back().is_none_or(|(_, last)| *last < revision) {
@@ -223,7 +224,6 @@ fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
     due
 }
 
-/// Asks which revisions can be read.
 pub(crate) async fn horizon(client: &Arc<Client>) -> Result<Horizon> {
     let rows = client.ask(Call::new("read_horizon")).await?;
     rows.first().ok_or_else(unexpected)?.horizon()

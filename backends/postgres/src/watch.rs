@@ -1,4 +1,4 @@
-//! Watches. Each one is a position in the log, so a reader that stops uses no resources.
+//! Watches. Each watch is just a position in the log, so a stalled reader uses no resources.
 
 use std::sync::Arc;
 
@@ -15,11 +15,10 @@ use crate::read::readable;
 use crate::signal::Waker;
 use crate::upkeep::horizon;
 
-/// The most changes that are read at once, and about how many bytes.
+/// The maximum number of changes per read, and their approximate size limit.
 const ROWS: i64 = 1_000;
 const BYTES: i64 = 1 << 20;
 
-/// Registers a watch.
 pub(crate) async fn open(client: &Arc<Client>, spec: &WatchSpec) -> Result<Feed> {
     // From now on every change wakes the watch.
     let waker = client.signal.register(&spec.range);
@@ -85,7 +84,7 @@ impl Source for Follower {
 }
 
 impl Follower {
-    /// Tells the polls how far this watch has read, and skips what they have found to be unrelated.
+    /// Records how far this watch has read, and skips the revisions in which polls found nothing for it.
     fn catch_up(&mut self) {
         self.position.0 = self.waker.note_read(self.position.0);
     }
