@@ -1,4 +1,4 @@
-//! The store's entry in the registry, and its verbs.
+//! The store's registry entry and its `Backend` implementation.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
@@ -80,7 +80,7 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
     Ok(connection.field("version").to_owned())
 }
 
-/// A handle of a store in Redis or Valkey. Every verb is one call of the store's script, in one round trip.
+/// A handle to a store in Redis or Valkey. Every operation runs the store's script once, in one round trip.
 #[derive(Debug)]
 pub struct RedisBackend {
     client: Arc<Client>,

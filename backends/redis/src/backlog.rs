@@ -1,7 +1,8 @@
 //! Reads the log for the watches that are behind the tail.
 //!
-//! These reads use the connection of the keep-alives, and a reply can have 1 MiB or more. So they are sent one at a time, and
-//! watches that wait together share a reply. The tail's task sends them: a watch that is not polled must not hold up the others.
+//! These reads share a connection with keep-alives, and a reply can be 1 MiB or more. They are therefore sent one at a time,
+//! and watches that wait together share a reply. The tail's task sends them, so that an unpolled watch cannot block the
+//! others.
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ impl Page {
     }
 }
 
-/// Replies to the watches in their order. Keeps nothing in memory while none waits.
+/// Serves the watches in FIFO order. Drops the cached page when no watch is waiting.
 pub(crate) async fn serve(client: &Arc<Client>, mut waiting: mpsc::UnboundedReceiver<BacklogRequest>) {
     let mut page = Page::default();
     while let Some(behind) = waiting.recv().await {

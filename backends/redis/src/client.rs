@@ -1,4 +1,4 @@
-//! The state of a handle: its link to the primary, and what it has seen of the store.
+//! A handle's state: its link to the primary, and the epoch and revisions that it has seen.
 
 use std::io;
 use std::pin::pin;
@@ -22,16 +22,16 @@ use crate::primary::{Search, hears_majority, is_node, is_primary};
 use crate::script::{Reply, Request};
 use crate::sentinel::Sentinels;
 
-/// How often a call that waits checks its connection, and the least pause between two attempts to replace that.
+/// How often a waiting call checks its connection, and the minimum delay between attempts to replace the connection.
 const CHECK: Duration = Duration::from_millis(500);
 
-/// How often the Sentinels are asked whether the primary has changed, and how often a slow search for the primary begins again.
+/// How often to ask the Sentinels for the primary, and how often to start another search while one is still pending.
 const SEARCH: Duration = Duration::from_secs(2);
 
 /// How often a handle tries to make room on a full server.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The errors of a server that cannot run the script any more. The script has not started.
+/// Error codes that call for a new connection. They guarantee that the script has not started.
 const RECONNECT_CODES: &[&str] = &["NOSCRIPT", "READONLY", "MASTERDOWN", "REDIRECT", "MOVED", "ASK", "CLUSTERDOWN"];
 
 #[derive(Debug)]
@@ -43,9 +43,9 @@ pub(crate) struct Client {
     /// Never locked across an await.
     current: Mutex<Current>,
     attempts: Attempts,
-    /// The highest revision of a reply.
+    /// The highest revision in any reply so far.
     seen: AtomicU64,
-    /// Whether a call has wanted to add data.
+    /// Whether any call has tried to add data.
     has_grown: AtomicBool,
 }
 
@@ -56,7 +56,7 @@ struct Current {
     epoch: String,
     /// See [`Link::created`].
     created: u64,
-    /// How often the epoch has changed.
+    /// How many times the epoch has changed.
     epochs: u64,
     /// The highest revision that came from an earlier epoch.
     doubted: Revision,
@@ -83,7 +83,7 @@ impl Client {
         Recovery::new(self.settings.config.recovery_delay, locked(&self.current).epochs)
     }
 
-    /// Returns the revision at which the store of the last connection was created, if that is known.
+    /// Returns the store's creation revision as seen by the latest connection, if it is known.
     pub(crate) fn created(&self) -> Option<u64> {
         Some(locked(&self.current).created).filter(|created| *created > 0)
     }
@@ -101,7 +101,7 @@ impl Client {
         }
     }
 
-    /// Returns the highest revision that a server has sent and that the present one may lack.
+    /// Returns the highest revision seen in an earlier epoch. The current server may have lost it.
     pub(crate) fn doubted(&self) -> Revision {
         locked(&self.current).doubted
     }
@@ -111,7 +111,7 @@ impl Client {
         self.run_on_primary(request).await.map_err(|error| self.assume_passing(error))
     }
 
-    /// Takes an unknown error for an outage once the server has worked, so that watches and workers go on.
+    /// Treats an unknown error as an outage if the server has worked before, so that watches and workers keep running.
     pub(crate) fn assume_passing(&self, error: Error) -> Error {
         if error != ErrorKind::Internal || self.seen() == Revision::ZERO {
             return error;
@@ -141,7 +141,7 @@ impl Client {
             let error = match reply {
                 Value::ServerError(error) if RECONNECT_CODES.contains(&error.code()) => refused(&error, request.call),
                 Value::ServerError(error) if error.code() == "OOM" && self.is_shrink_due() => {
-                    // If this fails, the next refusal is the error of the call.
+                    // If shrinking fails, the call returns the OOM error from its next attempt.
                     let _ = Box::pin(timeout(SHRINK_INTERVAL / 5, link.shrink_history(&self.settings))).await;
                     continue;
                 }
@@ -173,7 +173,7 @@ impl Client {
         locked(&self.current).link.take_if(|current| Arc::ptr_eq(current, link));
     }
 
-    /// Checks that the server of a link cannot have been replaced yet. Leaves it if the Sentinels name another one.
+    /// Checks that the link's server cannot have been replaced yet. Abandons the link if the Sentinels name another primary.
     async fn confirm(&self, link: &Arc<Link>) -> Result<()> {
         let Some(sentinels) = &self.sentinels else {
             return if is_node(&link.connection) { hears_majority(&link.connection).await } else { Ok(()) };
@@ -185,7 +185,8 @@ impl Client {
         Err(Error::new(ErrorKind::Unavailable, "the Sentinels have chosen another primary"))
     }
 
-    /// Moves the calls of a handle that renews no lease. Without a majority of the Sentinels, they stay where they are.
+    /// Polls the Sentinels, so that a handle follows a failover even if it renews no lease. Keeps the link unless a majority
+    /// names another primary.
     async fn follow_sentinels(client: Weak<Self>, link: Weak<Link>) {
         loop {
             sleep(SEARCH).await;
@@ -195,7 +196,7 @@ impl Client {
         }
     }
 
-    /// Sends a command once, and has the link replaced if it falls silent.
+    /// Sends a command once, and starts replacing the link if it falls silent.
     async fn send(self: &Arc<Self>, link: &Arc<Link>, command: &Cmd, call: Call, bytes: usize) -> Result<Value> {
         let mut reply = pin!(link.connection.send(command, call));
         loop {
@@ -231,7 +232,7 @@ impl Client {
         let client = Arc::clone(self);
         let connect = async move { client.install(client.connect().await?) };
         let mut linking = Box::pin(self.attempts.make(|| self.present(), connect));
-        // A write that runs into its timeout would count as ambiguous, and would not name the cause.
+        // If the likely cause is known, report it before the caller's timeout, which would make an unsent write ambiguous.
         let linked = match timeout_at(Gate::queue_deadline().unwrap_or_else(Instant::now), &mut linking).await {
             Ok(linked) => linked,
             Err(_) => {
@@ -240,14 +241,14 @@ impl Client {
             }
         };
         linked.map_err(|error| match error.kind() {
-            // A user has the whole store or nothing of it.
+            // A user can access either the whole store or none of it.
             ErrorKind::PermissionDenied => error.with_operation(Operation::Connect),
             _ => error,
         })
     }
 
-    /// Leaves a silent link if a new connection gets replies meanwhile. The server has one thread and serves its connections in
-    /// turn, so a server that is only slow replies on the old connection first.
+    /// Replaces a silent link if a new connection gets replies in the meantime. The server is single-threaded and serves its
+    /// connections in turn, so if it is merely slow, it replies on the old connection first.
     async fn replace(self: Arc<Self>, silent: Arc<Link>) -> Result<()> {
         let is_current = || self.present().is_some_and(|link| Arc::ptr_eq(&link, &silent));
         let other = if is_current() { Some(self.connect().await?) } else { None };
@@ -258,7 +259,8 @@ impl Client {
         Ok(())
     }
 
-    /// While an attempt waits for a frozen server, another server may become the primary. So further attempts begin beside it.
+    /// Connects to the primary. Another server may be promoted while an attempt waits for a frozen one, so further attempts
+    /// start concurrently.
     async fn connect(&self) -> Result<Link> {
         let has_choice = self.sentinels.is_some() || self.search.has_choice(&self.settings);
         let mut attempts = FuturesUnordered::new();

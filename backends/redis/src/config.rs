@@ -22,16 +22,16 @@ pub struct RedisConfig {
     pub password: Option<Secret>,
     /// The number of the database. Default 0.
     pub db: u32,
-    /// The beginning of the store's Redis keys. Default `kvdb:`.
+    /// The prefix of the store's Redis keys. Default `kvdb:`.
     pub prefix: String,
-    /// How long no lock is granted after the server may have lost writes. Zero turns that off. Default 16 s.
+    /// How long to refuse new locks after the server may have lost writes. Zero disables the delay. Default 16 s.
     #[serde(with = "duration")]
     pub recovery_delay: Duration,
     /// When a missing store is created.
     pub create: Create,
-    /// Whether to use TLS. Each other option of TLS turns it on, too.
+    /// Whether to use TLS. Setting any other TLS option also enables it.
     pub tls: bool,
-    /// A PEM file of the authorities that sign the servers' certificates. Default: those that the system trusts.
+    /// A PEM file with the CAs that sign the servers' certificates. Default: the system's trusted CAs.
     pub ca_file: Option<PathBuf>,
     /// A PEM file of the client's certificate; needs [`RedisConfig::cert_key_file`].
     pub cert_file: Option<PathBuf>,
@@ -44,19 +44,21 @@ pub struct RedisConfig {
     /// How long connecting and logging in may take. Default 5 s.
     #[serde(with = "duration")]
     pub dial_timeout: Duration,
-    /// The name under which Sentinels know the primary. With it, the endpoints are those of the Sentinels.
+    /// The primary's name in Sentinel. If it is set, the endpoints are Sentinels.
     pub master_name: Option<String>,
-    /// The user at the Sentinels. Default: `default`.
+    /// The Sentinel user. Default: `default`.
     pub sentinel_username: Option<String>,
-    /// The password at the Sentinels. Default: the login of the servers, if the Sentinels want one.
+    /// The Sentinel password. Default: the servers' credentials, if the Sentinels require a login.
     pub sentinel_password: Option<Secret>,
-    /// A file with that password.
+    /// A file that contains the Sentinel password.
     pub sentinel_password_file: Option<PathBuf>,
-    /// Whether the only named Sentinel must reach a quorum, and have recent hello messages of a majority. Default `true`.
+    /// If only one Sentinel is configured, whether it must reach a quorum and have recent hello messages from a majority.
+    /// Default `true`.
     pub sentinel_quorum_check: bool,
-    /// The bound of the history, at least 1 MiB. The store records it. Default: an eighth of `maxmemory`, from 4 to 16 MiB.
+    /// The history's size limit, at least 1 MiB. The store records it. Default: an eighth of `maxmemory`, clamped to between
+    /// 4 and 16 MiB.
     pub history_bytes: Option<u64>,
-    /// Only the registry's factory reads it.
+    /// Whether to batch concurrent calls. Only the registry's factory reads this option.
     pub(crate) batch: bool,
 }
 
@@ -103,13 +105,13 @@ impl Default for RedisConfig {
     }
 }
 
-/// Options with which redis-py, go-redis and ioredis tune themselves. A URL that is shared with them may have these.
+/// Tuning options of redis-py, go-redis and ioredis, which may appear in a URL that is shared with those clients.
 const IGNORED: &str = "socket_timeout socket_connect_timeout socket_keepalive retry_on_timeout health_check_interval \
     max_connections decode_responses encoding client_name protocol ssl_check_hostname read_timeout write_timeout max_retries \
     min_retry_backoff max_retry_backoff pool_fifo pool_size pool_timeout min_idle_conns max_idle_conns max_active_conns \
     conn_max_idle_time conn_max_lifetime idle_timeout max_conn_age family";
 
-/// Translates the options in the URLs of other clients. Our own name of an option wins, except that `ssl=true` turns TLS on.
+/// Translates other clients' URL options. If both names are set, kvdb's name wins, except that `ssl=true` always enables TLS.
 pub(crate) fn own_options(mut options: Options) -> Options {
     if let Some(wanted) = options.get("ssl_cert_reqs") {
         let skips = ["none", "cert_none"].contains(&&*wanted.to_lowercase());
@@ -156,7 +158,7 @@ pub(crate) enum Address {
 }
 
 impl Address {
-    /// Returns an address that the server at this one has named. Without a host, it is on the same host.
+    /// Parses an address that this server has announced. A missing host means this server's host.
     pub(crate) fn announced(&self, host: &str, port: &str) -> Result<Self> {
         let (own, tls) = match self {
             Self::Tcp(endpoint) => (endpoint.host.as_str(), endpoint.tls),
@@ -183,7 +185,7 @@ pub(crate) struct Settings {
     pub(crate) config: RedisConfig,
     pub(crate) addresses: Vec<Address>,
     pub(crate) connector: Connector,
-    /// The message for a timeout of the running attempt to connect, if it has a likely cause.
+    /// The likely cause to report if the current connection attempt times out.
     pub(crate) silence: Mutex<Option<String>>,
     pub(crate) password: Option<Credential>,
     pub(crate) sentinel_password: Option<Credential>,
@@ -280,7 +282,7 @@ impl Settings {
 pub(crate) const TTL_MIN: Duration = Duration::from_millis(1);
 pub(crate) const TTL_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// The sizes keep each script below 20 ms of the server's time. The script has further limits.
+/// These limits keep each script call below 20 ms of server time. The script enforces further limits.
 pub(crate) const fn limits() -> Limits {
     Limits {
         key_bytes: 2048,
@@ -292,7 +294,7 @@ pub(crate) const fn limits() -> Limits {
         ttl_min: TTL_MIN,
         ttl_max: Some(TTL_MAX),
         ttl_granularity: Duration::from_millis(1),
-        // Each call first ends the leases that are due, and a handle that watches calls every second.
+        // Each call first ends expired leases, and a handle with watches makes a call every second.
         ttl_slack: Duration::from_secs(2),
     }
 }

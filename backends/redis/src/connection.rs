@@ -21,29 +21,29 @@ use crate::script::text;
 /// How long a connection may send nothing while a reply is due, before another connection is tried.
 pub(crate) const SILENCE: Duration = Duration::from_secs(2);
 
-/// A large request has more time: a second for this many bytes.
+/// A large request gets one extra second per this many bytes.
 const SLOWEST_RATE: usize = 16 << 10;
 
 /// The wait for the next byte from the server.
 #[derive(Debug)]
 struct Awaited {
     since: Instant,
-    /// The size of the largest request that waits. Smaller ones may be queued behind it.
+    /// The size of the largest pending request. Smaller ones may be queued behind it.
     bytes: usize,
 }
 
-/// A connection. Calls share it, and each gets its own reply, also if others are dropped.
+/// A multiplexed connection. Each call gets its own reply, even if other calls are dropped.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) address: Address,
     /// Whether each command needs ASKING: the server has the store's keys, but the migration of their slot has not ended.
     pub(crate) is_asking: bool,
-    /// The one of the host's addresses that it leads to.
+    /// The resolved address that this connection uses.
     pub(crate) peer: Option<SocketAddr>,
     is_sentinel: bool,
     calls: MultiplexedConnection,
     driver: JoinHandle<()>,
-    /// Each byte from the server clears it.
+    /// Cleared whenever the server sends data.
     awaited: Arc<Mutex<Option<Awaited>>>,
     /// The TLS error that has ended the connection. The client crate drops an error that arrives while no call is waiting.
     tls_error: Arc<Mutex<Option<Error>>>,
@@ -52,7 +52,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects and logs in. If the host has several addresses, returns the first server that `accept` takes.
+    /// Connects and logs in. If the host has several addresses, returns the first server that passes `accept`.
     pub(crate) async fn open(settings: &Settings, address: &Address, accept: fn(&Self) -> Result<()>) -> Result<Self> {
         let config = &settings.config;
         let connection = Self::connect(settings, address, false, accept).await?;
@@ -73,7 +73,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// As [`Connection::open`], for an address that the user has not typed. So its errors name that address.
+    /// Like [`Connection::open`], for an address that a server has announced. Errors name the address, because the user did
+    /// not configure it.
     pub(crate) async fn to_announced(
         settings: &Settings,
         address: &Address,
@@ -150,7 +151,7 @@ impl Connection {
             Err(None) => {}
         };
         let stream = Inspected { stream, on_read };
-        // The crate sends nothing by itself, and leaves all time limits to the caller.
+        // Configure the `redis` crate to send no commands by itself, and to leave all timeouts to the caller.
         let info = RedisConnectionInfo::default().set_skip_set_lib_name();
         let config = AsyncConnectionConfig::new().set_response_timeout(None);
         let started = MultiplexedConnection::new_with_config(&info, stream, config).await;
@@ -197,7 +198,6 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends a command of the login.
     async fn greet(&self, settings: &Settings, command: &Cmd) -> Result<Value> {
         let reply = self.send(command, Call::Read).await.map_err(|error| match settings.connector.tls {
             None => Error::new(
@@ -251,7 +251,6 @@ impl Connection {
         replies.map_err(|error| broken(&error, Call::Read))
     }
 
-    /// Turns an error reply into an error.
     pub(crate) fn checked(&self, reply: Value) -> Result<Value> {
         match reply {
             Value::ServerError(error) => Err(self.refusal(&error)),
@@ -259,7 +258,7 @@ impl Connection {
         }
     }
 
-    /// Notes that a request of this size waits for its reply.
+    /// Records that a request of this size is awaiting its reply.
     pub(crate) fn expect_reply(&self, bytes: usize) {
         let mut awaited = locked(&self.awaited);
         let awaited = awaited.get_or_insert_with(|| Awaited { since: Instant::now(), bytes });

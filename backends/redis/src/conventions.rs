@@ -1,4 +1,4 @@
-//! How URIs and the environment of this store are read, and its help.
+//! Defines the Redis store's URI syntax, environment variables and help text.
 
 use kvdb_core::registry::{Conventions, Environment, UriPath, UriScheme};
 use kvdb_core::{Options, Result};
@@ -20,7 +20,7 @@ pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
     .with_password_alone()
     .with_environment(read_environment)
     .with_examples(&[("redis://h1:6379/0", "Redis or Valkey; the domain is ?domain=app")])
-    // A command that only reads creates nothing.
+    // Read-only CLI commands must not create the store.
     .with_command_options(&[("create", "on-write")]);
 
 kvdb_core::inventory::submit! { CONVENTIONS }

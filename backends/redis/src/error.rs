@@ -1,4 +1,4 @@
-//! What the errors of the server and the refusals of the script mean.
+//! Maps server errors and script statuses to kvdb errors.
 
 use std::time::Duration;
 
@@ -12,8 +12,7 @@ use crate::script::Values;
 
 const FULL: &str = "the server is full: raise `maxmemory`, delete keys, or lower `history_bytes`";
 
-/// Returns the meaning of an error reply. All that are named here come before a script starts, or the script has taken its writes
-/// back.
+/// Converts an error reply. For every code listed here, the script either has not started or has rolled back its writes.
 pub(crate) fn refused(error: &ServerError, call: Call) -> Error {
     let code = error.code();
     let details = error.details().unwrap_or_default();
@@ -51,7 +50,7 @@ pub(crate) fn refused(error: &ServerError, call: Call) -> Error {
 
 const RIGHTS: &str = "give the user `~kvdb:* +@all -@dangerous`, with the store's `prefix` in place of `kvdb:`";
 
-/// Returns the meaning of a status of the script. The call has written nothing.
+/// Converts a failure status from the script. The call has written nothing.
 pub(crate) fn failed(status: &str, mut details: Values) -> Result<Error> {
     let too_large = |limit: u64, before: &str, after: &str| {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
@@ -102,7 +101,7 @@ pub(crate) fn broken(error: &RedisError, call: Call) -> Error {
     Failure::new(ErrorKind::Unavailable, kvdb_net::Effect::Unknown, message).error(call)
 }
 
-/// Returns the error of a failed TLS handshake, with advice in the words of this store.
+/// Converts a failed TLS handshake to an error with Redis-specific advice.
 pub(crate) fn no_tls(error: ConnectError) -> Error {
     const ADVICE: &str = "the server did not accept TLS: if it has none, write redis:// instead of rediss://";
     match error {
@@ -128,7 +127,7 @@ pub(crate) fn narrow_server() -> Error {
     )
 }
 
-/// As [`refused`], with advice that fits a Sentinel.
+/// Like [`refused`], with advice for a Sentinel.
 pub(crate) fn refused_by_sentinel(error: &ServerError) -> Error {
     match error.code() {
         "NOAUTH" | "WRONGPASS" => {

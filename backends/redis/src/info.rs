@@ -1,4 +1,4 @@
-//! What INFO shows about a server. A user may lack the permission for it, and a hosted server may hide fields.
+//! Reads a server's INFO. The user may lack permission to run it, and a hosted server may hide fields.
 
 use std::ops::RangeInclusive;
 
@@ -10,7 +10,7 @@ use crate::connection::Connection;
 use crate::error::narrow_server;
 use crate::script::text;
 
-/// The bounds of the history by default. A list needs the writes that arrive while it is read.
+/// The range of the default history size. The history must hold the writes that arrive while a list is being read.
 pub(crate) const HISTORY_BYTES: RangeInclusive<u64> = 4 << 20..=16 << 20;
 
 /// Within these bounds, the history takes this fraction of `maxmemory`.
@@ -24,7 +24,7 @@ pub(crate) struct ServerInfo {
 }
 
 impl ServerInfo {
-    /// Refuses a server that may evict the store, or cannot count its revisions.
+    /// Reads INFO, and rejects a server that may evict the store or is a 32-bit build, which cannot count revisions.
     pub(crate) async fn read(connection: &Connection) -> Result<Self> {
         let info = match connection.ask(&cmd("INFO")).await {
             Err(error) if !error.is_transient() => return Ok(Self::default()),
@@ -52,7 +52,7 @@ impl ServerInfo {
         })
     }
 
-    /// Returns the bound of the history, or `None` if the limit of the memory is hidden.
+    /// Returns the history's size limit, or `None` if `maxmemory` is hidden.
     pub(crate) fn history_bytes(&self) -> Option<u64> {
         let share = self.max_memory.map(|bytes| if bytes == 0 { u64::MAX } else { bytes / MEMORY_DIVISOR });
         share.map(|bytes| bytes.clamp(*HISTORY_BYTES.start(), *HISTORY_BYTES.end()))

@@ -1,4 +1,4 @@
-//! A stream that shows the result of each read to a callback.
+//! A stream that passes the result of each read to a callback.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Leases. The script ends those that are due at the beginning of each call.
+//! Leases. The script ends expired leases at the start of each call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,8 @@ pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseI
         return Err(Error::new(kind, "a TTL is from 1 ms to 366 days"));
     }
     let milliseconds = u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-    // Positive, so that every tool prints the same number. Even, so that the script finds the next id by the last byte.
+    // The id is positive so that every tool prints the same number. It is even so that the script can compute the next id by
+    // changing only the last byte.
     let lease = LeaseId::Number(rand::random_range(1..1 << 62) * 2);
     let mut request = Request { grows: true, renews: true, ..request("grant", &lease) };
     request.arguments.push(argument(milliseconds));

@@ -2,9 +2,9 @@
 //!
 //! The Redis and Valkey backend of kvdb.
 //!
-//! The store is seven Redis keys and one script. Its first file, `lua/header.lua`, describes their layout. Each write is an entry of a log in
-//! the order of revisions; a watch is a position in it. Redis can lose acknowledged writes, so each possible loss begins an *epoch*
-//! with a recovery delay: see [contract 8.18](kvdb_core::contract#8.18).
+//! A store consists of seven Redis keys and one Lua script. The script's first file, `lua/header.lua`, describes the keys.
+//! Each write is appended to a log in revision order, and a watch is a position in that log. Redis can lose acknowledged
+//! writes, so each possible loss begins a new *epoch* with a recovery delay: see [contract 8.18](kvdb_core::contract#8.18).
 
 mod backend;
 mod backlog;

@@ -1,8 +1,10 @@
-//! A connection on which the store was opened: the server is checked, has the script, and each loss of writes has begun an epoch.
+//! A *link* is a connection on which the store has been opened. Opening checks the server, loads the script, and begins a new
+//! epoch if writes may have been lost.
 //!
-//! A server loses writes when its process changes, and that closes all connections. So it is enough to compare the process with
-//! the one that began the epoch once for each connection. INFO names the process. For users without INFO, each epoch also loads a
-//! *marker* script, which no other process has: scripts are neither saved nor replicated.
+//! Writes are lost when the server process changes, which closes all connections. It is therefore enough to check once per
+//! connection that the process is the one that began the epoch. INFO identifies the process. For users who may not run INFO,
+//! each epoch also loads a *marker* script. No other process has that script, because scripts are neither saved nor
+//! replicated.
 
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ pub(crate) struct Link {
     other: String,
 }
 
-/// What the header of the store has about its epoch.
+/// The epoch's fields in the store's header.
 struct Epoch {
     revision: Revision,
     server: String,
@@ -37,7 +39,7 @@ struct Epoch {
 }
 
 impl Link {
-    /// Opens the store. `seen` is the highest revision of an earlier reply.
+    /// Opens the store. `seen` is the highest revision that the handle has seen.
     pub(crate) async fn open(
         settings: &Settings,
         connection: Connection,
@@ -52,7 +54,8 @@ impl Link {
         let mut link =
             Self { connection, epoch: String::new(), recorded_delay: Duration::ZERO, created: 0, growing, other };
         let mut request = open_request(settings, server.history_bytes());
-        // Another client can begin an epoch in between, which may also lack the writes that this one has seen.
+        // Retry, because another client can begin an epoch concurrently, and that epoch may also lack writes that this client
+        // has seen.
         for _ in 0..4 {
             let found = link.read_epoch(settings, &request, seen).await?;
             match create {
@@ -73,7 +76,7 @@ impl Link {
         Err(Error::new(ErrorKind::Unavailable, "the server keeps losing its data or its scripts"))
     }
 
-    /// Bounds the history of a server that is full: its limit may have changed, or is hidden.
+    /// Recomputes the history limit on a full server, whose `maxmemory` may have changed or be hidden.
     pub(crate) async fn shrink_history(&self, settings: &Settings) -> Result<()> {
         let share = ServerInfo::read(&self.connection).await?.history_bytes().unwrap_or(*HISTORY_BYTES.start());
         let request = open_request(settings, Some(share));
@@ -102,7 +105,7 @@ impl Link {
             return Ok(Values::of(exists)?.number()? == 1);
         }
         if found.server == server {
-            // SCRIPT FLUSH may have dropped it.
+            // Reload the marker, which SCRIPT FLUSH may have dropped.
             load(&self.connection, marker(&self.epoch)).await?;
         }
         Ok(found.server == server)

@@ -1,5 +1,5 @@
-//! Lists. The script returns pages of the present state, so that no call is long. The log takes back what has changed since the
-//! first page.
+//! Paginated lists. The script reads each page from the current state, which keeps calls short. The client then uses the log
+//! to undo changes made since the first page, so that all pages show one snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::log;
 use crate::script::Request;
 use crate::txn::{Listed, list_arguments, listed};
 
-/// The most keys and bytes of a page.
+/// The maximum number of keys and bytes per page.
 const KEYS: usize = 1000;
 const BYTES: usize = 1 << 20;
 
@@ -26,7 +26,7 @@ struct List {
     client: Arc<Client>,
     /// The keys that are not listed yet. `None` after the last page.
     rest: Option<KeyRange>,
-    /// Its limit is what is left.
+    /// `scan.limit` is the number of entries that may still be returned.
     scan: Scan,
     /// `None` before the first page.
     snapshot: Option<ListSnapshot>,
@@ -38,7 +38,7 @@ struct ListSnapshot {
     count: Option<u64>,
     /// The log was read up to this revision.
     position: Revision,
-    /// The keys of the rest that have changed up to `position`, as they were at `revision`.
+    /// The entries at `revision` of the unlisted keys that have changed up to `position`.
     earlier: BTreeMap<Key, Option<Entry>>,
 }
 
@@ -62,7 +62,7 @@ impl List {
         let mut scan = self.scan.clone();
         scan.limit = Some(most);
         scan.page_bytes = scan.page_bytes.min(BYTES);
-        // Later pages have a limit, and so no hint.
+        // After the first page, `self.scan` has a limit, which disables the `newest` hint.
         let arguments = list_arguments(&range, &scan, Newest::of(&self.scan));
         let reply = self.client.run(&Request::new("page", arguments.into())).await?;
         let Listed { mut page, is_cut } = listed(reply.values, &scan, reply.revision)?;
@@ -98,7 +98,7 @@ impl ListSnapshot {
         Ok(())
     }
 
-    /// Makes a page show the first revision. `rest` has the keys of later pages.
+    /// Rolls a page back to the snapshot's revision. `rest` is the range that later pages cover.
     fn restore(&mut self, page: &mut Page, rest: Option<&KeyRange>, scan: &Scan) {
         page.revision = self.revision;
         page.count = self.count;

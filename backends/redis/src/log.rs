@@ -11,7 +11,7 @@ use crate::error::unexpected;
 use crate::record::entry;
 use crate::script::{Request, Values, argument};
 
-/// The most entries of one read.
+/// The maximum number of entries per read.
 pub(crate) const ENTRIES: usize = 256;
 
 const EXPIRED: u8 = 1;
@@ -23,9 +23,9 @@ pub(crate) struct LogEntry {
     pub(crate) revision: Revision,
     /// The revision of the entry before this one.
     pub(crate) previous: Revision,
-    /// Whether the store may have lost revisions between the two.
+    /// Whether the store may have lost revisions between `previous` and `revision`.
     begins_epoch: bool,
-    /// Each has its previous entry.
+    /// Each change includes the key's previous entry.
     pub(crate) changes: Vec<Change>,
     pub(crate) bytes: usize,
 }
@@ -47,7 +47,7 @@ impl LogEntry {
         let mut changes = Vec::new();
         while !rest.is_empty() {
             let mut lengths = take(&mut rest, 12)?;
-            // Copied, so that a small entry that an app keeps does not keep its whole revision in memory.
+            // Copy the bytes, so that an app that keeps a small entry does not pin the whole revision in memory.
             let mut next = || take(&mut rest, lengths.get_u32() as usize).map(|part| Bytes::copy_from_slice(&part));
             let key = Key::new(next()?);
             let previous = entry(&key, next()?)?;
@@ -61,8 +61,8 @@ impl LogEntry {
 
     /// Checks that a reader at `position` misses nothing before this entry, and has seen nothing that the store has lost.
     ///
-    /// An old primary can take writes beside the new one, and their revisions fall between those of the log. So up to
-    /// `doubted`, a position must be a revision of the log, or the number before one.
+    /// During a split brain, the old primary issues revisions that fall between those in the log. A position up to `doubted`
+    /// is therefore only trusted if it is a revision in the log, or immediately precedes one.
     pub(crate) fn check_follows(&self, position: Revision, doubted: Revision) -> Result<()> {
         let is_foreign = position <= doubted && position.next() != self.revision;
         if position < self.previous {
@@ -96,7 +96,7 @@ pub(crate) fn entries(mut values: Values) -> Result<Vec<Arc<LogEntry>>> {
     Ok(entries)
 }
 
-/// Reads the next entries behind `position`. The store must have shown a higher revision, so there is at least one.
+/// Reads the next entries after `position`. The caller must have seen a higher revision, so that at least one entry exists.
 pub(crate) async fn after(client: &Arc<Client>, position: Revision) -> Result<Vec<Arc<LogEntry>>> {
     let request = Request::new("log", vec![argument(position.next().get()), argument(ENTRIES)]);
     let found = entries(client.run(&request).await?.values)?;

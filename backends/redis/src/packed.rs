@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// The first bytes of the formats. A number or a length of 32 bits follows the last three.
+/// MessagePack format markers. The last three are followed by a 32-bit number or length.
 const FALSE: u8 = 0xc2;
 const TRUE: u8 = 0xc3;
 const NUMBER: u8 = 0xce;
@@ -15,7 +15,7 @@ pub(crate) struct PackedArray {
     elements: usize,
 }
 
-/// A number of the array that is not known yet.
+/// A placeholder for a number that is not known yet.
 #[derive(Clone, Copy)]
 pub(crate) struct Reserved {
     /// Where its format byte is.
@@ -41,7 +41,7 @@ impl PackedArray {
         self
     }
 
-    /// Adds a string. The server's decoder accepts any bytes in it, and does not know the format for binary data.
+    /// Adds a string, which may contain any bytes. The server's decoder accepts that, and does not support the binary format.
     pub(crate) fn string(&mut self, value: &[u8]) -> &mut Self {
         self.bytes.extend_from_slice(&head(STRING, value.len()));
         self.bytes.extend_from_slice(value);
@@ -73,7 +73,8 @@ impl PackedArray {
     }
 }
 
-/// Returns a format byte with its number. A request with a number above 32 bits is far larger than a server accepts.
+/// Returns a format marker followed by `number`. Saturating at 32 bits is safe, because no server accepts a request that
+/// large.
 fn head(format: u8, number: usize) -> [u8; 5] {
     let mut head = [format; 5];
     head[1..].copy_from_slice(&u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());

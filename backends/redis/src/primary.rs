@@ -1,4 +1,4 @@
-//! Finds the server that takes the store's writes: among the named hosts, or in their cluster.
+//! Finds the store's primary among the configured hosts, or in their cluster.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::connection::Connection;
 use crate::error::{refused, unexpected};
 use crate::script::{Values, text};
 
-/// How long the other hosts may take to claim that they are a primary, too.
+/// After one host claims to be the primary, how long to wait for a conflicting claim.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// How many nodes of a cluster are asked. Each node knows where the store is.
 const NODES: usize = 6;
 
-/// The search for the primary, with the nodes that a cluster has named.
+/// Searches for the primary, and remembers the nodes that a cluster has announced.
 #[derive(Debug, Default)]
 pub(crate) struct Search {
     nodes: Mutex<Vec<Node>>,
@@ -39,7 +39,7 @@ impl Search {
         settings.addresses.len() > 1 || locked(&self.nodes).len() > 1
     }
 
-    /// Asks all known servers at once.
+    /// Asks all known servers concurrently.
     pub(crate) async fn primary(&self, settings: &Settings) -> Result<Connection> {
         let mut addresses = settings.addresses.clone();
         let remembered = Vec::from_iter(locked(&self.nodes).iter().take(NODES).map(|node| node.address.clone()));
@@ -63,7 +63,8 @@ impl Search {
         Err(failure.unwrap_or_else(unexpected))
     }
 
-    /// An address that the URI does not name can pass to another cluster, as that of a pod does.
+    /// Asks one server. A remembered address must still belong to this cluster, because addresses get reassigned, as with pod
+    /// IPs.
     async fn ask(&self, settings: &Settings, address: &Address) -> Result<Connection> {
         let is_named = settings.addresses.contains(address);
         let stranger =
@@ -76,7 +77,7 @@ impl Search {
         if !is_named && !found.iter().flatten().any(|node| known.iter().any(|other| other.id == node.id)) {
             return Err(stranger("it does not belong to the cluster any more"));
         }
-        // Without them, the named nodes must do.
+        // If the node list could not be read, keep the known nodes.
         if let Some(found) = found {
             *known = found;
         }
@@ -137,7 +138,7 @@ async fn nodes(node: &Connection) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     while !ranges.is_empty() {
         let mut range = ranges.array()?;
-        // The first and the last slot.
+        // Skip the first and last slot numbers.
         range.number().and(range.number())?;
         while !range.is_empty() {
             let mut fields = range.array()?;
@@ -153,8 +154,9 @@ async fn nodes(node: &Connection) -> Result<Vec<Node>> {
 
 /// Checks that a node hears from most primaries of its cluster.
 ///
-/// A node that is cut off can take writes for some seconds after the others have replaced it. But it has pinged each of them in
-/// vain after half of `cluster-node-timeout`. The fields: <https://valkey.io/commands/cluster-nodes>.
+/// A partitioned node can accept writes for a few seconds after the others have replaced it. However, after half of
+/// `cluster-node-timeout` it has an unanswered ping to each of them. See <https://valkey.io/commands/cluster-nodes> for the
+/// fields.
 pub(crate) async fn hears_majority(node: &Connection) -> Result<()> {
     let nodes = match node.ask(cmd("CLUSTER").arg("NODES")).await {
         // A hosted server may refuse the command.

@@ -1,4 +1,4 @@
-//! Entries, lease ids and ranges in the form that the script has.
+//! The script's encodings of entries, lease ids and ranges. A *record* is a stored entry without its key.
 
 use std::ops::Bound;
 
@@ -14,7 +14,7 @@ pub(crate) const VERSION: usize = 16;
 pub(crate) const LEASE: usize = 24;
 pub(crate) const VALUE: usize = 32;
 
-/// Reads a record. An empty one is an absent key.
+/// Decodes a record. An empty record means that the key is absent.
 pub(crate) fn entry(key: &Key, mut record: Bytes) -> Result<Option<Entry>> {
     if record.len() < VALUE {
         return if record.is_empty() { Ok(None) } else { Err(unexpected()) };
@@ -30,12 +30,12 @@ pub(crate) fn entry(key: &Key, mut record: Bytes) -> Result<Option<Entry>> {
     }))
 }
 
-/// Returns the id of a lease, or zero for none. An id that this store cannot have granted becomes one that no lease has.
+/// Encodes a lease id, or zero for no lease. An id that this store cannot have granted maps to an id that no lease has.
 pub(crate) fn lease(lease: Option<&LeaseId>) -> [u8; 8] {
     lease.map_or(0, |lease| lease.number().filter(|id| *id > 0).map_or(u64::MAX, i64::cast_unsigned)).to_be_bytes()
 }
 
-/// Returns the bounds of a range for ZRANGE. They leave out the empty name, which is the permanent member.
+/// Returns a range's bounds for ZRANGE. They exclude the empty name, a placeholder that keeps Redis from deleting the set.
 pub(crate) fn bounds(range: &KeyRange) -> [Bytes; 2] {
     let bound = |bound: &Bound<Key>, open: &'static str| match bound {
         Bound::Included(key) if !key.is_empty() => [b"[", key.as_bytes()].concat().into(),

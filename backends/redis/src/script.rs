@@ -20,7 +20,7 @@ const SOURCE: &str = concat!(
     include_str!("lua/transactions.lua"),
 );
 
-/// Returns the script in the variant that a full server refuses, or in the one that it runs.
+/// Returns the script's source. A full server refuses the `needs_room` variant, and runs the other.
 pub(crate) fn source(needs_room: bool) -> String {
     format!("#!lua{}\n{SOURCE}", if needs_room { "" } else { " flags=allow-oom" })
 }
@@ -31,11 +31,11 @@ pub(crate) struct Request {
     pub(crate) command: &'static str,
     pub(crate) arguments: Vec<Bytes>,
     pub(crate) call: Call,
-    /// Whether it can add data. It then needs a store that exists.
+    /// Whether the command can add data, in which case the store must exist.
     pub(crate) grows: bool,
     /// Whether a full server refuses it.
     pub(crate) needs_room: bool,
-    /// Whether a holder relies on its reply for some time.
+    /// Whether it grants or renews a lease. The client must then confirm that the server is still the primary.
     pub(crate) renews: bool,
 }
 
@@ -50,12 +50,10 @@ impl Request {
     }
 }
 
-/// Returns a number or a text as an argument.
 pub(crate) fn argument(value: impl ToString) -> Bytes {
     value.to_string().into()
 }
 
-/// The reply of the script.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) status: String,
@@ -71,7 +69,7 @@ impl Reply {
     }
 }
 
-/// The values of an array that are not read yet. A value of another type than the wanted one is an error.
+/// The unread values of an array reply. Reading a value as the wrong type returns an error.
 #[derive(Debug)]
 pub(crate) struct Values(std::vec::IntoIter<Value>);
 

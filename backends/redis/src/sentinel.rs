@@ -1,10 +1,12 @@
-//! The Sentinels, which name the primary.
+//! Finds the primary through Redis Sentinel.
 //!
-//! After a failover the old primary can take writes for many seconds. So a keep-alive counts only if a majority of the Sentinels
-//! still names its server. A new primary is used only if a majority names it, and two majorities always share a Sentinel.
+//! After a failover, the old primary can accept writes for many seconds, so a keep-alive counts only if a majority of the
+//! Sentinels still names its server. A new primary is used only if a majority names it, and two majorities always share a
+//! Sentinel.
 //!
-//! One name can stand for all Sentinels, and lead to one that is partitioned together with the old primary. So the only named
-//! Sentinel counts only while it reaches a quorum, and has recent hello messages of a majority.
+//! A single host name can stand for all Sentinels, and resolve to one that is partitioned together with the old primary. If
+//! only one Sentinel is configured, it is therefore trusted only while it reaches a quorum and has recent hello messages from
+//! a majority.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +23,7 @@ use crate::connection::Connection;
 use crate::error::{no_quorum, unexpected};
 use crate::script::{Values, text};
 
-/// The least time that the other Sentinels have after the first reply.
+/// The minimum time to wait for the other Sentinels after the first reply.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// How long a peer's hello message counts. Peers send one every 2 s, so one may be lost:
@@ -39,7 +41,7 @@ pub(crate) struct Sentinels {
 struct Sentinel {
     address: Address,
     connection: Arc<Mutex<Option<Arc<Connection>>>>,
-    /// An attempt goes on when the others have replied.
+    /// A connection attempt continues even after the other Sentinels have replied.
     attempts: Attempts,
 }
 
@@ -55,7 +57,7 @@ impl Sentinels {
         Some(Self { settings: Arc::clone(settings), name, all: settings.addresses.iter().map(sentinel).collect() })
     }
 
-    /// Asks all Sentinels at once, and returns the primary that more than half of them name.
+    /// Asks all Sentinels concurrently, and returns the primary that a majority names.
     pub(crate) async fn primary(&self) -> Result<Address> {
         let start = Instant::now();
         let mut end = start + self.settings.connector.timeout;
@@ -107,14 +109,14 @@ impl Sentinels {
             commands.cmd("SENTINEL").arg("CKQUORUM").arg(&self.name);
             commands.cmd("SENTINEL").arg("SENTINELS").arg(&self.name);
         }
-        // Last, so that the address reflects each hello message that was counted.
+        // Ask for the address last, so that it reflects every hello message that was counted.
         commands.cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(&self.name);
         let mut replies = within(self.settings.connector.timeout, connection.ask_all(&commands)).await?;
         let mut reply = Values::of(connection.checked(replies.pop().ok_or_else(unexpected)?)?)?;
         if let [quorum, peers] = replies.as_slice()
             && is_partitioned(quorum, peers)
         {
-            // The next connection goes to another address of the name, or through its balancer again.
+            // Drop the connection, so that the next one reaches another of the host's addresses, or is load-balanced again.
             if let Some(peer) = connection.peer {
                 kvdb_net::avoid(peer);
             }
@@ -132,7 +134,7 @@ impl Sentinels {
     }
 }
 
-/// Judges the replies to `CKQUORUM` and `SENTINELS`. A command that the user may not run proves nothing.
+/// Returns whether the replies to `CKQUORUM` and `SENTINELS` indicate a partition. A permission error does not count as one.
 ///
 /// `CKQUORUM` counts all peers that are not flagged as down. But a Sentinel in TILT mode flags nobody, and after a partition a peer
 /// answers pings before its hello message announces the new primary. See `sentinelIsQuorumReachable` and

@@ -1,7 +1,7 @@
-//! The end of the log, which one task of a handle reads for all its watches.
+//! The *tail* caches the end of the log. One task per handle reads it for all of the handle's watches.
 //!
-//! The task waits for new entries on a connection of its own. It also calls the script each second, a *tick*: that ends the leases
-//! that are due, finds a loss of writes, and shows whether the waiting connection has fallen silent.
+//! The task waits for new entries on a dedicated connection. It also calls the script every second. This *tick* ends expired
+//! leases, detects lost writes, and reveals whether the dedicated connection has fallen silent.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -26,13 +26,13 @@ use crate::script::{Request, Values};
 /// How much of the log stays in memory. A watch that is further behind reads from the server.
 const KEPT_BYTES: usize = 2 << 20;
 
-/// About what an entry takes in memory besides its keys and values.
+/// An entry's approximate memory overhead, excluding its keys and values.
 const ENTRY_BYTES: usize = 400;
 
 /// How often all watches wake up, to report progress.
 const PROGRESS: Duration = Duration::from_secs(3);
 
-/// How long the task stays without a watch, for the next one.
+/// How long the task outlives its last watch, in case another is opened.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// How long a tick may take. After that the watches end, and the engine reports an outage.
@@ -52,14 +52,14 @@ pub(crate) async fn tick(client: &Arc<Client>) -> Result<Tick> {
     Ok(Tick { revision: reply.revision, oldest, next: Duration::from_millis(reply.values.number()?) })
 }
 
-/// A watch, as far as the task knows it.
+/// The task's view of a watch.
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(crate) range: KeyRange,
     pub(crate) woken: Notify,
 }
 
-/// The last entries of the log on one link. It ends with that link, and its watches with it.
+/// The latest log entries read on one link. When that link ends, the tail and its watches end too.
 #[derive(Debug)]
 pub(crate) struct Tail {
     link: Arc<Link>,
@@ -101,7 +101,7 @@ impl Recent {
             self.unannounced += written.bytes + ENTRY_BYTES;
             self.entries.push_back(Arc::clone(written));
         }
-        // A quiet watch must move on before its position is dropped.
+        // Wake idle watches too, so that they advance before their position is evicted from memory.
         let wakes_all = self.unannounced > KEPT_BYTES / 4;
         if wakes_all {
             self.unannounced = 0;
@@ -153,7 +153,8 @@ impl Tail {
         Ok((position >= recent.start).then(|| recent.entries.range(first..).take(ENTRIES).cloned().collect()))
     }
 
-    /// Reads the next entries above `position` from the server. Returns none if the task has ended, which wakes all readers.
+    /// Reads the next entries above `position` from the server. Returns no entries if the task has ended, which also wakes
+    /// all readers.
     pub(crate) async fn read_after(&self, position: Revision) -> Result<Vec<Arc<LogEntry>>> {
         let (reply, entries) = oneshot::channel();
         let _ = self.behind.send(BacklogRequest { position, reply });
@@ -190,7 +191,7 @@ impl Tail {
     async fn read(&self, client: &Client, connection: &Connection) -> Result<Infallible> {
         loop {
             let mut command = cmd("XREAD");
-            // An empty reply now and then keeps proxies from closing the connection.
+            // The timeout causes an occasional empty reply, which keeps proxies from closing the connection.
             command.arg("COUNT").arg(ENTRIES).arg("BLOCK").arg(10_000).arg("STREAMS").arg(client.settings.log_key());
             command.arg(locked(&self.recent).end.get());
             let mut streams = Values::of(connection.ask(&command).await?)?;
@@ -236,7 +237,7 @@ impl Tail {
                     return Err(Gate::closed_error());
                 }
             }
-            // Leases that end one after the other cost each handle ten ticks a second at most.
+            // Tick at most ten times a second, even if leases expire in quick succession.
             sleep(tick.next.max(SILENCE / 20)).await;
         }
     }

@@ -1,4 +1,4 @@
-//! Watches. Each one is a position in the log, so a reader that stops uses no resources.
+//! Watches. Each watch is just a position in the log, so a stalled reader uses no resources.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::log;
 use crate::tail::{Reader, Tail, tick};
 
-/// The least time between a delivery and a report of progress.
+/// The minimum time between a delivery and the next progress report.
 const QUIET: Duration = Duration::from_secs(1);
 
 pub(crate) async fn open(client: &Arc<Client>, slot: &Mutex<Weak<Tail>>, spec: &WatchSpec) -> Result<Feed> {
