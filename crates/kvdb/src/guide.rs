@@ -150,6 +150,9 @@ pub mod upgrading {}
 #[cfg_attr(any(doc, doctest), doc = page!("upgrading_from_0_1_0.md"))]
 pub mod upgrading_from_0_1_0 {}
 
+#[cfg_attr(any(doc, doctest), doc = page!("stored_formats.md"))]
+pub mod stored_formats {}
+
 #[cfg_attr(any(doc, doctest), doc = page!("stores/etcd.md"))]
 pub mod etcd {}
 
