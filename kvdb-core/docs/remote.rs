@@ -1,0 +1,1 @@
+../../tests/third-party/socket/src/remote.rs

@@ -1,0 +1,1 @@
+../../tests/third-party/toy/src/lib.rs
