@@ -161,19 +161,12 @@ const CAUSES: &[(&[&str], &str)] = &[
 ];
 
 fn misses(page: &mut String, run: &Run) -> fmt::Result {
-    page.push_str("\n## Missed targets\n\n");
-    let empty = page.len();
+    page.push_str("\n## Missed targets\n\nThe tables above mark each ratio that misses its target with `MISSED`.\n\n");
     let mut missed = Vec::new();
     for pair in &run.pairs {
-        let Measured { row, what, against, target, .. } = pair;
+        let Measured { row, what, .. } = pair;
         if pair.verdict() == Verdict::Missed {
             missed.push(what.clone());
-            let (ratio, ours) = (number(pair.ratio.median), value(pair));
-            writeln!(
-                page,
-                "- `{row}`: {what}, against {}: {ratio} ({ours}). The target is `{target}`.",
-                escaped(against)
-            )?;
         }
         if let (Verdict::Missed, Some(most)) = (pair.cpu_verdict(), pair.cpu_target) {
             writeln!(
@@ -196,9 +189,6 @@ fn misses(page: &mut String, run: &Run) -> fmt::Result {
     }
     for (name, why) in &run.absent {
         writeln!(page, "- `{name}` has no full result: {why}.")?;
-    }
-    if page.len() == empty {
-        page.push_str("None.\n");
     }
     for (names, cause) in CAUSES {
         if missed.iter().any(|name| names.contains(&name.as_str())) {
@@ -308,7 +298,8 @@ mod tests {
         })
         .unwrap();
         let misses: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("- `")?.split('`').next()).collect();
-        assert_eq!(misses, ["file-large", "queue/Consul", "file-get"], "{page}");
+        assert_eq!(misses, ["queue/Consul", "file-get"], "{page}");
+        assert!(page.lines().any(|line| line.starts_with("| `file-large` |") && line.contains("MISSED")), "{page}");
         assert!(page.contains("| `etcd-small` | a time | a Vec&lt;u8> | 10 ns | **n/a**"), "{page}");
         assert_eq!(page.lines().find(|line| line.starts_with("## ")), Some("## etcd"), "results come first");
     }
