@@ -286,3 +286,29 @@ async fn a_handle_has_one_connection_and_one_more_for_all_its_watches() {
     kv.close().await.unwrap();
     until("the connections are closed", async || way.open() == 0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Redis: ./test redis"]
+async fn nested_transactions_with_too_many_writes_fail_without_a_change() {
+    use kvdb_core::{KeyRange, NativeOp, NativeTxn, Scan};
+    let server = Server::start(&[]);
+    let store = open(&server.endpoint, &plain()).await.unwrap();
+    let txn = |then| NativeTxn { then, ..NativeTxn::default() };
+    let puts = |part: usize, value: &'static str| {
+        let put = |number| Op::Put {
+            key: format!("{part}/{number}").as_str().into(),
+            value: value.into(),
+            lease: None,
+            previous: false,
+        };
+        txn((0..500).map(put).map(NativeOp::Write).collect())
+    };
+    for part in 0..9 {
+        store.native_txn(&puts(part, "old")).await.unwrap();
+    }
+    let mut parts: Vec<_> = (0..9).map(|part| NativeOp::Txn(puts(part, "new"))).collect();
+    // The script stores the earlier writes before it runs a list.
+    parts.insert(1, NativeOp::List { range: KeyRange::prefix(b"none/"), scan: Scan::default() });
+    store.native_txn(&txn(parts)).await.unwrap_err();
+    assert_eq!(read(&store, "0/0").await.unwrap().unwrap(), "old");
+}
