@@ -3,8 +3,8 @@
 -- It only replaces functions. `pg_restore --clean` drops just the objects that its dump knows, so a new object would make the
 -- restore of an older dump fail. Clients of earlier levels stay connected and keep working, so `hello` still returns version 1.
 --
--- A restore creates the functions first, then loads the rows, and creates the indexes last. Until it has finished, every call
--- fails with SQLSTATE 57P03, which all releases report as `Unavailable` and retry.
+-- A restore creates the functions and tables first, then loads the rows, and creates the indexes last. While rows or indexes are
+-- missing, every call fails with SQLSTATE 57P03, which all releases report as `Unavailable` and retry.
 --
 -- A restore in one transaction locks `log`, later `meta`, and keeps both locks. To avoid a deadlock with it, each call locks
 -- `log` before any other table. A call that doesn't need `log` begins with `meta`, so that keep-alives continue while `log` is

@@ -7,7 +7,8 @@
 //! Besides the copies, the mirror keeps these keys in the target (`D` is the target's domain, and `P` the directory):
 //!
 //! * `D/_kvdb/mirror/P/_kvdb` holds the *position*, which identifies the source and records how much has been copied.
-//!   It is written in the same commit as the changes that it covers, so a crash neither loses nor repeats changes.
+//!   It is written in the same commit as the changes that it covers, so a crash loses no change. If they need several
+//!   commits, the last one has the position, and a crash repeats the writes of the earlier ones.
 //! * The active mirror holds the lock `kvdb-mirror/P`. Every commit is conditional on the lock's fence and on the
 //!   position's last write, so two mirrors never interleave their writes, and a mirror that lost the lock while
 //!   suspended writes nothing.
