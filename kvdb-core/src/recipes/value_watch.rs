@@ -189,7 +189,7 @@ impl Handle {
                         latest.send_replace(value.unwrap_or_else(&absent));
                     }
                     Err(error) if error == ErrorKind::Closed => return,
-                    // The watch restarts after a backoff. A repeated error is logged only once.
+                    // A failed watch restarts after a backoff. A repeated error is logged only once.
                     Err(error) => {
                         unusable = unusable.or_else(|| monitor.report("", Report::UnusableValue));
                         if error != ErrorKind::Serialization {

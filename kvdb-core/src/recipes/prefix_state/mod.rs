@@ -5,7 +5,7 @@
 //! transaction.
 //!
 //! Memory: each key costs two decoded values or one error message, plus a third value if the reader keeps a state. The
-//! cost of a change depends on its size, not the directory's. All decoded values are copied only if the reader keeps
+//! cost of a change depends on its size, not the directory's. However, all decoded values are copied if the reader keeps
 //! two or more states, or if several keys decode to the same `K`.
 
 use std::collections::BTreeMap;

@@ -172,8 +172,8 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Acquires a lock without waiting, and releases it. This makes `run_until` fail at startup if the server rejects the
-    /// TTL or a permission is missing, even if there is nothing to write yet.
+    /// Tries to acquire a lock without waiting, and releases it. This makes `run_until` fail at startup if the server
+    /// rejects the TTL or a permission is missing, even if there is nothing to write yet.
     pub(super) async fn check_writes(&self, lock: &str, options: LockOptions) -> Result<()> {
         let options = LockOptions { wait: Some(Duration::ZERO), reports_recovery: false, ..options };
         let try_lock = || async {
