@@ -90,8 +90,8 @@ impl Engine {
     /// Creates an engine from a connected backend.
     ///
     /// # Errors
-    /// Returns `InvalidConfig` if the options or domain are invalid or there is no tokio runtime, and `Unsupported` if
-    /// the store doesn't support the lock layout.
+    /// Returns `InvalidConfig` if the options are invalid or there is no tokio runtime, `InvalidArgument` if the domain
+    /// is invalid, and `Unsupported` if the store doesn't support the lock layout.
     pub(crate) fn open(
         name: &'static str,
         backend: Arc<dyn Backend>,

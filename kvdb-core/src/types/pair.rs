@@ -171,7 +171,7 @@ macro_rules! reads_value {
 pub(crate) use reads_value;
 
 /// Describes the expected type and its location, such as "expected u16 in `ports[1]` at line 1 column 35". Unlike the
-/// parser's own error, the result never quotes the value.
+/// parser's own error, the result quotes no part of the value except field names.
 ///
 /// The value is parsed a second time to find the field's name, so that only invalid values pay for tracking it.
 fn mismatch<T: DeserializeOwned>(value: &[u8], error: &serde_json::Error) -> String {
