@@ -1,6 +1,6 @@
 //! Sends the frames of a call in one write.
 //!
-//! Hyper flushes after a call's headers, after a body of 256 bytes or more, and at the end of the call. Each write
+//! Hyper flushes after a call's headers, after a body of 256 bytes or more, and at the end of the request. Each write
 //! costs a system call and a packet, and wakes the server.
 
 use std::io;

@@ -102,7 +102,7 @@ impl Failover {
     }
 
     /// Like [`Failover::repeat`], but also hedges after [`SECOND_SEND`], because a search cannot detect an unhealthy
-    /// member behind a gateway that balances individual calls. Use it for single-key reads.
+    /// member behind a gateway that balances individual calls. Use it for gets, alone or in a transaction.
     pub(crate) async fn read<F: Future>(&self, call: impl Fn() -> F) -> F::Output {
         self.race(|| self.repeat(&call), || sleep(SECOND_SEND)).await
     }
