@@ -171,8 +171,8 @@ impl Settings {
         others.retain(|name| !USER.contains(name));
         let rest = options.clone().except(&others);
         // A user set under portworx/kvdb's option names is meant for Consul itself and must be rejected (contract 13.20).
-        // `for_local_use` ignores only those names, so an error here may come from a gateway user, which `ConsulConfig` must not see.
-        // Any other error recurs below.
+        // `for_local_use` ignores only those names, so an error here may come from a gateway user, which `ConsulConfig`
+        // must not see. Any other error recurs below.
         let rest = match rest.for_local_use().backend_config::<ConsulConfig>() {
             Ok(_) => rest,
             Err(_) => rest.except(&USER),
