@@ -27,7 +27,8 @@ kvdb_core::inventory::submit! { CONVENTIONS }
 
 #[allow(clippy::unnecessary_wraps, reason = "the registry names the signature")]
 fn read_environment(_: &[String], options: Options, environment: &Environment) -> Result<Options> {
-    // `kvdb::connect` uses `KVDB_PASSWORD` only with a user, and most servers have only a password.
+    // `kvdb::connect` reads `KVDB_PASSWORD` only if a username is set. Most Redis servers need just a password, so the
+    // variable is read here too.
     let password =
         ["KVDB_PASSWORD", "VALKEYCLI_AUTH", "REDISCLI_AUTH"].into_iter().find_map(|name| environment.get(name));
     Ok(match password.filter(|_| options.get("password").is_none()) {

@@ -10,7 +10,7 @@ use tokio::net::lookup_host;
 
 use crate::mutex::locked;
 
-/// How many avoided addresses the process remembers. A cluster has 3 to 7 servers.
+/// How many avoided addresses the process remembers. That covers dozens of clusters of 3 to 7 servers each.
 const REMEMBERED: usize = 256;
 
 /// The avoided addresses, oldest first. All handles share them, because a server that fails for one handle fails for all.

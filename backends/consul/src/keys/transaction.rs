@@ -46,7 +46,7 @@ pub(crate) enum Role {
     Guard,
     /// The key of the op at this index is not in the expected state.
     State(usize),
-    /// The marker cannot be written.
+    /// The marker, an extra key from which the transaction gets its revision, cannot be written.
     Marker,
 }
 
