@@ -120,7 +120,7 @@ pub(crate) async fn migrate(link: &Link, found: Found) -> Result<usize> {
     if let Err(error) = run_steps(link).await {
         tracing::warn!(
             target: NOTICE,
-            "the store in schema `{}` works, but was not migrated: {}; open it again with `create=true`",
+            "the store in schema `{}` was not migrated: {}; open it again with `create=true`",
             link.schema,
             error.message()
         );
