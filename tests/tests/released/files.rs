@@ -98,7 +98,8 @@ fn assert_imports(store: &Store, name: &str) {
 }
 
 fn cut_short() {
-    let (replay, rolled_back) = (bytes("0.1.0-439cbd7/replay.redb"), bytes("rollback/opened.redb"));
+    let replay = bytes("0.1.0-439cbd7/replay.redb");
+    let rolled_back = bytes("rollback/opened.redb");
     for (file, missing) in [(&replay, 4096), (&replay, JOURNAL), (&replay, JOURNAL + 4096), (&rolled_back, 4096)] {
         assert_refused(&file[..file.len() - missing], "may lack its newest writes");
     }

@@ -233,7 +233,8 @@ impl Seeker {
         let (is_first, name) = (self.file.is_none(), self.path.display().to_string());
         let mut backoff = Backoff::between(Duration::from_millis(1), Duration::from_millis(40));
         let mut seen_socket = Instant::now();
-        let (mut next_request, mut request) = (seen_socket + FIRST_REQUEST_DELAY, None);
+        let mut next_request = seen_socket + FIRST_REQUEST_DELAY;
+        let mut request = None;
         loop {
             self.state.gate.check()?;
             self.check_identity()?;

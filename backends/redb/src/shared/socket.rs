@@ -157,7 +157,8 @@ impl Socket {
             return Err(io::Error::other("the file was replaced"));
         }
         let address = Address::of(path, &file)?;
-        let (rights, old_request) = (rights(&file.metadata()?), hand_over_request::identity(&address.request_path()));
+        let rights = rights(&file.metadata()?);
+        let old_request = hand_over_request::identity(&address.request_path());
         Ok(Self { address, bound: None, rights, old_request, file })
     }
 
