@@ -24,9 +24,9 @@ pub(crate) async fn commit(client: &Client, batch: &Batch) -> Result<Outcome> {
 /// Writes one op without conditions.
 ///
 /// A put requests the previous entry, including its value, and derives the create revision and the version from it. A
-/// transaction (a put, then a keys-only read) would avoid transferring the old value. But it reached only 0.82 to 0.96
-/// of a plain put's throughput for values up to 1 KiB, the same at 4 KiB, and 1.2 times as much at 32 KiB (medians of
-/// 20 pairs, 1 and 16 tasks, one node without fsync). Coordination data is small, so the plain put wins.
+/// transaction (a put, then a keys-only read) would avoid transferring the old value, but it is slower for the small
+/// values that coordination uses. Its throughput relative to a plain put is 0.82 to 0.96 up to 1 KiB, 1.0 at 4 KiB, and
+/// 1.2 at 32 KiB (medians of 20 pairs, 1 and 16 tasks, one node without fsync).
 async fn single(client: &Client, op: &Op) -> Result<Outcome> {
     let mut kv = client.kv_unbounded();
     let failed = |source| error(Call::Write, source);

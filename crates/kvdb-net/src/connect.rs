@@ -105,8 +105,9 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connects and performs the TLS handshake, if any. Call this inside [`within`], together with the first exchange
-    /// of the store's protocol.
+    /// Connects and performs the TLS handshake, if any.
+    ///
+    /// Wrap this call and the first request to the server in one [`within`], so that they share a timeout.
     ///
     /// # Errors
     /// Fails if none of the host's addresses can be used.

@@ -93,8 +93,9 @@ impl Cluster {
         psql(&*self.member(index)?, database, sql)
     }
 
-    /// Runs a shell script in which the server's tools, such as `pg_dump`, connect to the first server as the owner. The scripts
-    /// of a cluster share their working directory. Returns the script's output.
+    /// Runs a shell script and returns its output.
+    ///
+    /// Tools such as `pg_dump` connect to the first server as the owner. All scripts for one cluster run in the same directory.
     ///
     /// # Errors
     /// If a command of the script fails; the text has the output.
