@@ -18,7 +18,7 @@ use crate::commit::Writer;
 use crate::config::{Extras, PostgresConfig, limits};
 use crate::error::unexpected;
 use crate::program::{self, Program};
-use crate::{lease, list, read, store, watch};
+use crate::{lease, list, read, store, subscription, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::SHARED_LEASES)
@@ -163,6 +163,8 @@ impl Backend for PostgresBackend {
         }
         if !program.only_reads() {
             store::before_write(&self.0.client).await?;
+        } else if subscription::must_only_read(&self.0.client).await? {
+            return read::txn(&self.0.client, txn).await;
         }
         let (bytes, notification) = (program.bytes, std::mem::take(&mut program.notification));
         program::reply(txn, writer.write(program.into_call(), bytes, notification).await?)
@@ -189,6 +191,7 @@ impl Backend for PostgresBackend {
     }
 
     async fn compact(&self, before: Revision) -> Result<()> {
+        subscription::before_change(self.0.client()?).await?;
         let rows = self.0.client()?.ask(Call::new("compact").number(number(before))).await?;
         let newest = revision(rows.first().ok_or_else(unexpected)?.number);
         if before > newest { Err(future_revision(newest)) } else { Ok(()) }

@@ -25,6 +25,7 @@ use crate::session::{self, Sessions};
 use crate::signal::Signal;
 use crate::socket::{self, Route};
 use crate::store::{self, Store};
+use crate::subscription::Subscription;
 use crate::upkeep;
 
 /// A connection gets no new calls if a reply is missing for this long.
@@ -45,6 +46,7 @@ pub(crate) struct Client {
     pub(crate) config: PostgresConfig,
     pub(crate) extras: Extras,
     pub(crate) store: Store,
+    pub(crate) subscription: Subscription,
     login: Login,
     hosts: Pool<Host>,
     links: Mutex<Vec<Arc<Link>>>,
@@ -99,6 +101,7 @@ impl Client {
             config: config.clone(),
             extras,
             store: Store::default(),
+            subscription: Subscription::default(),
         })
     }
 
@@ -252,7 +255,7 @@ impl Client {
             // This waits for a restore, so it must run outside the dial timeout.
             store::replace(&self, &link).await?;
         }
-        if !self.maintained.load(Relaxed) && self.store.level() > 0 {
+        if !self.maintained.load(Relaxed) && self.store.level() > 0 && !self.subscription.is_passive() {
             // While writes wait, the connection still serves reads.
             if link.promptly(async { Ok(session::check_progress(&link).await.is_ok()) }).await? {
                 link.takes_writes.store(true, Relaxed);

@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::config::TTLS;
 use crate::error::{no_lease, unexpected};
 use crate::signal::Notification;
-use crate::store;
+use crate::{store, subscription};
 
 /// Grants a lease with a TTL of whole milliseconds.
 pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseId, Duration)> {
@@ -36,6 +36,7 @@ pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseI
 
 pub(crate) async fn keep_alive(client: &Arc<Client>, lease: &LeaseId) -> Result<Duration> {
     let id = lease.number().ok_or_else(|| no_lease(lease))?;
+    subscription::before_change(client).await?;
     let rows = client.ask_urgently(Call::new("keep_lease").number(id)).await?;
     duration(rows.first().and_then(|row| row.number)).ok_or_else(|| no_lease(lease))
 }
@@ -45,6 +46,7 @@ pub(crate) async fn revoke(shared: &Shared, lease: &LeaseId) -> Result<()> {
     if store::is_missing(shared.client()?).await? {
         return Err(no_lease(lease));
     }
+    subscription::before_change(shared.client()?).await?;
     let rows = shared.writer()?.write(Call::new("revoke_lease").number(id), 0, Notification::all()).await?;
     match rows.first().and_then(|row| row.number) {
         Some(0) => Err(no_lease(lease)),

@@ -28,6 +28,7 @@ mod session;
 mod signal;
 mod socket;
 mod store;
+mod subscription;
 mod tls;
 mod upkeep;
 mod watch;

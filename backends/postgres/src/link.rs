@@ -49,6 +49,10 @@ pub(crate) struct Link {
     pub(crate) sees_activity: bool,
     /// Whether the role may read `pg_locks`.
     pub(crate) sees_locks: bool,
+    /// Whether the role may read which tables have a subscription, and whether a subscription is enabled.
+    pub(crate) sees_subscriptions: bool,
+    /// Whether the role may also read the ids of subscriptions.
+    pub(crate) sees_subscription_ids: bool,
     /// Whether the handle's store was gone when this connection was opened, see [`crate::store::replace`].
     pub(crate) lacks_store: bool,
     /// Serializes the calls on a connection that is not direct.
@@ -105,6 +109,8 @@ impl Link {
             needs_begin: false,
             sees_activity: true,
             sees_locks: true,
+            sees_subscriptions: false,
+            sees_subscription_ids: false,
             lacks_store: false,
             turn: tokio::sync::Semaphore::new(1),
             takes_writes: AtomicBool::new(false),

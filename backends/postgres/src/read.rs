@@ -2,13 +2,18 @@
 
 use std::sync::Arc;
 
-use kvdb_core::{Fetched, Key, Read, Result, Revision};
+use futures_util::TryStreamExt as _;
+use kvdb_core::{
+    Fetched, Key, KeyRange, NativeOp, NativeReply, NativeResult, NativeTxn, Page, Read, Result, Revision, Scan,
+};
 use kvdb_net::{compacted, future_revision};
 use tokio_postgres::types::Type;
 
 use crate::call::{Blob, Call, Horizon, number};
 use crate::client::Client;
 use crate::error::unexpected;
+use crate::list::list;
+use crate::upkeep::horizon;
 
 /// Reads keys at one revision.
 pub(crate) async fn get(client: &Arc<Client>, keys: &[Key], read: &Read) -> Result<Vec<Fetched>> {
@@ -25,6 +30,42 @@ pub(crate) async fn get(client: &Arc<Client>, keys: &[Key], read: &Read) -> Resu
         }
     }
     Ok(fetched)
+}
+
+/// Evaluates a read-only transaction with separate reads at one revision. A passive handle can't use the SQL function `write`,
+/// because its first call on a copy of a store makes the revisions jump.
+pub(crate) async fn txn(client: &Arc<Client>, txn: &NativeTxn) -> Result<NativeReply> {
+    txn_at(client, txn, horizon(client).await?.newest).await
+}
+
+async fn txn_at(client: &Arc<Client>, txn: &NativeTxn, revision: Revision) -> Result<NativeReply> {
+    let read = async |range: &KeyRange, mut scan: Scan| -> Result<Page> {
+        scan.read.at = Some(revision);
+        let mut pages = list(client, range, &scan);
+        let mut all = pages.try_next().await?.ok_or_else(unexpected)?;
+        while let Some(page) = pages.try_next().await? {
+            all.entries.extend(page.entries);
+            all.names.extend(page.names);
+        }
+        Ok(all)
+    };
+    let mut succeeded = true;
+    for compare in &txn.compares {
+        let entries = read(&compare.range, Scan::default()).await?.entries;
+        succeeded &= compare.holds(entries.first()) && entries.iter().all(|entry| compare.holds(Some(entry)));
+    }
+    let mut results = Vec::new();
+    for op in if succeeded { &txn.then } else { &txn.otherwise } {
+        results.push(match op {
+            NativeOp::Get { key } => {
+                NativeResult::Get(read(&KeyRange::single(key.clone()), Scan::default()).await?.entries.pop())
+            }
+            NativeOp::List { range, scan } => NativeResult::List(read(range, scan.clone()).await?),
+            NativeOp::Txn(nested) => NativeResult::Txn(Box::pin(txn_at(client, nested, revision)).await?),
+            NativeOp::Write(_) | NativeOp::PutKeeping { .. } => return Err(unexpected()),
+        });
+    }
+    Ok(NativeReply { succeeded, revision, results })
 }
 
 /// Returns the revision to read at.

@@ -37,11 +37,16 @@ pub(crate) async fn configure(link: &mut Link) -> Result<()> {
     ) AS direct, has_table_privilege('pg_stat_activity', 'SELECT')
         AND has_function_privilege('pg_stat_get_activity(integer)', 'EXECUTE') AS sees_activity,
         has_table_privilege('pg_locks', 'SELECT') AND has_table_privilege('pg_class', 'SELECT')
-        AND has_function_privilege('pg_lock_status()', 'EXECUTE') AS sees_locks";
+        AND has_function_privilege('pg_lock_status()', 'EXECUTE') AS sees_locks,
+        has_table_privilege('pg_subscription_rel', 'SELECT')
+        AND has_column_privilege('pg_subscription', 'subenabled', 'SELECT') AS sees_subscriptions,
+        has_column_privilege('pg_subscription', 'oid', 'SELECT') AS sees_subscription_ids";
     let row = link.row(SQL, &[(&link.process, Type::INT4)]).await?;
     link.is_direct = column(&row, "direct")?;
     link.sees_activity = column(&row, "sees_activity")?;
     link.sees_locks = column(&row, "sees_locks")?;
+    link.sees_subscriptions = column(&row, "sees_subscriptions")?;
+    link.sees_subscription_ids = column(&row, "sees_subscription_ids")?;
     link.needs_begin = !link.is_direct && column::<&str>(&row, "isolation")? != "read committed";
     Ok(())
 }
@@ -164,7 +169,7 @@ async fn has_call(link: &Link, condition: &str) -> Result<Option<bool>> {
 }
 
 /// Returns `None` if an administrator has revoked the right to read a view. The store works without it.
-fn unless_hidden<T>(read: Result<T>) -> Result<Option<T>> {
+pub(crate) fn unless_hidden<T>(read: Result<T>) -> Result<Option<T>> {
     match read {
         Err(error) if error == ErrorKind::PermissionDenied => Ok(None),
         read => read.map(Some),

@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::error::error;
 use crate::link::Link;
 use crate::schema::{self, Found, NOTICE};
-use crate::upkeep;
+use crate::{subscription, upkeep};
 
 /// The longest a handle waits for a restore before it recreates a vanished store. This is half the default `timeout`, so that
 /// a call still succeeds in a program that resets its database.
@@ -95,6 +95,10 @@ async fn wait_for_restore(client: &Client, link: &Link) -> Result<Found> {
 /// Records the store that a new connection has found, after creating or migrating it if necessary.
 async fn adopt(client: &Client, link: &Link, found: Found) -> Result<()> {
     let store = &client.store;
+    if found.level > 0 && subscription::detect(client, link).await? {
+        store.level.store(found.level, Relaxed);
+        return Ok(());
+    }
     let level = match found.level {
         0 if !client.config.create => return Err(schema::not_found(&link.schema)),
         // Only the first connection tries a migration.
@@ -106,6 +110,15 @@ async fn adopt(client: &Client, link: &Link, found: Found) -> Result<()> {
         store.level.store(level, Relaxed);
     }
     claim_history(client, link, level).await
+}
+
+/// Migrates the store and claims its history, which a passive handle has not done when it connected.
+pub(crate) async fn resume(client: &Client, link: &Link) -> Result<()> {
+    if may_provide(client) {
+        let level = provide(client, link, schema::inspect(link).await?).await?;
+        client.store.level.store(level, Relaxed);
+    }
+    claim_history(client, link, client.store.level()).await
 }
 
 /// Creates or migrates the store. Returns its level.
@@ -152,6 +165,7 @@ pub(crate) async fn before_write(client: &Arc<Client>) -> Result<()> {
     if prepared().is_some() {
         return Ok(());
     }
+    subscription::before_change(client).await?;
     client.store.preparing.make(prepared, prepare(Arc::clone(client))).await
 }
 

@@ -18,7 +18,7 @@ use crate::error::{error, unexpected};
 use crate::link::Link;
 use crate::poll::poll;
 use crate::signal::Notification;
-use crate::store;
+use crate::{store, subscription};
 
 /// How often the client on duty looks for expired leases.
 const TICK: Duration = Duration::from_millis(250);
@@ -60,6 +60,7 @@ pub(crate) fn start(client: &Arc<Client>) {
             if ended.is_err_and(|error| *error.kind() == ErrorKind::Closed) {
                 return;
             }
+            upkeep.may_be_replaced = true;
             backoff.pause_until_closed(&mut closed).await;
         }
     });
@@ -70,6 +71,8 @@ struct Upkeep {
     /// This client's random id for `on_duty`.
     client: i64,
     on_duty: bool,
+    /// Whether the store may have been replaced since the connections were opened, perhaps by a subscriber's copy.
+    may_be_replaced: bool,
     asked: Option<Instant>,
     history: Option<Instant>,
     shrunk: Option<Instant>,
@@ -83,6 +86,7 @@ impl Upkeep {
     async fn run(&mut self, client: &Arc<Client>) -> Result<()> {
         client.tidy(None);
         while store::is_missing(client).await? {
+            self.may_be_replaced = true;
             sleep(TICK).await;
             client.tidy(None);
         }
@@ -105,12 +109,16 @@ impl Upkeep {
     async fn work(&mut self, client: &Arc<Client>, link: &Arc<Link>) -> Result<()> {
         let failed = |source| error(Kind::Read, source);
         let tick = TICK.min(client.config.poll_interval);
+        if self.may_be_replaced {
+            subscription::detect(client, link).await?;
+        }
         // When this client last had a watch, or `None` if it is not listening for notifications.
         let mut listening: Option<Instant> = None;
         while link.takes_calls() {
             let watches = client.signal.has_watches();
-            if watches && !link.is_direct {
-                // The pooler may deliver no notifications.
+            // A pooler may deliver no notifications, and a subscription sends none.
+            let may_listen = link.is_direct && !client.subscription.is_passive();
+            if watches && !may_listen {
                 poll(client).await?;
             } else if watches {
                 if listening.replace(Instant::now()).is_none() {
@@ -122,8 +130,14 @@ impl Upkeep {
                 link.listen(false).await.map_err(failed)?;
             }
             tokio::select! {
-                () = client.signal.registered(), if link.is_direct && listening.is_none() => continue,
+                () = client.signal.registered(), if may_listen && listening.is_none() => continue,
                 () = sleep(tick) => {}
+            }
+            if client.subscription.is_passive() {
+                if is_due(&mut self.asked, ASK) && !subscription::detect(client, link).await? {
+                    subscription::activate(client, link).await?;
+                }
+                continue;
             }
             let pause = if self.on_duty { TICK } else { ASK.mul_f64(rand::random_range(0.8..1.2)) };
             if is_due(&mut self.asked, pause) {

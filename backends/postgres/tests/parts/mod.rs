@@ -21,6 +21,7 @@ mod pooler;
 mod races;
 mod relay;
 mod restores;
+mod subscribers;
 mod tenants;
 mod tls;
 mod vanished;

@@ -1,0 +1,282 @@
+//! A store that a logical subscription copies from the database `blue` to the database `green`.
+
+use kvdb_core::recipes::Queue;
+use kvdb_core::{
+    Comparison, ErrorKind, Handle, KvdbExt, NativeCompare, NativeOp, NativeSubject, NativeTxn, Options, WatchSpec,
+};
+use kvdb_test_helpers::{until_blocking, warnings};
+
+use super::tenants::create_statements;
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Everything that a client can change in the copy without writing a key.
+const UPKEEP: &str = "SELECT kvdb.kvdb_level(), (SELECT count(*) FROM kvdb.deadlines), (SELECT count(*) FROM kvdb.lost),
+    (SELECT last_value FROM kvdb.duty), (SELECT last_value FROM kvdb.kvdb_kept), (SELECT last_value FROM kvdb.kvdb_marked_at)";
+
+struct Move {
+    server: Postgres,
+    /// A client of `blue`, which has written `setting`, and `session` under `lease`.
+    source: PostgresBackend,
+    lease: LeaseId,
+}
+
+impl Move {
+    /// Creates a store at the present level.
+    async fn new() -> Self {
+        Self::start(None, "ALL TABLES").await
+    }
+
+    async fn at_level_3() -> Self {
+        Self::start(Some(3), "ALL TABLES").await
+    }
+
+    async fn start(level: Option<usize>, published: &str) -> Self {
+        let setup = PostgresSetup::default().config("wal_level = logical").config("wal_retrieve_retry_interval = 50");
+        let server = Postgres::start(setup).unwrap();
+        server.postgres_script("createdb blue; createdb green; createuser app").unwrap();
+        if let Some(level) = level {
+            server.psql(0, "blue", &create_statements(level).replace('@', "kvdb")).unwrap();
+        }
+        let source = open(&server, &PostgresConfig { create: level.is_none(), ..config("blue") }).await;
+        write(&source, "setting", "1").await;
+        let (lease, _) = source.grant(HOUR).await.unwrap();
+        commit(&source, Vec::new(), put("session", "1", Some(&lease))).await.unwrap();
+        // Within one server, `CREATE SUBSCRIPTION` would wait forever if it had to create the slot.
+        let script = format!(
+            r#"psql -v ON_ERROR_STOP=1 blue -c 'CREATE TABLE orders (id int PRIMARY KEY)' \
+                -c 'GRANT USAGE ON SCHEMA kvdb TO app; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA kvdb TO app'
+            pg_dump --schema-only blue | psql -v ON_ERROR_STOP=1 green
+            psql -v ON_ERROR_STOP=1 blue -c 'CREATE PUBLICATION move FOR {published}' \
+                -c "SELECT pg_create_logical_replication_slot('move', 'pgoutput')"
+            psql green -c "CREATE SUBSCRIPTION move CONNECTION 'host=$PGHOST port=$PGPORT user=$PGUSER dbname=blue'
+                PUBLICATION move WITH (create_slot = false)""#
+        );
+        server.postgres_script(&script).unwrap();
+        let this = Self { server, source, lease };
+        until_blocking("the tables are copied", || {
+            this.green("SELECT every(srsubstate = 'r') FROM pg_subscription_rel") == "t"
+        });
+        this
+    }
+
+    fn green(&self, sql: &str) -> String {
+        self.server.psql(0, "green", sql).unwrap()
+    }
+
+    /// Opens a client of the copy that would migrate it and raise its history limit.
+    async fn copy(&self) -> PostgresBackend {
+        open(&self.server, &PostgresConfig { history_revisions: 50_000, ..config("green") }).await
+    }
+
+    async fn handle(&self, database: &str, username: &str) -> Handle {
+        let options = Options::new().username(username).set("database", database);
+        let backend = kvdb_postgres::FACTORY.open(&self.server.endpoints(), &options).await.unwrap();
+        kvdb_test_helpers::open_handle("postgres", backend, "", &Options::new()).unwrap()
+    }
+
+    async fn until_copied(&self, copy: &PostgresBackend, key: &str) {
+        let original = get(&self.source, key).await;
+        until("the key is copied", async || get(copy, key).await == original).await;
+    }
+
+    fn is_maintained(&self) -> bool {
+        self.green("SELECT count(*) > 0 FROM kvdb.deadlines") == "t"
+    }
+
+    async fn expires_after_an_hour(&self, copy: &PostgresBackend, key: &str) {
+        self.green("UPDATE kvdb.deadlines SET deadline = deadline - interval '1 hour'");
+        until("the key expires", async || get(copy, key).await.is_none()).await;
+    }
+}
+
+fn config(database: &str) -> PostgresConfig {
+    PostgresConfig { database: Some(database.to_owned()), schema: "kvdb".to_owned(), ..owner() }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn readers_change_nothing_and_warn_once() {
+    warnings::collect();
+    for moving in [Move::new().await, Move::at_level_3().await] {
+        let before = moving.green(UPKEEP);
+        let copy = moving.copy().await;
+        let mut feed = watch(&copy, KeyRange::all(), None).await;
+        assert_eq!(names(&copy, &KeyRange::all()).await, ["session", "setting"]);
+        assert_eq!(copy.lease_info(&moving.lease).await.unwrap().granted, HOUR);
+        moving.green("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'green' AND application_name = 'kvdb'");
+        until("the client reconnects", async || copy.get(&"a".into(), &Read::default()).await.is_ok()).await;
+        drop(feed);
+        feed = watch(&copy, KeyRange::all(), None).await;
+        // Each change needs a round of the background task, which would also maintain the store.
+        for key in ["a", "b", "c"] {
+            write(&moving.source, key, "1").await;
+            assert_eq!(changes(&mut feed).await, [format!("+{key}")]);
+        }
+        assert_eq!(warnings::take(&["logical subscription"]), 1);
+
+        let app = moving.handle("green", "app").await;
+        assert_eq!(Queue::new(&app, "mail").stats().await.unwrap().waiting, 0);
+        assert_eq!(warnings::take(&["logical subscription"]), 1);
+        assert_eq!(moving.green(UPKEEP), before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn a_read_only_transaction_gives_the_sources_reply() {
+    let moving = Move::new().await;
+    let before = moving.green(UPKEEP);
+    let many = (0..1_100).map(|number| put(&format!("many/{number}"), "1", None)).collect();
+    moving.source.commit(&Batch { guards: Vec::new(), ops: many }).await.unwrap();
+    let newest = write(&moving.source, "setting", "2").await;
+    moving.until_copied(&moving.copy().await, "setting").await;
+
+    let list = |change: fn(&mut Scan)| {
+        let mut scan = Scan::default();
+        change(&mut scan);
+        NativeOp::List { range: KeyRange::all(), scan }
+    };
+    let reads = vec![
+        NativeOp::Get { key: "session".into() },
+        NativeOp::Get { key: "missing".into() },
+        list(|_| {}),
+        list(|scan| scan.keys_only = true),
+        list(|scan| scan.count_only = true),
+        list(|scan| {
+            scan.reverse = true;
+            scan.total = true;
+            scan.limit = Some(2);
+        }),
+    ];
+    let compare = |range, comparison, subject| NativeCompare { range, comparison, subject };
+    let one = |key: &str| KeyRange::single(key.into());
+    for compare in [
+        compare(one("setting"), Comparison::Equal, NativeSubject::Value("2".into())),
+        compare(one("missing"), Comparison::NotEqual, NativeSubject::Value("2".into())),
+        compare(one("missing"), Comparison::Equal, NativeSubject::Created(Revision::ZERO)),
+        compare(one("session"), Comparison::Equal, NativeSubject::Lease(Some(moving.lease.clone()))),
+        compare(KeyRange::all(), Comparison::Less, NativeSubject::Modified(newest)),
+        compare(KeyRange::all(), Comparison::Less, NativeSubject::Modified(newest.next())),
+    ] {
+        let nested = NativeTxn { compares: vec![compare.clone()], then: Vec::new(), otherwise: reads.clone() };
+        let txn = NativeTxn { compares: vec![compare], then: reads.clone(), otherwise: vec![NativeOp::Txn(nested)] };
+        let reply = moving.copy().await.native_txn(&txn).await.unwrap();
+        assert!(reply == moving.source.native_txn(&txn).await.unwrap(), "{:?}", txn.compares);
+    }
+    assert_eq!(moving.green(UPKEEP), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn each_write_of_the_app_makes_a_client_maintain_the_store() {
+    let moving = Move::at_level_3().await;
+    for call in ["put", "grant", "keep_alive", "revoke", "compact"] {
+        let copy = moving.copy().await;
+        assert!(get(&copy, "setting").await.is_some());
+        assert!(!moving.is_maintained(), "{call}");
+        match call {
+            "put" => drop(write(&copy, "setting", "2").await),
+            "grant" => drop(copy.grant(HOUR).await.unwrap()),
+            "keep_alive" => drop(copy.keep_alive(&moving.lease).await.unwrap()),
+            "revoke" => assert_eq!(copy.revoke(&LeaseId::Number(7)).await.unwrap_err(), ErrorKind::LeaseNotFound),
+            _ => copy.compact(Revision::new(2)).await.unwrap(),
+        }
+        assert!(moving.is_maintained(), "{call}");
+        assert_eq!(moving.green("SELECT kvdb.kvdb_level(), last_value FROM kvdb.kvdb_kept"), "4|50000", "{call}");
+        let duty = moving.green("SELECT last_value FROM kvdb.duty");
+        until_blocking("the client is on duty", || moving.green("SELECT last_value FROM kvdb.duty") != duty);
+        drop(copy);
+        until_blocking("the client has left", || {
+            moving.green("SELECT count(*) FROM pg_stat_activity WHERE datname = 'green' AND application_name = 'kvdb'")
+                == "0"
+        });
+        moving.green("DELETE FROM kvdb.deadlines; SELECT setval('kvdb.kvdb_kept', 10000)");
+    }
+
+    // A lease that has expired under the forgotten subscription ends before the first write.
+    write(&moving.copy().await, "setting", "3").await;
+    moving.green("UPDATE kvdb.deadlines SET deadline = deadline - interval '1 hour'");
+    let created = commit(&moving.copy().await, vec![Guard::Absent("session".into())], put("session", "2", None)).await;
+    assert!(matches!(created, Ok(Outcome::Committed { .. })), "{created:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn a_reader_maintains_the_store_once_the_subscription_has_ended() {
+    for end in ["DROP SUBSCRIPTION move", "ALTER SUBSCRIPTION move DISABLE"] {
+        let moving = Move::at_level_3().await;
+        let copy = moving.copy().await;
+        let mut feed = watch(&copy, KeyRange::single("session".into()), None).await;
+        assert!(!moving.is_maintained(), "{end}");
+        moving.green(end);
+        until_blocking("the leases have deadlines", || moving.is_maintained());
+        assert_eq!(moving.green("SELECT kvdb.kvdb_level(), last_value FROM kvdb.kvdb_kept"), "4|50000", "{end}");
+        moving.expires_after_an_hour(&copy, "session").await;
+        assert_eq!(changes(&mut feed).await, ["-session"], "{end}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn a_subscription_counts_only_if_it_covers_the_store_and_the_role_can_see_it() {
+    let moving = Move::start(None, "TABLE orders").await;
+    moving.green("DROP SCHEMA kvdb CASCADE");
+    moving.handle("green", Postgres::OWNER.0).await.get("a").await.unwrap();
+    moving.green("DELETE FROM kvdb.deadlines");
+    moving.handle("green", Postgres::OWNER.0).await.get("a").await.unwrap();
+    assert!(moving.is_maintained());
+
+    let moving = Move::new().await;
+    // These are the privileges on PostgreSQL 13.
+    moving.green("REVOKE SELECT (oid) ON pg_subscription FROM PUBLIC");
+    moving.handle("green", "app").await.get("a").await.unwrap();
+    assert!(!moving.is_maintained());
+    moving.green("REVOKE SELECT ON pg_subscription_rel FROM PUBLIC");
+    moving.handle("green", "app").await.get("a").await.unwrap();
+    assert!(moving.is_maintained());
+}
+
+/// Returns the shell blocks of the page's section on moving a store.
+fn steps_of_the_manual() -> Vec<String> {
+    let page = include_str!("../../../../docs/stores/postgres.md");
+    let section = page.split("### Moving by logical replication").nth(1).unwrap().split("\n#").next().unwrap();
+    let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    blocks.map(|block| format!("OLD=blue NEW=green\n{block}")).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn the_manuals_move_keeps_leases_and_the_limits_of_the_history() {
+    let steps = steps_of_the_manual();
+    let [check, finish] = &steps[..] else { panic!("{steps:?}") };
+    let moving = Move::new().await;
+    let run = |script: &str| moving.server.postgres_script(script);
+    let behind = get(&moving.copy().await, "session").await.unwrap().modified;
+    // An older release has read the copy, so later leases have no deadlines there.
+    moving.green("INSERT INTO kvdb.deadlines VALUES (0, 1, 'infinity')");
+
+    moving.green("ALTER SUBSCRIPTION move DISABLE");
+    until_blocking("the subscription is paused", || moving.green("SELECT count(pid) FROM pg_stat_subscription") == "0");
+    commit(&moving.source, Vec::new(), Op::Delete { key: "setting".into(), previous: false }).await.unwrap();
+    put_leased(&moving.source, "later", HOUR).await;
+    let newest = write(&moving.source, "last", "1").await;
+    moving.source.compact(newest).await.unwrap();
+    moving.source.close().await.unwrap();
+    let prune = format!("SELECT kvdb.prune({newest}, 1000), setval('kvdb.kvdb_kept', 70000)");
+    moving.server.psql(0, "blue", &prune).unwrap();
+    assert!(run(check).is_err(), "the subscriber is behind");
+    moving.green("ALTER SUBSCRIPTION move ENABLE");
+    until_blocking("the subscriber has caught up", || run(check).is_ok());
+    run(finish).unwrap();
+
+    let limits = "SELECT compacted.last_value, pruned.last_value, kvdb_kept.last_value FROM kvdb.compacted, kvdb.pruned, kvdb.kvdb_kept";
+    assert_eq!(moving.green(limits), moving.server.psql(0, "blue", limits).unwrap());
+    let copy = moving.copy().await;
+    assert_eq!(names(&copy, &KeyRange::all()).await, ["last", "later", "session"]);
+    let resumed = copy.watch(&WatchSpec::new(KeyRange::all(), Some(behind), false)).await;
+    assert!(resumed.is_err_and(|error| matches!(error.kind(), ErrorKind::Compacted { .. })));
+    assert!(write(&copy, "setting", "2").await > newest);
+    moving.expires_after_an_hour(&copy, "later").await;
+}
