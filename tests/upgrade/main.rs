@@ -97,6 +97,22 @@ fn release_sees_parked_jobs() -> bool {
     !matches!(std::env::var("KVDB_RELEASE").as_deref(), Ok("439cbd7" | "75ab508" | "48c1b1e" | "35e664a" | "a6208cdc"))
 }
 
+/// Returns whether the release creates PostgreSQL stores at schema level 4 or later.
+fn release_has_level_4() -> bool {
+    !matches!(
+        std::env::var("KVDB_RELEASE").as_deref(),
+        Ok("439cbd7"
+            | "75ab508"
+            | "48c1b1e"
+            | "35e664a"
+            | "a6208cdc"
+            | "c97c4cc2"
+            | "ff4da9ad"
+            | "85b554df"
+            | "31fd0032")
+    )
+}
+
 /// Returns the scenarios for Redis alone that the release can take part in.
 fn redis_scenarios() -> impl Iterator<Item = &'static (&'static str, RedisScenario)> {
     let lists = match std::env::var("KVDB_RELEASE").as_deref() {
@@ -155,6 +171,12 @@ fn main() -> ExitCode {
                         Ok(())
                     }));
                 }
+            }
+            if store == "postgres" && release_has_level_4() {
+                tests.push(Trial::test(name("both are unavailable until a missing index is repaired"), move || {
+                    postgres::missing_index(first, second);
+                    Ok(())
+                }));
             }
             for &(what, scenario) in scenarios() {
                 let domain = format!("test-{}", tests.len());

@@ -1,4 +1,4 @@
-//! The present schema of PostgreSQL keeps connected clients of a release from disturbing a restore.
+//! From schema level 4, PostgreSQL keeps connected clients of either version from using an incomplete store.
 
 use kvdb_servers::{Postgres, PostgresSetup};
 use kvdb_test_helpers::{restores, until_blocking};
@@ -28,6 +28,7 @@ fn restore(script: &str) {
         client.does("put setting 1");
         client
     });
+    // If the release has created the store at an earlier level, this client migrates it.
     let present = Client::start(Version::Present, &uri, "app", "present");
     present.says("list", "setting=1");
     holder.does("lock");
@@ -56,4 +57,31 @@ fn restore(script: &str) {
     }
     holder.does("unlock");
     present.does("lock");
+}
+
+/// `first` creates the store, and `second` uses it without a migration. Both rely on the checks that level 4 has added.
+pub(crate) fn missing_index(first: Version, second: Version) {
+    let server = Postgres::start(PostgresSetup::default()).unwrap();
+    let sql = |text: &str| server.psql(0, "postgres", text).unwrap();
+    let uri = format!("postgres://{}@{}/postgres?timeout=5s", Postgres::OWNER.0, server.endpoints()[0]);
+    let a = Client::start(first, &uri, "app", "a");
+    a.does("put setting 1");
+    a.does("lock");
+    assert_eq!(sql("SELECT kvdb.kvdb_level() >= 4"), "t");
+    let b = Client::start(second, &format!("{uri}&create=false"), "app", "b");
+    b.says("list", "setting=1");
+
+    sql("DROP INDEX kvdb.log_key");
+    a.send("list");
+    b.send("put setting 2");
+    for client in [&a, &b] {
+        let error = client.answer_or_error();
+        assert!(error.contains("lacks the index log_key"), "{:?}: {error}", client.version);
+    }
+
+    sql("CREATE UNIQUE INDEX log_key ON kvdb.log (key, revision)");
+    a.says("list", "setting=1");
+    b.says("try-lock", "held by a");
+    a.does("unlock");
+    b.does("lock");
 }
