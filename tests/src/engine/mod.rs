@@ -18,6 +18,7 @@ mod calls;
 mod dumps;
 mod lease_races;
 mod locks;
+mod mirror_ownership;
 mod recipes;
 mod recovery;
 mod slashes;
@@ -84,6 +85,7 @@ pub(crate) fn tests(groups: &'static [RunsOn]) -> impl Iterator<Item = &'static 
         watches::TESTS,
         locks::TESTS,
         recovery::TESTS,
+        mirror_ownership::TESTS,
         dumps::TESTS,
         calls::TESTS,
         recipes::TESTS,

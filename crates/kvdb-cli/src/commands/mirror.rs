@@ -43,8 +43,8 @@ of FROM does not reach back to it, the stores are compared again; from Consul, Z
 make in TO are only noticed by a comparison, which can delete them. Use --dry-run to list them.
 
 Without --delete, the command refuses to start if FROM is empty, or if a comparison would delete or overwrite keys that others \
-wrote to TO before its first run or since its last commit. Keys that others write to TO are no longer protected \
-once the mirror has resumed without a comparison and written again, or if they are written while it runs.
+wrote to TO before its first run or since it last copied a key. Keys that others write to TO are no longer protected \
+once the mirror has copied another key, which it does without a check while it runs and when it resumes.
 
 Only one mirror at a time can write to TO. Another one waits for a short time and exits with 5. After a crash, the next \
 mirror can start within a few seconds. Ctrl-C is safe at any time: exit code 0, or 130 with --once.

@@ -84,7 +84,8 @@ impl Run {
             None => {
                 let position = self.route.begin(self.progress.revision);
                 // Save the position first, so that a restart resumes this copy rather than an older position.
-                self.write(target, &Batch::default(), &position).await?;
+                target.begin(&position).await?;
+                self.report();
                 self.is_whole = true;
                 position
             }

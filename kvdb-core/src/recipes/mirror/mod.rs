@@ -56,7 +56,7 @@ use crate::{Handle, Result};
 ///
 /// Between comparisons, the mirror does not notice changes that other writers make in the target directory. Use
 /// [`Mirror::compare`] to force a comparison. Unless you set [`Mirror::delete`], the mirror refuses to start a
-/// comparison that would delete or overwrite keys that others have written since its last commit.
+/// comparison that would delete or overwrite keys that others have written since it last copied a key.
 ///
 /// Keys keep their names, relative to each store's domain. Leased keys are copied as permanent keys, and are deleted
 /// when the source deletes them. Keys in `_kvdb` are not mirrored. Each source transaction is applied to the target in
@@ -151,13 +151,13 @@ impl Mirror {
     ///
     /// Without this option, a comparison that would delete or overwrite such keys fails with `NotEmpty` before changing
     /// any key. On the first run, this protects every key in the target. On later runs, a key counts as another
-    /// writer's only if it was written after this mirror's last commit. Without this option, a run also fails if the
-    /// source is empty but the target is not. This guards against mirroring the wrong source.
+    /// writer's only if it was written after this mirror last copied a key or began a comparison. Without this option,
+    /// a run also fails if the source is empty but the target is not. This guards against mirroring the wrong source.
     ///
     /// Only a comparison checks for other writers' keys. While the mirror is following the source, each change
     /// overwrites whatever others have written to that key in the target. A run that resumes from its saved position
-    /// does not notice their keys either, and once it has committed again, a later comparison deletes them even without
-    /// this option.
+    /// does not notice their keys either, and once it has copied another key, a later comparison deletes them even
+    /// without this option.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -22,8 +22,8 @@ pub(super) struct Position {
     /// Releases up to 0.1.5 ignore this field, and drop it when they write the position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) selection: Option<Selection>,
-    /// The target's revision at the mirror's last real commit. It is set when a write only amends the position. Without
-    /// it, keys that others wrote between that commit and the amendment would look like the mirror's own copies.
+    /// The target's revision when the mirror last copied a key or began a comparison. Newer keys belong to other
+    /// writers. `None` stands for the revision at which this position was written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) committed: Option<Revision>,
     /// The target's `trim_slashes` option. Releases up to 0.1.6 ignore and drop both this field and `loss`.

@@ -31,7 +31,7 @@ use crate::{Error, ErrorKind, Info, Kvdb, Result, Revision, key_text};
 pub struct MirrorPreview<'a> {
     source: Sorted<'a>,
     target: Sorted<'a>,
-    /// The revision of this mirror's last commit to the target. Zero if there was none.
+    /// The target's revision when this mirror last copied a key or began a comparison. Zero if it has never run.
     own: Revision,
     leased: Leased,
     names: Names,
@@ -47,7 +47,7 @@ pub struct MirrorChange {
     /// What the mirror would do to the key.
     pub action: MirrorAction,
     /// Whether the change would destroy another writer's value. A value counts as another writer's if it was written
-    /// after this mirror's last commit, or if the mirror has never run.
+    /// after this mirror last copied a key or began a comparison, or if the mirror has never run.
     pub foreign: bool,
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::batch::Batch;
 use super::copy::Comparison;
 use super::decision::{Decision, Facts, Refusal, Stored, decide};
 use super::leased::Leased;
@@ -189,13 +190,12 @@ impl Run {
 
     /// Makes one pass, which either resumes from the stored position or starts at the first key.
     async fn pass(&mut self, target: &mut Target, lock: &LockGuard) -> Result<(), Stop> {
-        let stored = target.read_position().await?;
-        let position = stored.as_ref().and_then(|stored| self.route.position(stored));
-        let facts = self.gather_facts(stored.is_some(), position.as_ref()).await?;
+        let position = target.read_position(&self.route).await?;
+        let facts = self.gather_facts(target.has_position(), position.as_ref()).await?;
         if let Some(stored) = position.as_ref().filter(|stored| stored.loss != facts.loss) {
             let mut marked = stored.clone();
             marked.loss.clone_from(&facts.loss);
-            target.amend(stored, marked).await?;
+            target.commit(&Batch::default(), &marked).await?;
         }
         self.unrecorded_loss = None;
         let intact_at = position.as_ref().filter(|_| facts.loss.is_none()).map(|position| position.revision);
@@ -211,7 +211,7 @@ impl Run {
             }
             Decision::Resume(stored) => {
                 if stored.is_from_older_release() {
-                    target.amend(stored, self.route.upgrade(stored)).await?;
+                    target.commit(&Batch::default(), &self.route.upgrade(stored)).await?;
                 }
                 (self.route.upgrade(stored), None)
             }

@@ -20,19 +20,19 @@ pub(super) struct Target {
     lock: Fence,
     /// The position's key and the revision of its last write, which is zero if the key does not exist.
     kept: Fence,
-    /// The position's value as of that write.
-    position: Bytes,
+    /// The position as of that write. It is only meaningful once the target has a position of this source.
+    position: Position,
     room: Room,
 }
 
 impl Target {
     pub(super) fn new(route: &Route, lock: Fence) -> Result<Self> {
         let Route { to, prefix, .. } = route;
-        let position = route.begin(Revision::ZERO).write()?;
+        let position = route.begin(Revision::ZERO);
         let key = to.engine().note_key(RECIPE, prefix)?;
-        let room = Room::new(&to.limits(), &to.info().domain, [&lock.key, &key], &key, position.len());
+        let room = Room::new(&to.limits(), &to.info().domain, [&lock.key, &key], &key, position.write()?.len());
         let kept = Fence::new(key, Revision::ZERO, Revision::ZERO);
-        Ok(Self { to: to.clone(), lock, kept, position: Bytes::new(), room })
+        Ok(Self { to: to.clone(), lock, kept, position, room })
     }
 
     /// Returns the name of the lock. Each mirrored directory has its own.
@@ -44,19 +44,24 @@ impl Target {
         &self.room
     }
 
-    /// Reads the stored position.
-    pub(super) async fn read_position(&mut self) -> Result<Option<Bytes>> {
+    /// Reads the stored position. Returns `None` if there is none, or if it belongs to another source.
+    pub(super) async fn read_position(&mut self, route: &Route) -> Result<Option<Position>> {
         let found = self.to.engine().peek(&self.kept.key).await?;
-        let (value, token) = found.map_or((None, Revision::ZERO), |(value, token)| (Some(value), token));
-        self.kept.written = token;
-        self.position = value.clone().unwrap_or_default();
-        Ok(value)
+        self.kept.written = found.as_ref().map_or(Revision::ZERO, |(_, token)| *token);
+        let position = found.and_then(|(value, _)| route.position(&value));
+        self.position = position.clone().unwrap_or_else(|| route.begin(Revision::ZERO));
+        Ok(position)
     }
 
-    /// Rewrites the position without counting that as a commit of the mirror.
-    pub(super) async fn amend(&mut self, stored: &Position, mut position: Position) -> Result<()> {
-        position.committed = stored.committed.or(Some(self.kept.written));
-        self.commit(&Batch::default(), &position).await
+    /// Returns whether the target has a position, of whichever source.
+    pub(super) fn has_position(&self) -> bool {
+        self.kept.written > Revision::ZERO
+    }
+
+    /// Saves the position at the start of a comparison. The comparison is about to visit every key of the target, so they
+    /// all count as the mirror's own from now on.
+    pub(super) async fn begin(&mut self, position: &Position) -> Result<()> {
+        self.write(Vec::new(), position.clone()).await
     }
 
     /// Writes the changes and their position atomically. If they are too large for one commit, the changes are written
@@ -68,6 +73,9 @@ impl Target {
     /// continue from there.
     pub(super) async fn commit(&mut self, batch: &Batch, position: &Position) -> Result<()> {
         let mut ops = batch.ops();
+        // A commit that copies no key must not adopt the keys that others have written since the last copy.
+        let copies = ops.iter().any(|op| matches!(op, TxnOp::Put { .. }));
+        let committed = (!copies).then(|| self.position.committed.unwrap_or(self.kept.written));
         if !batch.fits(&self.room)
             && let Some((key, value)) = batch.only()
         {
@@ -79,7 +87,8 @@ impl Target {
         let mut size = ops.len();
         loop {
             let is_last = size >= ops.len();
-            let value = if is_last { position.write()? } else { self.position.clone() };
+            let mut value = if is_last { position.clone() } else { self.position.clone() };
+            value.committed = committed;
             match self.write(ops.iter().take(size).cloned().collect(), value).await {
                 // A store may also limit the bytes of the values that one commit replaces.
                 Err(error) if size > 1 && matches!(error.kind(), ErrorKind::TooLarge { .. }) => size /= 2,
@@ -114,11 +123,11 @@ impl Target {
 
     /// Commits `ops` and rewrites the position, even if it is unchanged, so that a delayed earlier write fails its
     /// condition.
-    async fn write(&mut self, ops: Vec<TxnOp>, position: Bytes) -> Result<()> {
+    async fn write(&mut self, ops: Vec<TxnOp>, position: Position) -> Result<()> {
         let txn = Txn {
             when: vec![Compare::Held(self.lock.clone()), Compare::Held(self.kept.clone())],
             then: ops,
-            note: Some(Note { key: self.kept.key.clone(), value: position.clone() }),
+            note: Some(Note { key: self.kept.key.clone(), value: position.write()? }),
             ..Txn::default()
         };
         let reply = self.to.txn_opts(txn, CallOptions::default()).await?;
