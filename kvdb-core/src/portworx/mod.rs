@@ -74,6 +74,7 @@ mod collector;
 mod dialect;
 mod handle;
 mod key;
+mod lock;
 mod names;
 mod tx;
 mod value;
@@ -432,16 +433,24 @@ pub trait Portworx: Kvdb {
         watch(self, Target::Tree(prefix), wait_index.into(), opaque, callback)
     }
 
-    /// Acquires a lock, waiting up to the handle's configured wait time.
+    /// Acquires a lock, waiting up to the handle's `lock_wait`, which defaults to 300 seconds.
+    ///
+    /// Unlike [`KvdbExt::lock`], this method keeps retrying during an outage until the wait is over
+    /// ([contract 8.3](crate::contract#8.3)). If it loses its place in the lock's queue, it queues again at the end. If
+    /// `self` is not a [`Handle`], such as your own implementation of [`Kvdb`], the wait is unknown, so only
+    /// [`Portworx::lock_with_timeout`] retries.
     ///
     /// # Errors
-    /// Returns `LockTimeout`, with the holder's id if it is known, if the lock does not become available in time. See
-    /// [`Kvdb::lock_opts`] for other errors.
+    /// Returns `LockTimeout`, with the holder's id if it is known, if the lock does not become available in time. If
+    /// the wait ends during an outage, returns the last attempt's error, such as `Unavailable` or `LockLost`.
+    ///
+    /// Permanent errors and `Closed` are not retried, and neither is `NoQuorum` while the `no-quorum` wrapper is active.
+    /// See [`Kvdb::lock_opts`] for other errors.
     fn lock(&self, key: &str) -> impl Future<Output = Result<LockGuard>> + Send {
-        async move { self.lock_opts(&stored(self, key), LockOptions::default()).await }
+        lock::acquire(self, key, LockOptions::default())
     }
 
-    /// Acquires a lock, using `locker_id` to identify the holder to other processes.
+    /// Like [`Portworx::lock`], but uses `locker_id` to identify the holder to other processes.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -455,14 +464,14 @@ pub trait Portworx: Kvdb {
     /// # Errors
     /// Returns the same errors as [`Portworx::lock`].
     fn lock_with_id(&self, key: &str, locker_id: &str) -> impl Future<Output = Result<LockGuard>> + Send {
-        async move {
-            let options = LockOptions { id: Some(locker_id.to_owned()), ..LockOptions::default() };
-            self.lock_opts(&stored(self, key), options).await
-        }
+        lock::acquire(self, key, LockOptions { id: Some(locker_id.to_owned()), ..LockOptions::default() })
     }
 
     /// Acquires a lock, waiting at most `lock_try_duration`. If you hold the lock for longer than `lock_hold_duration`,
     /// kvdb calls the fatal callback. A hold duration of zero means no limit, regardless of the handle's setting.
+    ///
+    /// Like [`Portworx::lock`], this method keeps retrying during an outage. If `lock_try_duration` is zero, it tries
+    /// only once.
     ///
     /// # Errors
     /// Returns the same errors as [`Portworx::lock`].
@@ -479,7 +488,7 @@ pub trait Portworx: Kvdb {
             hold: Some(if lock_hold_duration.is_zero() { Duration::MAX } else { lock_hold_duration }),
             ..LockOptions::default()
         };
-        async move { self.lock_opts(&stored(self, key), options).await }
+        lock::acquire(self, key, options)
     }
 
     /// Returns whether a lock is held, along with the holder's id, which is empty if the lock is free.

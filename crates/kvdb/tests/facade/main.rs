@@ -10,6 +10,8 @@ mod damaged_uris;
 mod first_steps;
 #[cfg(all(test, feature = "sim", feature = "no-quorum", feature = "blocking"))]
 mod no_quorum;
+#[cfg(all(test, feature = "sim", feature = "no-quorum", feature = "blocking"))]
+mod portworx_locks;
 #[cfg(feature = "sim")]
 mod profiles;
 mod uris;
