@@ -50,7 +50,8 @@ use crate::{
 /// - [`StoreGone`]: The store's file was moved, replaced or removed while it was open.
 /// - [`Corrupt`]: The stored data is corrupt or was written by another program.
 /// - [`Closed`]: The handle has been closed, or the runtime that opened it has shut down.
-/// - [`Internal`]: There is a bug in kvdb, or a callback failed.
+/// - [`Internal`]: There is a bug in kvdb, a callback failed, or the store returned an unexpected error, for example
+///   because kvdb's PostgreSQL schema was dropped while a connection was open.
 ///
 /// A write that returns an error may still have been applied if the store's response was lost. In that case,
 /// [`Error::retry`](crate::Error::retry) returns [`Retry::Ambiguous`](crate::Retry::Ambiguous), and you should read the

@@ -275,8 +275,11 @@ pub trait KvdbExt: Kvdb {
     ///
     /// # Errors
     /// If you request a specific revision, returns `Compacted` if the store no longer retains it, `FutureRevision` if
-    /// the store has not reached it yet, or `Unsupported` if the store lacks the `REVISION_READS` capability. See also
-    /// the [errors common to all calls](crate::Kvdb).
+    /// the store has not reached it yet, or `Unsupported` if the store lacks the `REVISION_READS` capability.
+    ///
+    /// Even without a revision, a list of several pages can fail with `Compacted` if the store is compacted before the
+    /// last page is read, for example on etcd. In that case, list the prefix again. See also the
+    /// [errors common to all calls](crate::Kvdb).
     #[doc(alias = "scan")]
     fn list<'a>(&'a self, prefix: &'a str) -> List<'a, Self> {
         List::new(self, Target::Tree(prefix))

@@ -180,7 +180,8 @@ pub enum ErrorKind {
     ReadOnly,
     /// The handle or recipe has been closed, or the runtime that opened the store has shut down.
     Closed,
-    /// There is a bug in kvdb, or a callback failed.
+    /// There is a bug in kvdb, a callback failed, or the store returned an unexpected error. For example, PostgreSQL
+    /// returns such an error if kvdb's schema is dropped while a connection is open.
     Internal,
     /// A portworx/kvdb error name that is more specific than the other kinds.
     ///
