@@ -57,11 +57,22 @@ const GUESSES: &[(&str, &str)] = &[
     ("elect", "leader election campaign"),
     ("status", "ping info health endpoint"),
     ("cluster members", "member members"),
+    ("cluster defragment", "defrag"),
+    ("mirror", "make-mirror"),
     ("remove", "rm del delete"),
+    ("info", "timetolive"),
     ("--tree", TREE),
+    ("--store", "--endpoints --endpoint --http-addr --server --host --url --uri"),
+    ("--timeout", "--command-timeout --dial-timeout"),
+    ("--wait", "-w"),
+    ("--json", "-w --write-out"),
+    ("--at", "--rev"),
 ];
 
 const TREE: &str = "-r --recurse --recursive --prefix";
+
+/// Options of other tools whose values kvdb takes from the store's URI.
+const CREDENTIALS: &str = "--user --username --password --cacert --cert --key";
 
 /// Heading of the options that every command has.
 const GLOBAL: &str = "Options of every command";
@@ -122,20 +133,23 @@ fn explain(mut error: clap::Error, root: &clap::Command, words: &[&str]) -> clap
         _ => (ContextKind::InvalidValue, ContextKind::SuggestedValue),
     };
     let Some(word) = error.get(wrong).map(ToString::to_string) else { return error };
-    let before = Vec::from_iter(words.iter().take_while(|other| **other != word));
+    let with_value = format!("{word}=");
+    let is_word = |other: &str| other == word || (word.starts_with("--") && other.starts_with(&with_value));
+    let before = Vec::from_iter(words.iter().take_while(|other| !is_word(other)));
     let parent = before.iter().fold(root, |parent, name| parent.find_subcommand(name).unwrap_or(parent));
-    let guess = GUESSES.iter().find(|(ours, theirs)| {
-        let name = ours.split(' ').next().unwrap_or(ours);
-        let is_option = parent.get_arguments().filter_map(clap::Arg::get_long).any(|long| name == format!("--{long}"));
-        (is_option || parent.find_subcommand(name).is_some())
-            && theirs.split(' ').chain([*ours]).any(|name| name.eq_ignore_ascii_case(&word))
-    });
     // A blank splits a URI without quotes into several words.
     let last = before.last().map_or("", |last| last);
     let lacks_at = last.contains(":/") && !last.contains('@') && words.iter().any(|other| other.contains('@'));
     let is_rest = (lacks_at || last.contains("password=") || last.contains("token=")) && !word.starts_with("--");
-    if let Some((ours, _)) = guess {
-        error.insert(similar, ContextValue::String((*ours).to_owned()));
+    let is_name = wrong != ContextKind::InvalidValue;
+    if is_name && let Some(ours) = guess(parent, &word) {
+        error.insert(similar, ContextValue::String(ours));
+        // clap's usage line includes the option that clap would have suggested.
+        error.insert(ContextKind::Usage, ContextValue::StyledStr(parent.clone().render_usage()));
+    } else if CREDENTIALS.split(' ').any(|flag| flag == word) {
+        let tip =
+            "credentials are options in the URI of --store: username, password_file, ca_file, cert_file, cert_key_file";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     } else if parent.get_name() == "get" && (word == "--tree" || TREE.split(' ').any(|flag| flag == word)) {
         let tip = "`kvdb ls DIRECTORY` prints the keys of a directory with their values";
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -144,6 +158,28 @@ fn explain(mut error: clap::Error, root: &clap::Command, words: &[&str]) -> clap
         error.remove(ContextKind::Suggested);
     }
     error
+}
+
+/// Returns the command or option of `parent` that `word` stands for, either in another tool or with transposed letters.
+/// clap's own suggestions miss transpositions in short names, such as `gte`.
+fn guess(parent: &clap::Command, word: &str) -> Option<String> {
+    let commands = parent.get_subcommands().map(|command| command.get_name().to_owned());
+    let options = parent.get_arguments().filter_map(clap::Arg::get_long).map(|long| format!("--{long}"));
+    let names = Vec::from_iter(commands.chain(options));
+    let known = GUESSES.iter().find(|(ours, theirs)| {
+        names.iter().any(|name| ours.split(' ').next() == Some(name))
+            && theirs.split(' ').any(|name| name.eq_ignore_ascii_case(word))
+    });
+    match known {
+        Some((ours, _)) => Some((*ours).to_owned()),
+        None => names.into_iter().find(|name| sorted_letters(name) == sorted_letters(word)),
+    }
+}
+
+fn sorted_letters(word: &str) -> Vec<u8> {
+    let mut letters = word.to_ascii_lowercase().into_bytes();
+    letters.sort_unstable();
+    letters
 }
 
 /// The parser, whose main help lists the commands in their groups: clap has only one heading for all of them.

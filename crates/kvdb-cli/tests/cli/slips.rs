@@ -33,6 +33,45 @@ fn a_command_of_another_tool_suggests_ours() {
 }
 
 #[test]
+fn a_habit_from_etcdctl_suggests_only_our_equivalent() {
+    let kvdb = Kvdb::new();
+    for (line, ours) in [
+        ("--endpoints 127.0.0.1:1 get a", "'--store'"),
+        ("--endpoints=127.0.0.1:1 lease list", "'--store'"),
+        ("lease list --endpoints=127.0.0.1:1", "'--store'"),
+        ("--command-timeout=3s get a", "'--timeout'"),
+        ("get a --write-out=json", "'--json'"),
+        ("get a -w json", "'--json'"),
+        ("lock a -w 5", "'--wait'"),
+        ("get a --rev 3", "'--at'"),
+        ("--user root get a", "username"),
+        ("get a --cacert=ca.pem", "ca_file"),
+        ("defrag", "'cluster defragment'"),
+        ("make-mirror a", "'mirror'"),
+        ("lease timetolive 1", "'info'"),
+    ] {
+        let err = kvdb.fails(2, &words(&format!("--store mem: {line}")));
+        assert!(err.contains(ours) && !err.contains("--domain"), "{line}: {err}");
+    }
+}
+
+#[test]
+fn transposed_letters_suggest_one_name() {
+    let kvdb = Kvdb::new();
+    for (line, ours) in [
+        ("gte a", "'get'"),
+        ("ptu a 1", "'put'"),
+        ("sl", "'ls'"),
+        ("lokc a", "'lock'"),
+        ("users dad a", "'add'"),
+        ("put a 1 --tlt 5", "'--ttl'"),
+    ] {
+        let err = kvdb.fails(2, &words(&format!("--store mem: {line}")));
+        assert!(err.contains(&format!("exists: {ours}\n")), "{line}: {err}");
+    }
+}
+
+#[test]
 fn a_store_without_a_scheme_gets_one() {
     let kvdb = Kvdb::new();
     for (store, cure) in [
@@ -79,6 +118,8 @@ fn no_usage_error_shows_a_password() {
         "--store mem://h?password= canary ls",
         "mem://app:canary@h ls",
         "ls a mem://app:canary@h",
+        "--endpoints=mem://app:canary@h ls",
+        "--user=app:canary ls",
         "ls --stor=mem://app:canary@h",
         "ls --store:mem://app:canary@h",
         "ls --json=mem://app:canary@h",
