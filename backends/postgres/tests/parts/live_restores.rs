@@ -184,9 +184,100 @@ async fn long_restore_into_a_new_database_in_one_transaction() {
 
 /// Returns the script with which the store's page restores only the rows.
 fn steps_of_the_manual() -> String {
+    format!("DATABASE_URL=shop\n{}", first_block("Restoring only the rows"))
+}
+
+/// Returns the first shell block in a section of the store's page.
+fn first_block(heading: &str) -> &'static str {
     let page = include_str!("../../../../docs/stores/postgres.md");
-    let mut blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    format!("DATABASE_URL=shop\n{}", blocks.find(|block| block.contains("--data-only")).unwrap())
+    let section = page.split_once(&format!("### {heading}\n")).unwrap().1;
+    section.split_once("```sh\n").unwrap().1.split("```").next().unwrap()
+}
+
+/// Scripts that each leave a useless `backup.dump`.
+const BAD_DUMPS: [&str; 5] = [
+    "rm -f backup.dump",
+    ": >backup.dump",
+    "pg_dump --format=custom --file=backup.dump --schema=public shop",
+    "pg_dump --format=custom --file=backup.dump --schema-only shop",
+    "cp no-keys.dump backup.dump",
+];
+
+/// Prints the keys of `shop`, and the sequences that a dump sets.
+const STATE: &str = "SELECT string_agg(convert_from(key, 'UTF8'), ' ' ORDER BY key),
+    (SELECT last_value FROM kvdb.compacted), (SELECT last_value FROM kvdb.pruned) FROM kvdb.head";
+
+impl Shop {
+    /// Creates a store with the keys `saved` and `newer`. `good.dump` has only `saved`, and `no-keys.dump` has the new store.
+    async fn create_store_and_dumps(&self, level: usize) {
+        self.sql(&create_statements(3).replace('@', "kvdb"));
+        if level == 4 {
+            self.connect().await.close().await.unwrap();
+        }
+        assert_eq!(self.sql("SELECT kvdb.kvdb_level()"), level.to_string());
+        self.run("pg_dump --format=custom --file=no-keys.dump shop").await;
+        self.sql("SELECT kvdb.put(true, 'saved', '1', NULL, NULL, 0); SELECT kvdb.publish()");
+        self.run("pg_dump --format=custom --file=good.dump shop").await;
+        self.sql("SELECT kvdb.put(true, 'newer', '1', NULL, NULL, 0); SELECT kvdb.publish()");
+        self.sql("SELECT setval('kvdb.compacted', 2), setval('kvdb.pruned', 2)");
+    }
+
+    /// Checks that `steps` fail after each script of `mistakes`, and leave the store as it was.
+    async fn assert_harmless(&self, mistakes: &[&str], steps: &str) {
+        for mistake in mistakes {
+            let script = format!("{mistake}\nset +e\nDATABASE_URL=shop\n{steps}\necho \"exit code $?\"");
+            let output = self.run(&script).await;
+            assert_eq!(self.sql(STATE), "newer saved|2|2", "after `{mistake}`: {output}");
+            assert!(!output.ends_with("exit code 0"), "after `{mistake}`: {output}");
+        }
+    }
+
+    async fn assert_restores(&self, steps: &str) {
+        self.run(&format!("cp good.dump backup.dump\nDATABASE_URL=shop\n{steps}")).await;
+        assert_eq!(self.sql(STATE), "saved|1|1");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn the_manual_replaces_the_rows_only_with_a_dump_that_has_keys() {
+    let shop = Shop::without_tables().await;
+    let steps = first_block("Restoring only the rows");
+    let only_psql = steps.split_once("&&").unwrap().1;
+    for level in [4, 3] {
+        shop.create_store_and_dumps(level).await;
+        shop.assert_harmless(&BAD_DUMPS, steps).await;
+        shop.assert_harmless(&["rm rows.sql", ": >rows.sql"], only_psql).await;
+        shop.assert_restores(steps).await;
+        shop.sql("DROP SCHEMA kvdb CASCADE");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn the_manual_replaces_the_schema_only_with_a_dump_that_has_keys() {
+    let shop = Shop::without_tables().await;
+    let steps = first_block("Restoring only the store");
+    shop.create_store_and_dumps(4).await;
+    shop.assert_harmless(&BAD_DUMPS, steps).await;
+    shop.assert_restores(steps).await;
+
+    // The steps also repair a restore that was interrupted before it created the indexes.
+    shop.sql("DROP SCHEMA kvdb CASCADE");
+    shop.run("pg_restore --section=pre-data --section=data --dbname=shop good.dump").await;
+    shop.assert_restores(steps).await;
+    assert_eq!(shop.connect().await.count("").await.unwrap(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn the_manual_replaces_the_database_only_with_a_dump_that_has_keys() {
+    let shop = Shop::without_tables().await;
+    let steps = format!("dropdb --if-exists shop_restored\n{}", first_block("Restoring a database"));
+    shop.create_store_and_dumps(3).await;
+    shop.assert_harmless(&BAD_DUMPS, &steps).await;
+    shop.assert_restores(&steps).await;
+    assert_eq!(shop.0.psql(0, "shop_old", STATE).unwrap(), "newer saved|2|2");
 }
 
 #[tokio::test(flavor = "multi_thread")]
