@@ -11,6 +11,12 @@ use tokio_postgres::error::{DbError, Severity};
 
 use crate::tls::TOO_OLD;
 
+/// The start of every message about a store that lacks tables, rows or indexes, including those of the store's functions.
+const INCOMPLETE: &str = "the store is incomplete";
+
+/// Follows such a message. Neither waiting nor restoring helps a test database that was created without its rows.
+const SEE_REPAIRS: &str = "; for other causes, such as a test database with empty tables, see \"Repairing an incomplete store\" in docs/stores/postgres.md";
+
 /// Converts a login error. `has_options` is true if the login sent session settings in `options`.
 pub(crate) fn login_error(source: tokio_postgres::Error, has_options: bool) -> Error {
     if source.source().is_some_and(|cause| cause.to_string() == TOO_OLD) {
@@ -176,13 +182,14 @@ fn by_state(refused: &DbError) -> Failure {
             _ => (ErrorKind::Internal, if undone { Refused } else { Unknown }, ""),
         },
     };
-    Failure::new(kind, effect, format!("{text} (PostgreSQL error {}){advice}", state.code()))
+    let repairs = if text.starts_with(INCOMPLETE) || advice.contains(INCOMPLETE) { SEE_REPAIRS } else { "" };
+    Failure::new(kind, effect, format!("{text} (PostgreSQL error {}){advice}{repairs}", state.code()))
 }
 
 /// The error for a store below level 4 that lacks its rows. From level 4 on, the store's functions raise it.
 pub(crate) fn empty_table(table: &str) -> Error {
     let message = format!(
-        "the store is incomplete: the table {table} is empty. Wait if a restore is running, or else restore it again"
+        "{INCOMPLETE}: the table {table} is empty. Wait if a restore is running, or else restore it again{SEE_REPAIRS}"
     );
     Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe)
 }

@@ -177,6 +177,26 @@ async fn no_call_reads_or_writes_truncated_tables_until_they_are_reloaded() {
     client.assert_works().await;
 }
 
+#[tokio::test]
+#[ignore = "needs PostgreSQL: ./test postgres"]
+async fn the_error_of_a_truncated_store_names_the_section_whose_cure_works() {
+    const SECTION: &str = "Repairing an incomplete store";
+    let page = include_str!("../../../../docs/stores/postgres.md");
+    let repairs = page.split_once(&format!("### {SECTION}\n")).unwrap().1;
+    let cure = repairs.split('`').find(|code| code.starts_with("DROP SCHEMA")).unwrap();
+    for is_migrated in [true, false] {
+        let config = owner();
+        create_at_level(server(), &config, 3);
+        let client =
+            Connected::to(&server().endpoints(), PostgresConfig { create: is_migrated, ..config.clone() }).await;
+        client.run("TRUNCATE @.log, @.meta, @.head, @.flushed, @.leases, @.deadlines, @.lost");
+        assert_unavailable(client.reads().await, SECTION);
+        assert_unavailable(vec![Err(refused(&server().endpoints(), &config).await)], SECTION);
+        client.run(&cure.replace("kvdb", "@"));
+        Connected::to(&server().endpoints(), config).await.assert_works().await;
+    }
+}
+
 /// A parallel restore loads the tables in any order.
 #[tokio::test]
 #[ignore = "needs PostgreSQL: ./test postgres"]
