@@ -166,7 +166,7 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
         let written = rows.last().and_then(ReplyRow::life);
         !link.is_direct && written.is_some() && written != life
     };
-    // `is_unwatched` ignores this client's own watches, so wake them here.
+    // `is_unwatched` ignores this connection's own watches, so wake them here.
     if client.signal.has_watches() {
         client.signal.notified(&payload);
     }
