@@ -4,6 +4,7 @@
 
 mod admin;
 mod backups;
+mod bad_backups;
 mod bad_input;
 mod behaviour;
 mod bench;

@@ -45,8 +45,10 @@ impl Operator<'_> {
 
 fn follow_the_page(old: &str, new: &str) {
     let operator = Operator { kvdb: Kvdb::new(), old, new };
+    // `bad_backups.rs` runs the steps for each store's own backup.
+    let page = PAGE.split("## Restore a store's own backup").next().unwrap();
     // The first block only names the stores.
-    let mut blocks = PAGE.split("```sh").skip(2).map(|rest| rest.split("```").next().unwrap());
+    let mut blocks = page.split("```sh").skip(2).map(|rest| rest.split("```").next().unwrap());
     let mut run_blocks = |count| (0..count).for_each(|_| drop(operator.shell(blocks.next().unwrap())));
     let nightly = |store| operator.on(store, "lock nightly --min-interval 1h -- echo ran");
 
