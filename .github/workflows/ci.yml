@@ -21,7 +21,7 @@ jobs:
         # A change runs `.ci/run`. The weekly run, and one that is started by hand, add the slow checks.
         script: >-
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[".ci/run"]' ||
-          '[".ci/run", "./test builds", "./test soak", "./test mutants", "./test sim 0 10000", ".ci/deny advisories", ".ci/oldest-rust"]') }}
+          '[".ci/run", "./test builds", "./test systems", "./test soak", "./test mutants", "./test sim 0 10000", ".ci/deny advisories", ".ci/oldest-rust"]') }}
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
@@ -56,3 +56,15 @@ jobs:
           persist-credentials: false
       - run: rustup update stable && rustup default stable
       - run: cargo test
+
+  # kvdb has only run on Windows under Wine and with MinGW, so the first run of this job may find faults.
+  windows:
+    name: the library on Windows, without servers
+    runs-on: windows-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup update stable && rustup default stable
+      - run: cargo run --locked --package kvdb-tests-systems
