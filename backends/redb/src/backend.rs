@@ -78,8 +78,8 @@ pub struct RedbBackend {
 }
 
 impl RedbBackend {
-    /// Opens the store at `path`. Unless [`RedbConfig::create`] is off, a missing file is created and made readable only by
-    /// the current user. Its directory must exist.
+    /// Opens the store at `path`. Unless [`RedbConfig::create`] is off, a missing file is created, and on Unix made readable
+    /// only by the current user. Its directory must exist.
     ///
     /// # Errors
     /// All of them name the file:

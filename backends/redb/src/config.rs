@@ -28,7 +28,7 @@ pub struct RedbConfig {
     /// Whether to create a missing file. If `false`, opening a missing file fails with `StoreNotFound`. Default `true`.
     pub create: bool,
     /// Opens a private, read-only copy of the file as it is now: a way to look into a store that another process has
-    /// open. Default `false`.
+    /// open. On Windows, an open file cannot be copied. Default `false`.
     pub copy: bool,
     /// When a write is acknowledged: `full` or `none`. Default `full`.
     pub durability: Durability,

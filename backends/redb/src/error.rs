@@ -67,8 +67,8 @@ fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
     match error {
         E::DatabaseAlreadyOpen if cfg!(not(unix)) => (
             ErrorKind::AlreadyOpen,
-            "another handle or process has the file open, and a file cannot be shared on this system: close it first, or read a \
-             copy with `copy=true`",
+            "another handle or process has the file open, and a file cannot be shared on this system: close it first, or have \
+             that handle call `backup`",
         ),
         E::DatabaseAlreadyOpen => (
             ErrorKind::AlreadyOpen,
@@ -90,6 +90,7 @@ fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
             ErrorKind::Corrupt,
             "the file is not a kvdb store: name another one, or move it away to start with an empty store",
         ),
+        E::Io(source) if is_in_use(source) => meaning(&E::DatabaseAlreadyOpen),
         E::Io(source) => io_meaning(source),
         E::PreviousIo => (ErrorKind::Unavailable, "the disk failed before: open the file again"),
         E::DatabaseClosed => (ErrorKind::Closed, "open the store again"),
@@ -98,6 +99,14 @@ fn meaning(error: &redb::Error) -> (ErrorKind, &'static str) {
         // Any other error means that this crate misused redb.
         _ => (ErrorKind::Internal, "the storage was used wrongly: report this, and open the file again"),
     }
+}
+
+/// Returns whether Windows has refused to open or read a file because another handle has it. A lock there also forbids reads:
+/// see <https://learn.microsoft.com/en-us/windows/win32/api/fileapi/nf-fileapi-lockfileex>.
+fn is_in_use(error: &io::Error) -> bool {
+    const ERROR_SHARING_VIOLATION: i32 = 32;
+    const ERROR_LOCK_VIOLATION: i32 = 33;
+    cfg!(windows) && matches!(error.raw_os_error(), Some(ERROR_SHARING_VIOLATION | ERROR_LOCK_VIOLATION))
 }
 
 fn io_meaning(error: &io::Error) -> (ErrorKind, &'static str) {

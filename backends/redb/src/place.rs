@@ -22,11 +22,13 @@ const HEADER: usize = 512;
 #[derive(Debug)]
 pub(crate) struct Place {
     path: PathBuf,
-    /// Used to read the file's current contents. Only Unix allows this while the file is locked.
+    /// Used to read the file's current contents.
     file: File,
     /// The identity of the file: its device and its inode number.
     #[cfg(unix)]
     id: (u64, u64),
+    #[cfg(not(unix))]
+    id: same_file::Handle,
     /// The start of the file as this process has last read or written it; empty until the store is open.
     header: Mutex<Vec<u8>>,
     /// The journal's size in bytes.
@@ -41,6 +43,8 @@ impl Place {
             file: file.try_clone()?,
             #[cfg(unix)]
             id: id_in(&file.metadata()?),
+            #[cfg(not(unix))]
+            id: same_file::Handle::from_file(file.try_clone()?)?,
             header: Mutex::default(),
             journal: AtomicU64::new(0),
             gone: AtomicBool::new(false),
@@ -192,15 +196,8 @@ impl Place {
         is_changed.then_some("another program wrote to the file")
     }
 
-    #[cfg(unix)]
     fn is_at_its_path(&self) -> io::Result<bool> {
         Ok(id_of(&self.path)? == self.id)
-    }
-
-    /// On other systems an open file can be neither moved nor removed.
-    #[cfg(not(unix))]
-    fn is_at_its_path(&self) -> io::Result<bool> {
-        self.path.metadata().map(|_| true)
     }
 
     #[cfg(unix)]
@@ -212,6 +209,7 @@ impl Place {
         header
     }
 
+    /// Windows enforces the file's lock, so no other program can write to the file.
     #[cfg(not(unix))]
     fn read_header(&self) -> Vec<u8> {
         Vec::new()
@@ -236,6 +234,15 @@ fn id_of(path: &Path) -> io::Result<(u64, u64)> {
 #[cfg(all(unix, not(target_os = "linux")))]
 fn id_of(path: &Path) -> io::Result<(u64, u64)> {
     path.metadata().map(|found| id_in(&found))
+}
+
+#[cfg(not(unix))]
+fn id_of(path: &Path) -> io::Result<same_file::Handle> {
+    let mut options = File::options();
+    // The identity needs no access to the contents. Asking for it could start a virus scan after every commit.
+    #[cfg(windows)]
+    std::os::windows::fs::OpenOptionsExt::access_mode(&mut options, 0);
+    same_file::Handle::from_file(options.read(true).open(path)?)
 }
 
 #[cfg(unix)]
