@@ -23,6 +23,7 @@ use crate::error::{disconnected, explain, login_refused, silent};
 use crate::layout::Layout;
 use crate::login::{Attempt, Login};
 use crate::sasl::Sasl;
+use crate::spawner::on_tokio;
 use crate::tls::{self, TlsOptions};
 
 /// A znode that never exists, so the servers refuse every write to it.
@@ -153,7 +154,7 @@ impl Settings {
                 _ => connector.connect(&cluster).await.map(Arc::new),
             }
         };
-        let cause = match timeout(limit, connecting).await {
+        let cause = match timeout(limit, on_tokio(connecting)).await {
             Ok(Ok(client)) => {
                 self.has_connected.store(true, Ordering::Relaxed);
                 return Ok(Client::new(client, self.request_bytes));

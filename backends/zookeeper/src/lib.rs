@@ -25,6 +25,7 @@ mod pending;
 mod plan;
 mod read;
 mod sasl;
+mod spawner;
 #[cfg_attr(not(feature = "tls"), path = "without_tls.rs")]
 mod tls;
 mod view;
