@@ -42,6 +42,9 @@ impl StoreUri {
     /// The scheme is case-insensitive, and whitespace around the URI is ignored. Percent-encoded bytes are decoded
     /// everywhere except in the scheme and the hosts.
     ///
+    /// On Windows, a file's path can also be written as in `redb:C:\app.redb`, `redb:///C:/app.redb` or
+    /// `redb:\\?\C:\app.redb`.
+    ///
     /// # Errors
     /// Returns `UnknownBackend` if no backend handles the scheme, or `InvalidConfig` if the URI is malformed or repeats
     /// an option. The message explains the problem and never includes a password.
@@ -61,8 +64,9 @@ impl StoreUri {
             Some((backend, transport)) => (backend, Some(transport.to_ascii_lowercase())),
             None => (scheme, None),
         };
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
         let conventions = linked::conventions(linked::find_scheme(backend)?);
+        let rest = if cfg!(windows) && conventions.path == UriPath::File { &with_windows_path(rest) } else { rest };
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
         let scheme = backend.to_ascii_lowercase();
         let mut uri =
             Self { scheme, conventions, transport, hosts: Vec::new(), name: String::new(), options: Vec::new() };
@@ -314,6 +318,20 @@ impl fmt::Debug for StoreUri {
 
 fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
     Error::new(ErrorKind::InvalidConfig, message)
+}
+
+/// Rewrites the part after a file URI's scheme if it has an absolute Windows path. Slashes before that path would be taken for a
+/// host or a root, and the `?` in the result of `canonicalize` for the start of the options.
+fn with_windows_path(rest: &str) -> String {
+    let path = rest.trim_start_matches('/');
+    if let Some(verbatim) = path.strip_prefix(r"\\?\") {
+        return format!(r"\\%3F\{verbatim}");
+    }
+    let is_absolute = match path.as_bytes() {
+        [drive, b':', b'/' | b'\\', ..] | [drive, b'%', b'3', b'A' | b'a', ..] => drive.is_ascii_alphabetic(),
+        _ => path.starts_with(r"\\"),
+    };
+    if is_absolute { path } else { rest }.to_owned()
 }
 
 /// Returns whether a host has no port, or a number as its port.
