@@ -1,6 +1,6 @@
 //! The kvdb user guide, with one page per topic. Its examples run as part of the test suite.
 
-// Only rustdoc reads the pages, so that the library builds in a checkout without symbolic links.
+// Only rustdoc reads the pages, so that editing one doesn't rebuild the library.
 #![allow(missing_docs)]
 // A link that rustdoc could resolve by its text still needs its label on a forge.
 #![allow(rustdoc::redundant_explicit_links)]
@@ -15,7 +15,7 @@ use crate::{prelude::*, recipes::*, *};
 #[cfg(any(doc, doctest))]
 macro_rules! page {
     ($file:literal) => {
-        concat!(include_str!("guide_links.txt"), "\n", include_str!(concat!("../guide/", $file)))
+        concat!(include_str!("guide_links.txt"), "\n", include_str!(concat!(env!("KVDB_GUIDE"), $file)))
     };
 }
 
@@ -24,8 +24,8 @@ macro_rules! page {
 macro_rules! plots {
     ($($name:literal),*) => {
         concat!(
-            $("\n<div data-plot=\"plots/", $name, ".svg\">", include_str!(concat!("../guide/plots/", $name, ".svg")), "</div>\n",)*
-            include_str!("../guide/plots/rustdoc.html")
+            $("\n<div data-plot=\"plots/", $name, ".svg\">", include_str!(concat!(env!("KVDB_GUIDE"), "plots/", $name, ".svg")), "</div>\n",)*
+            include_str!(concat!(env!("KVDB_GUIDE"), "plots/rustdoc.html"))
         )
     };
 }
