@@ -1,4 +1,4 @@
-//! Sets `KVDB_COMMIT` for `kvdb version`, if this is a clone of kvdb.
+//! Rejects systems other than Unix, and sets `KVDB_COMMIT` for `kvdb version` if this is a clone of kvdb.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,6 +10,10 @@ fn git(arguments: &[&str]) -> Option<String> {
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    // A `compile_error!` would be followed by an error for every use of a Unix API.
+    if std::env::var_os("CARGO_CFG_UNIX").is_none() {
+        println!("cargo::error=the command `kvdb` needs Linux, macOS or WSL; the library `kvdb-client` does not");
+    }
     // A copy inside another repository must not print the commit of that repository.
     if git(&["rev-parse", "--show-prefix"]).as_deref() != Some("crates/kvdb-cli/") {
         return;

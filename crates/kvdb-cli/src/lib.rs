@@ -5,9 +5,6 @@
 //! [`run`] is the whole command. `cli` describes its arguments and `commands` has one file per command: start there to
 //! add one. The other modules are what commands share.
 
-#[cfg(not(unix))]
-compile_error!("the command `kvdb` needs Linux or another Unix; the library `kvdb-client` does not");
-
 mod arguments;
 mod child;
 mod cli;
