@@ -54,7 +54,8 @@ fn password(options: Options, given: &Options, environment: &Environment) -> Opt
     if let Some(password) = own.or(environment.get("PGPASSWORD")) {
         return options.password(&Secret::new(password));
     }
-    match environment.get("PGPASSFILE").map(PathBuf::from).or_else(|| in_home(environment, ".pgpass")) {
+    let default = || in_home(environment, ".pgpass").or_else(|| in_app_data(environment, "pgpass.conf"));
+    match environment.get("PGPASSFILE").map(PathBuf::from).or_else(default) {
         Some(file) => options.set("passfile", file.display()),
         None => options,
     }
@@ -188,6 +189,7 @@ impl<'a> Settings<'a> {
         let service = environment.get("PGSERVICE").and_then(|name| {
             let own = environment.get("PGSERVICEFILE").map(PathBuf::from);
             let own = own.or_else(|| in_home(environment, ".pg_service.conf"));
+            let own = own.or_else(|| in_app_data(environment, ".pg_service.conf"));
             // Each build of libpq has its own default directory. kvdb uses the directory of Debian's build.
             let shared = Path::new(environment.get("PGSYSCONFDIR").unwrap_or("/etc/postgresql-common"));
             let found = own.into_iter().chain([shared.join("pg_service.conf")]).find_map(|file| service(&file, name));
@@ -207,9 +209,7 @@ impl<'a> Settings<'a> {
     /// Returns the file that a variable names. Without the variable, returns `~/.postgresql/{default}` if that file exists.
     fn file(&self, variable: &str, default: &str) -> Option<PathBuf> {
         self.get(variable).map(PathBuf::from).or_else(|| {
-            let windows = self.environment.get("APPDATA").filter(|_| cfg!(windows));
-            let windows = windows.map(|directory| Path::new(directory).join("postgresql"));
-            let directory = windows.or_else(|| Some(home(self.environment)?.join(".postgresql")))?;
+            let directory = app_data(self.environment).or_else(|| Some(home(self.environment)?.join(".postgresql")))?;
             Some(directory.join(default)).filter(|file| file.exists())
         })
     }
@@ -247,6 +247,16 @@ fn is_set(options: &Options, name: &str) -> bool {
 /// Returns the file `name` in the home directory, if that file exists.
 fn in_home(environment: &Environment, name: &str) -> Option<PathBuf> {
     Some(home(environment)?.join(name)).filter(|file| file.exists())
+}
+
+/// Returns the file `name` in [`app_data`], if that file exists.
+fn in_app_data(environment: &Environment, name: &str) -> Option<PathBuf> {
+    Some(app_data(environment)?.join(name)).filter(|file| file.exists())
+}
+
+/// Returns the directory of libpq's files on Windows. See <https://www.postgresql.org/docs/current/libpq-pgpass.html>.
+fn app_data(environment: &Environment) -> Option<PathBuf> {
+    environment.get("APPDATA").filter(|_| cfg!(windows)).map(|directory| Path::new(directory).join("postgresql"))
 }
 
 /// Returns the home directory. Without `HOME`, returns the home directory of the user's account, as libpq does.

@@ -84,6 +84,10 @@ impl Login {
     }
 
     pub(crate) async fn to(&self, server: &Address, route: &mut Route) -> Result<Link> {
+        // The first name is cached, so look it up again in case a directory service was unavailable.
+        if self.config.effective_user().is_empty() && whoami::username().is_err() {
+            return Err(invalid("the user of this process has no name to log in with: set the option `username`"));
+        }
         let password = self.password.current();
         if password.reveal().is_empty()
             && let Some(file) = &self.extras.passfile
