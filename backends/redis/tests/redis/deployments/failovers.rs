@@ -3,8 +3,8 @@
 use kvdb_core::recipes::Queue;
 use kvdb_servers::{Redis, RedisSetup, Tls};
 
-use crate::parts::primaries::{Migration, redirect};
-use crate::parts::*;
+use crate::primaries::{Migration, redirect};
+use crate::*;
 
 const NAME: &str = Redis::MASTER_NAME;
 

@@ -1,4 +1,10 @@
+//! Tests of the ZooKeeper backend on real servers that the conformance suite does not have: expired sessions, lost
+//! replies, races with keys that are created again, incomplete batches of watches, znodes of other programs, rights and
+//! certificates.
+//!
 //! Helpers: one shared server, a new directory for each test, and short functions for calls.
+
+#![cfg(test)]
 
 mod changes;
 mod deployments;

@@ -1,15 +1,9 @@
 //! The file store through the `Backend` trait.
 
-#[cfg(test)]
-#[path = "redb_parts/copies.rs"]
+#![cfg(test)]
+
 mod copies;
-
-#[cfg(test)]
-#[path = "redb_parts/faults.rs"]
 mod faults;
-
-#[cfg(test)]
-#[path = "redb_parts/restart.rs"]
 mod restart;
 
 use std::path::Path;
@@ -23,7 +17,6 @@ fn config() -> RedbConfig {
     RedbConfig::default()
 }
 
-#[cfg(test)]
 async fn open(path: &Path) -> RedbBackend {
     RedbBackend::open(path, config()).await.unwrap()
 }

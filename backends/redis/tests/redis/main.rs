@@ -1,4 +1,9 @@
+//! Tests of the Redis backend on real servers that the conformance suite does not have: lost writes, full and busy
+//! servers, rights, and broken networks.
+//!
 //! Helpers: a server for each test, and short functions for calls.
+
+#![cfg(test)]
 
 mod catching_up;
 mod clocks;

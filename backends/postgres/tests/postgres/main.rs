@@ -1,4 +1,9 @@
+//! Tests of the PostgreSQL backend on real servers that the conformance suite does not have: logins, rights, replicas,
+//! crashes, poolers, and open transactions of other applications.
+//!
 //! Helpers: one shared server, a new schema for each test, and short functions for calls.
+
+#![cfg(test)]
 
 mod crashes;
 mod credentials;

@@ -1,19 +1,11 @@
 //! Reads, writes, transactions, lists, watches and leases of the etcd store, through the `Backend` trait, on real
 //! servers.
 
-mod cluster;
-mod leases;
-mod pages;
-mod past;
-mod previous;
-mod txns;
-mod watches;
-mod writes;
-
 use std::sync::Mutex;
 
-use cluster::{open, start};
 use kvdb_test_helpers::checks;
+
+use crate::cluster::{open, start};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: ./test etcd"]

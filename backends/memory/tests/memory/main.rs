@@ -1,5 +1,7 @@
 //! The memory store through the `Backend` trait.
 
+#![cfg(test)]
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +14,6 @@ fn config() -> MemoryConfig {
     MemoryConfig::default()
 }
 
-#[cfg(test)]
 async fn connect(name: &str, options: Options) -> Arc<dyn Backend> {
     (FACTORY.connect)(vec![name.to_owned()], options).await.unwrap()
 }

@@ -84,7 +84,7 @@ methods! {
 
 /// Reads the names from the source of the trait, so that a new method cannot be forgotten here either.
 fn methods_of_backend() -> BTreeSet<&'static str> {
-    let (_, source) = include_str!("../../src/backend/mod.rs").split_once("pub trait Backend").unwrap();
+    let (_, source) = include_str!("../../../src/backend/mod.rs").split_once("pub trait Backend").unwrap();
     let lines = source.lines().take_while(|line| *line != "}");
     let signatures = lines.filter_map(|line| line.strip_prefix("    fn ").or(line.strip_prefix("    async fn ")));
     signatures.map(|signature| signature.split(['(', '<']).next().unwrap()).collect()
@@ -99,7 +99,7 @@ async fn a_decorator_forwards_every_method() {
 
 #[test]
 fn the_guide_names_every_method() {
-    let guide = include_str!("../../docs/backend-guide.md");
+    let guide = include_str!("../../../docs/backend-guide.md");
     for method in methods_of_backend() {
         assert!(guide.contains(&format!("`{method}`")), "the guide does not name `{method}`");
     }

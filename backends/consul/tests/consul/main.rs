@@ -1,4 +1,9 @@
+//! Tests of the Consul backend on real servers that the conformance suite does not have: numbers of requests, lost
+//! replies, dead agents, indexes that go back, rights and certificates.
+//!
 //! Helpers: one shared server, a new directory for each test, and short functions for calls.
+
+#![cfg(test)]
 
 mod agents;
 mod batching;
