@@ -1,6 +1,6 @@
 //! Slow scenarios: one busy handle on a server with stock limits, and dead connections.
 
-use super::tenants::Stock;
+use super::shared_server::Stock;
 use super::*;
 use futures_util::future::join_all;
 use kvdb_consul::FACTORY;

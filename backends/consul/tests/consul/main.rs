@@ -5,25 +5,25 @@
 
 #![cfg(test)]
 
-mod agents;
+mod access_control;
+mod ambiguous_writes;
 mod batching;
-mod counts;
 mod deployments;
+mod endpoints;
 mod environment;
-mod gaps;
+mod error_replies;
 mod gateway;
-mod holders;
-mod idle;
 mod leases;
 mod members;
+mod missed_changes;
+mod node_failures;
 mod options;
 mod reads;
-mod refusals;
-mod rights;
-mod settle;
-mod sick_agents;
-mod tenants;
+mod request_counts;
+mod shared_server;
 mod tokens;
+mod unhealthy_agents;
+mod watch_traffic;
 mod watches;
 mod writes;
 

@@ -7,8 +7,8 @@ use kvdb_core::{ErrorKind, KvdbExt, Options, Result, Retry};
 use kvdb_etcd::FACTORY;
 use kvdb_servers::{CertFiles, Etcd, EtcdSetup, Tls};
 
-use crate::help::long_timeouts::open;
-use crate::help::{refused, start, text};
+use crate::helpers::long_timeouts::open;
+use crate::helpers::{refused, start, text};
 
 fn trusting(etcd: &Etcd) -> Options {
     Options::new().set("ca_file", text(etcd.certs().unwrap().ca())).set("timeout", "5s")

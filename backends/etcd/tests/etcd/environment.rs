@@ -3,7 +3,7 @@
 use kvdb_core::{ErrorKind, KvdbExt, Options, Result};
 use kvdb_servers::{EtcdSetup, Tls};
 
-use crate::help::{open, refused, start, text};
+use crate::helpers::{open, refused, start, text};
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 

@@ -4,8 +4,8 @@ use kvdb_core::{AdminReply, AdminRequest, Backend, Batch, Bytes, Key, Op, Option
 use kvdb_core::{ErrorKind, KvdbExt, LeaseId, Retry};
 use kvdb_servers::EtcdSetup;
 
-use crate::help::long_timeouts::{backend, open};
-use crate::help::{LIMIT, put, refused, start};
+use crate::helpers::long_timeouts::{backend, open};
+use crate::helpers::{LIMIT, put, refused, start};
 
 fn put_op(key: &str, value: usize, lease: Option<LeaseId>) -> Op {
     Op::Put { key: Key::from(key), value: Bytes::from(vec![0; value]), lease, previous: false }

@@ -7,8 +7,8 @@ use kvdb_core::{ErrorKind, Key, KvdbExt, LeaseId, Options, Read, Retry};
 use kvdb_servers::EtcdSetup;
 use tokio::net::TcpListener;
 
-use crate::help::long_timeouts::{backend, open};
-use crate::help::{ctl, next_value, put, start, until};
+use crate::helpers::long_timeouts::{backend, open};
+use crate::helpers::{ctl, next_value, put, start, until};
 
 /// Starts a server that replies to every call with this HTTP status, and with a gRPC status or else a page. Returns its
 /// endpoint and its count of calls.

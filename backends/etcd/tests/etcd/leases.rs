@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvdb_core::{Backend, ErrorKind, KeyRange, LeaseId};
 use kvdb_servers::{Etcd, EtcdSetup};
 
-use crate::cluster::{open, start};
+use crate::single_node::{open, start};
 use kvdb_test_helpers::checks::{batch, commit, feed, gone, kind, put, put_leased, revision, write};
 
 #[tokio::test]

@@ -2,26 +2,26 @@
 
 #![cfg(test)]
 
+mod backend_checks;
 mod batching;
 mod certificates;
-mod cluster;
-mod data;
 mod deployments;
 mod environment;
 mod errors;
-mod failures;
 mod gateways;
-mod help;
+mod helpers;
 mod leases;
-mod members;
+mod lists;
+mod member_failures;
 mod options;
-mod pages;
-mod past;
-mod previous;
-mod routes;
-mod sizes;
-mod tenants;
-mod txns;
+mod past_revisions;
+mod previous_entries;
+mod routing;
+mod shared_server;
+mod single_node;
+mod size_limits;
+mod transactions;
+mod unhealthy_members;
 mod users;
 mod watches;
 mod writes;

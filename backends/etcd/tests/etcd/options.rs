@@ -3,7 +3,7 @@
 use kvdb_core::{ErrorKind, Options};
 use kvdb_servers::Certs;
 
-use crate::help::{backend, refused, text};
+use crate::helpers::{backend, refused, text};
 
 async fn refuses(endpoints: &[&str], options: &[(&str, &str)], says: &str) {
     let endpoints: Vec<String> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();

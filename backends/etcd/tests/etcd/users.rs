@@ -6,8 +6,8 @@ use kvdb_core::{ErrorKind, Kvdb, KvdbExt, Options, Secret};
 use kvdb_servers::{CertFiles, Certs, Etcd, EtcdSetup, ROOT, Tls};
 use tokio::time::timeout;
 
-use crate::help::long_timeouts::{backend, open};
-use crate::help::{LIMIT, ctl, next_value, refused, start, text};
+use crate::helpers::long_timeouts::{backend, open};
+use crate::helpers::{LIMIT, ctl, next_value, refused, start, text};
 
 fn root() -> Options {
     Options::new().username(ROOT.0).password(&Secret::new(ROOT.1))
@@ -99,13 +99,13 @@ async fn streams_renew_a_token_from_before_users_were_changed() {
 async fn with_a_user_a_dead_cluster_is_unavailable_when_the_time_is_over() {
     let port = kvdb_servers::ports::free(1).unwrap()[0];
     let endpoints = [format!("127.0.0.1:{port}")];
-    let connecting = timeout(LIMIT, crate::help::backend(&endpoints, root().set("timeout", "5s"))).await.unwrap();
+    let connecting = timeout(LIMIT, crate::helpers::backend(&endpoints, root().set("timeout", "5s"))).await.unwrap();
     refused(connecting, &ErrorKind::Unavailable, "refused");
 
     let etcd = start(EtcdSetup::default().auth());
     etcd.member(0).unwrap().pause().unwrap();
     let connecting =
-        timeout(LIMIT, crate::help::backend(&etcd.endpoints(), root().set("timeout", "500ms"))).await.unwrap();
+        timeout(LIMIT, crate::helpers::backend(&etcd.endpoints(), root().set("timeout", "500ms"))).await.unwrap();
     refused(connecting, &ErrorKind::Timeout, "500ms");
 }
 

@@ -10,7 +10,7 @@ use kvdb_etcd::EtcdConfig;
 use kvdb_servers::{Etcd, EtcdSetup};
 use kvdb_test_helpers::until;
 
-use crate::cluster::{open, open_with, start};
+use crate::single_node::{open, open_with, start};
 use kvdb_test_helpers::checks::{batch, commit, delete, feed, key, kind, put, revision, step, write};
 
 fn asking_every(milliseconds: u64) -> EtcdConfig {

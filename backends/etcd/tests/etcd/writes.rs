@@ -7,7 +7,7 @@ use kvdb_core::{
 };
 use kvdb_servers::{Etcd, EtcdSetup};
 
-use crate::cluster::{counted, finished, open, start};
+use crate::single_node::{counted, finished, open, start};
 use kvdb_test_helpers::checks::{commit, delete, key, kind, put, put_leased, read, revision, write};
 
 const WRITES: &[&str] = &["Put", "DeleteRange", "Txn"];

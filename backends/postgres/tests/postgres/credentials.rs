@@ -2,7 +2,7 @@
 
 use kvdb_core::{Event, KvdbExt, Options};
 
-use super::tenants::{handle, sql};
+use super::shared_server::{handle, sql};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use kvdb_core::{KvdbExt, Options};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::tenants::{create_released, handle, neighbour, sql};
+use super::shared_server::{create_released, handle, neighbour, sql};
 use super::*;
 
 /// Longer than a client waits before it closes a silent connection.
@@ -50,19 +50,19 @@ async fn without_the_synchronous_replica_sessions_are_bounded_and_leases_live() 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]
 async fn sessions_are_bounded_after_set_role() {
-    hidden::sessions_are_bounded(hidden::WAYS[0], OUTAGE).await;
+    hidden_sessions::sessions_are_bounded(hidden_sessions::WAYS[0], OUTAGE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]
 async fn sessions_are_bounded_without_track_activities() {
-    hidden::sessions_are_bounded(hidden::WAYS[1], OUTAGE).await;
+    hidden_sessions::sessions_are_bounded(hidden_sessions::WAYS[1], OUTAGE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]
 async fn sessions_are_bounded_without_pg_stat_activity() {
-    hidden::sessions_are_bounded(hidden::WAYS[2], OUTAGE).await;
+    hidden_sessions::sessions_are_bounded(hidden_sessions::WAYS[2], OUTAGE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio_postgres::SimpleQueryMessage;
 
-use super::tenants::{create_statements, neighbour};
+use super::shared_server::{create_statements, neighbour};
 use super::*;
 
 const PRESENT_STEP: &str = include_str!("../../sql/004.sql");

@@ -1,6 +1,6 @@
 //! Leases after a crash of the server, a step of its clock, and the death of the client that ends them.
 
-use super::tenants::sql;
+use super::shared_server::sql;
 use super::*;
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use kvdb_test_helpers::restores;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::tenants::create_statements;
+use super::shared_server::create_statements;
 use super::*;
 
 /// A server with the database `shop`.

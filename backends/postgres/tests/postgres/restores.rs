@@ -1,6 +1,6 @@
 //! Dumps and copies of a store.
 
-use super::tenants::{create_released, sql};
+use super::shared_server::{create_released, sql};
 use super::*;
 
 /// Restores a dump into a new server. All test servers are copies of one image, so they share a system identifier.

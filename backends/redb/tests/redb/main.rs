@@ -2,8 +2,8 @@
 
 #![cfg(test)]
 
-mod copies;
-mod faults;
+mod disk_faults;
+mod file_integrity;
 mod restart;
 
 use std::path::Path;

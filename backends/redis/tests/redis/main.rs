@@ -5,21 +5,21 @@
 
 #![cfg(test)]
 
-mod catching_up;
 mod clocks;
 mod deployments;
 mod equivalence;
-mod hosted;
+mod hosted_servers;
+mod lagging_watches;
 mod logins;
-mod losses;
-mod memory;
-mod neighbours;
-mod networks;
-mod primaries;
-mod recovery;
+mod lost_writes;
+mod memory_limits;
+mod network_faults;
+mod primary_discovery;
+mod recovery_delay;
 mod released;
 mod sentinels;
 mod server;
+mod shared_server;
 mod slowlog;
 
 use std::time::{Duration, Instant};

@@ -9,8 +9,8 @@ use kvdb_servers::Member;
 use kvdb_test_helpers::silence::Store;
 use kvdb_zookeeper::FACTORY;
 
-use super::sick::{Naming, Sickness};
-use super::tenants::Neighbour;
+use super::shared_server::Neighbour;
+use super::unhealthy_follower::{Naming, Sickness};
 use super::*;
 
 const STORE: Store = Store {
@@ -100,19 +100,19 @@ async fn watches_with_two_megabytes_of_paths_continue_on_a_new_connection() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]
 async fn a_frozen_follower_is_left_if_each_server_is_named() {
-    sick::calls_watches_and_locks_go_on(Naming::EachServer, Sickness::Frozen).await;
+    unhealthy_follower::calls_watches_and_locks_go_on(Naming::EachServer, Sickness::Frozen).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]
 async fn a_frozen_follower_is_left_if_the_servers_have_one_name() {
-    sick::calls_watches_and_locks_go_on(Naming::OneName, Sickness::Frozen).await;
+    unhealthy_follower::calls_watches_and_locks_go_on(Naming::OneName, Sickness::Frozen).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]
 async fn a_follower_that_does_not_serve_is_left_if_the_servers_have_one_name() {
-    sick::calls_watches_and_locks_go_on(Naming::OneName, Sickness::NotServing).await;
+    unhealthy_follower::calls_watches_and_locks_go_on(Naming::OneName, Sickness::NotServing).await;
 }
 
 /// The directory with a server's snapshots and logs.
@@ -138,13 +138,13 @@ async fn members_with_a_static_client_port_and_the_stock_whitelist_are_found() {
     }
     own.restart().unwrap();
     let store = open_at(&own.endpoints().into_iter().rev().collect::<Vec<_>>(), &patient()).await;
-    let (leader, found) = (own.leader().unwrap(), servers::members(&store).await);
+    let (leader, found) = (own.leader().unwrap(), ensembles::members(&store).await);
     assert!(found.iter().all(|member| member.healthy) && found[leader].leader, "{found:?}");
     assert_eq!(found.into_iter().flat_map(|member| member.client_urls).collect::<Vec<_>>(), own.endpoints());
     let down = (leader + 1) % 3;
     own.member(down).unwrap().kill().unwrap();
     get(&store, &key(0)).await;
-    let healthy: Vec<_> = servers::members(&store).await.iter().map(|member| member.healthy).collect();
+    let healthy: Vec<_> = ensembles::members(&store).await.iter().map(|member| member.healthy).collect();
     assert_eq!(healthy, [0, 1, 2].map(|index| index != down));
 }
 

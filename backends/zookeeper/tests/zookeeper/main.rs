@@ -6,22 +6,22 @@
 
 #![cfg(test)]
 
-mod changes;
+mod access_control;
 mod deployments;
-mod foreign;
+mod ensembles;
+mod failing_calls;
+mod foreign_znodes;
+mod gateways_and_passwords;
 mod lease_ids;
 mod leases;
 mod old_servers;
 mod options;
-mod plain;
+mod plain_layout;
 mod races;
 mod reads;
-mod refused;
-mod rights;
-mod servers;
 mod sessions;
-mod sick;
-mod tenants;
+mod shared_server;
+mod unhealthy_follower;
 mod watches;
 mod writes;
 

@@ -2,12 +2,12 @@
 
 #![cfg(feature = "memory")]
 
-mod as_typed;
 #[cfg(all(test, feature = "blocking"))]
 mod blocking;
 mod busy_shards;
-mod damaged_uris;
-mod first_steps;
+mod configuration;
+mod diagnostics;
+mod malformed_uris;
 #[cfg(all(test, feature = "sim", feature = "no-quorum", feature = "blocking"))]
 mod no_quorum;
 #[cfg(all(test, feature = "sim", feature = "no-quorum", feature = "blocking"))]

@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 #[cfg(all(feature = "memory", feature = "log", feature = "metrics", feature = "no-quorum"))]
-mod crates;
+mod crate_readmes;
+#[cfg(feature = "sim")]
+mod daylight_saving;
 #[cfg(all(feature = "redb", feature = "log", feature = "no-quorum"))]
 mod examples;
 #[cfg(feature = "sim")]
@@ -15,5 +17,3 @@ mod options;
 mod pages;
 mod process;
 mod service;
-#[cfg(feature = "sim")]
-mod summer_time;

@@ -5,6 +5,6 @@ mod mirror_losses;
 mod mirror_names;
 mod persistent_lease;
 mod prefix_state;
-mod readers;
 mod schedules;
 mod wait_for;
+mod watch_readers;

@@ -7,7 +7,7 @@ use kvdb_core::{Changes, ErrorKind, Key, KeyRange, KvdbExt, Options, Revision, S
 use kvdb_servers::{EtcdSetup, ROOT};
 use tokio::time::{sleep, timeout};
 
-use crate::help::{LIMIT, backend, ctl, next_value, open, refused, start};
+use crate::helpers::{LIMIT, backend, ctl, next_value, open, refused, start};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by ./test deployments"]

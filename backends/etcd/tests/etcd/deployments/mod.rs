@@ -1,9 +1,9 @@
 //! Slow scenarios, run by `./test deployments`.
 
 mod grpc_proxy;
-mod idle;
+mod idle_watches;
+mod lease_reuse;
 mod restores;
-mod rewrites;
 
 use kvdb_etcd::FACTORY;
 use kvdb_servers::EtcdSetup;
@@ -12,7 +12,7 @@ use kvdb_test_helpers::silence::Store;
 const STORE: Store = Store {
     factory: &FACTORY,
     rare_checks: &[("keep_alive_time", "1h")],
-    start: || crate::help::start(EtcdSetup::default()).cluster,
+    start: || crate::helpers::start(EtcdSetup::default()).cluster,
 };
 
 kvdb_test_helpers::silence_tests!(STORE);

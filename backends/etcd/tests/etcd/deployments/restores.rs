@@ -7,7 +7,7 @@ use kvdb_core::{ErrorKind, Handle, KvdbExt, OnGap, Options};
 use kvdb_servers::{Etcd, EtcdSetup};
 use tokio::time::timeout;
 
-use crate::help::{LIMIT, ctl, next_value, open, refused, start, until};
+use crate::helpers::{LIMIT, ctl, next_value, open, refused, start, until};
 
 const OTHER_ID: &[&str] = &["--initial-cluster-token=restored"];
 

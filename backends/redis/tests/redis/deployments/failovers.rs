@@ -3,7 +3,7 @@
 use kvdb_core::recipes::Queue;
 use kvdb_servers::{Redis, RedisSetup, Tls};
 
-use crate::primaries::{Migration, redirect};
+use crate::primary_discovery::{Migration, redirect};
 use crate::*;
 
 const NAME: &str = Redis::MASTER_NAME;

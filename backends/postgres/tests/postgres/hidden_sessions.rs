@@ -5,7 +5,7 @@ use kvdb_postgres::SslMode;
 use tokio::time::{sleep, timeout};
 
 use super::relay::Relay;
-use super::tenants::{neighbour, sql};
+use super::shared_server::{neighbour, sql};
 use super::*;
 
 /// Each statement hides the states from the role `@` in its database.

@@ -8,7 +8,7 @@ use kvdb_core::{AdminRequest, Backend, CallOptions, Error, ErrorKind, Handle, Kv
 use kvdb_servers::{Etcd, EtcdSetup, Member};
 use tokio::time::timeout;
 
-use crate::help::{LIMIT, backend, nodes, open, put, start};
+use crate::helpers::{LIMIT, backend, nodes, open, put, start};
 
 fn three() -> Etcd {
     start(nodes(3))

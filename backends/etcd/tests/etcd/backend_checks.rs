@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use kvdb_test_helpers::checks;
 
-use crate::cluster::{open, start};
+use crate::single_node::{open, start};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: ./test etcd"]

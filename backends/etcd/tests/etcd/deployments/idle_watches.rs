@@ -8,7 +8,7 @@ use kvdb_core::{Backend, Changes, ErrorKind, Feed, Key, KeyRange, KvdbExt, Optio
 use kvdb_servers::{Etcd, EtcdSetup, Proxy};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::help::{LIMIT, backend, ctl, open, put, start};
+use crate::helpers::{LIMIT, backend, ctl, open, put, start};
 
 /// Counts the calls, and the messages on streams.
 fn requests(etcd: &Etcd) -> f64 {

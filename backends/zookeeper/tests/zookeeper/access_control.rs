@@ -129,7 +129,7 @@ async fn without_ca_file_the_authorities_of_the_system_are_trusted() {
     assert_eq!(*error.kind(), ErrorKind::Unauthenticated, "{error:?}");
     // The environment of a process decides which authorities it trusts, so this needs another process.
     let trusting = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--ignored", "--exact", "rights::without_ca_file_the_authorities_of_the_system_are_trusted"])
+        .args(["--ignored", "--exact", "access_control::without_ca_file_the_authorities_of_the_system_are_trusted"])
         .env(ADDRESS, &own.endpoints()[0])
         .env("SSL_CERT_FILE", own.certs().unwrap().ca())
         .output()

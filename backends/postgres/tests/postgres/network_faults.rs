@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use kvdb_core::{ErrorKind, Handle, Kvdb as _, KvdbExt as _, Options, Outage};
 
 use super::relay::Relay;
-use super::tenants::neighbour;
+use super::shared_server::neighbour;
 use super::*;
 
 async fn relay(is_pooler: bool) -> Arc<Relay> {

@@ -72,7 +72,7 @@ async fn a_short_lived_key_that_only_a_read_has_seen_is_deleted_by_the_feed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn another_value_at_the_same_index_is_a_gap() {
     let restored = std::sync::atomic::AtomicBool::new(false);
-    let address = tenants::mock(move |request| {
+    let address = shared_server::mock(move |request| {
         let waits = request.contains("index=");
         match (restored.fetch_or(waits, std::sync::atomic::Ordering::SeqCst), waits) {
             (false, false) => Some(("", r#"[{"Key":"k","Flags":0,"Value":"MQ==","CreateIndex":5,"ModifyIndex":5}]"#)),

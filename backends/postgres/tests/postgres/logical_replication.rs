@@ -6,7 +6,7 @@ use kvdb_core::{
 };
 use kvdb_test_helpers::{until_blocking, warnings};
 
-use super::tenants::create_statements;
+use super::shared_server::create_statements;
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3_600);

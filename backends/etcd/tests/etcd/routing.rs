@@ -9,7 +9,7 @@ use kvdb_core::{AdminRequest, CallOptions, ErrorKind, Handle, Kvdb, KvdbExt, Opt
 use kvdb_etcd::FACTORY;
 use kvdb_servers::{EtcdSetup, Tls};
 
-use crate::help::{LIMIT, backend, nodes, open, put, refused, start};
+use crate::helpers::{LIMIT, backend, nodes, open, put, refused, start};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: ./test etcd"]

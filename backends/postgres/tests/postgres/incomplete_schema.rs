@@ -3,7 +3,7 @@
 use kvdb_core::{ErrorKind, NativeOp, NativeTxn, Retry};
 use kvdb_test_helpers::warnings;
 
-use super::tenants::{create_at_level, neighbour, sql};
+use super::shared_server::{create_at_level, neighbour, sql};
 use super::*;
 
 const LONG_TTL: Duration = Duration::from_secs(3_600);

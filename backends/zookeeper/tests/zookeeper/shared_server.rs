@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use kvdb_core::{Consistency, KvdbExt, Options};
 use zookeeper::{Acl, Acls, AuthId, CreateMode, Permission};
 
-use super::rights::user;
+use super::access_control::user;
 use super::*;
 
 /// Another program with an ephemeral znode.

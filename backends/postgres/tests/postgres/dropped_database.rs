@@ -4,7 +4,7 @@ use kvdb_core::{ErrorKind, Handle, KvdbExt, Options};
 use kvdb_test_helpers::warnings;
 use tokio::time::Instant;
 
-use super::tenants::{create_statements, handle, neighbour, sql};
+use super::shared_server::{create_statements, handle, neighbour, sql};
 use super::*;
 
 /// A handle whose store has vanished together with its database.

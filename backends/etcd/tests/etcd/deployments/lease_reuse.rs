@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvdb_core::{KvdbExt, Options};
 use kvdb_servers::EtcdSetup;
 
-use crate::help::{open, start, until};
+use crate::helpers::{open, start, until};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "flood, run by ./test deployments"]

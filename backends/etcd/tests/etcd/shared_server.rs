@@ -7,8 +7,8 @@ use kvdb_core::Secret;
 use kvdb_core::prelude::*;
 use kvdb_servers::{Etcd, EtcdSetup};
 
-use crate::help::long_timeouts::open;
-use crate::help::{LIMIT, start};
+use crate::helpers::long_timeouts::open;
+use crate::helpers::{LIMIT, start};
 
 fn etcdctl(etcd: &Etcd, line: &str) -> String {
     let output = etcd.etcdctl(line.split(' ')).unwrap();

@@ -81,7 +81,7 @@ async fn a_standby_with_the_same_name_does_not_raise_the_limit_of_sessions() {
     let config = PostgresConfig { connections: 1, ..owner() };
     let store = PostgresBackend::open(&one_name(&ports(&servers, &[0, 1])), &config).await.unwrap();
     write(&store, "a", "1").await;
-    let admin = super::tenants::neighbour(&servers.endpoints()[0]).await;
+    let admin = super::shared_server::neighbour(&servers.endpoints()[0]).await;
     admin.batch_execute(&format!("BEGIN; LOCK {}.log", config.schema)).await.unwrap();
     // The read is sent again after 3 s, and then twice a second.
     assert!(tokio::time::timeout(Duration::from_secs(7), get(&store, "a")).await.is_err());

@@ -8,7 +8,7 @@ use kvdb_core::{
     NativeResult, NativeSubject, NativeTxn, Op, OpResult, Result, Revision, Scan,
 };
 
-use crate::cluster::{counted, finished, open, start};
+use crate::single_node::{counted, finished, open, start};
 use kvdb_test_helpers::checks::{delete, key, kind, put, put_leased, read, revision, write};
 
 const COMPARISONS: [Comparison; 4] = [Comparison::Equal, Comparison::NotEqual, Comparison::Less, Comparison::Greater];

@@ -1,6 +1,6 @@
 //! What a watch downloads while its keys do not change.
 
-use super::tenants::Stock;
+use super::shared_server::Stock;
 use super::*;
 use futures_util::future::{join, join_all};
 use kvdb_core::recipes::{Election, ElectionOptions, Queue};

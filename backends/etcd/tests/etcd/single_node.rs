@@ -9,8 +9,8 @@ pub(crate) fn start() -> Etcd {
 
 pub(crate) async fn open(cluster: &Etcd) -> EtcdBackend {
     let mut config = EtcdConfig::default();
-    config.dial_timeout = crate::help::LIMIT;
-    config.keep_alive_timeout = crate::help::LIMIT;
+    config.dial_timeout = crate::helpers::LIMIT;
+    config.keep_alive_timeout = crate::helpers::LIMIT;
     open_with(cluster, config).await
 }
 
@@ -25,8 +25,8 @@ pub(crate) async fn counted() -> (Etcd, EtcdBackend) {
     let mut config = EtcdConfig::default();
     config.username = Some(ROOT.0.to_owned());
     config.password = Some(Secret::new(ROOT.1));
-    config.dial_timeout = crate::help::LIMIT;
-    config.keep_alive_timeout = crate::help::LIMIT;
+    config.dial_timeout = crate::helpers::LIMIT;
+    config.keep_alive_timeout = crate::helpers::LIMIT;
     let store = open_with(&cluster, config).await;
     (cluster, store)
 }

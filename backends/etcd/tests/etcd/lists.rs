@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use kvdb_core::{Backend, ErrorKind, Key, KeyRange, Op, Page, Scan};
 use kvdb_etcd::EtcdBackend;
 
-use crate::cluster::{counted, finished, open, start};
+use crate::single_node::{counted, finished, open, start};
 use kvdb_test_helpers::checks::{commit, delete, key, kind, pages, put, revision, write};
 
 /// Keys `k/00000` and so on with small values.

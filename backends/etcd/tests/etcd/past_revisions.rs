@@ -3,7 +3,7 @@
 use futures_util::StreamExt;
 use kvdb_core::{Backend, Consistency, ErrorKind, KeyRange, Revision, Scan};
 
-use crate::cluster::{open, start};
+use crate::single_node::{open, start};
 use kvdb_test_helpers::checks::{at, delete, key, kind, put, read, write};
 
 fn scan_at(revision: Revision) -> Scan {

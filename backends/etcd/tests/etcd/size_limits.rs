@@ -3,8 +3,8 @@
 use kvdb_core::{Batch, ErrorKind, Key, Op, Options, Outcome, Read};
 use kvdb_servers::EtcdSetup;
 
-use crate::help::long_timeouts::backend;
-use crate::help::{LIMIT, refused, start};
+use crate::helpers::long_timeouts::backend;
+use crate::helpers::{LIMIT, refused, start};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: ./test etcd"]

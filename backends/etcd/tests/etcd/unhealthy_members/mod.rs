@@ -1,6 +1,6 @@
 //! One member is sick while the others serve, however the members are named.
 
-mod slow;
+mod slow_replies;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use kvdb_servers::{Etcd, EtcdSetup, Member, Tls};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::help::{LIMIT, next_value, nodes, open, start, text, until};
+use crate::helpers::{LIMIT, next_value, nodes, open, start, text, until};
 
 #[derive(Clone, Copy, Debug)]
 enum Naming {
@@ -232,7 +232,7 @@ async fn a_user_without_rights_outside_of_its_domain_leaves_a_frozen_member() {
         "user grant-role app app",
         "auth enable",
     ] {
-        crate::help::ctl(&cluster.etcd, line);
+        crate::helpers::ctl(&cluster.etcd, line);
     }
     let user = Options::new().username("app").password(&kvdb_core::Secret::new("pw")).set("timeout", "10m");
     let kv = cluster.open(Naming::OneName, user.set("keep_alive_time", "1h").set("keep_alive_timeout", "1h")).await;

@@ -1,6 +1,6 @@
 //! What calls cost the server. A session keeps the plans of its first calls, so these must stay good when the tables grow.
 
-use super::tenants::{create_at_level, neighbour, sql};
+use super::shared_server::{create_at_level, neighbour, sql};
 use super::*;
 
 const KEYS: i64 = 5_000;

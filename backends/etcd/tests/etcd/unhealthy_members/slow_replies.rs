@@ -11,7 +11,7 @@ use kvdb_core::{Backend, Key, Options, Read};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::help::{LIMIT, backend, put};
+use crate::helpers::{LIMIT, backend, put};
 
 /// A gRPC message with only a header at revision 2. It is a valid reply to a put and to a get.
 const REPLY: Bytes = Bytes::from_static(&[0, 0, 0, 0, 4, 0x0a, 2, 0x18, 2]);
