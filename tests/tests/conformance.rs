@@ -5,8 +5,8 @@
 use std::process::ExitCode;
 
 use kvdb_tests::{
-    Tier, command, compat, coverage, demo, dumps, exclusive, facade, guide, mirror, outages, portworx, profiles,
-    queue_commands, queue_costs, replaced, statements, stores, tiers, wrappers,
+    Tier, command, compat, coverage, demo, dumps, facade, guide, mirror, mutual_exclusion, outages, portworx, profiles,
+    queue_commands, queue_costs, server_replacement, statements, stores, tiers, wrappers,
 };
 
 fn main() -> ExitCode {
@@ -24,8 +24,8 @@ fn main() -> ExitCode {
     tests.extend(profiles::tests(&stores.units));
     tests.extend(mirror::tests(&stores.plain));
     tests.extend(outages::tests(&plain));
-    tests.extend(replaced::tests(&plain));
-    tests.extend(exclusive::tests(&plain));
+    tests.extend(server_replacement::tests(&plain));
+    tests.extend(mutual_exclusion::tests(&plain));
     tests.extend(queue_commands::tests(&plain));
     tests.extend(queue_costs::tests(&plain));
     tests.extend(stores.units.iter().flat_map(|unit| (unit.own_tests)()));

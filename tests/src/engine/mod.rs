@@ -13,7 +13,7 @@ macro_rules! tests {
     };
 }
 
-mod as_typed;
+mod app_calls;
 mod calls;
 mod dumps;
 mod lease_races;
@@ -76,7 +76,7 @@ pub(crate) const ALL: &[RunsOn] = &[RunsOn::EveryStore, RunsOn::EachKind, RunsOn
 /// Returns the tests of these groups.
 pub(crate) fn tests(groups: &'static [RunsOn]) -> impl Iterator<Item = &'static Test> {
     [
-        as_typed::TESTS,
+        app_calls::TESTS,
         slashes::TESTS,
         text_prefixes::TESTS,
         transactions::TESTS,

@@ -1,9 +1,9 @@
 //! A mirror between each pair of stores, and what it must do on each store.
 
+mod each_store;
 mod faults;
 mod kill;
 mod pairs;
-mod same;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -38,21 +38,23 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
             tests.push(test(on(name), move || run(Side::of(Arc::clone(&store)), Side::of(store))));
         };
         add("only differences are written, extra keys go, reserved ones stay", |a, b| {
-            Box::pin(same::differences(a, b))
+            Box::pin(each_store::differences(a, b))
         });
         if !Unit::of(from.name()).stands_for_its_kind() {
             continue;
         }
-        add("a prefix is a directory, and nothing beside it is touched", |a, b| Box::pin(same::prefix(a, b)));
-        add("leased keys become permanent and go with the source's", |a, b| Box::pin(same::leased(a, b)));
-        add("a transaction is one commit", |a, b| Box::pin(same::transactions(a, b)));
-        add("a mirror to its own keys is refused, to other keys it is not", |a, b| Box::pin(same::same_store(a, b)));
-        add("of two mirrors to one target the second is refused", |a, b| Box::pin(same::two(a, b)));
-        add("a mirror from another source compares all keys", |a, b| Box::pin(same::other_source(a, b)));
-        add("what others wrote to the target is lost only if that is allowed", |a, b| {
-            Box::pin(same::refuse_loss(a, b))
+        add("a prefix is a directory, and nothing beside it is touched", |a, b| Box::pin(each_store::prefix(a, b)));
+        add("leased keys become permanent and go with the source's", |a, b| Box::pin(each_store::leased(a, b)));
+        add("a transaction is one commit", |a, b| Box::pin(each_store::transactions(a, b)));
+        add("a mirror to its own keys is refused, to other keys it is not", |a, b| {
+            Box::pin(each_store::same_store(a, b))
         });
-        add("if the history is gone, all keys are compared again", |a, b| Box::pin(same::compacted(a, b)));
+        add("of two mirrors to one target the second is refused", |a, b| Box::pin(each_store::two(a, b)));
+        add("a mirror from another source compares all keys", |a, b| Box::pin(each_store::other_source(a, b)));
+        add("what others wrote to the target is lost only if that is allowed", |a, b| {
+            Box::pin(each_store::refuse_loss(a, b))
+        });
+        add("if the history is gone, all keys are compared again", |a, b| Box::pin(each_store::compacted(a, b)));
         add("writes whose replies are lost are not done by halves or twice", |a, b| {
             Box::pin(faults::lost_replies(a, b))
         });

@@ -1,9 +1,9 @@
 //! The API of the Go library as its users write it, through the facade and on every store.
 
+mod compat_option;
 mod expiry;
 mod inputs;
 mod open;
-mod switch;
 mod verbs;
 
 use std::future::Future;
@@ -88,10 +88,10 @@ on_every_store! {
     "portworx: serialize and deserialize" => verbs::dump;
     "portworx: lock, lock_with_id, lock_with_timeout, is_key_locked, unlock" => verbs::locks;
     "portworx: users and members are Unsupported, naming what is lacking" => verbs::administration;
-    "13.19 compat=portworx: lists, snapshots and dumps are those of the Go library" => switch::lists;
-    "13.19 compat=portworx: watches and collectors take a text" => switch::watches;
-    "13.19 compat=portworx: the layouts are those of the Go library, unless they are set" => switch::layouts;
-    "13.20 a Go options map opens every store, and no server drops credentials" => switch::options_map;
+    "13.19 compat=portworx: lists, snapshots and dumps are those of the Go library" => compat_option::lists;
+    "13.19 compat=portworx: watches and collectors take a text" => compat_option::watches;
+    "13.19 compat=portworx: the layouts are those of the Go library, unless they are set" => compat_option::layouts;
+    "13.20 a Go options map opens every store, and no server drops credentials" => compat_option::options_map;
 }
 
 /// Tests that only run on the stores in this process. These have no users, members or connection options, and what is

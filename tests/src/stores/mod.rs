@@ -23,7 +23,7 @@ use crate::engine::{self, RunsOn};
 use crate::network::{Network, Servers, Setup};
 use crate::simulated::Simulation;
 use crate::statements::name_and_store;
-use crate::under::wrapped;
+use crate::wrapped_stores::wrapped;
 
 /// The stores in this build.
 pub(crate) static UNITS: &[Unit] = &[

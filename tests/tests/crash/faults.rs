@@ -15,7 +15,7 @@ use crate::disk::{Disk, Kind, On, SECTOR};
 use crate::history;
 use crate::kill::report;
 use crate::model::Model;
-use crate::power::{open, work_until_failure};
+use crate::power_loss::{open, work_until_failure};
 use crate::work::{Store, wall};
 
 /// Rounds of each kind of fault.

@@ -2,7 +2,7 @@
 
 use kvdb::prelude::*;
 
-use crate::note::Note;
+use crate::progress::Note;
 use crate::work::{Sink, Store};
 
 /// The key that marks where the history ended.

@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::history;
 use crate::model::Model;
-use crate::note::Note;
+use crate::progress::Note;
 use crate::work::{self, Sink, Store, wall};
 
 /// The test needs at least 8. With more, each round has enough writes even on a slow disk.

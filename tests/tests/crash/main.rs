@@ -8,13 +8,13 @@
 
 mod disk;
 mod faults;
-mod full;
+mod full_disk;
 mod history;
 mod kill;
 mod model;
-mod note;
 mod owners;
-mod power;
+mod power_loss;
+mod progress;
 mod transfers;
 mod work;
 
@@ -24,7 +24,7 @@ use kvdb_tests::seed;
 use libtest_mimic::{Arguments, Failed, Trial};
 
 fn main() -> ExitCode {
-    if let Some(child) = kill::child().or_else(transfers::child).or_else(full::child).or_else(owners::child) {
+    if let Some(child) = kill::child().or_else(transfers::child).or_else(full_disk::child).or_else(owners::child) {
         return child;
     }
     let seed = seed();
@@ -34,17 +34,17 @@ fn main() -> ExitCode {
         Trial::test(name, move || run(seed)).with_ignored_flag(without_redb)
     };
     let on_full_disk = |what: &str, case: &'static str| {
-        Trial::test(format!("failing disk: a store on a full disk {what} [redb]"), move || full::run(case))
-            .with_ignored_flag(without_redb || !full::is_possible())
+        Trial::test(format!("failing disk: a store on a full disk {what} [redb]"), move || full_disk::run(case))
+            .with_ignored_flag(without_redb || !full_disk::is_possible())
     };
     let tests = vec![
         test("kill -9 loses no acknowledged write and leaves no partial one [redb]", kill::rounds),
         test("kill -9 leaves no partial transaction, and transactions stay serializable [redb]", transfers::rounds),
         test("kill -9 of the owner of a shared file loses no write and admits no second holder [redb]", owners::rounds),
-        test("power loss at 512 B sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 512)),
-        test("power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power::rounds(seed, 4096)),
-        test("power loss at any sync of the journal leaves a file that opens [redb]", power::at_every_sync),
-        test("power loss while the file shrinks loses nothing [redb]", power::while_shrinking),
+        test("power loss at 512 B sectors loses no acknowledged write [redb]", |seed| power_loss::rounds(seed, 512)),
+        test("power loss at 4 KiB sectors loses no acknowledged write [redb]", |seed| power_loss::rounds(seed, 4096)),
+        test("power loss at any sync of the journal leaves a file that opens [redb]", power_loss::at_every_sync),
+        test("power loss while the file shrinks loses nothing [redb]", power_loss::while_shrinking),
         test("failing disk: a failed write or fsync poisons the store and never acknowledges [redb]", faults::rounds),
         test("failing disk: a fault at any operation of a commit leaves a file that opens [redb]", |_| {
             faults::at_every_operation()

@@ -6,7 +6,7 @@ use kvdb::prelude::*;
 use kvdb::{CallOptions, LeaseId};
 
 use crate::history::END;
-use crate::note::{Granted, Note, UnitId};
+use crate::progress::{Granted, Note, UnitId};
 use crate::work::{Kind, Store, unit_of, value, wall};
 
 /// How far the clocks of writer, store and checker may be apart: the system may correct the wall clock while the test runs.

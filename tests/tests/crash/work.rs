@@ -7,7 +7,7 @@ use kvdb::DeleteOptions;
 use kvdb::backend::{Backend, Batch, Key, Op, Outcome};
 use kvdb::prelude::*;
 
-use crate::note::{Granted, Note, UnitId};
+use crate::progress::{Granted, Note, UnitId};
 
 /// The domain of every handle here.
 pub(crate) const DOMAIN: &str = "crash";

@@ -8,8 +8,8 @@ use kvdb_cli::Failure;
 use kvdb_cli::demo::{Line, Report, Verdict, run};
 use kvdb_memory::{MemoryBackend, MemoryConfig};
 
-use crate::broken::{Broken, Fault};
 use crate::command::Kvdb;
+use crate::faulty_store::{Broken, Fault};
 
 /// Runs the demo on a store with this fault.
 async fn demo_with(fault: Fault) -> Report {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::fleet::SECOND;
 use crate::meter::Meter;
-use crate::refusals::WriteRefusal;
+use crate::run_until_errors::WriteRefusal;
 use crate::services::{MINUTE, on_every_profile};
 
 const MILLISECOND: Duration = Duration::from_millis(1);

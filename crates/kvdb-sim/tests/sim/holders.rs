@@ -7,7 +7,7 @@ use kvdb_core::prelude::*;
 use kvdb_core::recipes::LockState;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::damage::{Damage, Stamp};
+use crate::destructive_faults::{Damage, Stamp};
 use crate::ledger::Ledger;
 use crate::workloads::{Client, one_in};
 

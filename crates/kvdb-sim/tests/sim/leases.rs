@@ -7,7 +7,7 @@ use kvdb_core::random::within;
 use kvdb_core::recipes::{Membership, OnConflict, PersistentLease, PersistentLeaseOptions, PersistentState};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::damage::Stamp;
+use crate::destructive_faults::Stamp;
 use crate::holders::{Holding, Request};
 use crate::ledger::{Ledger, Phase};
 use crate::workloads::{CLIENTS, Client, Kind, ROUND_TRIPS, Subject, Task, delete, impatiently, one_in, up_to};

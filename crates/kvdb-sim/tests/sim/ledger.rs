@@ -12,10 +12,10 @@ use kvdb_sim::Sim;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::damage::{Damage, Stamp};
+use crate::destructive_faults::{Damage, Stamp};
 use crate::holders::Holder;
 use crate::workloads::{CLIENTS, TaskId};
-use crate::{locks, once, queues, reach, shards, transactions, watches};
+use crate::{locks, once, queues, reachability, shards, transactions, watches};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
@@ -49,7 +49,7 @@ pub(crate) struct Ledger {
     pub(crate) holders: RefCell<BTreeMap<String, Vec<Holder>>>,
     pub(crate) locks: locks::Settings,
     pub(crate) fatal_calls: locks::FatalCalls,
-    pub(crate) calls: reach::Calls,
+    pub(crate) calls: reachability::Calls,
     pub(crate) jobs: queues::Jobs,
     pub(crate) reports: once::Reports,
     pub(crate) shards: shards::Works,
@@ -65,7 +65,7 @@ impl Ledger {
             began: Instant::now(),
             locks: locks::Settings::random(&witness),
             fatal_calls: locks::FatalCalls::default(),
-            calls: reach::Calls::default(),
+            calls: reachability::Calls::default(),
             witness,
             backend: sim.backend("witness"),
             phase: watch::Sender::new(Phase::Faults),

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::holders::{Held, Holding, Mode, Request, check_listed, check_shown};
 use crate::ledger::{Ledger, Phase};
-use crate::reach::{FailedWait, LateRelease};
+use crate::reachability::{FailedWait, LateRelease};
 use crate::workloads::{
     CLIENTS, Client, Kind, NO_CHECK, ROUND_TRIPS, Subject, Task, impatiently, one_in, one_of, up_to,
 };

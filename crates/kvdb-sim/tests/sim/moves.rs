@@ -7,7 +7,7 @@ use kvdb_core::random::within;
 use kvdb_core::recipes::Transfer;
 use tokio::time::{Instant, sleep};
 
-use crate::damage::Stamp;
+use crate::destructive_faults::Stamp;
 use crate::ledger::Ledger;
 use crate::workloads::{Client, Kind, NO_CHECK, Subject, Task, impatiently, one_in, one_of, up_to};
 

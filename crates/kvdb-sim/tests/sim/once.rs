@@ -7,7 +7,7 @@ use kvdb_core::random::within;
 use kvdb_core::recipes::{Once, OnceOutcome, OnceTurn, Queue};
 use tokio::time::Instant;
 
-use crate::damage::Stamp;
+use crate::destructive_faults::Stamp;
 use crate::holders::{Holding, Mode, Request};
 use crate::ledger::{Ledger, Phase};
 use crate::workloads::{CLIENTS, Client, Kind, NO_CHECK, Subject, Task, impatiently, one_in};

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::dispatcher::fill;
 use crate::fleet::SECOND;
 use crate::meter::Meter;
-use crate::refusals::WriteRefusal;
+use crate::run_until_errors::WriteRefusal;
 use crate::services::{MINUTE, on_every_profile, wall_clock};
 
 fn succeed(_: RunningJob) -> impl Future<Output = Result<()>> {

@@ -9,7 +9,7 @@ use kvdb_core::random::within;
 use kvdb_core::recipes::{Job, Queue, RunningJob};
 use tokio::time::{Instant, sleep};
 
-use crate::damage::Stamp;
+use crate::destructive_faults::Stamp;
 use crate::holders::{Held, Holding, Request};
 use crate::ledger::{Ledger, Phase};
 use crate::workloads::{Client, Kind, NO_CHECK, Subject, Task, impatiently, one_in, one_of, up_to};

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::ledger::{Ledger, Phase, options};
 use crate::watches::COPY;
 use crate::workloads::{CLIENTS, Client, Kind, SUBJECTS, Subject, Task, TaskId, one_in, up_to};
-use crate::{damage, holders, reach};
+use crate::{destructive_faults, holders, reachability};
 
 const FAULTS_LAST: Duration = Duration::from_secs(90);
 
@@ -32,7 +32,7 @@ const SETTLING: Duration = Duration::from_secs(90);
 struct Plan {
     /// For `Sim::random_faults`.
     faults: Vec<Fault>,
-    /// For `damage::cause`.
+    /// For `destructive_faults::cause`.
     damage: Vec<Fault>,
     subjects: Vec<&'static Subject>,
     /// The tasks of each client. A task that is here twice runs twice on one handle.
@@ -82,7 +82,7 @@ pub(crate) fn run(profile: Profile, seed: u64) -> Result<String, String> {
             let freed = try_join_all(plan.subjects.iter().map(|subject| (subject.after_the_crash)(&ledger))).await;
             freed.unwrap_or_else(|error| panic!("after the last crash, {error}"));
             holders::check_fences(&ledger);
-            reach::check(&ledger, || sim.timeline());
+            reachability::check(&ledger, || sim.timeline());
         };
         let outcome = AssertUnwindSafe(whole).catch_unwind().await;
         let keys = if outcome.is_err() { leased_keys(&sim).await } else { String::new() };
@@ -152,7 +152,7 @@ async fn direct(sim: &Sim, plan: &Plan, ledger: &Ledger) {
     tokio::select! {
         biased;
         () = sim.random_faults(&plan.faults, FAULTS_LAST) => {}
-        () = damage::cause(sim, &plan.damage, ledger) => {}
+        () = destructive_faults::cause(sim, &plan.damage, ledger) => {}
     }
 
     ledger.phase.send_replace(Phase::Recovery);

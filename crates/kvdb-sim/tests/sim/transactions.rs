@@ -8,7 +8,7 @@ use kvdb_core::prelude::*;
 use kvdb_core::random::within;
 use tokio::time::Instant;
 
-use crate::damage::Stamp;
+use crate::destructive_faults::Stamp;
 use crate::ledger::Ledger;
 use crate::watches::{COPY, check_the_copy, mirror};
 use crate::workloads::{Client, Kind, NO_CHECK, Subject, Task};

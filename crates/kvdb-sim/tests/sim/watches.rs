@@ -9,7 +9,7 @@ use kvdb_core::random::within;
 use kvdb_core::recipes::{Condition, Mirror, wait_for, watch_prefix};
 use tokio::time::{Instant, sleep};
 
-use crate::damage::Stamp;
+use crate::destructive_faults::Stamp;
 use crate::ledger::Ledger;
 use crate::workloads::{Client, Kind, NO_CHECK, Subject, Task, delete, one_in, up_to};
 

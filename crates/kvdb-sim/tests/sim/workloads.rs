@@ -10,7 +10,7 @@ use kvdb_core::recipes::Queue;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::ledger::{Ledger, Phase};
-use crate::{conflicts, handouts, leases, locks, moves, once, queues, shards, transactions, watches};
+use crate::{claim_order, lease_conflicts, leases, locks, moves, once, queues, shards, transactions, watches};
 
 pub(crate) const CLIENTS: [&str; 3] = ["a", "b", "c"];
 
@@ -28,8 +28,8 @@ pub(crate) const SUBJECTS: &[Subject] = &[
     watches::MIRROR,
     leases::KEYS,
     leases::GROUP,
-    conflicts::CONFLICTS,
-    handouts::HANDOUTS,
+    lease_conflicts::CONFLICTS,
+    claim_order::HANDOUTS,
     moves::MOVES,
     once::ONCE,
     shards::SHARDS,

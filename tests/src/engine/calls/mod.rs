@@ -1,16 +1,16 @@
 //! Tests for all calls: deadlines, retries, and writes with an unknown outcome.
 
+mod ambiguous_writes;
 mod deadline;
 mod outage;
 mod retry;
 mod runtimes;
-mod settle;
 
 tests! {
     EveryStore {
         "10.1 every call ends at its deadline when the store stalls" => deadline::every_call;
         "10.3 reads are tried again while the store cannot be reached" => retry::reads;
-        "10.4 a guarded write whose reply is lost is never its own conflict" => settle::reply_lost;
+        "10.4 a guarded write whose reply is lost is never its own conflict" => ambiguous_writes::reply_lost;
         "10.9 an outage is reported once when it is noticed and once when it is over" => outage::reported;
         "10.10 a handle works on a thread without a runtime" => runtimes::without;
         "10.12 calls time out with the cause while the handle's runtime is idle", needs(LEASES) => runtimes::idle;
@@ -22,13 +22,13 @@ tests! {
         "10.3 writes that were certainly not sent are retried, and applied once" => retry::writes;
         "10.3 permanent errors are not retried" => retry::hopeless;
         "10.3 an unguarded write that may have been sent is not retried" => retry::ambiguous;
-        "10.4 a guarded write that did not arrive is made again" => settle::not_arrived;
-        "10.4 a guarded write that another client has undone is not applied again", needs(WATCH_RESUME) => settle::undone;
-        "10.4 a guarded write is not applied again by its late first attempt", needs(WATCH_RESUME|LEASES) => settle::late;
-        "10.4 equal bytes of another writer never prove a write" => settle::equal_bytes;
-        "10.4 a write under a lease of its own is proved by it", needs(TTL) => settle::own_lease;
-        "10.4 an unguarded write whose reply is lost is Ambiguous and applied once" => settle::unguarded;
-        "10.4 a guarded write that gets no reply in time is Ambiguous" => settle::no_reply;
+        "10.4 a guarded write that did not arrive is made again" => ambiguous_writes::not_arrived;
+        "10.4 a guarded write that another client has undone is not applied again", needs(WATCH_RESUME) => ambiguous_writes::undone;
+        "10.4 a guarded write is not applied again by its late first attempt", needs(WATCH_RESUME|LEASES) => ambiguous_writes::late;
+        "10.4 equal bytes of another writer never prove a write" => ambiguous_writes::equal_bytes;
+        "10.4 a write under a lease of its own is proved by it", needs(TTL) => ambiguous_writes::own_lease;
+        "10.4 an unguarded write whose reply is lost is Ambiguous and applied once" => ambiguous_writes::unguarded;
+        "10.4 a guarded write that gets no reply in time is Ambiguous" => ambiguous_writes::no_reply;
     }
     Simulator {
         "10.1 the handle's deadline holds where a call has none" => deadline::of_the_handle;

@@ -7,7 +7,7 @@ mod lifecycle;
 mod lock_manager;
 mod membership;
 mod once;
-mod operating;
+mod operator_calls;
 mod persistent;
 mod persistent_conflicts;
 mod persistent_faults;
@@ -15,7 +15,7 @@ mod prefix;
 mod prefix_faults;
 mod queue;
 mod queue_operator;
-mod queue_parts;
+mod queue_transactions;
 mod queue_workers;
 mod rw_lock;
 mod semaphore;
@@ -29,8 +29,8 @@ use kvdb_testsuite::Ctx;
 
 tests! {
     EveryStore {
-        "8.15 the list of locks and a break pass the wrappers", needs(LEASES) => operating::wrappers_see_the_inspector;
-        "13.21 a move that does not fit into a transaction is done in parts" => operating::a_large_move_copies_first;
+        "8.15 the list of locks and a break pass the wrappers", needs(LEASES) => operator_calls::wrappers_see_the_inspector;
+        "13.21 a move that does not fit into a transaction is done in parts" => operator_calls::a_large_move_copies_first;
         "13.3 temp_key exists on return, is kept alive and is restored", needs(LEASES) => temp_key::stays;
         "13.7 ready() returns the put pair, and the key outlives its TTL", needs(LEASES) => persistent::ready;
         "13.8 the first state always comes, even an empty one" => prefix::first;
@@ -42,7 +42,7 @@ tests! {
         "13.18 each new value comes, also after a bad one" => value::changes;
         "13.22 one of several callers runs the work, and a job that is done costs one read", needs(LEASES) => once::one_of_several;
         "13.22 a waiter takes over after an error, and results are written with the record", needs(LEASES) => once::after_an_error;
-        "13.23 a job is added only if the fence and the conditions hold", needs(LEASES) => queue_parts::fenced;
+        "13.23 a job is added only if the fence and the conditions hold", needs(LEASES) => queue_transactions::fenced;
         "13.25 13.24 members share the shards evenly, one owner at a time", needs(LEASES) => shards::balance;
         "13.24 the work of a broken shard is dropped, and its fence refuses", needs(LEASES) => shards::broken;
         "13.26 a shard drains under its fence before the next owner starts", needs(LEASES) => shards::drains;
@@ -72,9 +72,9 @@ tests! {
         "13.25 sets and locks with similar names do not mix", needs(LEASES) => shards::neighbours;
         "13.27 bad names and numbers are refused at once", needs(LEASES) => shards::refused;
         "13.27 the shard of a key is fixed and even" => shards::keys;
-        "8.14 locks are listed with holders and waiters, and a break removes one holder", needs(LEASES) => operating::locks_are_listed_and_broken;
-        "8.14 a break removes the key of the Go library, too", needs(LEASES|PORTWORX_LOCKS) => operating::the_key_of_the_go_library_is_broken_too;
-        "13.21 a small move is one step, and overwrites only if asked" => operating::a_small_move_is_one_step;
+        "8.14 locks are listed with holders and waiters, and a break removes one holder", needs(LEASES) => operator_calls::locks_are_listed_and_broken;
+        "8.14 a break removes the key of the Go library, too", needs(LEASES|PORTWORX_LOCKS) => operator_calls::the_key_of_the_go_library_is_broken_too;
+        "13.21 a small move is one step, and overwrites only if asked" => operator_calls::a_small_move_is_one_step;
         "13.3 temp_key is deleted with its handle", needs(LEASES) => temp_key::goes_with_its_handle;
         "13.7 after close the key is gone, and a second close is Ok", needs(LEASES) => persistent::close;
         "13.7 a dropped one is given up in the background", needs(LEASES) => persistent::dropped;
@@ -145,7 +145,7 @@ tests! {
         "13.16 clones that ask at once get different jobs", needs(LEASES) => queue::clones;
         "13.16 a job is with one worker at a time and is done once", needs(LEASES) => queue::one_worker_at_a_time;
         "13.16 a worker that does not poll its call does not block the others", needs(LEASES) => queue::not_polled;
-        "13.16 queues are found, and their jobs counted", needs(LEASES) => operating::queues_are_found_and_counted;
+        "13.16 queues are found, and their jobs counted", needs(LEASES) => operator_calls::queues_are_found_and_counted;
         "13.16 a claim without a lease counts as expired", needs(LEASES) => queue::restored_claim;
         "13.16 a failed job keeps its delay when its worker closes", needs(SHARED_LEASES) => queue::delay_after_close;
         "13.16 few jobs pass a revived one although many workers share the queue", needs(LEASES) => queue::revived_among_many_workers;
@@ -162,8 +162,8 @@ tests! {
         "13.22 after finish_with the call needs the store no more", needs(LEASES) => once::finished;
         "13.22 it works in the lock layout of etcd's own clients", needs(LEASES|ETCD_LOCKS) => once::etcd_layout;
         "13.22 it works in the lock layout of portworx/kvdb", needs(LEASES|PORTWORX_LOCKS) => once::portworx_layout;
-        "13.23 a job is added once in run_transaction and in finish_with", needs(LEASES) => queue_parts::in_other_transactions;
-        "13.23 a worker gets a job that was committed after later ones", needs(LEASES) => queue_parts::committed_late;
+        "13.23 a job is added once in run_transaction and in finish_with", needs(LEASES) => queue_transactions::in_other_transactions;
+        "13.23 a worker gets a job that was committed after later ones", needs(LEASES) => queue_transactions::committed_late;
     }
     Simulator {
         "13.7 the loss of the lease is detected by the local deadline", needs(LEASES) => persistent_faults::local_deadline;

@@ -7,7 +7,7 @@ use kvdb::prelude::*;
 use kvdb_servers::{Consul, ConsulSetup};
 use libtest_mimic::{Failed, Trial};
 
-use super::{refusals, restored};
+use super::{errors, restored};
 use crate::faults::cluster::{Fault, Servers};
 use crate::faults::scenarios::{Start, Way, under_load};
 use crate::faults::{holder, quorum, watch};
@@ -37,7 +37,7 @@ pub(crate) fn tests(seed: u64) -> Vec<Trial> {
             watch::held(name, start, |_, _| Ok(0), seed)
         }),
         test("after a restore, a watch delivers the differences or ends with an error", restored::gone_back),
-        test("each refusal of Consul has its error kind and names the next step", refusals::explained),
+        test("each refusal of Consul has its error kind and names the next step", errors::explained),
     ]
 }
 

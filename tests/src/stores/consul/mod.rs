@@ -2,10 +2,10 @@
 // What a run proved is in its numbers.
 #![allow(clippy::print_stdout)]
 
+mod errors;
 mod faults;
 mod foreign;
 mod portworx_locks;
-mod refusals;
 mod restored;
 
 use std::time::Duration;

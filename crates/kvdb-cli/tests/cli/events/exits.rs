@@ -2,8 +2,8 @@
 
 use rustix::process::Signal;
 
-use super::scene::Wrapper::{Bare, Elect, Flock, Group, Lock, Temp, Worker};
-use super::scene::{End, only, pause, state, with};
+use super::harness::Wrapper::{Bare, Elect, Flock, Group, Lock, Temp, Worker};
+use super::harness::{End, only, pause, state, with};
 use crate::command::until;
 
 #[test]

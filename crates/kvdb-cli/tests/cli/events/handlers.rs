@@ -2,8 +2,8 @@
 
 use rustix::process::Signal;
 
-use super::scene::Wrapper::Bare;
-use super::scene::{End, Scene, Started, only, pause, state};
+use super::harness::Wrapper::Bare;
+use super::harness::{End, Scene, Started, only, pause, state};
 use crate::command::until;
 
 /// Starts a watch whose shell runs this script as its child, for two events.

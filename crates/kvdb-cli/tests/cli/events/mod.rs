@@ -2,9 +2,9 @@
 
 mod exits;
 mod handlers;
-mod losses;
+mod harness;
+mod lock_loss;
 mod outages;
-mod scene;
 mod signals;
 mod terminal;
 mod workers;

@@ -1,7 +1,7 @@
 //! Row 27: the store starts late. And a busy lock, which is no outage.
 
-use super::scene::Wrapper::Lock;
-use super::scene::{End, only};
+use super::harness::Wrapper::Lock;
+use super::harness::{End, only};
 
 #[test]
 fn the_conflict_exit_code_is_that_of_a_busy_lock_alone() {

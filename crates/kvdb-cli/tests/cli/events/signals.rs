@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, kill_process};
 
-use super::scene::Wrapper::{Bare, Elect, Flock, Group, Lock, Temp, Worker};
-use super::scene::{End, only, pause, state, with};
+use super::harness::Wrapper::{Bare, Elect, Flock, Group, Lock, Temp, Worker};
+use super::harness::{End, only, pause, state, with};
 use crate::command::until;
 
 const ENDING: [(Signal, &str); 3] = [(Signal::TERM, "TERM"), (Signal::INT, "INT"), (Signal::HUP, "HUP")];

@@ -2,8 +2,8 @@
 
 use rustix::process::Signal;
 
-use super::scene::Wrapper::{Bare, Elect, Flock, Group, Lock, Temp};
-use super::scene::{End, only, pause, state, with};
+use super::harness::Wrapper::{Bare, Elect, Flock, Group, Lock, Temp};
+use super::harness::{End, only, pause, state, with};
 use crate::command::until;
 
 const CTRL_C: &str = "\x03";

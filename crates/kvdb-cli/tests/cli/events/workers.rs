@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
-use super::losses::{
+use super::lock_loss::{
     STUBBORN, Started, Terminal, arguments, assert_both_got_term, for_each, runs, serve, start, wait_until_ended,
 };
 use crate::command::{Kvdb, binary, until};

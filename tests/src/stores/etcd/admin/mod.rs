@@ -4,7 +4,7 @@ mod endpoints;
 mod grants;
 mod list;
 mod members;
-mod refused;
+mod permission_denied;
 mod users;
 
 use std::future::Future;
@@ -39,7 +39,7 @@ const TESTS: &[(&str, Needs, Run)] = &[
     ("11.2 the locks of a directory are granted with it", Needs::Users, |on| Box::pin(grants::locks(on))),
     ("11.2 what is revoked is refused, and twice is Ok", Needs::Users, |on| Box::pin(grants::revoked(on))),
     ("11.2 the whole domain, and no other", Needs::Users, |on| Box::pin(grants::whole_domain(on))),
-    ("11.3 a user with one prefix has no admin rights", Needs::Users, |on| Box::pin(refused::every_call(on))),
+    ("11.3 a user with one prefix has no admin rights", Needs::Users, |on| Box::pin(permission_denied::every_call(on))),
     ("11.4 a learner is added, started, promoted and removed", Needs::Three, |on| Box::pin(members::learner(on))),
     ("11.4 a voter is added by name, and moved", Needs::Three, |on| Box::pin(members::moved(on))),
     ("11.4 removing twice is Ok, and 10.0.0.1 is not 10.0.0.10", Needs::Three, |on| Box::pin(members::removed(on))),

@@ -7,7 +7,7 @@ use kvdb_core::random::within;
 use kvdb_core::recipes::{KeptLease, OnConflict, PersistentLease, PersistentLeaseOptions, PersistentState};
 use tokio::time::{Instant, sleep};
 
-use crate::damage::Stamp;
+use crate::destructive_faults::Stamp;
 use crate::ledger::Ledger;
 use crate::workloads::{Client, Kind, NO_CHECK, Subject, Task, delete, one_in, unless_writes_are_lost, up_to};
 

@@ -14,7 +14,7 @@ use crate::disk::Disk;
 use crate::history;
 use crate::kill::report;
 use crate::model::Model;
-use crate::note::Note;
+use crate::progress::Note;
 use crate::work::{self, Sink, Store, wall};
 
 /// Files of each sector size.

@@ -9,8 +9,8 @@ use kvdb_core::recipes::{Once, OnceTurn};
 use kvdb_sim::Profile;
 use tokio::time::sleep;
 
-use crate::calendars::{attempts, ticks};
 use crate::fleet::SECOND;
+use crate::schedules::{attempts, ticks};
 use crate::services::{MINUTE, START, on_every_profile, on_profiles};
 
 fn replicas(clients: &[Handle; 2], seconds: &'static [f64]) -> [Once; 2] {
