@@ -1,4 +1,4 @@
-//! The examples print the output that the READMEs of the Go libraries describe, on every store.
+//! Runs the examples, and checks that they print the output described in the Go libraries' READMEs.
 #![allow(clippy::unwrap_used)]
 
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `Kvi::over` excludes both `hmetcd::open` and its own older replicas.
+//! Tests that a lock taken through `Kvi::over` excludes both `hmetcd::open` and replicas that run an older `Kvi::over`.
 #![cfg(feature = "etcd")]
 
 use kvdb::prelude::*;

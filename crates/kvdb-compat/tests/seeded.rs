@@ -1,4 +1,5 @@
-//! The rules of contract chapter 13 under seeded faults. `KVDB_SEEDS` sets the number of seeds for each profile.
+//! Tests the rules in chapter 13 of the contract under seeded faults. `KVDB_SEEDS` sets the number of seeds for each
+//! profile.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
 use std::cell::{Cell, RefCell};

@@ -1,6 +1,7 @@
-//! Dropping `next` loses neither an item nor progress, and after an error a stream does what its reference says.
+//! Tests that every public stream is cancel safe, so that dropping `next` loses neither an item nor progress, and that
+//! it behaves as documented after an error.
 //!
-//! These tests are in this crate because it sees every public stream.
+//! These tests are in this crate because it can see every public stream.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
 use std::fmt::Debug;

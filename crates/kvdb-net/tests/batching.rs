@@ -1,4 +1,4 @@
-//! Order, cancellation and retry classes of batched calls, on a store in memory with a paused clock.
+//! Tests the ordering, cancellation and retry classes of batched calls, using a memory store and a paused clock.
 #![cfg(test)]
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! What a recorder gets, on a store in memory.
+//! Tests the metrics that the wrapper records, using a memory store.
 
 use std::sync::Arc;
 

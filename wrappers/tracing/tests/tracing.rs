@@ -1,4 +1,4 @@
-//! What a subscriber gets, on a store in memory.
+//! Tests the spans that the wrapper emits, using a memory store.
 
 use std::collections::BTreeMap;
 use std::fmt;

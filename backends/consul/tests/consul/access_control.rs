@@ -1,3 +1,5 @@
+//! Tests ACL tokens and mutual TLS, and that the backend reports the cluster's members and version.
+
 use super::*;
 use kvdb_core::{AdminReply, AdminRequest, Options, Retry, Secret};
 use kvdb_servers::Tls;

@@ -1,3 +1,5 @@
+//! Tests how the backend finds out whether a write was applied after its reply was lost.
+
 use super::*;
 use kvdb_core::Retry;
 

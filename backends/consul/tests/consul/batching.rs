@@ -1,4 +1,4 @@
-//! The option `batch` on a real server.
+//! Tests the `batch` option against a real server: concurrent calls share requests, and each call gets its own result.
 
 use kvdb_consul::FACTORY;
 use kvdb_core::Options;

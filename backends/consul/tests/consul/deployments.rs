@@ -1,4 +1,4 @@
-//! Slow scenarios: one busy handle on a server with stock limits, and dead connections.
+//! Runs slow scenarios: a busy handle on a server with default limits, and connections that silently stop responding.
 
 use super::shared_server::Stock;
 use super::*;

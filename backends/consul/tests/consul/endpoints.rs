@@ -1,3 +1,5 @@
+//! Tests how a handle chooses an agent and a datacenter, and what happens when agents are unreachable.
+
 use super::*;
 use kvdb_core::Retry;
 

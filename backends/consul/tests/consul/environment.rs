@@ -1,4 +1,4 @@
-//! The variables of the `consul` command.
+//! Tests how the backend reads the `consul` CLI's environment variables, and how they combine with options.
 
 use super::*;
 use kvdb_core::Options;

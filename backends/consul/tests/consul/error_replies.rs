@@ -1,4 +1,4 @@
-//! Replies of gateways and of newer servers.
+//! Tests how the backend handles error replies from gateways and servers, including keys that newer agents reject.
 
 use super::gateway::Gateway;
 use super::*;

@@ -1,4 +1,5 @@
-//! A gateway in front of the shared server, which sends some replies itself.
+//! Provides a mock gateway in front of the shared server. It records requests, and can answer them with a test's own
+//! replies.
 
 use std::io::{BufRead, BufReader, Read as _, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,3 +1,5 @@
+//! Tests lease expiry and revocation, the servers' TTL limits, and moving a key between leases.
+
 use super::*;
 use kvdb_core::ErrorKind::{LeaseNotFound, TtlNotSupported};
 

@@ -1,7 +1,7 @@
-//! Tests of the Consul backend on real servers that the conformance suite does not have: numbers of requests, lost
-//! replies, dead agents, indexes that go back, rights and certificates.
+//! Tests the Consul backend against real servers, covering what the conformance suite doesn't: request counts, lost
+//! replies, dead agents, indexes that move backwards, ACLs and TLS.
 //!
-//! Helpers: one shared server, a new directory for each test, and short functions for calls.
+//! This file has the common helpers: a shared server, a proxy in front of it, and shorthands for backend calls.
 
 #![cfg(test)]
 

@@ -1,4 +1,5 @@
-//! The health of servers that the agent's gossip does not show.
+//! Tests that the member list reports the health of servers that the agent's gossip doesn't show, because the token
+//! can't read nodes or the servers are in another datacenter.
 
 use super::*;
 use kvdb_core::{AdminReply, AdminRequest, Secret};

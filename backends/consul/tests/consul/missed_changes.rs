@@ -1,4 +1,5 @@
-//! Changes that end no blocking query.
+//! Tests that watches detect changes that don't wake a blocking query, such as the deletion of a parent directory, a
+//! restore, or a write while the leader is frozen.
 
 use super::*;
 use futures_util::future::join_all;

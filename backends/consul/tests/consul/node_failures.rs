@@ -1,4 +1,5 @@
-//! Locks and TTLs when the node of their session goes away.
+//! Tests what happens to locks and TTLs when their session's node fails or leaves the cluster, including the lock
+//! delay.
 
 use super::*;
 use kvdb_core::recipes::{Election, ElectionEvent, ElectionOptions, RwLock, Semaphore};

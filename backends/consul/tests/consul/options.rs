@@ -1,4 +1,5 @@
-//! The options for gateways, for Consul Enterprise and for agents with other size limits.
+//! Tests the options for gateways, for Consul Enterprise's namespaces and partitions, and for agents with custom size
+//! limits.
 
 use std::sync::Arc;
 

@@ -1,3 +1,5 @@
+//! Tests gets and lists: key and value encoding, list options, and the revisions that reads return.
+
 use super::*;
 use std::ops::Bound;
 use std::sync::Arc;

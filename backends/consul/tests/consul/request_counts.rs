@@ -1,3 +1,5 @@
+//! Checks how many HTTP requests each operation sends.
+
 use super::*;
 
 /// Counts requests in a proxy. The count can change shortly after the reply.

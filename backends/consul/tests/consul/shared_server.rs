@@ -1,4 +1,5 @@
-//! A server with stock limits that another program uses, too.
+//! Tests kvdb on a server that has default limits and is shared with another program: connection limits, tokens with
+//! few permissions, and the other program's locks.
 
 use super::*;
 use futures_util::future::join_all;

@@ -1,4 +1,4 @@
-//! A token in a file that changes.
+//! Tests that a token file is reloaded after the agent rejects the token, and that invalid token settings are rejected.
 
 use super::*;
 use kvdb_core::Options;

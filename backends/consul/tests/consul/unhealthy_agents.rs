@@ -1,4 +1,4 @@
-//! One sick agent among healthy ones, each with a name of its own or all with one name.
+//! Tests that a handle avoids an unhealthy agent, whether each agent has its own endpoint or all share one DNS name.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! What a watch downloads while its keys do not change.
+//! Tests that a watch downloads little data while its keys don't change.
 
 use super::shared_server::Stock;
 use super::*;

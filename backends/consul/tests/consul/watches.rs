@@ -1,3 +1,6 @@
+//! Tests watches: how changes are batched, reconnection, starting from a past revision, and an index that moves
+//! backwards.
+
 use super::*;
 
 #[tokio::test]

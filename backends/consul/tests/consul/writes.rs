@@ -1,3 +1,5 @@
+//! Tests puts, deletes, guards, and the size limits of a batch.
+
 use super::*;
 
 #[tokio::test]

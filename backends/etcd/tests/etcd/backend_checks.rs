@@ -1,5 +1,4 @@
-//! Reads, writes, transactions, lists, watches and leases of the etcd store, through the `Backend` trait, on real
-//! servers.
+//! Runs the `Backend` checks from `kvdb-test-helpers` against etcd, with a new server for each check.
 
 use std::sync::Mutex;
 

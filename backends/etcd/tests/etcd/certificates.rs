@@ -1,4 +1,4 @@
-//! TLS: which certificates the client and the servers accept.
+//! Tests TLS: which certificates the client and the servers accept, and reloading renewed certificates.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The variables of `etcdctl`.
+//! Tests how the backend reads `etcdctl`'s environment variables, and how they combine with options.
 
 use kvdb_core::{ErrorKind, KvdbExt, Options, Result};
 use kvdb_servers::{EtcdSetup, Tls};

@@ -1,4 +1,4 @@
-//! The error kinds of what real servers refuse.
+//! Checks the error kind that the backend returns for each request that a real server rejects.
 
 use kvdb_core::{AdminReply, AdminRequest, Backend, Batch, Bytes, Key, Op, Options, Read};
 use kvdb_core::{ErrorKind, KvdbExt, LeaseId, Retry};

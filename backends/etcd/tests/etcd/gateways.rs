@@ -1,4 +1,4 @@
-//! Endpoints that reply but do not serve: gateways with errors of their own, and learners.
+//! Tests endpoints that respond but can't serve requests: gateways that return their own errors, and learners.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! Helpers of these tests.
+//! Provides helpers that start clusters, open handles and backends, and run `etcdctl`.
 
 use std::path::Path;
 use std::sync::Arc;

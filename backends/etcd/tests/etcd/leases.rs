@@ -1,4 +1,4 @@
-//! Leases: TTLs of whole seconds, the server's minimum, and ended leases.
+//! Tests leases: rounding TTLs to whole seconds, the server's minimum TTL, keep-alives and expiry.
 
 use std::time::Duration;
 

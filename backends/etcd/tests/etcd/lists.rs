@@ -1,4 +1,5 @@
-//! Lists: all pages have one revision and about the requested size, even if large values follow small ones.
+//! Tests paginated lists. All pages must have the same revision and roughly the requested size, even if large values
+//! follow small ones.
 
 use std::ops::Bound;
 

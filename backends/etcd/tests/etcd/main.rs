@@ -1,4 +1,4 @@
-//! Tests of the etcd store on real servers: routing, TLS, users, the errors when a connection fails, and the calls.
+//! Tests the etcd backend against real servers: backend calls, routing, TLS, authentication and connection failures.
 
 #![cfg(test)]
 

@@ -1,4 +1,4 @@
-//! Members that are killed, paused or disconnected under load.
+//! Tests calls and watches while members are killed, paused or disconnected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Invalid options are refused before connecting, so these tests need no server.
+//! Tests that invalid options are rejected before connecting. These tests need no server.
 
 use kvdb_core::{ErrorKind, Options};
 use kvdb_servers::Certs;

@@ -1,4 +1,4 @@
-//! Past revisions, and the revisions that are missing in etcd's refusals.
+//! Tests that errors for compacted and future revisions include the revision numbers, which etcd's own errors omit.
 
 use futures_util::StreamExt;
 use kvdb_core::{Backend, Consistency, ErrorKind, KeyRange, Revision, Scan};

@@ -1,4 +1,5 @@
-//! A busy etcd sends the first events of a watch without the previous entries.
+//! Tests that the backend fetches previous entries when etcd omits them from watch events, as a busy server does at the
+//! start of a watch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

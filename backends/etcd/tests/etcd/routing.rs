@@ -1,4 +1,4 @@
-//! Members that cannot be reached from the start, and a change of endpoints.
+//! Tests how calls are routed when endpoints are unreachable, misconfigured, or replaced while the handle is open.
 
 use std::net::TcpListener;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! kvdb as one tenant of a stock server, beside a plain client with data of its own.
+//! Tests kvdb on a server that has default settings and is shared with another client: users with few permissions, and
+//! bursts of calls.
 
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! Provides helpers that start a single-node cluster, open a backend on it, and count the requests it has handled.
+
 use kvdb_core::Secret;
 use kvdb_etcd::{EtcdBackend, EtcdConfig};
 use kvdb_servers::{Etcd, EtcdSetup, ROOT};

@@ -1,4 +1,4 @@
-//! Servers with other size limits.
+//! Tests the options for servers with custom size limits.
 
 use kvdb_core::{Batch, ErrorKind, Key, Op, Options, Outcome, Read};
 use kvdb_servers::EtcdSetup;

@@ -1,4 +1,4 @@
-//! If/then/else: every compare, every operation, recursion.
+//! Tests if/then/else transactions: each kind of comparison and operation, and nesting.
 
 use std::ops::Bound;
 use std::time::Duration;

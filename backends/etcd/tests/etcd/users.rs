@@ -1,4 +1,4 @@
-//! Users, and tokens that expire.
+//! Tests password authentication, and the renewal of expired or invalidated auth tokens.
 
 use std::time::{Duration, Instant};
 

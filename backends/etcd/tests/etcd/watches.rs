@@ -1,4 +1,5 @@
-//! Watches: no missed changes, complete revisions, progress, and servers that stop replying.
+//! Tests that watches miss no changes, keep each revision whole, report progress, and detect a server that stops
+//! responding.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

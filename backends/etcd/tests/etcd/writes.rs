@@ -1,4 +1,4 @@
-//! Batches: one round trip each, returned entries, and exact limits.
+//! Tests batches of writes: the number of round trips, the returned entries, guards and size limits.
 
 use std::ops::Bound;
 

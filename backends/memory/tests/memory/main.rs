@@ -1,4 +1,4 @@
-//! The memory store through the `Backend` trait.
+//! Tests the memory store through the `Backend` trait.
 
 #![cfg(test)]
 

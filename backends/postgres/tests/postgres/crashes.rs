@@ -1,4 +1,4 @@
-//! Tests `kill -9` of the server, and a broken connection.
+//! Tests server crashes (`kill -9`), failovers and broken connections.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};

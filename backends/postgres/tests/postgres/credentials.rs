@@ -1,4 +1,4 @@
-//! A password that changes while a handle is open.
+//! Tests that the password file is reloaded when the password changes while a handle is open.
 
 use kvdb_core::{Event, KvdbExt, Options};
 

@@ -1,4 +1,5 @@
-//! Slow scenarios on stock servers: replicas, stopped clients and the budget of sessions.
+//! Runs slow scenarios on servers with default settings: replicas, stalled clients, and the limit on a handle's
+//! sessions.
 
 use futures_util::future::join_all;
 use kvdb_core::{KvdbExt, Options};

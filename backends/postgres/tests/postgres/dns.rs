@@ -1,4 +1,4 @@
-//! One name with the addresses of several servers.
+//! Tests a host name that resolves to several servers, such as a primary and its standbys.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

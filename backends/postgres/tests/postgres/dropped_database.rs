@@ -1,4 +1,4 @@
-//! The database of an open handle is dropped and created again, perhaps for a restore.
+//! Tests an open handle whose database is dropped and recreated, for example during a restore.
 
 use kvdb_core::{ErrorKind, Handle, KvdbExt, Options};
 use kvdb_test_helpers::warnings;

@@ -1,5 +1,7 @@
-//! The functions of the present level serve clients of every release, so they must act like those of level 3. This test sends the
-//! same random calls to a store of each level, and compares the replies and the stored rows.
+//! Checks that the current SQL functions behave like those of schema level 3, because they serve clients of every
+//! release.
+//!
+//! The tests send the same random calls to a store at each level, and compare the replies and the stored rows.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! Wrong logins, missing rights and servers that cannot be used: each error says what to do.
+//! Tests invalid logins, missing privileges and unusable servers. Each error must explain how to fix the problem.
 
 use kvdb_core::{ErrorKind, Retry, Secret};
 

@@ -1,4 +1,4 @@
-//! Poolers and gateways that reply in place of the server.
+//! Tests how the backend classifies errors that come from a pooler or gateway, or from the server's timeouts.
 
 use kvdb_core::{ErrorKind, Retry};
 use kvdb_postgres::SslMode;

@@ -1,4 +1,4 @@
-//! Roles to which `pg_stat_activity` does not show the state of their own sessions.
+//! Tests roles that can't see the state of their own sessions in `pg_stat_activity`.
 
 use futures_util::future::join_all;
 use kvdb_postgres::SslMode;

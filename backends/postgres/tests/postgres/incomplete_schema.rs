@@ -1,4 +1,4 @@
-//! A store that lacks rows or indexes, as it does during a restore.
+//! Tests a store whose tables, rows or indexes are missing, as they are during a restore.
 
 use kvdb_core::{ErrorKind, NativeOp, NativeTxn, Retry};
 use kvdb_test_helpers::warnings;

@@ -1,4 +1,4 @@
-//! Leases after a crash of the server, a step of its clock, and the death of the client that ends them.
+//! Tests leases after the server crashes, its clock jumps back, or the client that expires them dies.
 
 use super::shared_server::sql;
 use super::*;

@@ -1,4 +1,4 @@
-//! URLs, variables and files that were written for psql and other drivers.
+//! Tests compatibility with the URLs, environment variables and files that psql and other drivers use.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

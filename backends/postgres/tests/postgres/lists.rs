@@ -1,4 +1,4 @@
-//! The work that a list costs the server.
+//! Tests that a list with a limit doesn't make the server read the rest of the range.
 
 use super::*;
 

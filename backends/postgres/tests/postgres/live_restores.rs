@@ -1,4 +1,4 @@
-//! Restores of a database that an app shares with kvdb, while the app's clients keep running.
+//! Tests restoring a database that an app shares with kvdb, while the app's clients keep running.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A store that a logical subscription copies from the database `blue` to the database `green`.
+//! Tests a store that a logical subscription replicates from the `blue` database to the `green` database.
 
 use kvdb_core::recipes::Queue;
 use kvdb_core::{

@@ -1,4 +1,4 @@
-//! Transactions of other applications in the same server.
+//! Tests that another application's long-running transaction neither blocks writes nor makes kvdb's tables grow.
 
 use super::*;
 

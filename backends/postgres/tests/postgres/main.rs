@@ -1,7 +1,7 @@
-//! Tests of the PostgreSQL backend on real servers that the conformance suite does not have: logins, rights, replicas,
-//! crashes, poolers, and open transactions of other applications.
+//! Tests the PostgreSQL backend against real servers, covering what the conformance suite doesn't: authentication,
+//! privileges, replicas, crashes, restores, poolers, and other applications' open transactions.
 //!
-//! Helpers: one shared server, a new schema for each test, and short functions for calls.
+//! This file has the common helpers: a shared server, a new schema for each test, and shorthands for backend calls.
 
 #![cfg(test)]
 

@@ -1,4 +1,5 @@
-//! Poolers that lose replies, and networks that lose packets without a reset. The tests print how long a recovery took.
+//! Tests poolers that lose replies, and networks that drop packets without resetting the connection. The tests print
+//! how long recovery took.
 #![allow(clippy::print_stdout)]
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! pgbouncer in transaction mode, which keeps no sessions.
+//! Tests the backend behind PgBouncer in transaction mode, which doesn't preserve session state.
 
 use super::*;
 

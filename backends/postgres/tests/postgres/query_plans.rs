@@ -1,4 +1,5 @@
-//! What calls cost the server. A session keeps the plans of its first calls, so these must stay good when the tables grow.
+//! Tests how much work calls cause on the server. A session caches the query plans of its first calls, so those plans
+//! must stay efficient as the tables grow.
 
 use super::shared_server::{create_at_level, neighbour, sql};
 use super::*;

@@ -1,4 +1,4 @@
-//! Handles that write at the same time.
+//! Tests concurrent writes from several handles, and the watches that observe them.
 
 use std::sync::Arc;
 

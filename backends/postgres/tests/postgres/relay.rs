@@ -1,4 +1,5 @@
-//! A relay that reads PostgreSQL's messages. It can act as a pooler that loses replies, and as a network that loses packets.
+//! Provides a relay that parses PostgreSQL's wire protocol. It can act as a pooler that loses replies, or as a network
+//! that drops packets.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Dumps and copies of a store.
+//! Tests that revisions keep increasing after a store is restored from a dump or copied.
 
 use super::shared_server::{create_released, sql};
 use super::*;

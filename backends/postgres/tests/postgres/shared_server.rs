@@ -1,4 +1,7 @@
-//! A stock server that an app uses, too. The app stays served, and its objects stay as they are.
+//! Tests kvdb in a database that it shares with an app. Creating, migrating and using the store must not affect the app
+//! or its objects.
+//!
+//! Other modules use this file's helpers to run SQL and to create stores at earlier schema levels.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! TLS in all of its modes.
+//! Tests each `sslmode`, and authentication with a client certificate.
 
 use kvdb_core::ErrorKind;
 use kvdb_postgres::{ChannelBinding, SslMode};

@@ -1,4 +1,4 @@
-//! One poll serves all watches of a handle.
+//! Tests that a single poll serves all of a handle's watches.
 
 use futures_util::future::join_all;
 use kvdb_servers::Proxy;

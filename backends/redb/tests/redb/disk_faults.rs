@@ -1,4 +1,4 @@
-//! Tests of a store on a failing disk.
+//! Tests the store on a disk that is full or failing, and checks when writes are synced.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
-//! Files that are copied while they are in use, damaged, moved or replaced. They are refused or complete, and never
-//! silently wrong.
+//! Tests files that are copied while in use, corrupted, moved or replaced. The store must either reject such a file or
+//! open it with consistent data.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The file store through the `Backend` trait.
+//! Tests the file store through the `Backend` trait, including how it creates, opens and locks its file.
 
 #![cfg(test)]
 

@@ -1,4 +1,4 @@
-//! What survives a restart.
+//! Tests that keys, history and lease deadlines survive closing and reopening the store.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The option `shared`: hand-overs, the socket, and peers that misbehave. The conformance suite also runs through a peer.
+//! Tests the `shared` option: handing the file over to another owner, the socket, and misbehaving peers. The
+//! conformance suite also runs through a peer.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic in a helper fails the test")]

@@ -1,4 +1,4 @@
-//! A server clock that steps back, and that returns or stays there.
+//! Tests leases when the server's clock jumps back, either temporarily or permanently.
 
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};

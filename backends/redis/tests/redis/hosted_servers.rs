@@ -1,4 +1,5 @@
-//! What proxies, balancers and clocks of hosted servers do.
+//! Tests the quirks of hosted Redis services, such as a constant run ID, unknown errors, clock jumps and connection
+//! limits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

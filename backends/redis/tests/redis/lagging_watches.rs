@@ -1,6 +1,6 @@
-//! Watches that are behind, and read the log on the connection that also has the keep-alives.
+//! Tests watches that have fallen behind. They read the log over the same connection that carries the keep-alives.
 //!
-//! The tests have one thread, so all watches ask before the first reply is read.
+//! The tests are single-threaded, so every watch sends its request before the first reply is read.
 
 use futures_util::{FutureExt, StreamExt};
 use kvdb_core::{Changes, Feed, KeyRange, Revision, WatchSpec};

@@ -1,4 +1,4 @@
-//! Passwords, TLS, Unix sockets and databases.
+//! Tests connection settings: passwords, TLS, Unix sockets and database numbers.
 
 use kvdb_servers::{Redis, RedisSetup, Tls};
 

@@ -1,4 +1,5 @@
-//! After lost writes, nobody gets a lock or a job before the old holder's `valid_until`, and tokens rise.
+//! Tests a server that loses acknowledged writes. Nobody may get a lock or a job before the old holder's `valid_until`,
+//! fencing tokens must keep increasing, and watches must report the gap.
 
 use kvdb_core::recipes::{Job, Queue};
 

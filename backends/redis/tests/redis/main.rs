@@ -1,7 +1,7 @@
-//! Tests of the Redis backend on real servers that the conformance suite does not have: lost writes, full and busy
-//! servers, rights, and broken networks.
+//! Tests the Redis backend against real servers, covering what the conformance suite doesn't: lost writes, full and
+//! busy servers, ACLs and network faults.
 //!
-//! Helpers: a server for each test, and short functions for calls.
+//! This file has the common helpers: options for tests, and shorthands for connecting and for calls.
 
 #![cfg(test)]
 

@@ -1,4 +1,5 @@
-//! Servers with little memory: kvdb is not what keeps them full.
+//! Tests servers with little memory. The history must leave room for other data, and queues must still drain when the
+//! server is full.
 
 use kvdb_core::recipes::{Queue, RunningJob};
 use kvdb_core::{ListOptions, Target};

@@ -1,4 +1,4 @@
-//! Calls that are dropped, and replies that are lost or late.
+//! Tests cancelled calls, and replies that are lost or late.
 
 use super::*;
 

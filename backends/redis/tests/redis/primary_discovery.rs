@@ -1,4 +1,4 @@
-//! Which server is the primary: among several hosts, behind a name that moves, and in a cluster.
+//! Tests how the backend finds the primary: among several hosts, behind a DNS name that changes, and in a cluster.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! When the recovery delay starts, what works during it, and how a store is created.
+//! Tests when the recovery delay starts, which calls work during it, and how a store is created.
 
 use kvdb_test_helpers::warnings;
 

@@ -1,4 +1,5 @@
-//! A store that a release wrote opens whole. A fixture has a line for each Redis key: its name, and its DUMP in hexadecimal.
+//! Tests that a store written by each release opens with all its data. A fixture has one line for each Redis key, with
+//! its name and its `DUMP` in hexadecimal.
 
 use super::*;
 

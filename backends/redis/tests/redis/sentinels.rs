@@ -1,4 +1,4 @@
-//! One name for all Sentinels, and the errors that concern a Sentinel.
+//! Tests Sentinels that are partitioned, lack a quorum or share one DNS name, and the errors that involve a Sentinel.
 
 use std::net::SocketAddr;
 

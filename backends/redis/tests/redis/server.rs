@@ -1,4 +1,4 @@
-//! A server that takes raw commands, and the ways in which it loses writes.
+//! Provides a test server that accepts raw commands, and several ways to make it lose writes.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The server is somebody's cache: it is full, busy or damaged, and kvdb keeps to its bounds.
+//! Tests kvdb on a server that another app uses as a cache. The server may be full, busy or missing some of kvdb's
+//! keys, and kvdb must stay within its own limits.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Users and certificates.
+//! Tests the ACLs of a user's znodes, and TLS certificates.
 
 use super::*;
 use kvdb_core::Secret;

@@ -1,4 +1,5 @@
-//! Slow scenarios: loads that can stop a server with stock limits, other configurations, and restores.
+//! Runs slow scenarios: loads that can overwhelm a server with default limits, unhealthy followers, other server
+//! configurations, and restores.
 
 use std::fs;
 use std::path::{Path, PathBuf};

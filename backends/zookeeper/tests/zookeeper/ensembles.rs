@@ -1,4 +1,4 @@
-//! Ensembles, and servers that cannot be reached.
+//! Tests ensembles that lose their leader or quorum, unreachable servers, and administrative calls.
 
 use super::*;
 use kvdb_core::{AdminReply, AdminRequest, Options};

@@ -1,5 +1,5 @@
-//! Calls that must fail: values that are too large, a put with a TTL, more connections than a server accepts, and a
-//! connection that the server has closed.
+//! Tests oversized values, a put with a TTL, and more connections than the server accepts, all of which must fail. Also
+//! tests recovery from a half-open connection.
 
 use super::*;
 use kvdb_core::{Capabilities, Kvdb, KvdbExt, Options, Retry};

@@ -1,4 +1,4 @@
-//! Znodes that other programs create beside those of kvdb.
+//! Tests how kvdb treats znodes that other programs create beside its own, and how it removes empty directories.
 
 use super::*;
 use zookeeper::{Acls, CreateMode};

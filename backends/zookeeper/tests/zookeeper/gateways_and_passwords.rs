@@ -1,4 +1,4 @@
-//! What changes around an open handle: a gateway replies for the server, and a password is replaced.
+//! Tests a gateway that replies in place of the server, and a password that is rotated while a handle is open.
 
 use kvdb_core::{Options, Retry};
 use kvdb_servers::Tls;

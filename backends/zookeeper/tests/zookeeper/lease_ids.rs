@@ -1,4 +1,5 @@
-//! The lease that a read reports while replies are late or lost. A znode only names its session, which leases share.
+//! Tests which lease a read reports when replies are late or lost. A znode records only its session, which several
+//! leases can share.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,3 +1,5 @@
+//! Tests leases and the sessions behind them: expiry, revocation, TTL limits, and moving keys between leases.
+
 use super::*;
 
 const TTL: Duration = Duration::from_secs(1);

@@ -1,8 +1,7 @@
-//! Tests of the ZooKeeper backend on real servers that the conformance suite does not have: expired sessions, lost
-//! replies, races with keys that are created again, incomplete batches of watches, znodes of other programs, rights and
-//! certificates.
+//! Tests the ZooKeeper backend against real servers, covering what the conformance suite doesn't: expired sessions,
+//! lost replies, races with recreated keys, incomplete watch batches, other programs' znodes, ACLs and TLS.
 //!
-//! Helpers: one shared server, a new directory for each test, and short functions for calls.
+//! This file has the common helpers: a shared server, a proxy in front of it, and shorthands for backend calls.
 
 #![cfg(test)]
 

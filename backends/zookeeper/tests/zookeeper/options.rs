@@ -1,4 +1,4 @@
-//! SASL, a raised `jute.maxbuffer`, and the files of passwords and certificates.
+//! Tests the options for SASL, for a raised `jute.maxbuffer`, and for password and certificate files.
 
 use std::fs;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The plain layout: znodes that other programs read and write.
+//! Tests the plain layout, whose znodes other programs can read and write.
 
 use super::*;
 use kvdb_core::txn::{delete, get, put};

@@ -1,4 +1,4 @@
-//! Races with other clients. `KVDB_TEST_ROUNDS` sets the number of rounds; the default is 300.
+//! Tests races with other clients. `KVDB_TEST_ROUNDS` sets the number of rounds; the default is 300.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,3 +1,5 @@
+//! Tests gets and lists: key order, range bounds, and read consistency.
+
 use super::*;
 use kvdb_core::Consistency;
 

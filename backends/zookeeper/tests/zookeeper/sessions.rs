@@ -1,4 +1,4 @@
-//! Sessions that end and are replaced.
+//! Tests that an expired session is replaced, and that a stopped server doesn't make calls hang.
 
 use super::*;
 

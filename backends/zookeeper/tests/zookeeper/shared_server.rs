@@ -1,4 +1,5 @@
-//! A server with stock limits that other programs use too.
+//! Tests kvdb on a server that has default limits and is shared with other programs: users with few permissions, and
+//! limits on connections and watched paths.
 
 use std::sync::Arc;
 

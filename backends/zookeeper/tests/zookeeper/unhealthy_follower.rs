@@ -1,4 +1,5 @@
-//! One sick server of an ensemble, with default options. The tests print how long a read took.
+//! Provides a scenario for `deployments` in which one follower of an ensemble becomes unhealthy, while handles use the
+//! default options. It prints how long a read took.
 #![allow(clippy::print_stdout)]
 
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,3 +1,6 @@
+//! Tests watches: how changes are batched, reconnection, expired sessions, starting from a past revision, and slow
+//! readers.
+
 use super::*;
 
 #[tokio::test]

@@ -1,3 +1,5 @@
+//! Tests guards, batches, the size limit for values, lost replies, and the creation of parent nodes.
+
 use super::*;
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Certificates and password files as people have them.
+//! Tests reading certificate and password files in the forms that users have them.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

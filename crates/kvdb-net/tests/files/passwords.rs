@@ -1,3 +1,6 @@
+//! Tests that after a password is rejected, kvdb also tries the file's content as earlier releases read it, including a
+//! byte order mark or trailing whitespace.
+
 use kvdb_core::Secret;
 use kvdb_net::Credential;
 use tempfile::NamedTempFile;

@@ -1,4 +1,4 @@
-//! Handshakes in memory, with the files that `certificates/make.sh` has made.
+//! Tests certificate verification with in-memory TLS handshakes, using the files that `certificates/make.sh` generated.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Real Consul servers, started and hurt.
+//! Tests starting real Consul servers and injecting faults into them.
 
 use kvdb_servers::{Consul, ConsulSetup, Tls};
 use std::io::{Read, Write};

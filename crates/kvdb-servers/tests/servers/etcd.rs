@@ -1,4 +1,4 @@
-//! Real etcd members, started and hurt.
+//! Tests starting real etcd members and injecting faults into them.
 
 use kvdb_servers::{Etcd, EtcdSetup, Tls};
 use std::process::Output;

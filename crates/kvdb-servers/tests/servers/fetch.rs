@@ -1,4 +1,4 @@
-//! The script that unpacks the servers.
+//! Tests `fetch.sh`, which finds or downloads the servers.
 
 use std::process::Command;
 

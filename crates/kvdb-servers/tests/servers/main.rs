@@ -1,4 +1,4 @@
-//! Tests of the servers, of their proxy, and of the script that fetches them.
+//! Tests the test servers, their fault-injecting proxy, and the script that fetches them.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 mod consul;

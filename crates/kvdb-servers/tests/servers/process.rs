@@ -1,4 +1,5 @@
-//! Servers end with the process that started them. Another program on a server's port is not mistaken for that server.
+//! Tests the management of server processes and ports. A server must exit with the process that started it, and another
+//! program on its port must not be mistaken for it.
 
 use kvdb_servers::{Etcd, EtcdSetup, Process, ports};
 use std::collections::HashSet;

@@ -1,4 +1,4 @@
-//! The proxy in front of a server that sends back what it gets.
+//! Tests each of the proxy's faults and counters, using an echo server.
 
 use kvdb_servers::Proxy;
 use std::io::{ErrorKind, Read, Write};

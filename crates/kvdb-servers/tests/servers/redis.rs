@@ -1,4 +1,4 @@
-//! Real Redis servers, started and hurt.
+//! Tests starting real Redis servers and injecting faults into them.
 
 use kvdb_servers::{Redis, RedisSetup, Tls};
 use std::io::{BufRead, BufReader, Write};

@@ -1,4 +1,4 @@
-//! Real ZooKeeper servers, started and hurt.
+//! Tests starting real ZooKeeper servers and injecting faults into them.
 
 use kvdb_servers::{Tls, ZooKeeper, ZooKeeperSetup};
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Work that blocks inside `Store::wait`.
+//! Tests work that blocks or panics inside `Store::wait`.
 
 use std::sync::{Arc, Barrier, mpsc};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The work of all shards runs in one task. Work that is always ready must not keep the other shards from running.
+//! Tests that a shard whose work is always ready doesn't starve the other shards, which run in the same task.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The way from an app's configuration to a store, and the spellings that people try first.
+//! Tests opening a store from an app's configuration, and the names and calls that new users try first.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, HashMap};

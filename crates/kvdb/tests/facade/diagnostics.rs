@@ -1,4 +1,4 @@
-//! The first steps of a new app: printing a handle, passing a lease, and reading error messages.
+//! Tests what a new user sees first: a handle's debug output, common error messages, and passing a lease to a call.
 
 use std::time::Duration;
 

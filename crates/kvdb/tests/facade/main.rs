@@ -1,4 +1,4 @@
-//! Opens stores as an app does.
+//! Tests the public API as an app uses it. This file tests opening a store by name and by URI.
 
 #![cfg(feature = "memory")]
 

@@ -1,4 +1,5 @@
-//! No slip in a URI puts its password into a message. A damaged URI can name any host, so only `mem` is opened.
+//! Tests that the error for a malformed URI suggests a fix and never contains the password. A malformed URI could name
+//! any host, so the tests only open `mem`.
 
 use kvdb::{StoreConfig, StoreUri};
 use rand::rngs::StdRng;

@@ -1,4 +1,4 @@
-//! The wrapper `no-quorum` on slow stores and in other runtimes.
+//! Tests the `no-quorum` wrapper with slow stores, and outside the runtime in which it was added.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The lock calls of `kvdb::portworx` during an outage (contract 8.3).
+//! Tests the lock calls of `kvdb::portworx` during an outage (contract 8.3).
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The simulator's profiles have the values of the real backends.
+//! Checks that the simulator's profiles have the same capabilities and limits as the real backends.
 
 use kvdb::prelude::*;
 use kvdb::sim::{Profile, Sim};

@@ -1,4 +1,4 @@
-//! How URIs are read. The scheme `mem` has the default conventions, so it stands for every store with hosts.
+//! Tests URI parsing. The `mem` scheme uses the default conventions, so it represents every store that has hosts.
 
 use std::sync::Arc;
 

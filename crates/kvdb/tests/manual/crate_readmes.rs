@@ -1,5 +1,5 @@
-//! The one-line examples in the READMEs of the backends and the wrappers. A doctest cannot run them, because those crates do
-//! not depend on `kvdb-client`.
+//! Tests the one-line examples in the READMEs of the backends and wrappers. They can't be doctests, because those
+//! crates don't depend on `kvdb-client`.
 
 use kvdb::prelude::*;
 // No package of the workspace enables the feature `tracing`, so the test links this wrapper itself.

@@ -1,4 +1,5 @@
-//! What `docs/recipes.md` says about the `cron` crate in the skipped and the repeated hour, in simulated time.
+//! Checks what `docs/recipes.md` says about `cron` schedules when daylight saving time skips or repeats an hour. The
+//! tests run in simulated time.
 
 use std::future::ready;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! The tests that `docs/testing.md` shows. A doctest would not run them.
+//! Runs the failover tests shown in `docs/testing.md`, which a doctest would not run.
 
 use kvdb::prelude::*;
 use kvdb::recipes::{Election, Term};

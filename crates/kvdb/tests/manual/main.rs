@@ -1,4 +1,5 @@
-//! The examples run, and the links of the manual resolve. These tests read the repository, so they are not packaged.
+//! Checks that the manual's examples run and its links resolve. These tests read the repository, so they are not
+//! packaged.
 #![allow(clippy::unwrap_used)]
 
 #[cfg(all(feature = "memory", feature = "log", feature = "metrics", feature = "no-quorum"))]

@@ -1,4 +1,4 @@
-//! The events and metrics that `docs/monitoring.md` lists, in simulated time.
+//! Tests the events and metrics listed in `docs/monitoring.md`, in simulated time.
 
 use std::cell::RefCell;
 use std::future::{pending, ready};

@@ -1,4 +1,5 @@
-//! The options that a store's error lists are those of its page.
+//! Checks that the options listed in each store's error message match its page in the manual, and that a misspelled
+//! option gets a suggestion.
 
 use std::collections::BTreeSet;
 

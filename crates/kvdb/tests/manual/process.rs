@@ -1,4 +1,4 @@
-//! An example that runs until it is stopped.
+//! Provides helpers that run an example as a child process, wait for its output, and terminate it.
 
 use std::fs::File;
 use std::path::PathBuf;

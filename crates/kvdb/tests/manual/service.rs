@@ -1,4 +1,4 @@
-//! The example service as processes.
+//! Runs the example service as real processes, and checks it against the manual and its alert rules.
 
 use std::io::{Read as _, Write as _};
 

@@ -1,3 +1,5 @@
+//! Provides the stores, handles and helpers that these tests share.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

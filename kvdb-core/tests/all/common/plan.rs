@@ -1,4 +1,4 @@
-//! A list of faults for the test suite's `Faulty`.
+//! Provides `Plan`, a scripted list of faults for the test suite's `Faulty`.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,5 @@
-//! Transports for faults that the simulator does not have.
+//! Provides transports that inject faults the simulator doesn't have, such as lagging members and leases that end
+//! early.
 
 use std::collections::VecDeque;
 use std::fmt;

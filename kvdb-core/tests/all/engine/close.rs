@@ -1,3 +1,5 @@
+//! Tests closing a handle: what happens to pending and later calls, and how its locks are released.
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

@@ -1,4 +1,5 @@
-//! A store with several members: one is behind, a watch moves to another one, an operator restores a backup.
+//! Tests watches, leases and locks on a store with several members, when a member lags or replies slowly, a watch moves
+//! to another member, or a backup is restored.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Conditions on a store that evaluates them itself: one call, refusals included, and never done twice.
+//! Tests conditional writes on a store that evaluates conditions natively. A write takes one call, even if its
+//! condition fails, and is never applied twice.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Deadlines and retries, over a store whose replies a test can hold back or lose.
+//! Tests deadlines and retries, using a store whose replies can be delayed or lost.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! A decorator forwards the whole of `Backend`.
+//! Checks that a decorator forwards every method of `Backend`, and that the backend guide mentions each one.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

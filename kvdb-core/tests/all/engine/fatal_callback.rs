@@ -1,3 +1,5 @@
+//! Tests the fatal callback, which is called when a lock is lost or held for too long.
+
 use std::sync::Arc;
 use std::time::Duration;
 

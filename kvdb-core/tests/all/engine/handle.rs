@@ -1,3 +1,5 @@
+//! Tests opening a handle, its information and settings, and how it rejects invalid input.
+
 use std::time::Duration;
 
 use kvdb_core::Target;

@@ -1,3 +1,5 @@
+//! Tests the engine's lock queue: the keys it writes, how waiters advance, and when they fail.
+
 use std::sync::Arc;
 use std::time::Duration;
 

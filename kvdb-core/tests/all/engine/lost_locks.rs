@@ -1,4 +1,4 @@
-//! What follows the loss of a lock: its holder gets the error, and its key blocks nobody.
+//! Tests what happens after a lock is lost: its holder gets an error, and its key doesn't block other callers.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

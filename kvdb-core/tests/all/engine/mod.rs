@@ -1,3 +1,5 @@
+//! Tests the engine, which implements a handle's calls on top of a backend.
+
 mod close;
 mod cluster_faults;
 mod conditions;

@@ -1,3 +1,5 @@
+//! Tests `KvPair`: constructing and printing a pair, decoding its value, and converting flags to conditions.
+
 use kvdb_core::prelude::*;
 use kvdb_core::{IntoValue, KvFlags, Precondition};
 

@@ -1,4 +1,4 @@
-//! A handle whose runtime ends.
+//! Tests a handle whose Tokio runtime has shut down or is idle.
 
 use std::time::Duration;
 

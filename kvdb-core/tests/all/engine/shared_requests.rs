@@ -1,5 +1,7 @@
-//! The locks of a handle share a lease, and the watches of a range share a feed. Only the first call asks the store for it.
-//! The other calls must report an outage as that call does (contract 10.1).
+//! Tests calls that wait for another call's request during an outage.
+//!
+//! A handle's locks share a lease, and watches on the same range share a feed. Only the first call requests it from the
+//! store, and the other calls must report an outage in the same way (contract 10.1).
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Secrets and values from files as editors and shells write them.
+//! Tests reading secrets and values with the encodings, byte order marks and line endings that editors and shells
+//! write.
 
 use std::collections::BTreeMap;
 use std::io;

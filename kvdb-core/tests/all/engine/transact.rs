@@ -1,3 +1,5 @@
+//! Tests `transact`: retries after a conflict, deadlines, TTLs, and which keys it reads.
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 

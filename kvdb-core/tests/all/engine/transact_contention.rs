@@ -1,4 +1,5 @@
-//! Contract 4.11 in simulated time: a turn saves runs, and never holds up other calls for long.
+//! Tests how conflicting `transact` calls on one handle take turns (contract 4.11), in simulated time. Taking turns
+//! must avoid reruns without delaying other calls for long.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

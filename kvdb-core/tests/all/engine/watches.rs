@@ -1,4 +1,4 @@
-//! Watches at the edges of history and under slow readers.
+//! Tests watches when history has been compacted, and when readers or callbacks are slow.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Wrappers that claim the same name.
+//! Tests what happens when several wrappers register the same name.
 
 use std::sync::Barrier;
 

@@ -1,3 +1,5 @@
+//! Tests the portworx API's calls for cluster administration, settings and wrappers.
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! The table of contract 3.10, row by row.
+//! Tests the portworx API's compare-and-set and compare-and-delete against each row of the table in contract 3.10.
 
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! Tests the portworx API's reads, writes, lists, deletes and compaction.
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! Tests the portworx API's locks: stale unlocks, locks that are held too long, and `LogFatalErrorCB`.
+
 use std::time::Duration;
 
 use kvdb_core::Options;

@@ -1,3 +1,5 @@
+//! Tests the API that mirrors the Go library portworx/kvdb.
+
 mod admin;
 mod compare;
 mod data;

@@ -1,3 +1,5 @@
+//! Tests the portworx API's snapshots, and replaying collected updates.
+
 use kvdb_core::ErrorKind;
 use kvdb_core::portworx::*;
 

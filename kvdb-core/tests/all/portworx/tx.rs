@@ -1,3 +1,5 @@
+//! Tests the portworx API's transactions.
+
 use std::time::Duration;
 
 use kvdb_core::portworx::*;

@@ -1,4 +1,4 @@
-//! Watches that call back (contract 7.13).
+//! Tests the portworx API's callback watches, including their cancellation (contract 7.13).
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc as plain};

@@ -1,3 +1,5 @@
+//! Tests that a diff and a preview continue after an error, and how a diff trims its prefix.
+
 use kvdb_core::Options;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Diff, Mirror};

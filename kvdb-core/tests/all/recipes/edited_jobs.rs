@@ -1,4 +1,4 @@
-//! A worker may change the public fields of its job. That does not change what the queue stores.
+//! Tests that a worker's changes to the public fields of its job don't affect what the queue stores.
 
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! Tests a running mirror: its time limit for outages, resuming, mirrors in opposite directions, and chains of mirrors.
+
 use std::time::Duration;
 
 use kvdb_core::Options;

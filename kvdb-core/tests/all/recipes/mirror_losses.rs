@@ -1,4 +1,4 @@
-//! A mirror whose source loses its data, or only seems to.
+//! Tests a mirror whose source loses its data, or only appears to.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};

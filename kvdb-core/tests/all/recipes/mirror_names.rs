@@ -1,4 +1,4 @@
-//! Mirrors between stores that spell names differently, and the identity of their source.
+//! Tests mirrors between stores that normalize key names differently, and how a mirror identifies its source.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,3 +1,5 @@
+//! Tests the building blocks in `kvdb_core::recipes`.
+
 mod diff;
 mod edited_jobs;
 mod mirror;

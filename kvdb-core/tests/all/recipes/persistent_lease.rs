@@ -1,3 +1,5 @@
+//! Tests that a persistent lease restores its key after the lease ends, a put is rejected, or the key is deleted.
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

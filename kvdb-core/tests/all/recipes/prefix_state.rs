@@ -1,3 +1,5 @@
+//! Tests that `watch_prefix` never delivers the same state twice under concurrent writes.
+
 use kvdb_core::recipes::watch_prefix;
 use kvdb_core::{KvPair, KvdbExt};
 

@@ -1,4 +1,4 @@
-//! What a periodic job logs when its schedule has changed.
+//! Tests what a periodic job logs when its schedule has changed.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

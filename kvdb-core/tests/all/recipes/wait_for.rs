@@ -1,3 +1,5 @@
+//! Tests that `wait_for` keeps waiting if its watch ends without an error.
+
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Condition, wait_for};
 

@@ -1,4 +1,4 @@
-//! Recipes that read a watch must not hide what they have missed.
+//! Tests that recipes built on a watch report missed events and failures instead of hiding them.
 
 use std::time::Duration;
 

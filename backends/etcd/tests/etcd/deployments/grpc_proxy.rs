@@ -1,4 +1,4 @@
-//! Behind `etcd grpc-proxy`.
+//! Tests keep-alives, watches and authentication behind `etcd grpc-proxy`.
 
 use std::time::Duration;
 

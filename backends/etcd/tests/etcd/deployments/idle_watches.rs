@@ -1,4 +1,4 @@
-//! Tests of idle watches and locks.
+//! Tests that idle watches and locks send few requests, and that the watches still report progress.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A key that is written again and again with a TTL.
+//! Tests that repeatedly writing a key with a TTL doesn't accumulate leases on the server.
 
 use std::time::Duration;
 

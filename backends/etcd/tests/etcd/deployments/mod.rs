@@ -1,4 +1,4 @@
-//! Slow scenarios, run by `./test deployments`.
+//! Contains the slow scenarios that `./test deployments` runs, including the common tests of silent connections.
 
 mod grpc_proxy;
 mod idle_watches;

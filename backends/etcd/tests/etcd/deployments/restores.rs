@@ -1,4 +1,5 @@
-//! A cluster is restored from a snapshot, and written past the revision of its watchers before they reach it again.
+//! Tests watchers of a cluster that is restored from a snapshot, and whose revision overtakes theirs before they
+//! reconnect.
 
 use std::path::PathBuf;
 

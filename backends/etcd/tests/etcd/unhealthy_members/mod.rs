@@ -1,4 +1,5 @@
-//! One member is sick while the others serve, however the members are named.
+//! Tests that calls, watches and locks survive one partitioned, frozen or dead member. The members are reached through
+//! separate endpoints, one DNS name, or a load balancer.
 
 mod slow_replies;
 

@@ -1,4 +1,5 @@
-//! A gateway such as nginx's `grpc_pass`: it accepts connections and replies to pings, however slow its members are.
+//! Tests slow members behind a gateway such as nginx's `grpc_pass`, which accepts connections and answers pings however
+//! slow the members are.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

@@ -1,4 +1,6 @@
-//! Sentinels and clusters. `RUST_TEST_NOCAPTURE=1 ./test deployments failovers` prints how long the clients take to move.
+//! Tests failovers with Sentinel and Redis Cluster.
+//!
+//! `RUST_TEST_NOCAPTURE=1 ./test deployments failovers` prints how long the clients take to move.
 
 use kvdb_core::recipes::Queue;
 use kvdb_servers::{Redis, RedisSetup, Tls};

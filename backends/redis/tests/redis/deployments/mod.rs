@@ -1,4 +1,4 @@
-//! Slow scenarios: silent and slow connections, and idle handles.
+//! Runs slow scenarios: silent and slow connections, and idle handles.
 
 mod failovers;
 

@@ -1,4 +1,5 @@
-//! The calls that both scripts get: random ones on few keys and leases, and fixed ones at the size limits.
+//! Generates the calls that both scripts receive: random calls on a few keys and leases, and fixed calls at the size
+//! limits.
 
 use std::ops::{Bound, Range};
 

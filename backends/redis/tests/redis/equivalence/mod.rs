@@ -1,7 +1,7 @@
-//! The present script has the same results and stores the same data as the script of 0.1.7.
+//! Checks that the current script returns the same results and stores the same data as the script from 0.1.7.
 //!
-//! Each call goes to three stores on one server: the released script has the first, the present code has the second, and both take
-//! turns on the third. The test sets the clock, so even the revisions must be equal.
+//! Each call goes to three stores on one server. The released script serves the first, the current code serves the
+//! second, and they alternate on the third. The test controls the clock, so even the revisions must be equal.
 
 mod calls;
 mod released;

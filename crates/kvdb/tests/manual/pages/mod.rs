@@ -1,5 +1,5 @@
-//! The examples of the manual that have no `main`, which a doctest only compiles. Each module begins with a copy of one
-//! example, and tests what the page says about it.
+//! Runs the manual's examples that have no `main`, which doctests compile but don't run. Each module begins with a copy
+//! of one example, and tests what the page says about it.
 #![allow(clippy::print_stdout, clippy::unused_async, reason = "the examples leave the app's work out")]
 
 mod programs;

@@ -1,4 +1,4 @@
-//! The handlers of the small example programs, through crashes and lost writes.
+//! Tests the handlers of the small example programs under crashes and lost writes.
 #![allow(dead_code, clippy::duplicate_mod, reason = "each program brings its `main` and its signal handling")]
 
 #[path = "../../../examples/leader.rs"]

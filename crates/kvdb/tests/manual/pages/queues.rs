@@ -1,4 +1,4 @@
-//! `docs/queues.md`
+//! Tests the examples in `docs/queues.md`.
 
 use std::sync::Arc;
 

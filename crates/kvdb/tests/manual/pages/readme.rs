@@ -1,4 +1,4 @@
-//! The four recipes of the README.
+//! Tests the README's four recipes.
 
 use std::time::Duration;
 

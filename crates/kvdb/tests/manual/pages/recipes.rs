@@ -1,4 +1,4 @@
-//! `docs/recipes.md`
+//! Tests the examples in `docs/recipes.md`.
 
 use kvdb::prelude::*;
 

@@ -1,4 +1,4 @@
-//! `docs/watches.md`
+//! Tests the examples in `docs/watches.md`.
 
 use std::time::Duration;
 
