@@ -1,4 +1,4 @@
-//! Runs the command `kvdb` as a process: this test binary starts itself again.
+//! Runs the `kvdb` CLI as a child process by re-executing the test binary.
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead as _, BufReader, Read as _};

@@ -1,4 +1,4 @@
-//! What `kvdb demo` shows holds on every store: on servers with the settings that they have by default.
+//! Tests that `kvdb demo` passes on every store, including servers with default settings.
 
 use std::sync::Arc;
 

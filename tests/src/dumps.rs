@@ -1,4 +1,4 @@
-//! The tests of the contract that need two stores.
+//! Tests the contract's rules for dumps that need two stores to compare.
 
 use kvdb::prelude::*;
 use kvdb::txn::{delete, present, put};

@@ -1,4 +1,5 @@
-//! The tests of the contract that need the facade.
+//! Tests the contract's rules that need the `kvdb` facade crate, such as linked backends, URI options and secret
+//! redaction.
 
 use kvdb::prelude::*;
 use kvdb::{Bytes, Error, ErrorKind, Options, Secret};

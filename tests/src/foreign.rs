@@ -1,5 +1,5 @@
-//! Keys that other programs wrote with their own tools. Each can be read, written, watched and deleted, in the API and
-//! by the command, under its listed name.
+//! Tests that keys written by other programs' own tools can be read, written, watched and deleted under their listed
+//! names, through both the API and the CLI.
 
 use kvdb::key_text;
 use kvdb::prelude::*;

@@ -1,4 +1,4 @@
-//! The stores under test, and what the tests of all stores share.
+//! Defines the stores under test, and the tests and helpers that they share.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 // Some helpers are only for stores on servers.
 #![cfg_attr(not(feature = "all-stores"), allow(dead_code))]

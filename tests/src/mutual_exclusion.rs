@@ -1,4 +1,4 @@
-//! Two commands never run under one lock: `kvdb lock` on real servers that fail in several ways.
+//! Tests that `kvdb lock` never runs two commands at the same time, while real servers fail in several ways.
 //!
 //! Each command holds a kernel lock on one file as long as it or its children run. The second command tries to take
 //! that lock, so the test notices an overlap of any length.

@@ -1,4 +1,4 @@
-//! Stores on real servers, in all tested configurations.
+//! Provides the fixtures for stores on real servers, in all tested configurations.
 
 use std::collections::BTreeMap;
 use std::io;

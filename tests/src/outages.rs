@@ -1,4 +1,4 @@
-//! The same outage has the same error kind on every store.
+//! Tests that the same outage produces the same error kind on every store.
 
 use std::future::IntoFuture;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A profile of the simulator grants and refuses the TTLs that a server with stock settings does.
+//! Tests that each simulator profile accepts and rejects the same TTLs as a real server with default settings.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `kvdb queue ls`, `retry` and `cancel` on every store that processes can share, beside a worker.
+//! Tests `kvdb queue ls`, `retry` and `cancel` alongside a worker, on every store that processes can share.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

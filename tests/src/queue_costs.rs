@@ -1,4 +1,5 @@
-//! The requests and bytes of a queue as it grows, and of limited lists. `KVDB_TEST_BACKLOG` sets another size of the backlog.
+//! Tests how many requests and bytes a growing queue and a list with a limit need. `KVDB_TEST_BACKLOG` overrides the
+//! backlog size.
 
 #![allow(clippy::print_stdout, reason = "`--nocapture` shows the counts")]
 

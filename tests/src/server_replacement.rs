@@ -1,4 +1,4 @@
-//! Another server takes over the address of a store, with or without its data.
+//! Tests what clients do when another server takes over their store's address, with or without its data.
 
 use std::time::Duration;
 

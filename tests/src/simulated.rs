@@ -1,4 +1,4 @@
-//! The simulator in the profile of each store, on paused time.
+//! Provides stores that run the simulator with each real store's profile, on paused time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

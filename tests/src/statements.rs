@@ -1,5 +1,4 @@
-//! The statements of the contract and the tests that prove them: no statement without a test, no test without a
-//! statement.
+//! Checks that every statement in the contract has a test, and that every numbered test refers to a statement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;

@@ -1,6 +1,5 @@
-//! Servers and connections fail under load. Many clients use keys, watches and
-//! locks. Afterwards the test checks that all results are linearizable. The gate runs one scenario for each server, and
-//! the soak all of them.
+//! Tests that results stay linearizable while servers and connections fail and many clients use keys, watches and
+//! locks. The gate runs one scenario for each server, and the soak runs all of them.
 //!
 //! `KVDB_TEST_STORES` narrows the stores, `KVDB_SEED` repeats a seed that was printed, and `KVDB_FAULTS=long` makes the
 //! runs on servers as long as a release wants them: 50,000 calls and more, 20 kills and 10 pauses instead of 6,000, 4

@@ -1,4 +1,4 @@
-//! The keys of recipes as releases wrote them: this code honours them and writes the same.
+//! Tests that the recipes still read and write the key layouts of released versions.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Which backends a build has: by feature set, from a static library, at run time.
+//! Tests which backends are available in a build: by feature set, from a static library, and through registration at
+//! run time.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::ffi::OsString;

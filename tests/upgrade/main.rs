@@ -1,6 +1,7 @@
-//! A release and the present code share a store on real servers, and a file. `./test upgrade` builds both and runs this.
+//! Tests that a release and the current code can share a store, both on real servers and in a file. `./test upgrade`
+//! builds both versions and runs this program.
 //!
-//! It is an example to cargo, so that it is linted and compiled with the workspace but runs only on request.
+//! It is declared as a Cargo example, so that it is linted and compiled with the workspace but runs only on request.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, clippy::print_stdout)]
 
 mod client;

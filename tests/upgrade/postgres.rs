@@ -1,4 +1,5 @@
-//! From schema level 4, PostgreSQL keeps connected clients of either version from using an incomplete store.
+//! Tests that, from schema level 4 on, PostgreSQL prevents connected clients of either version from using an incomplete
+//! store.
 
 use kvdb_servers::{Postgres, PostgresSetup};
 use kvdb_test_helpers::{restores, until_blocking};

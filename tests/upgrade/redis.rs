@@ -1,4 +1,4 @@
-//! What two versions must agree on in the header and the leases of a Redis store. Each scenario has a server of its own.
+//! Tests that two versions agree on the header and leases of a Redis store. Each scenario uses its own server.
 
 use kvdb_servers::{Cluster, Redis, RedisSetup};
 use kvdb_test_helpers::until_blocking;

@@ -1,4 +1,5 @@
-//! What two versions must agree on. The peers have the ids `a` and `b`; each version plays both parts.
+//! Defines the scenarios in which two versions must interoperate. The peers have the ids `a` and `b`, and each version
+//! plays both roles.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! A test that is written as the manual teaches finds the classic bugs of a small service, and passes the correct one.
+//! Checks that a simulation test written as the manual recommends finds the classic bugs in a small service, and passes
+//! when the service is correct.
 //!
 //! `KVDB_SEEDS` sets how many seeds the correct service runs. `./test sim` runs 1,000.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

@@ -1,4 +1,4 @@
-//! Short functions for the calls of a backend.
+//! Provides shorthand functions for calling a backend in tests.
 
 use std::time::Duration;
 

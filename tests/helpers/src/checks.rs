@@ -1,4 +1,4 @@
-//! Checks for every store with history, through the trait `Backend`, and short functions for its calls.
+//! Provides checks of the `Backend` trait for every store with history, and shorthand functions for its calls.
 #![allow(missing_docs, reason = "the short functions are named after the calls that they make")]
 
 use std::ops::Bound;

@@ -1,4 +1,4 @@
-//! Opens the handles of tests. Their calls have a timeout that a busy machine does not reach, unless the test sets one.
+//! Opens handles for tests. Unless a test sets its own timeout, calls get one that is long enough for a busy machine.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the tests of several crates share. This crate depends on no backend, so the tests of every backend can use it.
+//! Test helpers shared by several crates. This crate depends on no backend, so every backend's tests can use it.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 pub mod batching;

@@ -1,4 +1,4 @@
-//! A PostgreSQL database that an app shares with kvdb, and the ways to restore it. The constants are shell scripts.
+//! Provides shell scripts that set up a PostgreSQL database shared by an app and kvdb, and restore it in several ways.
 
 /// Creates 32 tables in the database `shop`. Two of them take a while to load: one before kvdb's tables, while these are
 /// still empty, and one after them, while they have no indexes.

@@ -1,4 +1,5 @@
-//! The packets of open connections vanish. [`silence_tests!`](crate::silence_tests) makes these tests for a store.
+//! Tests how a store handles open connections that silently drop all packets. [`silence_tests!`](crate::silence_tests)
+//! generates these tests for a store.
 //!
 //! `RUST_TEST_NOCAPTURE=1 ./test deployments silence` runs these tests, and prints the measured times.
 #![allow(missing_docs, reason = "the name of a test states its behaviour")]

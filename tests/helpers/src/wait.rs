@@ -1,4 +1,4 @@
-//! Waits for a condition that nothing reports.
+//! Polls until a condition holds, for conditions that have no notification.
 
 use std::time::Duration;
 

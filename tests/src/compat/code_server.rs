@@ -1,3 +1,5 @@
+//! Tests the code-server compatibility API: persistent leases, snapshots and waits.
+
 use std::sync::Arc;
 use std::time::Duration;
 

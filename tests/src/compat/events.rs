@@ -1,3 +1,5 @@
+//! Tests the events that the libkv compatibility API's `watch` and `watch_tree` deliver (contract 13.11).
+
 use kvdb_compat::libkv::{DELETE, ERROR, Event, Events, INIT, KvStore, Store, UPDATE};
 use kvdb_testsuite::help::soon;
 use kvdb_testsuite::{Failure, Proof, ensure, ensure_eq};

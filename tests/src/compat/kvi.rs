@@ -1,3 +1,5 @@
+//! Tests reads, writes and transactions in the hmetcd compatibility API (contract 13.1, 13.2).
+
 use kvdb::prelude::*;
 use kvdb::{ErrorKind, Options};
 use kvdb_compat::hmetcd::{self, Kvi_KV, KviOptions};

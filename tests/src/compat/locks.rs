@@ -1,3 +1,5 @@
+//! Tests distributed locks in the hmetcd compatibility API (contract 13.4).
+
 use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt;

@@ -1,3 +1,5 @@
+//! Tests the libkv compatibility API's constants and store registry (contract 13.11, 13.12).
+
 use std::sync::Arc;
 
 use kvdb::prelude::*;

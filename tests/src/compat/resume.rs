@@ -1,3 +1,5 @@
+//! Tests how the libkv compatibility API's watches resume from an index or after a gap (contract 13.11).
+
 use kvdb::prelude::*;
 use kvdb::{ErrorKind, Revision};
 use kvdb_compat::libkv::{DELETE, INIT, KvStore, Store, UPDATE};

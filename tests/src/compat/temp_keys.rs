@@ -1,3 +1,5 @@
+//! Tests temporary keys in the hmetcd compatibility API (contract 13.3).
+
 use std::time::{Duration, Instant};
 
 use kvdb::ErrorKind;

@@ -1,3 +1,5 @@
+//! Tests reading, listing and deleting keys and directories in the libkv compatibility API (contract 13.11).
+
 use kvdb::ErrorKind;
 use kvdb::prelude::*;
 use kvdb_compat::libkv::{ErrKeyNotFound, KVPair, KvStore, Store};

@@ -1,3 +1,5 @@
+//! Tests `watch` and `watch_with_cb` in the hmetcd compatibility API (contract 13.5).
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,4 +1,5 @@
-//! The calls with an app's own errors, and those for many keys. Each closure borrows its data inside of `tokio::spawn`.
+//! Tests the convenience calls for applications, such as multi-key calls and closures that return the app's own error
+//! type. Each closure borrows its data inside `tokio::spawn`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,4 +1,4 @@
-//! Writes of one key that race, and the end of their leases.
+//! Tests that ending a lease deletes exactly the keys that are still attached to it after racing writes (contract 6.7).
 
 use kvdb_core::prelude::*;
 use kvdb_testsuite::{Ctx, Proof, ensure_eq};

@@ -1,4 +1,4 @@
-//! Contract 8.18: the recovery delay. The tests that lose writes are those of `kvdb-sim`.
+//! Tests the recovery delay (contract 8.18). The tests that involve lost writes are in `kvdb-sim`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Tests of prefixes that are texts.
+//! Tests that a string prefix covers exactly the keys that start with it (contract 1.9).
 
 use kvdb_core::prelude::*;
 use kvdb_testsuite::help::expect_next_key;

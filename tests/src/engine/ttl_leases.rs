@@ -1,4 +1,4 @@
-//! Contract 6.11: the leases of a key that is written again and again with a TTL.
+//! Tests the leases of a key that is repeatedly written with a TTL (contract 6.11).
 
 use std::time::Duration;
 

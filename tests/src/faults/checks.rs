@@ -1,4 +1,4 @@
-//! What a store is held to after a run.
+//! Checks a store's consistency guarantees after a run with faults.
 
 use std::collections::BTreeMap;
 

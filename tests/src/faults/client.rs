@@ -1,4 +1,4 @@
-//! One client: random calls on few keys, each recorded with its result.
+//! Provides a client that makes random calls on a few keys and records each result.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A store of several servers, and the faults that are injected into it under load.
+//! Abstracts over a cluster of servers, and injects faults into it under load.
 
 use std::io;
 use std::ops::Deref;

@@ -1,4 +1,4 @@
-//! A lock's holder is cut off for longer than its TTL, and a lease's keep-alives stop.
+//! Tests a lock holder that is partitioned for longer than its TTL, and a lease whose keep-alives stop.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

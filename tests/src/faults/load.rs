@@ -1,4 +1,4 @@
-//! What all clients of a run share.
+//! Holds the state that all clients of a run share.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

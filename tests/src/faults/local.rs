@@ -1,4 +1,4 @@
-//! The same run on stores in this process, without servers: requests and replies are lost on purpose.
+//! Runs the fault workload on in-process stores, deliberately dropping requests and replies.
 
 use std::sync::{Arc, Mutex};
 

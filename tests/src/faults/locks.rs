@@ -1,4 +1,5 @@
-//! Locks that are taken, held, lost and handed over all through a run, and the fenced writes of their holders.
+//! Provides a workload that acquires, loses and hands over locks throughout a run, and checks the holders' fenced
+//! writes.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,5 +1,5 @@
-//! Calls that prepare or check a scenario outlast an outage. With the short timeouts of these clients, a stall of the
-//! machine is one.
+//! Retries a scenario's setup and verification calls through outages. The clients have short timeouts, so even a
+//! stalled machine looks like an outage.
 
 use std::time::{Duration, Instant};
 

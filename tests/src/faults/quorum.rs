@@ -1,4 +1,4 @@
-//! Most of the members are dead.
+//! Tests that calls fail in time when a cluster loses its quorum, and succeed again once it recovers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

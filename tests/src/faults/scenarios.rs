@@ -1,4 +1,4 @@
-//! The runs on clusters of real servers.
+//! Defines the fault scenarios that run on clusters of real servers.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! One watch is held while the leader is killed, another member is restarted, the watch's session ends where
-//! it has one, and keys come and go.
+//! Tests that one watch keeps delivering changes while the leader is killed, another member restarts, and the watch's
+//! session (if it has one) ends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Watches that are open during the whole run, and checks that they delivered every change.
+//! Keeps watches open throughout a run, and checks that they delivered every change.
 
 use std::collections::BTreeMap;
 use std::fmt;

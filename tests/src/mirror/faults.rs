@@ -1,4 +1,4 @@
-//! Lost replies, late writes, and a mirror that does not know that it has lost its lock.
+//! Tests a mirror with lost replies, late writes, and a lock loss that it has not yet detected.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! A real process that mirrors from etcd into a file and is killed, again and again.
+//! Tests a process that mirrors from etcd into a file and is repeatedly killed.
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::ExitStatusExt as _;

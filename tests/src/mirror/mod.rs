@@ -1,4 +1,4 @@
-//! A mirror between each pair of stores, and what it must do on each store.
+//! Registers the mirror tests for each store and each pair of stores.
 
 mod each_store;
 mod faults;

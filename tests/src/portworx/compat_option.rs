@@ -1,4 +1,4 @@
-//! The option `compat=portworx`, and the options map of a Go program.
+//! Tests the `compat=portworx` option, and opening a store with a Go program's options map (contract 13.19, 13.20).
 
 use std::time::Duration;
 

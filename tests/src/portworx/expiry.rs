@@ -1,4 +1,5 @@
-//! The action of an expired key with `compat=portworx`, also on the stores that the Go library lacks.
+//! Tests which action an expired key reports with `compat=portworx`, including on stores that portworx/kvdb doesn't
+//! support.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Flags, indexes and prefixes of the Go library, in their combinations.
+//! Tests combinations of the flags, indexes and prefixes that the portworx/kvdb API accepts.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The API of the Go library as its users write it, through the facade and on every store.
+//! Tests the portworx/kvdb compatibility API as its users call it, through the facade and on every store.
 
 mod compat_option;
 mod expiry;

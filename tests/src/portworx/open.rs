@@ -1,3 +1,5 @@
+//! Tests opening stores, registering stores and wrappers, and setting options through the portworx/kvdb API.
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

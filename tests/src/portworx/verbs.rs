@@ -1,3 +1,5 @@
+//! Tests the portworx/kvdb API's constants, errors and operations.
+
 use std::time::Duration;
 
 use kvdb::Capabilities;

@@ -1,4 +1,4 @@
-//! Memory. It stands for the stores in this process.
+//! Defines the memory store as a store under test. It represents the in-process stores.
 
 use std::sync::Arc;
 

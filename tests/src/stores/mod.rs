@@ -1,4 +1,5 @@
-//! The stores under test. Each has a module with one [`Unit`], which names all that the tests need of it.
+//! Lists the stores under test. Each has a module with one [`Unit`], which describes everything that the tests need
+//! from it.
 
 #[cfg(feature = "consul")]
 mod consul;

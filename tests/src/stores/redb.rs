@@ -1,4 +1,5 @@
-//! A redb file. The program `crash` has its kills, power cuts and failing disks.
+//! Defines the redb file store as a store under test. The `crash` program tests it with kills, power loss and disk
+//! failures.
 
 use std::sync::Arc;
 

@@ -1,3 +1,5 @@
+//! Tests when the no-quorum wrapper's automatic mode starts and stops rejecting calls (contract 12.2).
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

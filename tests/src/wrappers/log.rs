@@ -1,3 +1,5 @@
+//! Tests the log wrapper: its output, its file, and that it never logs values or secrets (contract 12.3).
+
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The tests of contract chapter 12, on each store.
+//! Tests wrappers on each store (contract chapter 12).
 
 mod auto;
 mod log;

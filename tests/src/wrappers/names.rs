@@ -1,3 +1,5 @@
+//! Tests adding and removing wrappers by name, including unknown names and invalid options (contract 12.5).
+
 use kvdb::ErrorKind;
 use kvdb::prelude::*;
 use kvdb_testsuite::help::expect_kind;

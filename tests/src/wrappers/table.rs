@@ -1,3 +1,5 @@
+//! Tests which calls the no-quorum wrapper rejects and which it allows (contract 12.1).
+
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::Duration;

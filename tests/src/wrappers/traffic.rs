@@ -1,3 +1,5 @@
+//! Tests adding and removing wrappers while calls are in flight (contract 12.4).
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

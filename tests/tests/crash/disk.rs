@@ -1,4 +1,4 @@
-//! A disk with two images: what programs see, and what a power cut leaves.
+//! Simulates a disk with two images: the data that programs see, and the data that survives a power loss.
 
 use std::io::{Error, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

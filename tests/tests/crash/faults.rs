@@ -1,4 +1,4 @@
-//! One write or fsync fails. The store is then poisoned until it is reopened, and acknowledges nothing more.
+//! Tests that a failed write or fsync poisons the store, which then acknowledges nothing until it is reopened.
 
 use std::future::pending;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The disk is full, by our own writes and by those of another program.
+//! Tests the store on a disk that fills up, through its own writes or another program's.
 
 use std::fs::File;
 use std::io::{ErrorKind as IoError, Write};

@@ -1,4 +1,4 @@
-//! The process is killed in the middle of its writes, again and again on the same file.
+//! Tests recovery by repeatedly killing a process while it is writing to the same file.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

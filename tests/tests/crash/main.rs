@@ -1,4 +1,4 @@
-//! What a crash, a power cut and a failing disk leave of the redb store.
+//! Tests that the redb store survives crashes, power loss and disk failures.
 //!
 //! `KVDB_SEED` repeats a seed that was printed; `KVDB_CRASH_ROUNDS` sets the number of kills: 6 in the gate, and up to
 //! 60 in the soak.

@@ -1,4 +1,4 @@
-//! The expected data after a crash: every acknowledged step, and all or nothing of a step in flight.
+//! Models the expected data after a crash: every acknowledged step, and all or nothing of a step in flight.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,5 @@
-//! On a shared file, eight processes raise a counter under a lock and watch it, and the owner is killed again and again.
+//! Tests a shared file whose owner is repeatedly killed, while eight processes increment a counter under a lock and
+//! watch it.
 
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,4 +1,5 @@
-//! The power goes. Unsynced writes are dropped, torn and reordered, also while recovering from the last time.
+//! Tests simulated power loss, which drops, tears and reorders unsynced writes, including during recovery from the
+//! previous one.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,5 @@
-//! The notes of a writer about its work. Each is one line, so that the pipe keeps it when the writer is killed.
+//! Defines the progress messages that a writer sends. Each is a single line, so that it stays intact in the pipe if the
+//! writer is killed.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,6 +1,8 @@
-//! The process is killed while it moves money between accounts and changes who is on a shift.
-//! After each restart, also at past revisions, the sum of the accounts must be unchanged, and each shift must have
-//! somebody on it. Every acknowledged transfer must be counted.
+//! Tests that transactions stay atomic and serializable when a process is killed while it transfers money between
+//! accounts and reassigns shifts.
+//!
+//! After each restart, the sum of the accounts must be unchanged and every shift must be staffed, even at past
+//! revisions. Every acknowledged transfer must be counted.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What the writers do: units of one to three steps, each step one atomic write of the store.
+//! Defines the writers' workload: units of one to three steps, each of which is one atomic write.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! A second process: this binary again, which takes locks or jobs until it is done or killed.
+//! Re-executes this binary as a child process that takes locks or jobs until it finishes or is killed.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, ExitCode, Stdio};

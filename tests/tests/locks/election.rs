@@ -1,4 +1,4 @@
-//! A leader that stands still for longer than its TTL, and goes on as if nothing had happened.
+//! Tests a leader that is paused for longer than its TTL and then resumes as if it were still the leader.
 
 use std::sync::{Arc, mpsc};
 use std::thread;

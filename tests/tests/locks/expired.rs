@@ -1,4 +1,4 @@
-//! The holder's process runs, but is disconnected from the servers, so that its session or lease ends.
+//! Tests a holder that keeps running while it is disconnected from the servers, so that its session or lease expires.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Two processes hand one lock back and forth.
+//! Tests two processes that hand one lock back and forth.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The holder's process is killed, over and over.
+//! Tests that a lock passes to the next waiter in time when its holder's process is killed.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
-//! Locks on real servers: two processes that take turns with one, and holders that are killed or cut off;
-//! workers of a queue that are killed. And, on every store, leaders that stand still. All but the first have very short TTLs,
-//! and run only in the soak.
+//! Tests locks on real servers: handovers between two processes, killed or partitioned holders, and killed queue
+//! workers. It also tests paused leaders on every store. All but the handover test use very short TTLs and run only in
+//! the soak.
 //!
 //! `KVDB_TEST_STORES` narrows the stores, `KVDB_SEED` repeats a seed that was printed.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]

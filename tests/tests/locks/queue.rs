@@ -1,4 +1,4 @@
-//! Worker processes on one queue. Some are killed in the middle of a job.
+//! Tests a queue whose worker processes are killed in the middle of a job.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

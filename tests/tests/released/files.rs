@@ -1,4 +1,4 @@
-//! File stores, dumps and exported directories of released versions.
+//! Tests reading the file stores, dumps and exported directories of released versions.
 
 use std::fs;
 use std::process::Command;

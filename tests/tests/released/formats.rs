@@ -1,4 +1,4 @@
-//! What is written today equals what the release with the same format number wrote.
+//! Tests that the current code writes the same data as the release with the same format number.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,5 @@
-//! What released versions stored opens whole, and no stored format changes without a new number.
+//! Tests that data stored by released versions can still be read in full, and that no stored format changes without a
+//! new format number.
 //!
 //! `fixtures/released/README.md` describes the data. `KVDB_TEST_STORES` narrows the stores.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]

@@ -1,4 +1,4 @@
-//! The released schema of PostgreSQL.
+//! Tests that released PostgreSQL migrations are unchanged, and that databases created by releases still open.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

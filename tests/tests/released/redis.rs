@@ -1,4 +1,4 @@
-//! Snapshots of Redis servers that a release has used.
+//! Tests opening snapshots of Redis servers that a release has written to.
 
 use kvdb_servers::{Redis, RedisSetup};
 

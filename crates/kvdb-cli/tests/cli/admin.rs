@@ -1,4 +1,4 @@
-//! `cluster`, `users` and `status` without a server: errors on other stores, and invalid arguments.
+//! Tests `kvdb cluster`, `users` and `status` without a server: unsupported stores and invalid arguments.
 
 use crate::command::Kvdb;
 

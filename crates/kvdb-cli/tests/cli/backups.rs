@@ -1,4 +1,4 @@
-//! A backup is complete or fails, and leaves its store as it was.
+//! Tests that making or reading a backup never modifies the store, and that an invalid backup command creates no file.
 
 use crate::command::Kvdb;
 

@@ -1,4 +1,4 @@
-//! Invalid input gives an error that names the problem and the next step.
+//! Tests that invalid input produces an error that names the problem and the next step.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;

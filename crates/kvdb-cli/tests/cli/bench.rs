@@ -1,4 +1,4 @@
-//! `kvdb bench`, and `--log`.
+//! Tests `kvdb bench` and the `--log` option.
 
 use std::os::unix::fs::PermissionsExt as _;
 

@@ -1,4 +1,4 @@
-//! What a command under `kvdb lock` and its kind gets: the store, the domain and the fence.
+//! Tests what the child process of `kvdb lock` and similar commands inherits: the store, the domain and the fence.
 
 use kvdb_servers::{Etcd, EtcdSetup};
 

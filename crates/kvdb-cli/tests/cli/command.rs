@@ -1,4 +1,4 @@
-//! Runs the real binary in a new directory.
+//! Provides helpers that run the real `kvdb` binary in a temporary directory.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,4 +1,5 @@
-//! Imported and exported settings mean what they mean to the program that reads them.
+//! Tests that `kvdb import` and `export` preserve the meaning of configuration files, such as YAML, JSON and Java
+//! properties, and of other tools' listings.
 
 use crate::formats::{STORE, import, imports, on, refuses};
 

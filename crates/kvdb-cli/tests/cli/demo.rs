@@ -1,4 +1,4 @@
-//! `kvdb demo` finds each broken promise.
+//! Tests that `kvdb demo` passes on a correct store and detects each guarantee that a faulty store violates.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Slow scenarios of commands under a lock.
+//! Tests slow scenarios in which a command runs under a lock: a late keep-alive, and a Consul session that ends early.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Notes and errors name the real cause, in the form that the user has asked for.
+//! Tests that the CLI's notes and errors name the real cause, and that notes are printed as JSON with `--json`.
 
 use crate::command::{Kvdb, binary};
 

@@ -1,4 +1,4 @@
-//! `kvdb elect`.
+//! Tests `kvdb elect`.
 
 use std::time::{Duration, Instant};
 

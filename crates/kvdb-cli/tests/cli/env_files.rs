@@ -1,4 +1,4 @@
-//! Env files mean the same to kvdb as to `sh`, Docker Compose, python-dotenv and Node's dotenv.
+//! Tests that kvdb interprets env files as `sh`, Docker Compose, python-dotenv and Node's dotenv do.
 //!
 //! The expected values are those of Docker Compose 5.5, python-dotenv 1.2 and dotenv 18.0.
 

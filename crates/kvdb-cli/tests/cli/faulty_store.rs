@@ -1,4 +1,4 @@
-//! A store in memory that breaks one promise.
+//! Provides an in-memory store that deliberately violates one guarantee, for the tests of `kvdb demo`.
 
 use std::time::Duration;
 

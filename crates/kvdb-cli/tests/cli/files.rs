@@ -1,4 +1,4 @@
-//! `kvdb snapshot`, `export` and `import`: directory trees and JSON.
+//! Tests `kvdb snapshot`, `export` and `import` with directory trees and JSON.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,4 +1,4 @@
-//! `kvdb import` and `export` with the files of other programs.
+//! Tests `kvdb import` and `export` with the file formats of other programs.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;

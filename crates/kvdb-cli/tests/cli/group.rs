@@ -1,4 +1,4 @@
-//! `kvdb group`.
+//! Tests `kvdb group`.
 
 use rustix::process::Signal;
 use serde_json::json;

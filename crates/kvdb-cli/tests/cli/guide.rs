@@ -1,4 +1,4 @@
-//! The guide agrees with the command.
+//! Checks that the documentation is up to date: the capability table, the list of commands and the Kubernetes manifest.
 
 use crate::command::Kvdb;
 

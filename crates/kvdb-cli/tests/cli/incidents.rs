@@ -1,4 +1,5 @@
-//! What an operator relies on in an incident: `locks`, `status`, advice, and names as they really are.
+//! Tests the output that an operator relies on during an incident: `kvdb locks`, `kvdb status`, hints, and the escaping
+//! of invisible characters.
 
 use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup, ZooKeeper, ZooKeeperSetup};
 use serde_json::json;

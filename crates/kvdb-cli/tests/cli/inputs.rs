@@ -1,4 +1,4 @@
-//! URIs and inputs as people and their tools write them, and inputs without an end.
+//! Tests the CLI with awkward input, such as trailing line breaks in URIs, files saved on Windows and endless streams.
 
 use std::fs::File;
 

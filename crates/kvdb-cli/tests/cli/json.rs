@@ -1,4 +1,4 @@
-//! What `--json` promises.
+//! Tests the output format of `--json`.
 
 use serde_json::json;
 

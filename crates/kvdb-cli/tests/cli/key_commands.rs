@@ -1,4 +1,4 @@
-//! Commands on keys and leases, and the exit codes.
+//! Tests the commands for keys and leases, and their exit codes.
 
 use std::io::Write as _;
 

@@ -1,4 +1,5 @@
-//! Unusual keys, as other programs write them: each can be copied from the output, and copies of a store keep them.
+//! Tests unusual keys written by other programs. Every printed key must work as an argument, and copying a store must
+//! preserve it.
 
 use kvdb::prelude::*;
 use kvdb::{Kvdb as _, key_text};

@@ -1,4 +1,4 @@
-//! `kvdb lock`.
+//! Tests `kvdb lock`.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The code for macOS, run on Linux. `macos.c` lists what is imitated.
+//! Tests the macOS code paths on Linux. `macos.c` lists the behaviour that it emulates.
 
 use std::collections::BTreeMap;
 use std::fs;

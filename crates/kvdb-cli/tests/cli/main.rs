@@ -1,4 +1,5 @@
-//! Tests run the real binary, as a shell does. The demo also runs on stores that break one promise each.
+//! End-to-end tests of the CLI, which run the real binary as a shell would. The demo is also tested against stores that
+//! each violate one guarantee.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a panic in a helper fails the test")]
 

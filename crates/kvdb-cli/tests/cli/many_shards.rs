@@ -1,4 +1,6 @@
-//! Many shards on servers with stock limits. Of the programs that `./test deployments` runs, only this one has all stores.
+//! Tests large sets of shards on servers with default limits.
+//!
+//! These tests are here because this is the only program in `./test deployments` that links every store.
 #![allow(clippy::indexing_slicing, reason = "a panic in a helper fails the test")]
 
 use std::sync::{Arc, Mutex};

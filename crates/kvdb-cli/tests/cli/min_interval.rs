@@ -1,4 +1,4 @@
-//! `kvdb lock --min-interval`.
+//! Tests `kvdb lock --min-interval`.
 
 use std::time::{Duration, SystemTime};
 

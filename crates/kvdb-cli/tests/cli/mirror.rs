@@ -1,4 +1,4 @@
-//! `kvdb mirror` and `kvdb diff`.
+//! Tests `kvdb mirror` and `kvdb diff`.
 
 use std::time::{Duration, Instant};
 

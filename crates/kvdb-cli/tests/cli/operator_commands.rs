@@ -1,4 +1,4 @@
-//! `kvdb locks`, `queue`, `cp`, `mv`, `find` and `watch --debounce`.
+//! Tests `kvdb locks`, `queue`, `cp`, `mv`, `find` and `watch --debounce`.
 
 use serde_json::json;
 

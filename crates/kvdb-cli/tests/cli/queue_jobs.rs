@@ -1,4 +1,4 @@
-//! Finding, retrying and dropping the jobs of a queue in an incident.
+//! Tests the `kvdb queue` commands that list, retry and drop jobs.
 
 use std::fs::File;
 use std::io::Read as _;

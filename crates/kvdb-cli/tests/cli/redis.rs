@@ -1,4 +1,4 @@
-//! The command on Redis: its URLs, its recovery delay and its large revisions.
+//! Tests the CLI on Redis: URL forms, the recovery delay and large revisions.
 
 use kvdb_servers::{Redis, RedisSetup};
 

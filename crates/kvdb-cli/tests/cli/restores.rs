@@ -1,4 +1,4 @@
-//! Keys with a lease in `import`, `export` and `mirror`, and an interrupted `cp` or `mv`.
+//! Tests how `kvdb import`, `export` and `mirror` handle leased keys, and how an interrupted `cp` or `mv` resumes.
 
 use std::fs::{read_to_string, write};
 

@@ -1,4 +1,4 @@
-//! Commands on servers with narrow rights or alarms.
+//! Tests the CLI on servers that restrict it, for example through limited permissions or an active alarm.
 
 use std::io::{BufRead, BufReader, Write};
 

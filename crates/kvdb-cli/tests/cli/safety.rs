@@ -1,4 +1,4 @@
-//! Stores and keys are not created, overwritten or deleted by mistake.
+//! Tests the safeguards against accidentally creating a store, or overwriting or deleting keys.
 
 use serde_json::json;
 

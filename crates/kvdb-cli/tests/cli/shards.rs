@@ -1,4 +1,4 @@
-//! `kvdb locks` with a set of shards.
+//! Tests how `kvdb locks` lists a set of shards.
 
 use kvdb::recipes::{Shard, Shards};
 use tokio::runtime::Runtime;

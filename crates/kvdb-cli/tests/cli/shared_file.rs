@@ -1,4 +1,4 @@
-//! Several processes use one file.
+//! Tests several processes sharing one file store.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt as _;

@@ -1,5 +1,5 @@
-//! While a file is whole and a process may write it, sharing recovers by itself: from a full disk, from the sockets of other
-//! users, and from a lack of rights or descriptors.
+//! Tests that a shared file store recovers automatically from a full disk, other users' sockets, missing permissions
+//! and exhausted file descriptors, provided that the file is intact and some process can write to it.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

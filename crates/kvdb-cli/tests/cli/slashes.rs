@@ -1,4 +1,4 @@
-//! Names with stray slashes: the hint if only the trimmed name exists, and `trim_slashes=true`.
+//! Tests names with stray slashes: the hint that appears if only the trimmed name exists, and `trim_slashes=true`.
 
 use crate::command::{Kvdb, Ran};
 

@@ -1,4 +1,5 @@
-//! A command reports a reply that takes more than a second. On a busy machine any reply can, so tests ignore these lines.
+//! Tests the notice that the CLI prints when a reply takes more than a second. Any reply can be that slow on a busy
+//! machine, so the other tests ignore these notices.
 
 use std::fs::{File, read_to_string};
 

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/moving_and_restoring.md`.
+//! Tests moving an app between stores by running the commands in `docs/moving_and_restoring.md`.
 
 use std::process::Command;
 

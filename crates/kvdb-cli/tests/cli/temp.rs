@@ -1,4 +1,4 @@
-//! `kvdb temp`.
+//! Tests `kvdb temp`.
 
 use rustix::process::Signal;
 

@@ -1,4 +1,4 @@
-//! `kvdb txn` and `kvdb compact`.
+//! Tests `kvdb txn` and `kvdb compact`.
 
 use serde_json::json;
 

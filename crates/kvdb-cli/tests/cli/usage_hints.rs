@@ -1,4 +1,4 @@
-//! A slip of the hand gets its cure, and shows no password.
+//! Tests that usage errors, such as typos and other tools' commands, suggest a correction and never print a password.
 
 use crate::command::Kvdb;
 

@@ -1,4 +1,4 @@
-//! `kvdb wait`.
+//! Tests `kvdb wait`.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::time::{Duration, Instant};

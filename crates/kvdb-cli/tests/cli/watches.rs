@@ -1,4 +1,4 @@
-//! `kvdb watch` and `kvdb history`.
+//! Tests `kvdb watch` and `kvdb history`.
 
 use rustix::process::Signal;
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! Which job a queue hands out, and when (contract 13.16). Each round has a queue of its own.
+//! A seeded workload that checks when, and in which order, a queue hands out its jobs (contract 13.16). Each round uses
+//! its own queue.
 
 use std::collections::VecDeque;
 use std::pin::pin;

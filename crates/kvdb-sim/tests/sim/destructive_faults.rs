@@ -1,6 +1,7 @@
-//! The faults that suspend a promise: crashes, ended leases and lost writes (contract 8.5, 8.17).
+//! Injects the faults that suspend a guarantee: crashes, leases that end early, and lost writes (contract 8.5, 8.17).
 //!
-//! A run causes them itself and notes when. So it waives a check only for a holder or a write that such a fault can have hit.
+//! Each run records when it injected them, so it waives a check only for a holder or a write that such a fault could
+//! have affected.
 
 use std::cell::RefCell;
 

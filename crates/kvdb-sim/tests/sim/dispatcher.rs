@@ -1,4 +1,5 @@
-//! The dispatcher of `Queue::run_until`: what its batches cost, and what they keep under faults (contract 13.16, 13.35).
+//! Tests the dispatcher of `Queue::run_until`: the cost of its batches and their guarantees under faults
+//! (contract 13.16, 13.35).
 
 use std::collections::BTreeSet;
 use std::future::{pending, ready};

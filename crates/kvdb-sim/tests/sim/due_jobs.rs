@@ -1,4 +1,5 @@
-//! Jobs run when they are due: delays, retries, and bad jobs among good ones (contract 13.34, 13.36).
+//! Tests that jobs run when they are due, including delayed jobs, retries, and healthy jobs queued among failing ones
+//! (contract 13.34, 13.36).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! A job that was made due keeps its place, although its id lies in the future (contract 13.38).
+//! Tests that a job that was made due early keeps its position, even though the time in its id is in the future
+//! (contract 13.38).
 
 use std::sync::Arc;
 use std::time::Duration;

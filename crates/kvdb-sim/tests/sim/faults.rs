@@ -1,4 +1,4 @@
-//! Each fault, as the test of an app uses it.
+//! Tests each of the simulator's faults through the API that an application's tests use.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

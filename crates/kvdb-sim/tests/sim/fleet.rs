@@ -1,4 +1,4 @@
-//! The members of one set of shards as tasks, with a log of their work.
+//! Provides a test fixture that runs the members of one set of shards as tasks and logs their work.
 
 use std::collections::BTreeMap;
 use std::future::pending;

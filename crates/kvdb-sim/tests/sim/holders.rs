@@ -1,4 +1,5 @@
-//! The checks of everything that has holders: locks, elections, jobs and claimed keys (contract 8.1, 8.5, 8.6, 8.9, 8.14, 8.18).
+//! Checks the invariants of everything that has a holder: locks, elections, jobs and claimed keys (contract 8.1, 8.5,
+//! 8.6, 8.9, 8.14, 8.18).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Work that hangs is dropped, and work that fails slowly backs off (contract 13.29).
+//! Tests that hanging work is cancelled at its timeout, and that slowly failing work still backs off (contract 13.29).
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;

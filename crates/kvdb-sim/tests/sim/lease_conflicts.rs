@@ -1,4 +1,5 @@
-//! A persistent lease meets the value of another owner (contract 13.7). The witness is that owner.
+//! A seeded workload in which a persistent lease finds another owner's value in its key (contract 13.7). The witness
+//! plays the other owner.
 
 use std::time::Duration;
 

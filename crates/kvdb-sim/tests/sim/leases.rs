@@ -1,4 +1,5 @@
-//! Keys that live as long as their owner: persistent leases, kept leases and groups (contract 13.7, 13.10, 13.17).
+//! Seeded workloads for keys that live as long as their owner: persistent leases, kept leases and groups
+//! (contract 13.7, 13.10, 13.17).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the clients of one run share: its phase, its settings, and what they have seen.
+//! Holds the state that the clients of one seeded run share: the phase, the settings and their observations.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Locks, reader-writer locks, semaphores and elections (contract 8, 13.10, 13.13 to 13.15).
+//! Seeded workloads for locks, reader-writer locks, semaphores and elections (contract 8, 13.10, 13.13 to 13.15).
 
 use std::cell::Cell;
 use std::future::pending;

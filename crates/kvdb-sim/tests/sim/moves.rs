@@ -1,4 +1,5 @@
-//! Copies and moves of a directory with `Transfer` (contract 13.21). Each round has a source and a target of its own.
+//! A seeded workload that copies and moves directories with `Transfer` (contract 13.21). Each round uses its own source
+//! and target.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! A job that runs once for each number, and adds a job to a queue with its record (contract 13.22, 13.23).
+//! A seeded workload that runs a `Once` job for each number and enqueues a job together with its record
+//! (contract 13.22, 13.23).
 
 use std::cell::{Cell, RefCell};
 

@@ -1,4 +1,4 @@
-//! `Once` under the faults that only the simulator causes at a chosen moment (contract 13.22).
+//! Tests `Once` under precisely timed faults, which only the simulator can inject (contract 13.22).
 
 use std::time::Duration;
 

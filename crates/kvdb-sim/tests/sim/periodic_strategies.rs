@@ -1,4 +1,5 @@
-//! Three ways to run a job in each of 100 periods on one of three processes, and how often each repeats or loses it.
+//! Compares three ways to run a job once per period, over 100 periods and three processes, by counting repeated and
+//! missed runs.
 
 use std::cell::RefCell;
 use std::io::Write as _;

@@ -1,4 +1,5 @@
-//! Every combination of a job's keys has a state, and a full store accepts every transition (contract 13.16).
+//! Tests that every combination of a job's keys maps to a state, and that a full store accepts every transition
+//! (contract 13.16).
 
 use std::cell::Cell;
 use std::future::pending;

@@ -1,4 +1,5 @@
-//! Workers of a queue beside a broken one, on a store with other limits, and with other settings (contract 13.16, 13.35).
+//! Tests queue workers alongside a failing worker, on stores with different limits, and with mixed settings
+//! (contract 13.16, 13.35).
 
 use std::cell::{Cell, RefCell};
 use std::future::{pending, ready};

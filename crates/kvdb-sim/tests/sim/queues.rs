@@ -1,4 +1,4 @@
-//! The work queue (contract 13.16).
+//! A seeded workload for the work queue (contract 13.16).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
-//! The promises that depend on whether a client can reach the store (contract 8.3, 8.16).
+//! Checks the guarantees that depend on whether a client can reach the store (contract 8.3, 8.16).
 //!
-//! A run notes what the calls did, and compares that with the simulation's timeline at its end.
+//! A run records the outcomes of its calls, and compares them with the simulation's timeline at the end.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

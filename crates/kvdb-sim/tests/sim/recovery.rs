@@ -1,4 +1,4 @@
-//! The recovery delay (contract 8.18), on the profile of Redis.
+//! Tests the recovery delay with the Redis profile (contract 8.18).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

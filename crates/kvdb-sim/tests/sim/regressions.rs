@@ -1,4 +1,5 @@
-//! Faults of the engine that a seed has found, as scripted tests: a seed gives another run after each change of the engine.
+//! Regression tests for engine bugs that seeded runs have found. They are scripted because any change to the engine
+//! changes the run that a seed produces.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! No fault or option of a client is dropped silently.
+//! Tests that the simulator never silently drops a client's faults or options, including across restarts.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! One run: three clients work under random faults, then everything has to work again, and then all clients crash.
+//! Drives one seeded run: three clients work under random faults, then everything must recover, and finally all clients
+//! crash.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! `run_until` ends when it must, and only then (contract 13.31).
+//! Tests which errors end `run_until` and which ones it survives (contract 13.31).
 
 use std::cell::Cell;
 use std::future::{pending, ready};

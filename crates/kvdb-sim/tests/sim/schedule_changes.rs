@@ -1,4 +1,5 @@
-//! The store decides when a periodic job runs next, through resets and deploys (contract 13.39).
+//! Tests that the stored record determines a periodic job's next run, including after resets and after deploys that
+//! change the schedule (contract 13.39).
 
 use std::cell::RefCell;
 use std::future::{pending, ready};

@@ -1,4 +1,4 @@
-//! Periodic jobs that follow a schedule (contract 13.33), and what a period costs a fleet.
+//! Tests periodic jobs that follow a schedule (contract 13.33), and the load that their replicas put on the store.
 
 use std::cell::RefCell;
 use std::future::{pending, ready};

@@ -1,4 +1,4 @@
-//! The engine under seeded faults. `./test sim FIRST COUNT` runs other seeds than the default ones.
+//! Tests the engine under seeded faults. Use `./test sim FIRST COUNT` to run a different range of seeds.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,5 @@
-//! Services on `run_until` keep running through a failing dependency, a deploy and an outage (contract 13.28 to 13.34).
+//! Tests that services built on `run_until` survive a failing dependency, a deploy and an outage (contract 13.28 to
+//! 13.34).
 
 use std::cell::{Cell, RefCell};
 use std::future::{pending, ready};

@@ -1,4 +1,5 @@
-//! A set of shards whose members join, stop, crash and restart in turn (contract 13.24 to 13.26).
+//! A seeded workload for a set of shards whose members take turns to join, stop, crash and restart (contract 13.24 to
+//! 13.26).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

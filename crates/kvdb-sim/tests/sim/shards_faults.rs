@@ -1,4 +1,4 @@
-//! `Shards` with one join, stop or fault at a time, in every profile (contract 13.24 to 13.26).
+//! Tests `Shards` with one join, stop or fault at a time, in every profile (contract 13.24 to 13.26).
 
 use std::io::Write as _;
 use std::time::Duration;

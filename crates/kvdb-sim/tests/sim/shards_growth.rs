@@ -1,4 +1,5 @@
-//! Joins that follow each other, and handovers beside other work (contract 13.25).
+//! Tests how `Shards` rebalances after consecutive joins, and how it hands shards over while other work is running
+//! (contract 13.25).
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Transactions in code (contract 4.5, 4.7, 4.8), and their way through a mirror.
+//! Seeded workloads that run transactions (contract 4.5, 4.7, 4.8) and check them through a mirror.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

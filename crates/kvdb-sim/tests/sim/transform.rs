@@ -1,4 +1,4 @@
-//! A wrapper that changes what is stored sees every value of a queue (contract 13.35).
+//! Tests that every value of a queue passes through a wrapper that transforms stored values (contract 13.35).
 
 use std::cell::RefCell;
 use std::future::ready;

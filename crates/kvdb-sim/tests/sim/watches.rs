@@ -1,4 +1,5 @@
-//! Watches, and the recipes that follow keys: `watch_prefix`, `wait_for`, values and mirrors (contract 7, 13.8, 13.9, 13.18).
+//! Seeded workloads for watches and the recipes built on them: `watch_prefix`, `wait_for`, values and mirrors
+//! (contract 7, 13.8, 13.9, 13.18).
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! What the clients do. Each subject has its tasks and its checks in a module of its own.
+//! Lists the workloads that the clients of a seeded run execute. Each subject defines its tasks and checks in its own
+//! module.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,3 +1,5 @@
+//! Checks the event batches of a watch on a store without ordered updates (contract 7.6).
+
 use std::collections::BTreeMap;
 
 use kvdb_core::{Event, Revision};

@@ -1,3 +1,5 @@
+//! Records the calls of concurrent clients, with their timing and results, for the consistency checks.
+
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 

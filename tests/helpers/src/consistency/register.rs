@@ -1,3 +1,5 @@
+//! Models a single key as a sequential register, for the linearizability check.
+
 use std::collections::HashMap;
 
 use super::{Effect, Refusal, Reply, Seen, When};

@@ -1,3 +1,5 @@
+//! Tests how the engine resolves writes whose outcome is unknown, and when it returns `Ambiguous` (contract 10.4).
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

@@ -1,3 +1,5 @@
+//! Tests that calls end at their deadline (contract 10.1).
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

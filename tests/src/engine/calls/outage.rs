@@ -1,3 +1,5 @@
+//! Tests that the start and the end of an outage are each reported once (contract 10.9).
+
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -1,3 +1,5 @@
+//! Tests which failed calls are retried, and the backoff between attempts (contract 10.3).
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

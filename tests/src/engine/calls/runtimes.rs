@@ -1,4 +1,5 @@
-//! Calls on threads and in runtimes that are not the handle's.
+//! Tests calls made outside the handle's runtime, and calls made while that runtime is idle or has shut down
+//! (contract 10.10 to 10.12).
 
 use std::future::Future;
 use std::sync::Arc;

@@ -1,3 +1,5 @@
+//! Tests the dump format: serialization, round trips and invalid dumps (contract 9.7, 9.8, 9.10).
+
 use std::sync::Arc;
 use std::time::Duration;
 

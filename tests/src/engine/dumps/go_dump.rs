@@ -1,3 +1,5 @@
+//! Tests reading the dumps that portworx/kvdb writes (contract 9.8).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

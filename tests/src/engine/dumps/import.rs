@@ -1,3 +1,5 @@
+//! Tests importing a dump into a store (contract 9.9).
+
 use std::sync::Arc;
 use std::time::Duration;
 

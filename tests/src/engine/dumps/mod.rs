@@ -1,4 +1,4 @@
-//! Dumps: written, read back, imported.
+//! Tests writing, reading and importing dumps.
 
 mod dump;
 mod go_dump;

@@ -1,3 +1,5 @@
+//! Tests how many backend calls it takes to acquire or try a lock (contract 8.1).
+
 use std::sync::PoisonError;
 
 use kvdb_core::prelude::*;

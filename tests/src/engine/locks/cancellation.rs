@@ -1,3 +1,5 @@
+//! Tests that a waiter leaves nothing behind if it is cancelled, loses a reply or loses its lease (contract 8.4).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

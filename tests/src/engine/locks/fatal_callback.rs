@@ -1,3 +1,5 @@
+//! Tests the fatal callback, which runs when a lock is lost or held for too long (contract 8.8).
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 

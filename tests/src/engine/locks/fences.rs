@@ -1,3 +1,5 @@
+//! Tests that fencing tokens increase and that writes with a stale fence are rejected (contract 8.6).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

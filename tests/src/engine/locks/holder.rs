@@ -1,3 +1,5 @@
+//! Tests what `lock_holder` returns, and that lock names never collide with data keys (contract 8.9, 8.10).
+
 use std::time::{Duration, SystemTime};
 
 use kvdb_core::prelude::*;

@@ -1,3 +1,5 @@
+//! Tests the leases that keep locks alive: expiry, loss detection and sharing between locks (contract 8.2, 8.5, 8.11).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

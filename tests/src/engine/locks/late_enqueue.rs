@@ -1,3 +1,5 @@
+//! Tests that an enqueue request that arrives after its waiter has given up blocks no other waiter (contract 8.4).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

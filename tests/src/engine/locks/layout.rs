@@ -1,3 +1,5 @@
+//! Tests that stores reject the etcd and portworx/kvdb lock layouts if they don't support them (contract 8.12, 8.13).
+
 use kvdb_core::prelude::*;
 use kvdb_core::{LockLayout, Options};
 use kvdb_testsuite::help::expect_kind;

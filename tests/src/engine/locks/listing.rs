@@ -1,4 +1,4 @@
-//! What `LockInspector` shows besides plain holders and waiters (contract 8.14).
+//! Tests what `LockInspector` lists besides plain holders and waiters (contract 8.14).
 
 use std::time::Duration;
 

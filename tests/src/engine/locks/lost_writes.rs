@@ -1,4 +1,5 @@
-//! A store that has lost its last writes. The tests undo these writes through the backend.
+//! Tests locks and queues on a store that has lost its latest writes (contract 8.17). The tests simulate the loss by
+//! undoing those writes through the backend.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Contract chapter 8: locks.
+//! Tests locks (contract chapter 8).
 
 mod calls;
 mod cancellation;

@@ -1,3 +1,5 @@
+//! Tests that waiters acquire a lock in FIFO order, without polling (contract 8.1).
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,3 +1,5 @@
+//! Tests releasing a lock: repeatedly, after a loss, on drop, and when the request fails (contract 8.7).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

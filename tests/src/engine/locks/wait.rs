@@ -1,3 +1,5 @@
+//! Tests the time limit on waiting for a lock, and the errors that end the wait (contract 8.3).
+
 use std::time::Duration;
 
 use kvdb_core::Options;

@@ -1,3 +1,5 @@
+//! Tests leader election: campaigning, resigning and losing leadership (contract 13.13).
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

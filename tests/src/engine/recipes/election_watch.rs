@@ -1,3 +1,5 @@
+//! Tests observing an election's leader without campaigning (contract 13.13).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

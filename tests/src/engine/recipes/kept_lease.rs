@@ -1,3 +1,5 @@
+//! Tests leases that are kept alive in the background, and how their loss is reported (contract 13.17).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

@@ -1,4 +1,4 @@
-//! Contract 13.28 to 13.34, and 13.39: the four calls of `run_until`.
+//! Tests the lifecycle of the four `run_until` calls (contract 13.28 to 13.34, 13.39).
 
 use std::future::pending;
 use std::sync::Arc;

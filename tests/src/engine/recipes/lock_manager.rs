@@ -1,3 +1,5 @@
+//! Tests the lock manager and its managed locks (contract 13.10).
+
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 

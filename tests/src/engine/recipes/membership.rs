@@ -1,3 +1,5 @@
+//! Tests group membership: joining, leaving and watching members (contract 13.10).
+
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Member, MemberRecord, Membership, MembershipWatch, PersistentState};
 use kvdb_core::{Kvdb, Options};

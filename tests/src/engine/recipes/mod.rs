@@ -1,4 +1,4 @@
-//! Contract chapter 13: the recipes.
+//! Tests the recipes (contract chapter 13).
 
 mod election;
 mod election_watch;

@@ -1,3 +1,5 @@
+//! Tests `Once`, which lets one of several callers run a job and records its completion (contract 13.22).
+
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};

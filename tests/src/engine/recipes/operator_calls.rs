@@ -1,3 +1,6 @@
+//! Tests the calls for operators: listing and breaking locks, finding queues and moving keys (contract 8.14, 8.15,
+//! 13.16, 13.21).
+
 use futures_util::StreamExt as _;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{LockInspector, Queue, Semaphore, Transfer};

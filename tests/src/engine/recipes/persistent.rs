@@ -1,3 +1,5 @@
+//! Tests the lifecycle of a persistent lease and its key (contract 13.7).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

@@ -1,3 +1,5 @@
+//! Tests each way in which a persistent lease can handle another owner's value in its key (contract 13.7).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

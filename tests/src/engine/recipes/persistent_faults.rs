@@ -1,3 +1,5 @@
+//! Tests that a persistent lease recovers from network partitions, lost replies and server restarts (contract 13.7).
+
 use std::time::Duration;
 
 use kvdb_core::Options;

@@ -1,3 +1,5 @@
+//! Tests the states that `watch_prefix` delivers (contract 13.8).
+
 use std::collections::BTreeMap;
 use std::num::ParseIntError;
 

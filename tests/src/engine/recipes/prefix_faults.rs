@@ -1,3 +1,5 @@
+//! Tests `watch_prefix` with slow readers, gaps and reconnects (contract 13.8).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

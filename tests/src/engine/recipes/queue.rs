@@ -1,3 +1,5 @@
+//! Tests the work queue: ordering, claims, failures and dead-lettering (contract 13.16).
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Contract 13.38: an operator lists, retries and cancels the jobs of a queue.
+//! Tests listing, retrying and cancelling a queue's jobs as an operator (contract 13.38).
 
 use std::future::ready;
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! Contract 13.34 to 13.37: batches, delays, retries and cancellation in a queue.
+//! Tests batches, delays, retries and cancellation in a queue (contract 13.34 to 13.37).
 
 use std::collections::BTreeSet;
 use std::future::ready;

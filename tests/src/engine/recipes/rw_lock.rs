@@ -1,3 +1,5 @@
+//! Tests the reader-writer lock (contract 13.14).
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

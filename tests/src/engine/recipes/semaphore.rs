@@ -1,3 +1,5 @@
+//! Tests the semaphore (contract 13.15).
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

@@ -1,3 +1,5 @@
+//! Tests how `Shards` distributes shards among members and hands them over (contract 13.24 to 13.27).
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::pin::pin;

@@ -1,3 +1,5 @@
+//! Tests that a temporary key is kept alive, restored, and deleted with its handle (contract 13.3).
+
 use std::time::Duration;
 
 use kvdb_core::Kvdb;

@@ -1,3 +1,5 @@
+//! Tests watching a single value, including invalid values and outages (contract 13.18).
+
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::ValueWatch;
 use kvdb_testsuite::help::{expect_kind, soon};

@@ -1,3 +1,5 @@
+//! Tests waiting until a key meets a condition (contract 13.9).
+
 use std::time::Duration;
 
 use futures_util::FutureExt;

@@ -1,4 +1,4 @@
-//! Calls with several conditions and fences.
+//! Tests calls that combine several conditions and fences.
 
 use kvdb_core::prelude::*;
 use kvdb_core::{CallOptions, Fence, Txn};

@@ -1,3 +1,5 @@
+//! Tests how the engine emulates transactions on stores without `NATIVE_TXN`, compared with native ones (contract 4.3).
+
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

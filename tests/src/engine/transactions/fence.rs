@@ -1,3 +1,5 @@
+//! Tests fenced transactions, both native and emulated (contract 4.9, 8.6).
+
 use kvdb_core::prelude::*;
 use kvdb_core::txn::{delete, get, present, put};
 use kvdb_core::{CallOptions, Fence};

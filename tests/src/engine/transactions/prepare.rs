@@ -1,4 +1,4 @@
-//! `Tx::prepare` agrees with the commit.
+//! Tests that `Tx::prepare` applies the same checks and limits as the commit (contract 4.6).
 
 use std::sync::Arc;
 

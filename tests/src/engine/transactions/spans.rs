@@ -1,3 +1,5 @@
+//! Tests transactions that read or delete prefixes and ranges (contract 4.10).
+
 use kvdb_core::TxnResult;
 use kvdb_core::prelude::*;
 use kvdb_core::txn::{Span, delete_all, list, present, put};

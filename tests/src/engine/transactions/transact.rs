@@ -1,3 +1,5 @@
+//! Tests `run_transaction`: retries, contention and errors from the closure (contract 4.7, 4.11).
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

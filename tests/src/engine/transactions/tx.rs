@@ -1,3 +1,5 @@
+//! Tests reads, writes, conflicts and commits in a `Tx` (contract 4.5, 4.6).
+
 use std::sync::Arc;
 use std::time::Duration;
 

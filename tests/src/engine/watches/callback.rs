@@ -1,3 +1,5 @@
+//! Tests watches that deliver their events to a callback (contract 7.13).
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc as blocking};
 

@@ -1,4 +1,4 @@
-//! A watch from a snapshot whose directories were read at different revisions.
+//! Tests a watch that starts from a snapshot whose directories were read at different revisions (contract 7.3).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

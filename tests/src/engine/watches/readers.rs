@@ -1,3 +1,5 @@
+//! Tests how watch streams start, share an upstream watch and end (contract 7.7, 7.10, 7.12).
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

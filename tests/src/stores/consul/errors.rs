@@ -1,5 +1,5 @@
-//! What Consul refuses, the server or the library before it. Each error has its kind, and its text says
-//! what to do about it. Certificates have their tests beside the backend.
+//! Tests that each request rejected by Consul or its backend has the right error kind, and a message that names the
+//! next step. The certificate tests are in the backend's crate.
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Consul: three servers that call an election after about a second.
+//! Defines the fault scenarios for Consul, on three servers that start an election after about a second.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The command beside other programs.
+//! Tests the CLI on a Consul key that another program holds, and against a server that is not Consul.
 
 use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup};
 use kvdb_testsuite::{Proof, ensure, ensure_eq};

@@ -1,4 +1,5 @@
-//! Consul. Its profile runs all tests of the engine, because no other store has a lock delay.
+//! Defines Consul as a store under test. Its simulator profile runs all engine tests, because no other store has a lock
+//! delay.
 // What a run proved is in its numbers.
 #![allow(clippy::print_stdout)]
 

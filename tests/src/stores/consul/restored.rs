@@ -1,4 +1,4 @@
-//! An operator restores a snapshot, and Consul's index goes back.
+//! Tests clients after an operator restores a snapshot, which moves Consul's index backwards.
 
 use std::sync::Arc;
 use std::time::Duration;

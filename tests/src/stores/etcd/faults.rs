@@ -1,4 +1,4 @@
-//! etcd: three nodes that call an election after half a second.
+//! Defines the fault scenarios for etcd, on three nodes that start an election after half a second.
 
 use std::io;
 

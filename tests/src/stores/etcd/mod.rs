@@ -1,4 +1,4 @@
-//! etcd. It stands for the stores with history.
+//! Defines etcd as a store under test. It represents the stores with history.
 // What a run proved is in its numbers.
 #![allow(clippy::print_stdout)]
 

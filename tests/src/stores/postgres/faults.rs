@@ -1,4 +1,4 @@
-//! PostgreSQL: one server that writes to the disk.
+//! Defines the fault scenarios for PostgreSQL, on one server that writes to disk.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! PostgreSQL.
+//! Defines PostgreSQL as a store under test.
 
 mod faults;
 

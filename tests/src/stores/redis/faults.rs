@@ -1,4 +1,4 @@
-//! Redis: one server with `appendfsync always`, which loses no acknowledged write.
+//! Defines the fault scenarios for Redis, on one server with `appendfsync always`, which loses no acknowledged write.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Redis.
+//! Defines Redis as a store under test.
 
 mod faults;
 

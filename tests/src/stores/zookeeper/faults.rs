@@ -1,4 +1,5 @@
-//! ZooKeeper: three servers with ticks of half a second, and sessions that the longer ones of the faults outlast.
+//! Defines the fault scenarios for ZooKeeper, on three servers with half-second ticks. The longer faults exceed the
+//! session timeout.
 
 use std::io;
 use std::time::{Duration, Instant};

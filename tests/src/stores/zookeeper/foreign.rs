@@ -1,4 +1,4 @@
-//! The command beside other programs.
+//! Tests that the CLI suggests `layout=plain` to show the znodes of other programs.
 
 use kvdb_servers::{ZooKeeper, ZooKeeperSetup};
 use kvdb_testsuite::{Proof, ensure, ensure_eq};

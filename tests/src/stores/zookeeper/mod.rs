@@ -1,4 +1,4 @@
-//! ZooKeeper. It stands for the stores without history.
+//! Defines ZooKeeper as a store under test. It represents the stores without history.
 // What a run proved is in its numbers.
 #![allow(clippy::print_stdout)]
 

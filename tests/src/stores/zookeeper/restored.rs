@@ -1,4 +1,4 @@
-//! An operator restores ZooKeeper from a copy of its data, and a client's session survives.
+//! Tests a client whose session survives when an operator restores ZooKeeper from a copy of its data.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,5 @@
-//! What a script sees of each command, on healthy and on broken stores. `expected.txt` is the table.
+//! Tests what a script observes from each command, on healthy and on broken stores, against the table in
+//! `expected.txt`.
 //!
 //! `./test upgrade` runs the last release against the same table, with the rows of `last_release.txt` in place of ours.
 

@@ -1,4 +1,4 @@
-//! The command ends, or cannot start.
+//! Tests what kvdb does when its child process exits or cannot be started.
 
 use rustix::process::Signal;
 

@@ -1,4 +1,5 @@
-//! `kvdb watch --exec`, and the hint for a directory.
+//! Tests how `kvdb watch --exec` handles signals and background processes, and the hint for watching a directory as a
+//! key.
 
 use rustix::process::Signal;
 

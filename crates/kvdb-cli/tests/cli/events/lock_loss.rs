@@ -1,4 +1,5 @@
-//! Rows 16 to 19 and 21: what is held gets lost, or is not free.
+//! Tests what happens to the child process when a lock is lost or kvdb is killed, and what kvdb prints while a lock is
+//! busy (rows 16 to 19 and 21).
 
 use std::fs::File;
 use std::os::fd::OwnedFd;

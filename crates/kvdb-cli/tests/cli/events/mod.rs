@@ -1,4 +1,5 @@
-//! The table of events and effects in `docs/running_commands.md`. The name of each test begins with its row.
+//! Tests the table of events and effects in `docs/running_commands.md`. A test that covers a row has the row's number
+//! at the start of its name.
 
 mod exits;
 mod handlers;

@@ -1,4 +1,5 @@
-//! Row 27: the store starts late. And a busy lock, which is no outage.
+//! Tests that commands wait for a store that starts late (row 27), and that only a busy lock produces the conflict exit
+//! code.
 
 use super::harness::Wrapper::Lock;
 use super::harness::{End, only};

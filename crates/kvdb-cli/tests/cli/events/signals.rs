@@ -1,4 +1,4 @@
-//! A process sends a signal to kvdb.
+//! Tests what happens to the child process when another process sends a signal to kvdb.
 
 use std::time::{Duration, Instant};
 

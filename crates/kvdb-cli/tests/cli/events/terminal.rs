@@ -1,4 +1,4 @@
-//! The command at a terminal.
+//! Tests child processes that run in a terminal: input, Ctrl-C, Ctrl-Z, resizing and hangup.
 
 use rustix::process::Signal;
 

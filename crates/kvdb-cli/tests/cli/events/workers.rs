@@ -1,4 +1,4 @@
-//! Rows 22 to 25: the workers of a queue.
+//! Tests how queue workers handle signals, `--until-empty` and outages (rows 22 to 25).
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,3 +1,5 @@
+//! Tests setting a handle's endpoints and defragmenting a member (contract 11.6).
+
 use std::time::Duration;
 
 use kvdb::portworx::Controller as _;

@@ -1,3 +1,5 @@
+//! Tests granting and revoking permissions (contract 11.2).
+
 use std::time::Duration;
 
 use kvdb::portworx::Users as _;

@@ -1,3 +1,5 @@
+//! Tests listing cluster members, including unhealthy ones and without a quorum (contract 11.5).
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

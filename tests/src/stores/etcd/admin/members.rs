@@ -1,3 +1,5 @@
+//! Tests adding, promoting, updating and removing cluster members (contract 11.4, 11.7).
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The tests of contract chapter 11, on real etcd clusters.
+//! Tests user and cluster administration on real etcd clusters (contract chapter 11).
 
 mod endpoints;
 mod grants;

@@ -1,3 +1,5 @@
+//! Tests that a user with access to only one prefix cannot make administrative calls (contract 11.3).
+
 use std::time::Duration;
 
 use kvdb::portworx::Users as _;

@@ -1,3 +1,5 @@
+//! Tests adding, listing and removing users and their roles (contract 11.1, 11.8).
+
 use kvdb::portworx::Users as _;
 use kvdb::prelude::*;
 use kvdb::{AdminReply, AdminRequest, ErrorKind, PermissionType};

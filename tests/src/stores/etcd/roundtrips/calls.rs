@@ -1,4 +1,4 @@
-//! Every verb on one key and a transaction need one call each, the previous pair included.
+//! Tests that each single-key operation and each transaction takes one request, even if it returns the previous pair.
 
 use kvdb::prelude::*;
 use kvdb::txn::{get, put, value};

@@ -1,4 +1,4 @@
-//! One etcd server, one handle, and the server's own counters.
+//! Provides a fixture with one etcd server, one handle, and access to the server's request counters.
 
 use std::sync::Arc;
 

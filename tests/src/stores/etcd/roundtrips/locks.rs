@@ -1,4 +1,4 @@
-//! The number of calls of locks.
+//! Tests how many requests locks send.
 
 use futures_util::future::try_join_all;
 use kvdb::prelude::*;

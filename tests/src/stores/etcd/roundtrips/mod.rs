@@ -1,4 +1,5 @@
-//! How many requests each call sends to a real etcd. The server counts them itself, in `grpc_server_handled_total`.
+//! Tests how many requests each call sends to a real etcd, as counted by the server's `grpc_server_handled_total`
+//! metric.
 
 mod calls;
 mod etcd;

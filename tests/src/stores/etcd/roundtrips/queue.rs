@@ -1,4 +1,4 @@
-//! The requests and bytes of a queue's workers.
+//! Tests how many requests and bytes a queue's workers need.
 
 use kvdb::prelude::*;
 use kvdb::recipes::Queue;

@@ -1,4 +1,4 @@
-//! The number of calls of watches.
+//! Tests how many requests watches send.
 
 use kvdb::prelude::*;
 use kvdb_testsuite::help::{eventually, next_event};

@@ -1,3 +1,5 @@
+//! Tests that kvdb's locks and elections interoperate with `etcdctl` and etcd's own services (contract 8.12).
+
 use std::io::Read;
 use std::process::Child;
 use std::sync::Arc;
