@@ -1,4 +1,4 @@
-//! What a command that kvdb runs gets in its environment: the store, and the lock around it.
+//! Environment variables that pass the store and the enclosing lock to a child process.
 
 use clap::Args;
 use kvdb::{Fence, Revision, StoreUri};
@@ -8,13 +8,13 @@ use crate::failure::Failure;
 /// The variable that names the store.
 pub(crate) const URL: &str = "KVDB_URL";
 
-/// The store that an outer kvdb has passed on, without secrets. It tells that [`URL`] is not the user's own setting.
+/// The store URI that a parent kvdb passed on, without secrets. Shows that [`URL`] was not set by the user.
 const OUTER: &str = "KVDB_JOB_STORE";
 
 /// The fence of the innermost lock.
 const FENCE: &str = "KVDB_FENCE";
 
-/// The holders of all locks around a command, by which a nested kvdb recognizes them.
+/// Lists the holders of all enclosing locks, so that a nested kvdb can recognize them.
 const HOLDERS: &str = "KVDB_JOB_HOLDERS";
 
 /// Names and values of environment variables.
@@ -25,13 +25,13 @@ fn is_inherited(uri: &StoreUri) -> bool {
     std::env::var(OUTER).is_ok_and(|outer| outer == uri.clone().without_secrets().reveal())
 }
 
-/// Removes the options that this command's own arguments set from a store that it has inherited.
+/// If the store URI was inherited from a parent kvdb, removes the options that this command's arguments override.
 pub(crate) fn without_overridden(uri: String, arguments: &[(&str, bool)]) -> String {
     let Some(inherited) = StoreUri::parse(&uri).ok().filter(is_inherited) else { return uri };
     arguments.iter().filter(|(_, is_set)| *is_set).fold(inherited, |uri, (name, _)| uri.without(name)).reveal()
 }
 
-/// Returns the variables that pass the store and the domain on. `is_argument`: the store was named by `--store`.
+/// Returns the variables that pass the store and domain to a child. `is_argument` means `uri` came from `--store`.
 pub(crate) fn store(uri: &str, is_argument: bool, domain: Option<&str>) -> Variables {
     let Ok(mut uri) = StoreUri::parse(uri) else { return Vec::new() };
     if is_argument {
@@ -49,24 +49,24 @@ pub(crate) fn store(uri: &str, is_argument: bool, domain: Option<&str>) -> Varia
     vec![(URL, uri.reveal()), (OUTER, uri.without_secrets().reveal())]
 }
 
-/// Returns the variables of a command that runs under the lock of this fence.
+/// Returns the variables for a child process that runs under the lock that `fence` belongs to.
 pub(crate) fn under_lock(store: &Variables, fence: &Fence) -> Variables {
     let lock = [("KVDB_FENCING_TOKEN", fence.token().to_string()), (FENCE, fence.to_string())];
     store.iter().cloned().chain(lock).collect()
 }
 
-/// As [`under_lock`], for the holder of a lock or the leader of an election.
+/// Like [`under_lock`], but also adds the lock holder or election leader to [`HOLDERS`].
 pub(crate) fn as_holder(store: &Variables, fence: &Fence, id: &str) -> Variables {
     let holders = std::env::var(HOLDERS).unwrap_or_default() + &holder_text(fence.token(), id);
     [under_lock(store, fence), vec![(HOLDERS, holders)]].concat()
 }
 
-/// Returns whether this process runs under any holder.
+/// Returns whether this process was started under a parent kvdb's lock or leadership.
 pub(crate) fn is_nested() -> bool {
     std::env::var_os(HOLDERS).is_some()
 }
 
-/// Returns whether this process runs under that holder.
+/// Returns whether this process was started under the holder with this token and id.
 pub(crate) fn runs_under(token: Revision, id: &str) -> bool {
     std::env::var(HOLDERS).is_ok_and(|holders| holders.contains(&holder_text(token, id)))
 }

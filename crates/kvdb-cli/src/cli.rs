@@ -45,7 +45,7 @@ Exit codes:
   2 wrong usage    5 timeout              141 the reader of the output has gone
 `lock`, `elect`, `temp` and `group join` exit with the code of the command that they run.";
 
-/// Our commands and options, each with its names in other tools.
+/// Maps each kvdb command or option to the names that other tools use for it.
 const GUESSES: &[(&str, &str)] = &[
     ("put", "set setex setnx mset write create add update push enqueue"),
     ("get", "cat read show stat exists mget"),
@@ -110,7 +110,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// Parses the arguments; the error is also the help text, if that was asked for.
+/// Parses the arguments. If the user asked for help, the help text is returned as the error.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     let words = Vec::from_iter(arguments.iter().map(|word| word.to_str().unwrap_or_default()));
     let help = words.iter().find(|word| matches!(**word, "-h" | "--help"));
@@ -120,12 +120,12 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     Ok(Cli { store_is_argument: matches.value_source("store") == Some(ValueSource::CommandLine), ..cli })
 }
 
-/// Ends each help after its options. Always using `after_long_help` would give each option of `--help` three lines.
+/// Drops the help text after the options. Always using `after_long_help` would make `--help` use 3 lines per option.
 fn without_after_help(command: clap::Command) -> clap::Command {
     command.after_help(None).after_long_help("").mut_subcommands(without_after_help)
 }
 
-/// Suggests our name for a word of another tool, and hides a word that may be a part of a URI with a password.
+/// Suggests kvdb's equivalent of another tool's command or option, and hides arguments that may contain a password.
 fn explain(mut error: clap::Error, root: &clap::Command, words: &[&str]) -> clap::Error {
     let (wrong, similar) = match error.kind() {
         ErrorKind::InvalidSubcommand => (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
@@ -137,7 +137,7 @@ fn explain(mut error: clap::Error, root: &clap::Command, words: &[&str]) -> clap
     let is_word = |other: &str| other == word || (word.starts_with("--") && other.starts_with(&with_value));
     let before = Vec::from_iter(words.iter().take_while(|other| !is_word(other)));
     let parent = before.iter().fold(root, |parent, name| parent.find_subcommand(name).unwrap_or(parent));
-    // A blank splits a URI without quotes into several words.
+    // The shell splits an unquoted URI that contains a space into several arguments.
     let last = before.last().map_or("", |last| last);
     let lacks_at = last.contains(":/") && !last.contains('@') && words.iter().any(|other| other.contains('@'));
     let is_rest = (lacks_at || last.contains("password=") || last.contains("token=")) && !word.starts_with("--");
@@ -182,7 +182,7 @@ fn sorted_letters(word: &str) -> Vec<u8> {
     letters
 }
 
-/// The parser, whose main help lists the commands in their groups: clap has only one heading for all of them.
+/// Builds the parser. The main help groups the commands by hand, because clap has only one heading for all of them.
 pub(crate) fn command() -> clap::Command {
     let command = Cli::command();
     let heading = *Styles::styled().get_header();
@@ -199,7 +199,7 @@ pub(crate) fn command() -> clap::Command {
     command.help_template(template).after_help(AFTER_HELP.replace("{stores}", &stores()))
 }
 
-/// The lines of the help with the URIs of the stores in this build.
+/// Returns the help lines that show example URIs for the stores in this build.
 fn stores() -> String {
     const WIDTH: usize = 25;
     let mut lines = String::new();

@@ -37,7 +37,6 @@ impl DryRun {
         self.out.print(|| extended(json!({ "would": name, "key": key }), fields), || format!("{name}\t{key}"))
     }
 
-    /// Prints the totals.
     pub(crate) fn finish(self) -> Result<(), Failure> {
         self.finish_with(&[])
     }

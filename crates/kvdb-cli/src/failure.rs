@@ -13,30 +13,30 @@ use crate::key;
 pub enum Failure {
     /// A call on the store failed.
     Store(Error),
-    /// A file, the terminal or a process of this machine failed: what was being done, and the cause.
+    /// A local file, terminal or process operation failed. Holds the attempted action and the cause.
     Io(String, io::Error),
     /// The program that the user wants to run could not be started: its name, and the cause.
     CannotRun(String, io::Error),
-    /// The command refused to go on.
+    /// The command refused to continue.
     Refused {
         /// The kind in JSON.
         kind: &'static str,
         /// The refused action, and what to do instead.
         message: String,
     },
-    /// The arguments make no sense.
+    /// The arguments are invalid.
     Usage(String),
-    /// Only the exit code is left to report: the one of a child process, or the reason was printed already.
+    /// Exit with this code and print nothing: either it is a child's exit code, or the reason was already printed.
     Exit(u8),
 }
 
 impl Failure {
-    /// The failure of a command that this signal ended, with the exit code that shells use for it.
+    /// Returns the failure for a command that `signal` terminated, with the exit code that shells use for that signal.
     pub(crate) fn signal(signal: i32) -> Self {
         Self::Exit(u8::try_from(signal).map_or(1, |signal| 128_u8.saturating_add(signal)))
     }
 
-    /// The same error with a next step behind its message.
+    /// Returns the same error with `hint` appended to its message.
     pub(crate) fn with_hint(error: &Error, hint: &str) -> Self {
         Self::with_message(error, format!("{}; {hint}", error.message()))
     }
@@ -74,7 +74,7 @@ impl Failure {
                 | ErrorKind::Recovering { .. } => 5,
                 _ => 1,
             },
-            // What a shell shows for a program that SIGPIPE ended.
+            // The exit code that a shell reports for a program killed by SIGPIPE.
             Self::Io(..) if self.is_broken_pipe() => 128 + 13,
             Self::Io(..) | Self::Refused { .. } => 1,
             Self::CannotRun(_, error) if error.kind() == io::ErrorKind::NotFound => 127,
@@ -137,8 +137,8 @@ impl Failure {
     }
 }
 
-/// Returns the text of an error without its causes. If no call on a key has failed, these kinds only select the exit code: their
-/// words, such as "key not found", would contradict a message about a job or a lock.
+/// Returns an error's text without its causes. If no key operation failed, `NotFound` and `Modified` only select the
+/// exit code. Their descriptions, such as "key not found", are omitted, as they would contradict a job or lock message.
 pub(crate) fn headline(error: &Error) -> String {
     let is_about_state =
         matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Modified) && error.operation().is_none();
@@ -160,7 +160,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         // The library names the missing capability. A user needs to know which store to use instead.
         let message = match (error.kind(), error.backend()) {
-            // The fault is in an option, not in the command.
+            // A connect error is caused by an option, not by the command.
             _ if error.operation() == Some(Operation::Connect) => return Self::Store(error),
             (ErrorKind::Unsupported(Capabilities::MEMBERS), Some("mem" | "redb")) => {
                 "this command needs a cluster; name one with --store, such as etcd://HOST:2379"
@@ -205,7 +205,6 @@ mod tests {
         assert_eq!(Failure::signal(15).exit_code(), 143);
     }
 
-    /// An error with a text and a cause.
     #[derive(Debug)]
     struct Cause(&'static str, Option<Box<Self>>);
 

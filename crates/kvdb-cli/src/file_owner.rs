@@ -4,8 +4,8 @@ use std::fs::{metadata, read_dir, read_link};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// Returns another process that has this file open, such as `process 4711 (kvdb)`. `None` if none is found: that needs Linux,
-/// and the rights to look at the process.
+/// Describes another process that has this file open, such as `process 4711 (kvdb)`, or returns `None` if none is
+/// found. Finding one requires Linux and permission to inspect the process.
 pub(crate) fn find(path: &Path) -> Option<String> {
     let path = path.canonicalize().ok()?;
     let file = metadata(&path).ok()?;
@@ -13,7 +13,7 @@ pub(crate) fn find(path: &Path) -> Option<String> {
     read_dir("/proc").ok()?.flatten().find_map(|process| {
         let id = process.file_name().into_string().ok().filter(|id| *id != own && id.parse::<u32>().is_ok())?;
         read_dir(process.path().join("fd")).ok()?.flatten().find(|open| {
-            // In a container the same path can be another file.
+            // Compare inodes too, because in a container the same path can refer to a different file.
             read_link(open.path()).is_ok_and(|target| target == path)
                 && metadata(open.path()).is_ok_and(|open| (open.dev(), open.ino()) == (file.dev(), file.ino()))
         })?;

@@ -1,4 +1,4 @@
-//! Reads input of a bounded size, and text as editors and shells save it.
+//! Reads input with a size limit, and decodes the text encodings that editors and shells produce.
 
 use std::io::{self, Read};
 
@@ -7,7 +7,7 @@ pub(crate) fn read_at_most(reader: impl Read, limit: usize) -> io::Result<Option
     let mut content = Vec::new();
     let mut reader = reader.take(u64::try_from(limit).unwrap_or(u64::MAX));
     reader.read_to_end(&mut content)?;
-    // One more byte in `content` could double its memory.
+    // Read the extra byte separately, because appending it to `content` could double the allocation.
     let is_longer = content.len() == limit && io::copy(&mut reader.into_inner().take(1), &mut io::sink())? > 0;
     Ok((!is_longer).then_some(content))
 }

@@ -1,4 +1,4 @@
-//! The record of `kvdb lock --min-interval`: the key `last-run/NAME` has the start and the holder of the last successful run.
+//! Implements `kvdb lock --min-interval`. The key `last-run/NAME` stores the last successful run's start and holder.
 
 use std::time::{Duration, SystemTime};
 
@@ -19,7 +19,7 @@ pub(crate) struct LastRun<'a> {
 }
 
 impl LastRun<'_> {
-    /// Returns whether the command is skipped, and prints why. Only the lock's holder warns of a record that it ignores.
+    /// Returns whether to skip the command, and prints why. Warns about an unusable record only if `is_holder` is set.
     pub(crate) async fn skips(&self, is_holder: bool) -> Result<bool, Failure> {
         let unread = |error| Failure::with_hint(&error, "the last run is unknown, so the command was not run");
         let Some(pair) = self.read().await.map_err(unread)? else { return Ok(false) };
@@ -54,7 +54,7 @@ impl LastRun<'_> {
         let written = match put().await {
             Err(error) if error.retry() == Retry::Ambiguous => match self.read().await {
                 Ok(Some(pair)) if pair.value == value => Ok(()),
-                // If the first write still arrives, it has the same value and the same fence.
+                // Retrying is safe: if the first write is still applied, it has the same value and fence.
                 Ok(_) => put().await,
                 Err(_) => Err(error),
             },
@@ -66,7 +66,7 @@ impl LastRun<'_> {
         })
     }
 
-    /// Reads the record. An older value could hide the run of the previous holder.
+    /// Reads the record with a strict read, because a stale value could hide the previous holder's run.
     async fn read(&self) -> kvdb::Result<Option<KvPair>> {
         self.kv.get(&self.key).strict().await
     }

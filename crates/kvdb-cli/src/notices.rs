@@ -1,5 +1,5 @@
-//! Prints the warnings that a store has for its user: events of `tracing` with the target `kvdb::notice`. Also prints, once,
-//! that a lock or a worker waits for a recovery delay.
+//! Prints a store's user-facing warnings, which are `tracing` events with the target `kvdb::notice`. Also reports,
+//! once, that a lock or a worker is waiting for a recovery delay.
 
 use std::fmt::Debug;
 use std::sync::Once;
@@ -13,7 +13,7 @@ use crate::output::{Output, note, print_error};
 
 const NOTICE: &str = "kvdb::notice";
 
-/// Prints them on stderr from now on.
+/// Installs a subscriber that prints the notices to stderr.
 pub(crate) fn report(out: Output) {
     // This fails if there is a subscriber already, which then gets the warnings.
     let _ = tracing::subscriber::set_global_default(Notices { json: out.is_json(), recovery: Once::new() });
@@ -32,7 +32,7 @@ impl Notices {
 
 impl Subscriber for Notices {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // Locks and queues log the refusals that they wait through.
+        // Locks and queues log the errors that they wait out, such as a recovery delay.
         let may_wait = || metadata.fields().iter().any(|field| matches!(field.name(), "lock" | "queue"));
         metadata.is_event() && (metadata.target() == NOTICE || may_wait())
     }

@@ -1,4 +1,4 @@
-//! Reports on stderr that the store cannot be reached, and that it is back: one line each. Lets a command outlast that.
+//! Reports on stderr when the store becomes unreachable and when it recovers, and lets commands survive the outage.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,15 +17,15 @@ use crate::store::{Context, close, describe};
 /// How long printing a line may take.
 const PRINT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The pause before a call is repeated, in case it has failed at once.
+/// The delay before a retry, which avoids a busy loop if the call fails immediately.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a command retries before it says so.
+/// How long a command retries silently before it prints a note.
 const LONGEST_SILENCE: Duration = Duration::from_secs(2);
 
 static HAS_REPORTED: AtomicBool = AtomicBool::new(false);
 
-/// Adds the report to the options with which this URI is opened.
+/// Adds a callback that reports outages to the options used to open `uri`.
 pub(crate) fn report(context: &Context, uri: &str, options: Options) -> Options {
     let (store, retries_forever, json) = (describe(uri), context.outlasts_outages, context.out.is_json());
     options.on_outage(move |outage| {
@@ -38,16 +38,16 @@ pub(crate) fn report(context: &Context, uri: &str, options: Options) -> Options 
         let line = if json {
             json!({ "outage": event, "message": text }).to_string()
         } else {
-            // At a terminal, a progress bar may be in this line.
+            // At a terminal, clear the line first, because it may contain a progress bar.
             let clear = if io::stderr().is_terminal() { "\r\x1b[K" } else { "" };
             format!("{clear}kvdb: {text}")
         };
-        // Keep-alives wait for this callback.
+        // Don't block, because keep-alives wait for this callback.
         print_without_blocking(line);
     })
 }
 
-/// Prints a line on stderr, and returns even if a pipe or a terminal takes no text.
+/// Prints a line to stderr, but returns even if the pipe or terminal is blocked.
 pub(crate) fn print_without_blocking(line: String) {
     let (printed, done) = mpsc::channel();
     std::thread::spawn(move || {
@@ -57,12 +57,12 @@ pub(crate) fn print_without_blocking(line: String) {
     let _ = done.recv_timeout(PRINT_TIMEOUT);
 }
 
-/// Returns how long the first contact is repeated, for a command that an explicit `--timeout` ends.
+/// Returns how long to retry the first contact: not at all with an explicit `--timeout`, and otherwise forever.
 pub(crate) fn start_limit(context: &Context) -> Duration {
     if context.timeout.is_some() { Duration::ZERO } else { Duration::MAX }
 }
 
-/// Fails if a read got no reply. A refusal is a reply.
+/// Fails if a read got no reply. A non-transient error counts as a reply.
 pub(crate) fn require_reply<T>(read: kvdb::Result<T>) -> Result<(), Failure> {
     match read {
         Err(error) if error.is_transient() => Err(error.into()),
@@ -70,14 +70,14 @@ pub(crate) fn require_reply<T>(read: kvdb::Result<T>) -> Result<(), Failure> {
     }
 }
 
-/// Repeats a call while the store is out of reach, until `limit` has passed. The call itself gives up after `--timeout`.
+/// Retries `call` while the store is unreachable, until `limit` has passed. Each attempt gives up after `--timeout`.
 pub(crate) async fn outlast<T>(limit: Duration, call: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
     let started = Instant::now();
     let mut outcome = call().await;
     while let Err(Failure::Store(error)) = &outcome
         && error.is_transient()
     {
-        // The library reports neither a file nor a series of short attempts to connect.
+        // The library doesn't report outages for a file store, or for a series of short connection attempts.
         if (LONGEST_SILENCE..limit).contains(&started.elapsed()) && !HAS_REPORTED.swap(true, Ordering::Relaxed) {
             note(&format!("{error}; retrying"));
         }
@@ -88,7 +88,7 @@ pub(crate) async fn outlast<T>(limit: Duration, call: impl AsyncFn() -> Result<T
     outcome
 }
 
-/// As [`Context::with_store`], but waits up to `limit` for a store that starts late: a login to etcd needs the server.
+/// Like [`Context::with_store`], but waits up to `limit` for the store to start, since an etcd login needs the server.
 pub(crate) async fn with_store<T>(
     context: &Context,
     limit: Duration,
@@ -103,7 +103,7 @@ fn began(store: &str, error: &Error, left: Option<Duration>) -> String {
     let reason = match error.kind() {
         ErrorKind::NoQuorum => "has no quorum",
         ErrorKind::Timeout => "does not reply",
-        // It can name a cure, such as TLS, and a command that keeps trying prints no later error.
+        // Include the message: it may suggest a fix such as TLS, and a retrying command prints no later error.
         _ => return format!("{store} cannot be reached, {retrying}: {}", error.message()),
     };
     format!("{store} {reason}, {retrying}")

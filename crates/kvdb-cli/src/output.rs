@@ -41,7 +41,7 @@ impl Output {
     pub(crate) const PLAIN: Self = Self { json: false, colors: false };
 
     pub(crate) fn new(json: bool) -> Self {
-        // https://no-color.org: any value but an empty one counts.
+        // https://no-color.org: any non-empty value disables colors.
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self { json, colors: !no_color && io::stdout().is_terminal() }
     }
@@ -62,7 +62,7 @@ impl Output {
         if self.colors { format!("\x1b[{}m{text}\x1b[0m", color as u8) } else { text.to_owned() }
     }
 
-    /// A key within a line.
+    /// Formats a key for a line of output.
     pub(crate) fn key(self, key: &str) -> String {
         self.color(Color::Cyan, &key::shown(key))
     }
@@ -82,7 +82,7 @@ impl Output {
     /// Prints the bytes of a value and nothing else. At a terminal, text gets a line break at its end.
     ///
     /// # Errors
-    /// At a terminal for a binary value, which could change its settings.
+    /// Fails if stdout is a terminal and the value is binary, because the bytes could change the terminal's settings.
     pub(crate) fn value(self, value: &[u8]) -> Result<(), Failure> {
         let mut out = io::stdout().lock();
         let at_terminal = out.is_terminal();
@@ -98,13 +98,13 @@ impl Output {
     }
 }
 
-/// A text for stdout. A terminal gets escapes for invisible characters, and a script gets the characters.
+/// Escapes invisible characters if stdout is a terminal. Scripts get the text unchanged.
 pub(crate) fn for_stdout(text: &str) -> Cow<'_, str> {
     static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
     if *IS_TERMINAL { visible(text) } else { text.into() }
 }
 
-/// The failure of a command whose output nobody could read.
+/// Wraps an error from writing to stdout.
 pub(crate) fn cannot_write(error: io::Error) -> Failure {
     Failure::Io("cannot write the output".to_owned(), error)
 }
@@ -114,7 +114,7 @@ fn is_text(value: &[u8]) -> bool {
     std::str::from_utf8(value).is_ok_and(|text| text.chars().all(|c| !c.is_control() || c.is_whitespace()))
 }
 
-/// Prints a line to stderr. If that fails, nobody reads it.
+/// Prints a line to stderr. Errors are ignored, because there is nowhere left to report them.
 pub(crate) fn print_error(line: &str) {
     let _ = writeln!(io::stderr().lock(), "{line}");
 }
@@ -132,7 +132,7 @@ pub(crate) fn note_line(text: &str) -> String {
     let mut line = "kvdb: ".to_owned();
     for char in text.chars() {
         match char {
-            // An escaped key in the text must stay as it is.
+            // Leave backslashes alone, so that an already escaped key is not escaped twice.
             '\n' | '\\' => line.push(char),
             _ => line.push_str(&kvdb::key_text::escape(char.encode_utf8(&mut [0; 4]))),
         }
@@ -145,7 +145,7 @@ pub(crate) fn count_keys(count: u64) -> String {
     format!("{} {}", HumanCount(count), if count == 1 { "key" } else { "keys" })
 }
 
-/// A duration as JSON has it.
+/// Converts a duration to milliseconds for JSON output.
 pub(crate) fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -163,7 +163,7 @@ pub(crate) fn pair_json(pair: &KvPair) -> Value {
     set("created_revision", json!(pair.created_index));
     set("modified_revision", json!(pair.modified_index));
     set("store_revision", json!(pair.kvdb_index));
-    // Deprecated names of the same three, which released scripts read.
+    // Deprecated aliases for the three fields above, which existing scripts read.
     set("created_index", json!(pair.created_index));
     set("modified_index", json!(pair.modified_index));
     set("kvdb_index", json!(pair.kvdb_index));
@@ -198,7 +198,7 @@ pub(crate) fn inline(value: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// The first characters of a value within a line, so that a long one does not hide what follows.
+/// Like [`inline`], but truncates a long value so that it does not hide what follows.
 pub(crate) fn brief(value: &[u8]) -> String {
     /// Leaves room for a key in a line of a terminal.
     const CHARACTERS: usize = 60;

@@ -31,7 +31,7 @@ impl OwnedKeyOptions {
 
     /// Reports that the key has an owner and how long the command may wait for it.
     pub(crate) async fn report_wait(&self, kv: &Handle, key: &str) {
-        // An error here comes again when the key is taken, and is reported then.
+        // Ignore errors here. They will recur, and be reported, when the key is claimed.
         let Ok(Some(pair)) = kv.get(key).await else { return };
         let Some(lease) = pair.lease.filter(|_| !self.force) else { return };
         let left = match kv.lease_info(&lease, CallOptions::default()).await {
@@ -42,7 +42,7 @@ impl OwnedKeyOptions {
         note(&format!("{key} exists already; waiting up to {longest} s in case its owner has crashed"));
     }
 
-    /// Adds the next step to the error about a key that has another owner.
+    /// If the key has another owner, adds a hint on what to do to the error.
     pub(crate) fn explain(error: Error) -> Failure {
         match error.kind() {
             ErrorKind::AlreadyExists => Failure::with_hint(&error, "choose another name, or take it over with --force"),

@@ -47,7 +47,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
-    // Two threads, so that a lock is kept alive while one of them waits for a terminal or a child process.
+    // Use two threads, so that keep-alives continue while one thread is blocked on a terminal or a child process.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

@@ -1,4 +1,4 @@
-//! The signals that kvdb receives, and its own end by a signal.
+//! Receives signals, and terminates kvdb with a signal when appropriate.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use crate::failure::Failure;
 use crate::terminal::is_in_foreground;
 
-/// The signals that every command which cleans up receives.
+/// The signals that every command handles if it needs to clean up before exiting.
 const ENDING: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
 
 /// The other signals that people and service managers send to a program.
@@ -24,13 +24,13 @@ const PASSED_ON: [Signal; 5] = [Signal::QUIT, Signal::USR1, Signal::USR2, Signal
 /// The signals that make a server reload its settings or reopen its logs.
 pub(crate) const RELOADING: &[Signal] = &[Signal::HUP, Signal::USR1, Signal::USR2];
 
-/// The signals that were ignored when kvdb started, as by `nohup`. They get no handler, so commands inherit that, too.
+/// The signals that were ignored at startup, as under `nohup`. They get no handler, so children ignore them too.
 static IGNORED: LazyLock<u64> = LazyLock::new(|| ignored_by_proc().or_else(ignored_by_shell).unwrap_or(0));
 
 /// The signals that this process has received.
 static SEEN: AtomicU64 = AtomicU64::new(0);
 
-/// The signal of the last [`ended_by`].
+/// The signal most recently passed to [`ended_by`].
 static FATAL: AtomicI32 = AtomicI32::new(0);
 
 /// Whether this is Linux with its `/proc`. The tests hide `/proc` to run the code for other systems.
@@ -52,7 +52,7 @@ fn ignored_by_proc() -> Option<u64> {
     u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?.trim(), 16).ok()
 }
 
-/// Asks a shell, because `sigaction` needs unsafe code. By POSIX, a script cannot trap a signal that was ignored at its start.
+/// Asks a shell, since `sigaction` needs unsafe code. Under POSIX, a script can't trap a signal ignored at its startup.
 fn ignored_by_shell() -> Option<u64> {
     let signals = ENDING.into_iter().chain(PASSED_ON).chain(crate::suspend::STOPPING).map(Signal::as_raw);
     let script = r#"for n; do trap "echo $n" "$n"; kill "-$n" $$; done"#;
@@ -68,21 +68,21 @@ pub(crate) fn asks_to_end(signal: i32) -> bool {
     ENDING.into_iter().chain([Signal::QUIT]).any(|ending| ending.as_raw() == signal)
 }
 
-/// Returns the failure of a command that this signal has ended. If kvdb has received the signal too, [`die_if_ended`]
-/// ends kvdb by it.
+/// Returns the failure for a command that `signal` terminated. If kvdb received the same signal, [`die_if_ended`] later
+/// terminates kvdb with it.
 pub(crate) fn ended_by(signal: i32) -> Failure {
     FATAL.store(signal, Ordering::SeqCst);
     Failure::signal(signal)
 }
 
-/// Ends this process by the signal that `exit_code` stands for, after all clean-up. A shell script goes on after Ctrl-C if its
-/// command exits, with whatever code, and systemd counts the code 143 as a failure.
+/// Re-raises the signal that `exit_code` stands for, after all cleanup. Exiting with a code is not enough: a shell
+/// script continues after Ctrl-C if its command exits with any code, and systemd treats exit code 143 as a failure.
 pub(crate) fn die_if_ended(exit_code: u8) {
     let signal = FATAL.load(Ordering::SeqCst);
-    // The first process of a container cannot die of its own signal.
+    // PID 1 in a container cannot be killed by a signal that it sends to itself.
     if i32::from(exit_code) == 128 + signal && SEEN.load(Ordering::SeqCst) & bit(signal) != 0 && !getpid().is_init() {
         let _ = io::stdout().flush();
-        // Our core dump would replace that of the command.
+        // Disable core dumps, because kvdb's would overwrite the command's.
         let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
         let _ = signal_hook::low_level::emulate_default_handler(signal);
     }
@@ -92,12 +92,12 @@ pub(crate) fn die_if_ended(exit_code: u8) {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Received {
     pub(crate) signal: Signal,
-    /// A terminal has sent it to its whole foreground group: for Ctrl-C, Ctrl-\ or a new size.
+    /// Whether a terminal sent the signal to its whole foreground group, for Ctrl-C, Ctrl-\ or a resize.
     pub(crate) is_from_terminal: bool,
     pub(crate) at: Instant,
 }
 
-/// Receives signals. Once it exists they no longer end the process by themselves.
+/// Receives signals. Once a `Signals` has been created, they no longer terminate the process directly.
 #[derive(Debug)]
 pub(crate) struct Signals {
     arrived: mpsc::UnboundedReceiver<Received>,
@@ -118,7 +118,7 @@ impl Signals {
         Self::of(&[])
     }
 
-    /// Also receives the signals that a command may use, and CHLD. A caller that ignores CHLD would hide the command's status.
+    /// Also receives the signals that a child may use, and CHLD. If CHLD stayed ignored, its exit status would be lost.
     pub(crate) fn for_job() -> Result<Self, Failure> {
         Self::of(&[&PASSED_ON[..], &[Signal::CHILD]].concat())
     }
@@ -133,7 +133,7 @@ impl Signals {
             for info in signals.forever() {
                 let Some(signal) = Signal::from_named_raw(info.si_signo) else { continue };
                 SEEN.fetch_or(bit(info.si_signo), Ordering::SeqCst);
-                // Only Linux tells the kernel's signals from those of a process, by a positive code.
+                // Only Linux distinguishes signals sent by the kernel, which have a positive `si_code`.
                 let is_from_terminal = matches!(signal, Signal::INT | Signal::QUIT | Signal::WINCH)
                     && if has_proc() { info.si_code > 0 } else { is_in_foreground() };
                 let _ = sender.send(Received { signal, is_from_terminal, at: Instant::now() });
@@ -156,7 +156,7 @@ impl Signals {
         self.next_except(&[Signal::USR1, Signal::USR2]).await
     }
 
-    /// Waits for a signal that ends a program without handlers, and is not one of `survived`.
+    /// Waits for a signal whose default action is to terminate, skipping those in `survived`.
     async fn next_except(&mut self, survived: &[Signal]) -> i32 {
         let received = self.received;
         loop {
@@ -168,8 +168,8 @@ impl Signals {
         }
     }
 
-    /// Waits briefly for a signal, after one has ended the command. A terminal and systemd signal both processes, and the
-    /// command's end can be noticed first.
+    /// Waits briefly for kvdb's own copy of the signal that terminated the command. Terminals and systemd signal both
+    /// processes, and kvdb may see the command's exit first.
     pub(crate) async fn wait_for_own_copy(&mut self) {
         self.wait_for_end(Duration::from_millis(300)).await;
     }
@@ -184,7 +184,7 @@ impl Signals {
         let _ = tokio::time::timeout(limit, ending).await;
     }
 
-    /// Runs `work` until it is done or a signal arrives. A signal drops `work`, and ends kvdb after its clean-up.
+    /// Runs `work` until it completes or a signal arrives. A signal drops `work`, and terminates kvdb after cleanup.
     pub(crate) async fn interrupt<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         tokio::select! {
             outcome = work => outcome,
@@ -192,7 +192,7 @@ impl Signals {
         }
     }
 
-    /// Runs `work`, for which a signal that [asks to end](asks_to_end) is the normal end. That returns the default value.
+    /// Runs `work`, but treats a signal that [asks to end](asks_to_end) as a normal exit and returns `T::default()`.
     pub(crate) async fn end<T: Default>(
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,

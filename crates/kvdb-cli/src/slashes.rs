@@ -1,4 +1,4 @@
-//! The hint for a name that exists only without its stray slashes, as `trim_slashes=true` stores it.
+//! Prints a hint if a name exists only without its extra slashes, which is how `trim_slashes=true` stores it.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::store::{Context, has_option, is_file};
 
 const OPTION: &str = "trim_slashes";
 
-/// The longest time by which a slow server delays a command for the hint.
+/// The maximum time that the check for the hint may delay a command when the server is slow.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A name that a command works on.
@@ -88,7 +88,7 @@ pub(crate) async fn open_with_hint(
         }
         let mut options = context.options(context.uri()).ok()?.set(OPTION, true);
         if is_file(context.uri()) {
-            // A file has one handle at a time.
+            // A file store allows only one handle at a time, so close this one first.
             closed = true;
             kv.close().await.ok()?;
             options = options.set("create", false);
@@ -98,7 +98,7 @@ pub(crate) async fn open_with_hint(
         let _ = other.close().await;
         found
     };
-    // A cancelled search could leave a file open.
+    // Don't time out on a file store, because a cancelled search could leave the file open.
     let limit = if is_file(context.uri()) { Duration::MAX } else { TIMEOUT };
     if tokio::time::timeout(limit, search).await == Ok(Some(true)) {
         context.advise(&trimmed.hint(&domain));

@@ -16,7 +16,7 @@ use crate::{file_owner, notices, outage, suspend};
 /// The store if neither `--store` nor KVDB_URL names one.
 const DEFAULT_STORE: &str = "redb:kvdb.redb";
 
-/// How long a command waits for a file that another process has open and does not share: longer than short commands take.
+/// How long to wait for a file that another process has open exclusively. This is longer than short commands take.
 const FILE_WAIT: Duration = Duration::from_secs(2);
 
 /// The pause between two attempts to open such a file.
@@ -27,13 +27,13 @@ pub(crate) fn describe(uri: &str) -> String {
     StoreUri::parse(uri).map_or_else(|_| "the store".to_owned(), |uri| uri.describe())
 }
 
-/// Reads a URI. The failure tells how to install the command with a store that this build does not have.
+/// Parses a URI. If this build lacks the store, the error explains how to install a build that has it.
 pub(crate) fn parse(uri: &str) -> Result<StoreUri, Failure> {
     StoreUri::parse(uri).map_err(|error| {
         let name = uri.trim().split([':', '+']).next().unwrap_or_default().to_ascii_lowercase();
         let error = not_linked(&name, error).with_operation(Operation::Connect);
         let has_port = uri.trim().split([':', ',', '/']).nth(1).is_some_and(|port| port.parse::<u16>().is_ok());
-        // Any other text can contain a password.
+        // Echo the URI only if it is a plain list of hosts, because anything else could contain a password.
         let is_host = |host: &str| host.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let hosts =
             if !uri.contains(['@', '=']) && uri.trim().split(',').all(is_host) { uri.trim() } else { "HOST:PORT" };
@@ -82,7 +82,7 @@ pub(crate) enum MissingFile {
     Create,
     /// Fail, because the name is probably mistyped: for commands that read.
     Refuse,
-    /// Use an empty store in memory: for a dry run, and for commands that no file can carry out.
+    /// Use an empty in-memory store: for a dry run, and for commands that a file store doesn't support.
     Empty,
 }
 
@@ -90,7 +90,7 @@ pub(crate) enum MissingFile {
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) store: Option<String>,
-    /// Whether `--store` named it, and not the environment.
+    /// Whether the store came from `--store` rather than from the environment.
     pub(crate) store_is_argument: bool,
     pub(crate) domain: Option<String>,
     pub(crate) timeout: Option<Duration>,
@@ -100,11 +100,11 @@ pub(crate) struct Context {
     pub(crate) outlasts_outages: bool,
     /// Whether the command is useless unless other processes use the same store.
     pub(crate) coordinates: bool,
-    /// Whether the command reads a copy of a file that it cannot write.
+    /// Whether the command may fall back to reading a copy if the store's file is not writable.
     pub(crate) reads_once: bool,
     pub(crate) out: Output,
     pub(crate) subject: Option<Subject>,
-    /// The hint about a slip, such as stray slashes. With `--json` it is printed last, so that an error stays one document.
+    /// A hint about a mistake such as stray slashes. `--json` prints it last, so that an error stays one document.
     pub(crate) hint: Arc<OnceLock<String>>,
 }
 
@@ -125,10 +125,10 @@ impl Context {
         }
     }
 
-    /// The options of the command line, which are added to those of this URI.
+    /// Returns the options from the command line, which are added to those in `uri`.
     ///
     /// # Errors
-    /// If the URI is invalid, or sets the same option as the command line.
+    /// Fails if the URI is invalid, or sets an option that the command line also sets.
     pub(crate) fn options(&self, uri: &str) -> Result<Options, Failure> {
         let twice =
             |name: &str| Failure::Usage(format!("`--{name}` and the store's URI both set the {name}: leave one out"));
@@ -155,7 +155,6 @@ impl Context {
         Ok(options)
     }
 
-    /// Opens the store.
     pub(crate) async fn open(&self) -> Result<Handle, Failure> {
         self.open_within(FILE_WAIT).await
     }
@@ -220,7 +219,7 @@ impl Context {
                     }
                     break kvdb::connect_with("mem:", options).await?;
                 }
-                // Opening a file writes to it.
+                // Opening a file store writes to the file, so fall back to reading a copy.
                 Err(error)
                     if self.reads_once
                         && is_file(uri)
@@ -256,7 +255,7 @@ impl Context {
 
     /// Connects, within `--timeout` if that is set.
     async fn connect(&self, uri: &str, options: Options) -> kvdb::Result<Handle> {
-        // Reading a large file takes a while, which is no outage.
+        // Don't report outages for a file store: a large file is slow to open, which is not an outage.
         let options = if is_file(uri) { options } else { outage::report(self, uri, options) };
         let connecting = kvdb::connect_with(uri, options);
         let connecting =
@@ -268,7 +267,7 @@ impl Context {
         })
     }
 
-    /// Opens the store, runs `work` on it and closes it, also if `work` fails: that gives back leases, locks and the
+    /// Opens the store, runs `work`, and closes the store even if `work` fails. Closing releases leases, locks and the
     /// file.
     pub(crate) async fn with_store<T>(
         self,
@@ -279,7 +278,7 @@ impl Context {
         close(&kv, outcome).await
     }
 
-    /// Does the same with two stores that the command names instead of `--store`. The first one is only read.
+    /// Like [`Self::with_store`], for two stores given as arguments instead of `--store`. The first is only read.
     pub(crate) async fn with_two_stores<T>(
         self,
         (first, second): (&str, &str),
@@ -298,19 +297,19 @@ impl Context {
     }
 }
 
-/// Closes the store. Returns the failure of the work before that of closing.
+/// Closes the store. If `outcome` is an error, it takes precedence over an error from closing.
 pub(crate) async fn close<T>(kv: &Handle, outcome: Result<T, Failure>) -> Result<T, Failure> {
     let closed = kv.close().await;
     let value = outcome?;
     match closed {
-        // The work is done, and must not be reported as failed. Only leases are left, and they expire.
+        // The work succeeded, so don't report a failure. Only leases remain, and they will expire.
         Err(error) if error.is_transient() => note(&format!("{error}; what this command held ends with its TTL")),
         closed => closed?,
     }
     Ok(value)
 }
 
-/// The same store, opened so that it shows the data of other programs, if it hides that by default.
+/// Reopens the store with the option that shows other programs' data, for stores that hide such data by default.
 #[derive(Debug)]
 pub(crate) struct ForeignData {
     uri: String,
@@ -319,15 +318,15 @@ pub(crate) struct ForeignData {
 }
 
 impl ForeignData {
-    /// Prepares to open it; this does not connect.
+    /// Prepares to reopen the command's store. Does not connect.
     pub(crate) fn new(context: &Context) -> Result<Self, Failure> {
         Self::at(context, context.uri())
     }
 
-    /// Does the same for a store that the command names instead of `--store`.
+    /// Like [`Self::new`], for a store given as an argument instead of `--store`.
     pub(crate) fn at(context: &Context, uri: &str) -> Result<Self, Failure> {
         let uri = uri.to_owned();
-        // A URI that has the option overrides it, and its user has made a choice.
+        // If the URI sets the option, it would override this setting, and the user has already made a choice.
         let setting = parse(&uri)?.conventions().foreign_data.filter(|(option, _)| !has_option(&uri, option));
         Ok(Self { options: context.options(&uri)?, setting, uri })
     }
@@ -342,12 +341,12 @@ impl ForeignData {
         }
     }
 
-    /// Returns what to do if other programs stored data there. Call it only if nothing was found, because it connects again.
+    /// Returns advice if other programs stored data at `target`. It reconnects, so call it only if nothing was found.
     pub(crate) async fn advice(&self, target: Target<'_>) -> Option<String> {
         let (option, value) = self.setting?;
         let plain = kvdb::connect_with(&self.uri, self.options.clone().set(option, value)).await.ok()?;
         let found = async { plain.list_opts(target, ListOptions::default()).await?.collect().await }.await;
-        // This only serves a hint, so errors do not matter.
+        // The connection is only used for a hint, so errors don't matter.
         let _ = plain.close().await;
         // The plain layout of ZooKeeper also shows kvdb's own value nodes, whose names end with `=`.
         let has_data = found.ok()?.pairs.iter().any(|pair| !pair.value.is_empty() && !pair.key.ends_with('='));

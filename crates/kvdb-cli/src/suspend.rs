@@ -1,4 +1,4 @@
-//! Ctrl-Z. An owner that is stopped would block every process that shares its file, so the command hands the file over first.
+//! Handles Ctrl-Z. A stopped owner would block all processes that share its file, so kvdb hands the file over first.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Once};
@@ -12,13 +12,13 @@ use tokio::sync::Mutex;
 
 use crate::signals::is_ignored;
 
-/// Ctrl-Z, and the use of the terminal by a job in the background.
+/// The stop signals: Ctrl-Z, and terminal input or output by a background job.
 pub(crate) const STOPPING: [Signal; 3] = [Signal::TSTP, Signal::TTIN, Signal::TTOU];
 
-/// The command stops after this time even if it still has a file.
+/// The timeout for the handover. After this time, kvdb stops even if it still owns a file.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// The shared files that were opened. It is locked while one is opened.
+/// The shared file stores that this process has opened. The mutex is held while a file is being opened.
 static FILES: LazyLock<Mutex<Vec<Handle>>> = LazyLock::new(Mutex::default);
 
 /// Opens a file, and hands it over whenever this process is about to stop.
@@ -34,13 +34,13 @@ pub(crate) async fn handing_over(open: impl Future<Output = kvdb::Result<Handle>
 }
 
 fn listen() -> std::io::Result<()> {
-    // No shell could continue the group of a session's leader, as under `ssh -t`. The system ignores Ctrl-Z there.
-    // A leader outside of our container has the id 0.
+    // No shell could resume a session leader's process group (as under `ssh -t`), so the system ignores Ctrl-Z there. A
+    // session leader outside this container has the id 0.
     if getsid(None).is_ok_and(|session| session.as_raw() != 0 && session == getpgrp()) {
         return Ok(());
     }
     let stopping = Vec::from_iter(STOPPING.into_iter().filter(|signal| !is_ignored(*signal)).map(Signal::as_raw));
-    // Set in the handlers, so that it follows the order of the signals: a CONT cancels a stop that has not happened yet.
+    // Set directly in the signal handlers to preserve signal order: a CONT cancels a stop that hasn't happened yet.
     let is_wanted = Arc::new(AtomicUsize::new(0));
     let mut signals = Signals::new::<_, i32>([])?;
     signal_hook::flag::register_usize(Signal::CONT.as_raw(), Arc::clone(&is_wanted), 0)?;
@@ -49,7 +49,7 @@ fn listen() -> std::io::Result<()> {
         signals.add_signal(signal)?;
     }
     let (runtime, is_wanted) = (tokio::runtime::Handle::current(), move || is_wanted.load(Ordering::SeqCst) == 1);
-    // A thread, because the command's own task may be blocked in a write to the terminal or to a pipe.
+    // Use a separate thread, because the command's own task may be blocked writing to the terminal or a pipe.
     let stop = move || {
         for _ in signals.forever().filter(|_| is_wanted()) {
             let hand_over =

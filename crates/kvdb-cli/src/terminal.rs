@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::failure::Failure;
 
-/// Whether this process has a terminal, also if all its streams are redirected.
+/// Whether this process has a terminal, even if all its streams are redirected.
 pub(crate) fn has_terminal() -> bool {
     stdin().is_terminal() || stdout().is_terminal() || stderr().is_terminal() || std::fs::File::open("/dev/tty").is_ok()
 }
@@ -20,7 +20,7 @@ pub(crate) fn is_in_foreground() -> bool {
 /// Asks at the terminal whether to do `action`, such as "delete 3 keys". Returns `Ok` if the answer is yes.
 ///
 /// # Errors
-/// `NotConfirmed` for any other answer, and where there is no terminal: a script gets `advice`.
+/// Returns `NotConfirmed` for any other answer, or if there is no terminal, in which case the error includes `advice`.
 pub(crate) fn confirm(action: &str, advice: &str) -> Result<(), Failure> {
     let refused = |message| Err(Failure::Refused { kind: "NotConfirmed", message });
     if !stdin().is_terminal() || !stderr().is_terminal() {

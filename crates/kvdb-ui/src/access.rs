@@ -9,7 +9,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use subtle::ConstantTimeEq as _;
 
-/// The headers of every response. The page loads only its own files, and the browser refuses any markup that a script makes.
+/// Headers for every response. The page may load only its own files, and the browser rejects script-generated markup.
 const HEADERS: [(HeaderName, &str); 4] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -17,7 +17,7 @@ const HEADERS: [(HeaderName, &str); 4] = [
          form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
     ),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    // The token is in the path.
+    // Don't leak the URL to other sites, because its path contains the token.
     (header::REFERRER_POLICY, "same-origin"),
     (header::CACHE_CONTROL, "no-store"),
 ];
@@ -25,7 +25,7 @@ const HEADERS: [(HeaderName, &str); 4] = [
 #[derive(Debug)]
 pub(crate) struct Access {
     port: u16,
-    /// It is in the path, because a browser sends a cookie to every port of a host.
+    /// The token goes in the path rather than a cookie, because browsers send cookies to every port of a host.
     token: kvdb::Secret,
     pub(crate) allows_writes: bool,
 }
@@ -48,7 +48,7 @@ impl Access {
     fn refusal(&self, request: &Request) -> Option<&'static str> {
         let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
         let token = request.uri().path().split('/').nth(1).unwrap_or_default();
-        // Any port, so that `ssh -L` works. Another name is a site whose address leads here.
+        // Allow any port, so that `ssh -L` works. Any other host name is a foreign site that resolves to this machine.
         let host = text(header::HOST).unwrap_or_default();
         let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
         if !["127.0.0.1", "localhost"].contains(&name) {

@@ -1,4 +1,4 @@
-//! The key tree in pages, and the search. Both read names only.
+//! Paginated browsing and searching of the key tree. Both read only key names.
 
 use std::ops::Bound;
 
@@ -13,18 +13,18 @@ use serde_json::json;
 use crate::page::Shared;
 use crate::reply::{Name, Reply};
 
-/// The entries of a page.
+/// The number of entries per page.
 const PAGE: usize = 50;
 
 /// How many names one request to the store returns.
 const NAMES: usize = 1_000;
 
-/// The most requests for a page. Each large directory takes one, and etcd counts the whole rest of the range for it.
+/// The maximum store requests per page. Each large directory costs one, and etcd counts the whole remaining range.
 const REQUESTS: usize = 20;
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Browse {
-    /// With its slash; empty for the whole domain.
+    /// The directory, including its trailing slash. Empty for the whole domain.
     #[serde(default)]
     directory: Name,
     /// The first key of the page.
@@ -33,7 +33,7 @@ pub(crate) struct Browse {
     search: Option<Name>,
 }
 
-/// Returns `keys`, of which those that end with a slash are directories unless it is a search, and the start of the `next` page.
+/// Returns `keys` and the start of the `next` page. Except in a search, entries that end with a slash are directories.
 pub(crate) async fn keys(State(app): Shared, Query(browse): Query<Browse>) -> Reply {
     let directory = browse.directory.0;
     let from = browse.from.map_or_else(|| directory.clone(), |from| from.0);
@@ -43,7 +43,7 @@ pub(crate) async fn keys(State(app): Shared, Query(browse): Query<Browse>) -> Re
     Ok(Json(json!({ "keys": keys, "next": next.as_deref().map(escape) })))
 }
 
-/// Returns the first text after all keys below a directory.
+/// Returns the first string that sorts after all keys below `directory`.
 fn after(directory: &str) -> Option<String> {
     directory.strip_suffix('/').map(|name| format!("{name}0"))
 }
@@ -55,7 +55,7 @@ async fn entries(
     mut from: String,
     search: Option<&str>,
 ) -> Result<(Vec<String>, Option<String>)> {
-    // A store without past revisions reads all names for any list, so it is asked once.
+    // A store without past revisions reads all names for every listing, so send it only one request.
     let can_skip = search.is_none() && kv.capabilities().contains(Capabilities::REVISION_READS);
     let (mut entries, end) = (Vec::<String>::new(), after(directory));
     for _ in 0..REQUESTS {
@@ -86,7 +86,7 @@ async fn entries(
             }
         }
         let Some(last) = last.filter(|_| can_skip && read >= NAMES) else { return Ok((entries, None)) };
-        // The rest of a large directory is not read.
+        // Skip the rest of a large directory.
         from = after(entry_of(directory, &last)).unwrap_or(last);
     }
     let next = entries.pop();

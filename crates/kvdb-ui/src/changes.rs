@@ -1,4 +1,4 @@
-//! What has changed, for all tabs together: one watch of the keys, one of the locks, and one check of the store.
+//! The change log that all browser tabs share. It is fed by one key watch, one lock watch and one health check.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::coordination::Cluster;
 use crate::page::Shared;
 
-/// How many changes are kept. A tab that is further behind reads everything that it shows again.
+/// How many changes are kept. A tab that falls further behind reloads everything that it shows.
 const KEPT: usize = 500;
 
 /// How long a tab waits for a change.
@@ -33,14 +33,14 @@ struct Log {
     /// The number of the last entry.
     last: usize,
     entries: VecDeque<Value>,
-    /// Why the store does not reply, and why the keys cannot be watched.
+    /// Why the store is not replying, if it isn't. `unwatched` is why the keys cannot be watched.
     outage: Option<String>,
     unwatched: Option<String>,
-    /// Whether a member replies during the outage, and has no quorum.
+    /// Whether a member is replying during the outage, but the cluster has no quorum.
     has_no_quorum: bool,
 }
 
-/// The entry after which a tab reads everything again.
+/// Returns the log entry that makes a tab reload everything.
 fn reload() -> Value {
     json!({ "event": "reload" })
 }
@@ -60,7 +60,7 @@ impl Changes {
         self.0.send_modify(|log| log.push(entry));
     }
 
-    /// Sets a problem of the log. Tabs read again when one begins or ends.
+    /// Sets or clears the error field that `problem` selects. Tabs reload when a problem begins or ends.
     fn report(&self, problem: fn(&mut Log) -> &mut Option<String>, error: Option<Error>) {
         self.0.send_if_modified(|log| {
             let is_new = problem(log).is_some() != error.is_some();
@@ -82,7 +82,7 @@ impl Changes {
         });
     }
 
-    /// Follows the store for ever.
+    /// Watches the store forever.
     pub(crate) async fn follow(&self, kv: &Handle) {
         let keys = async {
             loop {
@@ -93,7 +93,7 @@ impl Changes {
         };
         let locks = async {
             loop {
-                // The list of locks shows the error.
+                // Ignore the error here, because the request that lists the locks reports it.
                 let _ = self.follow_locks(kv).await;
                 tokio::time::sleep(PAUSE).await;
             }
@@ -142,7 +142,7 @@ pub(crate) struct Position {
     after: Option<usize>,
 }
 
-/// Waits for entries after a position. Without one, returns the present position at once.
+/// Waits for log entries after the position `after`. If `after` is omitted, returns the current position immediately.
 pub(crate) async fn next(State(app): Shared, Query(Position { after }): Query<Position>) -> Json<Value> {
     let mut log = app.changes.0.subscribe();
     let _ = tokio::time::timeout(WAIT, log.wait_for(|log| Some(log.last) != after)).await;

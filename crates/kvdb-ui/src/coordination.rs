@@ -17,7 +17,7 @@ use crate::reply::{Name, Reply};
 /// How long a member may take to reply, and how long the search for other domains may take.
 const WITHIN: Duration = Duration::from_secs(2);
 
-/// Returns a time as JavaScript counts it.
+/// Converts a time to milliseconds since the Unix epoch, as JavaScript expects.
 pub(crate) fn milliseconds(time: Option<SystemTime>) -> Option<f64> {
     Some(time?.duration_since(UNIX_EPOCH).ok()?.as_secs_f64() * 1e3)
 }
@@ -41,7 +41,7 @@ pub(crate) async fn locks(State(app): Shared) -> Reply {
     Ok(Json(Value::from_iter([("locks", locks), ("scope", inspector.scope().into())])))
 }
 
-/// Returns the domains inside of this one that have locks. The search reads all names.
+/// Returns the domains nested inside this one that have locks. The search reads all key names.
 pub(crate) async fn lock_domains(State(app): Shared) -> Reply {
     let found = tokio::time::timeout(WITHIN, LockInspector::new(&app.kv).other_domains()).await;
     let found = found.map_err(|_| Error::new(ErrorKind::Timeout, format!("it was stopped after {WITHIN:?}")))??;
@@ -80,7 +80,7 @@ impl Cluster {
         };
         let voters = members.iter().filter(|member| !member.learner);
         let has_majority = voters.clone().filter(|member| member.healthy).count() > voters.count() / 2;
-        // A member votes also if it has an alarm, or cannot be reached from here. A linearizable read takes a quorum.
+        // A member still votes if it has an alarm or is unreachable from here. A linearizable read proves a quorum.
         let has_quorum = (has_majority && members.iter().any(|member| member.leader))
             || kv.get("ready").timeout(WITHIN).await.err().is_none_or(|error| error == ErrorKind::PermissionDenied);
         Ok(Some(Self { members, has_quorum }))

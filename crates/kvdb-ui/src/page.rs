@@ -47,10 +47,10 @@ pub(crate) struct App {
 pub(crate) type Shared = State<Arc<App>>;
 
 impl Page {
-    /// Listens on this port of 127.0.0.1; 0 means any free one. The page shows `title`, so it must have no secret.
+    /// Listens on `port` of 127.0.0.1, or on any free port if it is 0. `title` is displayed, so keep secrets out of it.
     ///
     /// # Errors
-    /// The errors of the system, such as a port that is in use.
+    /// Returns an I/O error if binding fails, for example because the port is in use.
     pub async fn bind(kv: &Handle, title: &str, port: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let access = Access::new(listener.local_addr()?.port());
@@ -74,7 +74,7 @@ impl Page {
     /// Serves the page until the future is dropped.
     ///
     /// # Errors
-    /// The errors of the system.
+    /// Returns any I/O error from the HTTP server.
     pub async fn serve(self) -> io::Result<()> {
         let (app, root) = (Arc::new(self.app), self.access.root());
         let path = |name: &str| format!("{root}{name}");
@@ -94,7 +94,7 @@ impl Page {
             .route(&path("api/jobs"), get(queues::jobs).post(queues::make_due).delete(queues::cancel))
             .route(&path("api/dead"), post(queues::revive))
             .route(&path("api/members"), get(coordination::members))
-            // JSON needs up to six bytes for one.
+            // JSON escaping can expand one byte to six.
             .layer(DefaultBodyLimit::max(8 * values::TEXT_BYTES))
             .layer(middleware::from_fn_with_state(Arc::new(self.access), access::guard))
             .with_state(Arc::clone(&app));

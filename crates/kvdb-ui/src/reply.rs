@@ -9,7 +9,7 @@ use serde_json::Value;
 
 pub(crate) type Reply = Result<Json<Value>, Failure>;
 
-/// An error of the store. Its text has no secret.
+/// An error from the store. Its message contains no secrets.
 #[derive(Debug)]
 pub(crate) struct Failure(Error);
 
@@ -33,7 +33,7 @@ impl IntoResponse for Failure {
     }
 }
 
-/// A key or a part of one in a request. The page knows keys only as the command prints them, so that any key is text.
+/// A key or part of a key in a request. The page uses the CLI's escaped form, so that any key can be sent as text.
 #[derive(Debug, Default, Deserialize)]
 #[serde(from = "String")]
 pub(crate) struct Name(pub(crate) String);

@@ -10,7 +10,7 @@ use similar::TextDiff;
 use crate::page::Shared;
 use crate::reply::{Name, Named, Reply};
 
-/// The longest value that is shown as text, and how many bytes are shown as numbers.
+/// The size limit for showing a value as text. `RAW_BYTES` is how many bytes are shown as numbers.
 pub(crate) const TEXT_BYTES: usize = 1 << 20;
 const RAW_BYTES: usize = 16 << 10;
 
@@ -21,7 +21,7 @@ fn text_of(pair: &KvPair) -> Option<&str> {
     pair.text().filter(|text| text.len() <= TEXT_BYTES)
 }
 
-/// Returns the key, or null. Revisions are text, because a number of JavaScript has only 53 bits.
+/// Returns the key, or null. Revisions are strings, because JavaScript numbers have only 53 bits of precision.
 pub(crate) async fn read(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
     let shown = |pair: KvPair| {
         json!({
@@ -53,7 +53,7 @@ pub(crate) async fn write(
         Some(revision) => put.if_revision(revision),
         None => put.if_absent(),
     };
-    // The key still expires with its owner.
+    // Keep the lease, so that the key still expires with its owner.
     if let Some(lease) = app.kv.get(&key.0).await?.and_then(|old| old.lease) {
         put = put.lease(&lease);
     }
@@ -66,7 +66,7 @@ pub(crate) async fn delete(State(app): Shared, Query(Shown { key, revision }): Q
     Ok(Json(Value::Null))
 }
 
-/// Returns the last changes, the newest first. Each has its lines that differ from the value before.
+/// Returns the most recent changes, newest first. Each includes a line diff against the previous value.
 pub(crate) async fn history(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
     let events = kvdb::recipes::history(&app.kv, &key.0).await?.events;
     let text = |event: &Event| match event {
@@ -86,7 +86,7 @@ pub(crate) async fn history(State(app): Shared, Query(Named { key }): Query<Name
     Ok(Json(events.iter().enumerate().rev().take(CHANGES).map(change).collect()))
 }
 
-/// Returns the changed lines and two around them, each as its sign and its text.
+/// Returns the changed lines with two lines of context, each as its diff sign and its text.
 fn differences(before: &str, after: &str) -> Vec<(String, String)> {
     let diff = TextDiff::configure().timeout(std::time::Duration::from_millis(50)).diff_lines(before, after);
     let groups = diff.grouped_ops(2);

@@ -59,11 +59,11 @@ const MEANING: &[(Capabilities, &str)] = &[
     (Capabilities::MEMBERS, "cluster members can be listed; etcd's also changed"),
 ];
 
-/// The note on the cell of SHARED for a file.
+/// The footnote for the file store's SHARED cell.
 const SHARED_FILE: &str =
     "(1) By the processes of one machine. The command shares a file by default; an app sets `shared=true`.";
 
-/// A row of limits: its name, its meaning, and the text for a store.
+/// A table row for one limit: its name, its meaning, and a function that formats a store's value.
 type LimitRow = (&'static str, &'static str, fn(&Limits) -> String);
 
 const LIMITS: &[LimitRow] = &[
@@ -91,7 +91,7 @@ fn table(backends: &[&BackendFactory], style: TableStyle) -> String {
     if backends.iter().any(|backend| is_file(backend)) { format!("{table}\n\n{SHARED_FILE}") } else { table }
 }
 
-/// A factory lists what all its handles can do. For a file, SHARED depends on an option.
+/// A factory lists only the capabilities that all its handles have. For the file store, SHARED depends on an option.
 fn cell(backend: &BackendFactory, capability: Capabilities) -> &'static str {
     if backend.capabilities.contains(capability) {
         "yes"

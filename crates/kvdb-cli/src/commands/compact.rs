@@ -42,7 +42,7 @@ impl Run for Compact {
     }
 }
 
-/// The current revision of the store, which every listing has.
+/// Returns the store's current revision, taken from a minimal listing.
 pub(super) async fn current_revision(kv: &Handle) -> Result<Revision, Failure> {
     let mut options = ListOptions::default();
     options.keys_only = true;

@@ -60,7 +60,7 @@ impl Keys {
                 let (mut signals, bar) = (Signals::listen()?, progress_bar(Some(0), "keys"));
                 let (shown, (sender, last)) = (bar.clone(), watch::channel(None));
                 let transfer = of(kv, &self.from, &self.to).overwrite(self.force).resume().on_progress(move |step| {
-                    // The bar of a move runs twice: for the copies, and for the deletions.
+                    // For a move, the bar fills twice: once for the copies and once for the deletions.
                     shown.set_length(step.keys);
                     shown.set_position(if step.copied < step.keys { step.copied } else { step.deleted });
                     sender.send_replace(Some(*step));
@@ -95,7 +95,7 @@ impl Keys {
         }
     }
 
-    /// Returns a hint if the target of one key looks like a directory. It is still a valid key.
+    /// Returns a hint if a single key's target looks like a directory. Such a target is still a valid key.
     fn slash_hint(&self) -> Option<String> {
         let name =
             self.from.rsplit('/').next().filter(|name| !name.is_empty() && !self.tree && self.to.ends_with('/'))?;

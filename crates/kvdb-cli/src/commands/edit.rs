@@ -47,15 +47,15 @@ impl Run for Edit {
         }
 
         let cannot_write = |error| Failure::Io("cannot write a temporary file".to_owned(), error);
-        // The editor recognizes the language by the end of the name.
+        // Keep the key's extension, which editors use to detect the language.
         let extension = Path::new(&self.key).extension().and_then(|extension| extension.to_str());
         let suffix = extension.map(|extension| format!(".{extension}")).unwrap_or_default();
         let mut file =
             tempfile::Builder::new().prefix("kvdb-edit-").suffix(&suffix).tempfile().map_err(cannot_write)?;
         file.write_all(&old).map_err(cannot_write)?;
         let path = file.into_temp_path();
-        // Ctrl-C in an editor such as vim reaches all processes of the terminal. It must not end this one.
-        // `Signals` is not used for that: it delivers signals later, so one could still interrupt the write below.
+        // Ctrl-C in an editor such as vim reaches all of the terminal's processes, and must not terminate kvdb. Don't
+        // use `Signals` for this: it delivers signals later, so one could still interrupt the write below.
         if !crate::signals::is_ignored(rustix::process::Signal::INT) {
             signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::default())
                 .map_err(|error| Failure::Io("cannot listen for signals".to_owned(), error))?;
@@ -107,7 +107,7 @@ impl Edit {
     }
 }
 
-/// Runs the user's editor, which may have options.
+/// Runs the user's editor. The editor setting may include arguments.
 fn run_editor(path: &Path) -> Result<(), Failure> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let editor = variable("VISUAL").or_else(|| variable("EDITOR")).unwrap_or_else(|| "vi".to_owned());

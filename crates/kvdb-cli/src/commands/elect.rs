@@ -86,11 +86,11 @@ impl Run for Elect {
             return outage::with_store(&context, limit, observe).await;
         }
         let mut signals = Signals::for_job()?;
-        // A reload is meant for the command. At a terminal, HUP means that the terminal has closed.
+        // Reload signals are meant for the child process. At a terminal, HUP means that the terminal closed.
         if self.again && !has_terminal() {
             signals.survived = RELOADING;
         }
-        // Waits for a file that another process has open, because that process usually leads.
+        // If another process has the file open, wait for it, because that process is usually the leader.
         let open = outage::outlast(Duration::MAX, async || context.open_within(Duration::MAX).await);
         let kv = signals.interrupt(open).await?;
         let outcome = self.campaign(&kv, &context.for_child(), &mut signals).await;

@@ -74,7 +74,7 @@ impl Run for Export {
         if tree && self.format.is_some() {
             return Err(Failure::Usage(format!("--format is for a file, but {} is a directory", shown(&self.path))));
         }
-        // The name chooses no format, because scripts rely on getting a dump under any name.
+        // Don't infer the format from the file name, because scripts rely on getting a dump under any name.
         let named =
             Format::of_name(&self.path).filter(|named| !tree && self.format.is_none() && *named != Format::Json);
         let writer = Writer { format: self.format.unwrap_or(Format::Kvdb), lists: self.lists };
@@ -101,7 +101,7 @@ pub(super) enum Destination {
     Directory(PathBuf),
 }
 
-/// Writes a snapshot. If a signal ends it, no file is left behind.
+/// Writes a snapshot. If a signal interrupts the export, no file is left behind.
 pub(super) async fn write(
     context: Context,
     prefixes: &[String],
@@ -121,7 +121,7 @@ pub(super) async fn write(
             }
             let writing = write_to(kv, &prefixes, &destination, staging, &foreign, &mut leased, out);
             Signals::listen()?.interrupt(writing).await?;
-            // These two formats mark leased keys, so `import` prints the note.
+            // These two formats record which keys are leased, so `import` prints the note instead.
             let marks = matches!(
                 destination,
                 Destination::Stdout(writer) | Destination::File(_, writer) if matches!(writer.format, Format::Kvdb | Format::Ls)

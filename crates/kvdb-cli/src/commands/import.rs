@@ -89,7 +89,7 @@ impl Run for Import {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        // Before the store is opened, so that a damaged file does not create a store.
+        // Read the input before opening the store, so that a corrupt file does not create a store.
         let (items, bad) = if self.path.is_dir() { self.read_directory()? } else { (self.read_file()?, Vec::new()) };
         context
             .with_store(async |kv, out| {
@@ -170,7 +170,7 @@ impl Import {
         Ok(items)
     }
 
-    /// Names the flags that do not apply to this format. `None` stands for a directory.
+    /// Prints a note for each flag that has no effect on this format. `None` stands for a directory.
     fn remark_on_flags(&self, format: Option<Format>) {
         let is_nested = format.is_some_and(Format::is_nested);
         let is_dump = format.is_some_and(|format| !format.is_document());
@@ -234,7 +234,7 @@ struct Plan {
     items: Spool,
     /// For each item, whether to write it.
     good: Vec<bool>,
-    /// The items that can be keys.
+    /// The size and range of the items that are valid keys.
     extent: Extent,
     skipped: u64,
 }
@@ -248,7 +248,7 @@ impl Plan {
     /// from the lease of another program.
     ///
     /// # Errors
-    /// If keys of the store have other values, unless `force` is set.
+    /// Fails if a key already has a different value in the store, unless `force` is set.
     async fn leave_out_unchanged(&mut self, kv: &Handle, force: bool) -> Result<u64, Failure> {
         /// How many keys the error names.
         const EXAMPLES: usize = 3;

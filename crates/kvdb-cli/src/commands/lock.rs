@@ -102,7 +102,7 @@ pub(crate) struct Lock {
     command: Vec<OsString>,
 }
 
-/// How long to wait for a file that another process has open, unless `--wait` is given. The default for a lock is the same.
+/// How long to wait for a file that another process has open, unless `--wait` is given. Matches a lock's default wait.
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 
 impl Run for Lock {
@@ -159,7 +159,7 @@ impl Lock {
         let grace = Grace::of_lock(kv, self.ttl, self.grace)?;
         let key = format!("last-run/{}", self.name);
         let last_run = self.min_interval.map(|interval| LastRun { kv, key, interval, out: context.out });
-        // A skip needs no lock. If this read fails, the wait for the lock can still outlast the outage.
+        // Skipping needs no lock. Ignore a failed read, because the wait for the lock may still survive the outage.
         if let Some(last_run) = &last_run
             && signals.interrupt(async { Ok(last_run.skips(false).await.unwrap_or(false)) }).await?
         {
@@ -193,7 +193,8 @@ impl Lock {
         recorded.and_then(|()| job::exit_like(status))
     }
 
-    /// Reports a busy lock and returns `--conflict-exit-code`. That needs a named holder, who runs the command instead.
+    /// Reports a busy lock and returns `--conflict-exit-code`, but only if the error names a holder, because that
+    /// holder runs the command instead.
     fn with_conflict_code(&self, failure: Failure, out: Output) -> Failure {
         let (Some(code), Failure::Store(error)) = (self.conflict_exit_code, &failure) else { return failure };
         match error.kind() {
@@ -204,7 +205,7 @@ impl Lock {
         Failure::Exit(code)
     }
 
-    /// Takes the lock in the time that is `left`. Queues again after an outage.
+    /// Acquires the lock in the time that is `left`, rejoining the lock's queue after an outage.
     async fn acquire(&self, kv: &Handle, left: impl Fn() -> Duration) -> Result<LockGuard, Failure> {
         loop {
             let mut lock = kv.lock(&self.name).wait(left());
@@ -217,7 +218,7 @@ impl Lock {
             match lock.id(self.id.clone().unwrap_or_else(this_process)).await {
                 Err(error) if (error.is_transient() || error == ErrorKind::LockLost) && !left().is_zero() => {
                     tokio::time::sleep(outage::RETRY_PAUSE).await;
-                    // A new attempt could outlast the wait by a whole `--timeout`, so a read finds out when the store is back.
+                    // A new attempt could exceed the wait by a whole `--timeout`, so use a read to detect recovery.
                     let back = outage::outlast(Duration::MAX, async || Ok(kv.lock_holder(&self.name).await?));
                     tokio::time::timeout(left(), back).await.map(drop).map_err(|_| error)?;
                 }
@@ -227,8 +228,8 @@ impl Lock {
     }
 }
 
-/// Waits for a lock. After a second, a terminal shows who holds it. It is always reported if all `holders` that the lock
-/// allows run this very process.
+/// Waits for a lock. After one second, prints the current holder if stderr is a terminal. If all `holders` that the
+/// lock allows are ancestors of this process, reports the deadlock, with or without a terminal.
 pub(super) async fn while_reporting<T>(
     kv: &Handle,
     name: &str,
@@ -263,7 +264,7 @@ pub(super) async fn while_reporting<T>(
     }
 }
 
-/// This process for people who look for the holder of a lock: `alice@web1 process 4711`.
+/// Returns a holder id that helps an operator find this process, such as `alice@web1 process 4711`.
 pub(super) fn this_process() -> String {
     let user =
         ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok().filter(|user| !user.is_empty()));

@@ -85,7 +85,7 @@ pub(crate) struct Mirror {
     wait: Option<Duration>,
 }
 
-/// Names the flags of the next step, in place of the library's methods.
+/// Rewrites the error's advice to name CLI flags instead of the library's methods.
 fn advise(error: Error) -> Failure {
     let mut message = error.message().to_owned();
     for (method, flag) in [("`preview()`", "--dry-run"), ("`compare()`", "--compare"), ("`delete()`", "--delete")] {
@@ -107,7 +107,7 @@ impl Run for Mirror {
 
     async fn run(self, mut context: Context) -> Result<(), Failure> {
         context.outlasts_outages = !self.dry_run;
-        // A login to etcd needs the server.
+        // Wait for both stores to come up, because logging in to etcd requires a reachable server.
         for uri in [&self.from, &self.to].into_iter().filter(|uri| !self.once && !self.dry_run && !is_file(uri)) {
             let options = outage::report(&context, uri, context.options(uri)?);
             let connect = async || {

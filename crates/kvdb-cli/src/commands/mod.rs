@@ -52,13 +52,13 @@ mod watch;
 
 /// A command with its arguments.
 pub(crate) trait Run {
-    /// Whether it keeps running while the store cannot be reached, for as long as that takes.
+    /// Whether the command keeps running indefinitely while the store is unreachable.
     const OUTLASTS_OUTAGES: bool = false;
 
-    /// Whether its purpose is to exclude or inform other processes, which fails silently on the wrong store.
+    /// Whether the command exists to exclude or notify other processes, which silently fails on the wrong store.
     const COORDINATES: bool = false;
 
-    /// Whether it reads the present state and ends, so that a copy of a file serves it, too.
+    /// Whether the command only reads the current state and exits, so that it also works on a copy of a file store.
     const READS_ONCE: bool = false;
 
     /// What to do if the store is a file that does not exist.

@@ -14,7 +14,7 @@ use crate::slashes::Subject;
 use crate::store::{Context, ForeignData, MissingFile};
 use crate::{arguments, input, key, store};
 
-/// The most bytes of a value that are read before the store is opened, unless its URI allows more.
+/// The maximum size of a value that is read before the store is opened, unless the URI allows a larger one.
 const MOST_BYTES: usize = 256 << 20;
 
 /// Write a key
@@ -72,7 +72,7 @@ impl Run for Put {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         let fence = self.fenced.fence()?;
-        // Before the store is opened, so that a file is not blocked while somebody types.
+        // Read the value before opening the store, so that a file store is not locked while the user types.
         let value = self.value(&context)?;
         let foreign = ForeignData::new(&context)?;
         context

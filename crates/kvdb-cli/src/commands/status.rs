@@ -66,7 +66,7 @@ impl Run for Status {
                     members => members?,
                 };
                 let mut health = Health::of(&members);
-                // A member votes also if it has an alarm, or cannot be reached from here.
+                // A member still votes even if it has an alarm or is unreachable from here.
                 health.quorum = health.quorum || serves_reads(kv, self.within).await;
                 out.print(
                     || {
@@ -85,7 +85,7 @@ impl Run for Status {
     }
 }
 
-/// Returns whether a linearizable read gets a reply, which takes a quorum. Rights are checked only after the quorum.
+/// Returns whether a linearizable read gets a reply, which requires a quorum. Permissions are checked only after that.
 async fn serves_reads(kv: &Handle, within: Duration) -> bool {
     kv.get("ready").timeout(within).await.err().is_none_or(|error| error == ErrorKind::PermissionDenied)
 }
@@ -130,7 +130,7 @@ impl<'m> Health<'m> {
 mod tests {
     use super::*;
 
-    /// Members by `L`eader, `h`ealthy, `d`own, `n`ew healthy learner, `u`nhealthy learner.
+    /// Each letter is one member: `L`eader, `h`ealthy, `d`own, `n`ew healthy learner or `u`nhealthy learner.
     fn health(letters: &str) -> (bool, bool, bool) {
         let member = |letter| {
             let mut member = MemberInfo::default();

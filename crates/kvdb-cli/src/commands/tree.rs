@@ -69,7 +69,7 @@ impl Run for Tree {
     }
 }
 
-/// The most levels of a tree. They bound the length of its lines.
+/// The maximum depth of a tree, which bounds the length of its lines.
 const LEVELS: usize = 1_000;
 
 /// Splits the part of a key below the root into its names. The name of a directory ends with a slash, so `a` and `a/` are
@@ -92,7 +92,7 @@ fn shared_levels(one: &[&str], other: &[&str]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
-/// The keys of a tree. Sorted, they are in the order in which their nodes are drawn.
+/// The keys of a tree. Sorting the keys gives the order in which their nodes are drawn.
 struct Drawing {
     prefix: String,
     depth: usize,
@@ -112,7 +112,7 @@ impl Drawing {
         let mut names = names(pair.key.strip_prefix(&self.prefix).unwrap_or(&pair.key));
         let is_too_deep = names.len() > self.depth;
         names.truncate(self.depth);
-        // The fields of JSON are sorted by their escaped names.
+        // JSON fields are sorted by their escaped names.
         let shown = |name| if self.out.is_json() { key::shown(name) } else { Cow::Borrowed(name) };
         let path: String = names.into_iter().map(shown).collect();
         if !is_too_deep {
@@ -123,7 +123,7 @@ impl Drawing {
             };
             self.leaves.push(Item::new(path, value.into()));
         } else if self.cut != path {
-            // One leaf below the last level stands for all of them. It is not drawn.
+            // One placeholder leaf below the last level represents all deeper keys. It is not drawn.
             self.leaves.push(Item::new(format!("{path}."), Bytes::new()));
             self.cut = path;
         }
@@ -149,7 +149,7 @@ impl Drawing {
         Ok(is_last)
     }
 
-    /// Draws the tree; with `full`, with whole keys.
+    /// Draws the tree. If `full` is set, labels each node with its whole key.
     fn text(&mut self, full: bool, to: &mut impl Write) -> Result<(), Failure> {
         let mut is_last = self.last_nodes()?.into_iter();
         let out = self.out;
@@ -183,7 +183,7 @@ impl Drawing {
     /// Writes the tree as nested objects.
     fn json(&mut self, to: &mut impl Write) -> Result<(), Failure> {
         let mut leaves = self.leaves.items().peekable();
-        // `open` counts the objects that are not closed yet, with the root.
+        // `open` counts the objects that are not closed yet, including the root.
         let (mut text, mut open, mut previous) = (String::new(), 0_usize, String::new());
         if leaves.peek().is_none() {
             text += "{}";
@@ -195,7 +195,7 @@ impl Drawing {
             if open > 0 {
                 text += &"}".repeat(open.saturating_sub(shared + 1));
                 open = open.min(shared + 1);
-                // A directory with a value is open already, and its content adds no field.
+                // No comma at the depth limit: a directory with a value is already open, and its content is omitted.
                 text += if shared < self.depth { "," } else { "" };
             }
             for (level, name) in names.iter().enumerate().skip(shared) {

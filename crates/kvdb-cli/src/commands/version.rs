@@ -21,7 +21,7 @@ impl Run for Version {
     async fn run(self, context: Context) -> Result<(), Failure> {
         let (command, commit) = (env!("CARGO_PKG_VERSION"), option_env!("KVDB_COMMIT"));
         let backends = kvdb::backends();
-        // Only if a store is named: the default file need not exist.
+        // Query the store only if the user named one, because the default file may not exist.
         let store = match &context.store {
             Some(uri) => async { Ok(Some(kvdb::version_at(uri, context.options(uri)?).await?)) }.await,
             None => Ok(None),
@@ -51,7 +51,7 @@ impl Run for Version {
     }
 }
 
-/// A file has no server. Its API keeps the name `boltv1` for programs of portworx/kvdb, but it is not a file of bolt.
+/// A file store has no server. Its API is named `boltv1` for portworx/kvdb programs, but the file is not a bolt file.
 fn store_line(store: &kvdb::Version, backends: &[&BackendFactory]) -> String {
     match backends.iter().find(|backend| is_file(backend) && backend.api == store.api) {
         Some(file) => format!("store: a file, opened by {}", file.package),

@@ -52,11 +52,11 @@ impl Run for Wait {
     }
 
     async fn run(self, mut context: Context) -> Result<(), Failure> {
-        // It limits the whole wait, not each call.
+        // Here `--timeout` limits the whole wait, not each call.
         let timeout = context.timeout.take();
         let started = Instant::now();
         let wait = async |kv: &Handle, out| {
-            // In whole seconds, so that a quick start does not change the time in the message.
+            // Round down to whole seconds, so that a fast startup doesn't change the time in the timeout message.
             let spent = Duration::from_secs(started.elapsed().as_secs());
             let left = timeout.map(|time| time.checked_sub(spent).unwrap_or(time));
             let waiting = note_directory(kv, &self.key, &context).then(|()| self.wait(kv, left, out));

@@ -73,7 +73,7 @@ pub(crate) struct Watch {
 /// The longest value in KVDB_VALUE. Linux allows 128 KiB for one variable, including its name.
 const VARIABLE_BYTES: usize = 100 << 10;
 
-/// The longest time by which a slow server delays a command for the hint about a directory.
+/// The maximum time that the check for the directory hint may delay a command when the server is slow.
 const HINT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Run for Watch {
@@ -132,7 +132,7 @@ impl Watch {
         Ok(changes)
     }
 
-    /// Prints events until the command is due. Returns `None` at the end of the watch.
+    /// Prints events until it is time to run the `--exec` command. Returns `None` when the watch ends.
     async fn next_burst(&self, changes: &mut kvdb::Watch, out: Output) -> Result<Option<Burst>, Failure> {
         let mut burst: Option<Burst> = None;
         loop {
@@ -159,7 +159,7 @@ impl Watch {
     }
 }
 
-/// Gives a hint if `name` is no key but a directory. A failed read gives none.
+/// Prints a hint if `name` is a directory rather than a key. Prints nothing if a read fails.
 pub(super) async fn note_directory(kv: &Handle, name: &str, context: &Context) {
     let is_directory =
         async { Some(kv.get(name).await.ok()?.is_none() && !kv.list(name).limit(1).names().await.ok()?.is_empty()) };
@@ -179,7 +179,7 @@ struct Burst {
     event: &'static str,
     pair: KvPair,
     count: u64,
-    /// When the command runs if no other event comes, and at the latest.
+    /// When the command will run if no other event arrives. Further events can postpone this until `latest`.
     due: Instant,
     latest: Instant,
 }
@@ -234,7 +234,7 @@ async fn execute(command: &str, store: &Variables, burst: &Burst, signals: &mut 
     variables.extend([("KVDB_REVISION", pair.modified_index.to_string()), ("KVDB_COUNT", count.to_string())]);
     let (stdin, mut pipe) = std::io::pipe().map_err(|error| Failure::Io(format!("cannot run `{command}`"), error))?;
     let value = pair.value.clone();
-    // The command need not read its stdin.
+    // Write from a separate thread, because the command may never read its stdin.
     std::thread::spawn(move || pipe.write_all(&value));
     let shell = ["sh", "-c", command].map(OsString::from);
     let mut job = Job::new(&shell, &variables, JobOptions::default(), Grace::SELF_HEALING);

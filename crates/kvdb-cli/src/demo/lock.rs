@@ -14,7 +14,7 @@ pub(super) async fn check(kv: &Handle, base: &str) -> Checked {
     let name = format!("{base}/lock");
     let first = kv.lock(&name).id("first").wait(WAIT).await?;
     let token = first.fencing_token();
-    // A proxy can pass every other call and still break keep-alives. The first one of a lease may differ from later ones.
+    // A proxy can forward all other calls yet break keep-alives. Send two, as a lease's first may differ from the rest.
     let lease = first.lease.as_ref().ok_or("the lock has no lease")?;
     for _ in 0..2 {
         kv.lease_keep_alive(lease, CallOptions::default()).await?;

@@ -19,14 +19,14 @@ pub use report::{Line, Report, Verdict};
 use crate::failure::Failure;
 use report::Checked;
 
-/// The time for one promise; after that it counts as broken. All take much less on a working store.
+/// The timeout for checking one promise, after which it counts as broken. On a working store, checks are much faster.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Opens the store, checks every promise below a new directory, deletes that and closes the store. `out` gets each line at
-/// once. A durable store is closed and opened again in between.
+/// Opens the store, checks every promise under a new directory, deletes the directory and closes the store. Each line
+/// is passed to `out` immediately. A durable store is closed and reopened along the way.
 ///
 /// # Errors
-/// If the store cannot be opened, cleaned up or closed, or `out` fails. A broken promise is a line of the report.
+/// Fails if opening, cleaning up or closing the store fails, or if `out` does. Broken promises only go in the report.
 pub async fn run(
     open: impl AsyncFn() -> kvdb::Result<Handle>,
     out: &mut impl FnMut(&Line) -> Result<(), Failure>,
@@ -48,7 +48,6 @@ pub async fn run(
     Ok(report)
 }
 
-/// Runs a check with a timeout.
 async fn check(promise: &'static str, check: impl Future<Output = Checked>) -> Line {
     let checked = tokio::time::timeout(TIMEOUT, check).await;
     let checked = checked.unwrap_or_else(|_| Err(format!("it did not end within {TIMEOUT:?}").into()));

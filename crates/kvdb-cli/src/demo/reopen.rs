@@ -32,7 +32,7 @@ async fn compare(before: kvdb::Result<kvdb::Listing>, kv: &Handle, base: &str) -
     let kept = before.pairs.iter().map(facts).eq(after.pairs.iter().map(facts));
     ensure!(!before.pairs.is_empty(), "there was no key to keep");
     ensure!(kept, "not all of the {} keys are unchanged", before.pairs.len());
-    // A write shows the revision of the store; a listing may only have that of its own keys.
+    // Use a write to get the store's revision, because a listing may only report the revision of its own keys.
     let (earlier, later) = (before.revision, kv.put(&format!("{base}/reopened"), "").await?.modified_index);
     ensure!(earlier < later, "the revision of the store went back from {earlier} to {later}");
     Ok(Proof::Held(format!("all {} keys still have their values and revisions", before.pairs.len())))

@@ -6,7 +6,6 @@ use kvdb::{Capabilities, Error};
 
 use crate::failure::Failure;
 
-/// The result of a check.
 pub(super) type Checked = Result<Proof, Broken>;
 
 #[derive(Debug)]
@@ -20,7 +19,7 @@ pub(super) enum Proof {
 /// A broken promise, with what was seen.
 pub(super) type Broken = Box<dyn std::error::Error + Send + Sync>;
 
-/// Breaks the promise unless the condition holds.
+/// Fails the check with the given message unless the condition holds.
 macro_rules! ensure {
     ($holds:expr, $($how:tt)+) => {
         if !$holds {

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::report::{Broken, Checked, Proof, ensure};
 
-/// The TTL, if the store allows one as short.
+/// The TTL to test, unless the store's minimum is longer.
 const SHORT_TTL: Duration = Duration::from_millis(500);
 
 /// How late the event may be on a busy machine.
@@ -27,7 +27,7 @@ pub(super) async fn check(kv: &Handle, base: &str) -> Checked {
     let mut ttl = limits.ttl_min.max(SHORT_TTL);
     let mut changes = kv.watch_key(key).await?;
     let (started, written) = loop {
-        // Before the write starts, so that the TTL cannot have started earlier.
+        // Take the time before the write, so that the TTL cannot have started earlier.
         let started = Instant::now();
         match put(kv, key, ttl).await {
             Ok(written) => break (started, written),

@@ -12,13 +12,13 @@ use super::Item;
 use crate::dry_run::Change;
 use crate::failure::Failure;
 
-/// Concurrent reads of single keys. A page is worth its cost if it replaces more reads than these.
+/// The number of concurrent single-key reads. A page is only worth fetching if it replaces at least this many reads.
 const READS: usize = 16;
 
-/// How many keys are read one by one after a page that was not worth its cost.
+/// How many keys to read individually after a page turned out not to be worth fetching.
 const AFTER_POOR_PAGE: usize = 1_000;
 
-/// How many keys an import has, and where they end.
+/// The size of an import, and the end of its key range.
 #[derive(Debug, Default)]
 pub(crate) struct Extent {
     pub(crate) keys: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    /// Counts an item. They come sorted.
+    /// Counts an item. Items must be added in sorted order.
     pub(crate) fn add(&mut self, item: &Item) {
         self.keys += 1;
         self.bytes += item.bytes;
@@ -38,14 +38,14 @@ impl Extent {
     }
 }
 
-/// Other keys have another order in the store than as text.
+/// Returns whether a key is UTF-8. Non-UTF-8 keys sort differently in the store than in their text form.
 fn is_utf8(key: &str) -> bool {
     key_text::to_bytes(key).is_ok_and(|bytes| *bytes == *key.as_bytes())
 }
 
 /// Calls `each` for every item, with the change that an import would make. The items are sorted.
 ///
-/// Lists the range of the items. Where that range has mostly other keys, it reads the items one by one.
+/// Lists the key range that the items span. Where that range holds mostly unrelated keys, reads the items individually.
 pub(crate) async fn compare(
     kv: &Handle,
     mut items: impl Iterator<Item = Result<Item, Failure>>,
@@ -87,7 +87,7 @@ pub(crate) async fn compare(
 #[allow(clippy::large_enum_variant, reason = "it is only returned")]
 enum Lookup {
     Known(Option<KvPair>),
-    /// The list was given up.
+    /// The listing was abandoned because it contained too few of the wanted keys.
     TooSparse,
 }
 
@@ -103,7 +103,7 @@ struct Listed<'a> {
 }
 
 impl Listed<'_> {
-    /// Looks up a key that is after all earlier ones.
+    /// Looks up a key, which must sort after all keys that were looked up before.
     async fn find(&mut self, key: &str) -> Result<Lookup, Failure> {
         loop {
             while self.page.next_if(|pair| pair.key.as_str() < key || !is_utf8(&pair.key)).is_some() {}
@@ -116,13 +116,13 @@ impl Listed<'_> {
                 Some(pages) => pages,
                 none => {
                     let range = Target::Range(Bound::Included(key), Bound::Included(self.last));
-                    // The stream is asked again after its end.
+                    // Fuse the stream, because it is polled again after it has ended.
                     let pages = self.kv.list_opts(range, ListOptions::default()).await?;
                     none.insert(Pages::new(pages.fuse().boxed()))
                 }
             };
             let Some(page) = pages.next().await.transpose()? else { return Ok(Lookup::Known(None)) };
-            // A store without past revisions reads the whole range for each list, so a second list would cost more.
+            // Without past revisions, a store reads the whole range for each listing, so restarting would cost more.
             if !is_first && self.uses < READS && self.kv.capabilities().contains(Capabilities::REVISION_READS) {
                 self.pages = None;
                 return Ok(Lookup::TooSparse);

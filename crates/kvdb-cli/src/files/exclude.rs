@@ -12,7 +12,7 @@ const GIT: &str = ".git";
 #[derive(Clone, Debug)]
 pub(crate) struct Exclude {
     pattern: Pattern,
-    /// Whether it is matched with the whole path, and not with the last name.
+    /// Whether the pattern is matched against the whole path rather than its last component.
     from_top: bool,
     only_directories: bool,
 }
@@ -28,7 +28,7 @@ impl Exclude {
         Ok(Self { pattern, from_top: path.contains('/'), only_directories: text.ends_with('/') })
     }
 
-    /// Whether it matches a path from the top of the import.
+    /// Returns whether the pattern matches `path`, which is relative to the import's root.
     pub(super) fn matches(&self, path: &str, is_directory: bool) -> bool {
         let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
         let text = if self.from_top { path } else { path.rsplit('/').next().unwrap_or(path) };

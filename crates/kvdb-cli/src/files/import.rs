@@ -54,11 +54,11 @@ impl Item {
     }
 }
 
-/// Writes all items, many in one transaction. Returns the number of keys and bytes. Replaces existing keys only with
-/// `replace`. The items are sorted, because ZooKeeper with `layout=plain` creates missing parents.
+/// Writes all items in batched transactions, and returns the number of keys and bytes. Overwrites existing keys only if
+/// `replace` is set. The items must be sorted, because ZooKeeper with `layout=plain` creates missing parents.
 ///
 /// # Errors
-/// If a file cannot be read or a transaction fails. Earlier transactions stay written.
+/// Fails if a file cannot be read or a transaction fails. Earlier transactions are not rolled back.
 pub(crate) async fn load<K: Kvdb + ?Sized>(
     kv: &K,
     items: impl Iterator<Item = Result<Item, Failure>>,
@@ -66,7 +66,7 @@ pub(crate) async fn load<K: Kvdb + ?Sized>(
     progress: &ProgressBar,
 ) -> Result<(u64, u64), Failure> {
     let max_bytes = BATCH_BYTES.min(kv.limits().batch_bytes / 2);
-    // A new key needs a condition, too.
+    // Without `replace`, each key takes two operations: a condition and a put.
     let max_keys = if replace { BATCH_KEYS } else { BATCH_KEYS.min(kv.limits().batch_ops / 2).max(1) };
     let (mut keys, mut bytes) = (0, 0);
     let mut batch: Vec<KvPair> = Vec::new();
@@ -121,7 +121,7 @@ async fn create<K: Kvdb + ?Sized>(kv: &K, batch: &[KvPair]) -> Result<u64, Failu
 /// the directory are an error.
 ///
 /// # Errors
-/// If a file cannot be a key; nothing is written then. If a file cannot be read, or the store fails.
+/// Fails without writing anything if a file cannot be a key. Also fails on a file read error or a store error.
 pub async fn import_directory<K: Kvdb + ?Sized>(kv: &K, directory: &Path) -> Result<u64, Failure> {
     let Scan { mut items, bad, .. } = scan(directory, &Selection { all: true, ..Selection::default() })?;
     if let Some(bad) = bad.first() {

@@ -23,7 +23,7 @@ impl Leased {
         pair.lease.is_some() || pair.ttl.is_some()
     }
 
-    /// Returns whether to copy a key. The claim of a job is not counted, because its copy blocks no worker.
+    /// Returns whether to copy a key. Job claims are not counted, because a copied claim doesn't block any worker.
     pub(crate) fn admit(&mut self, key: &str, is_leased: bool) -> bool {
         if is_leased && !Queue::is_claim(key) {
             self.count += 1;
@@ -36,7 +36,7 @@ impl Leased {
         pairs.retain(|pair| self.admit(&pair.key, Self::has_lease(pair)));
     }
 
-    /// Prints a note if there were leased keys. `place` is where they become permanent, and `flags` leave them out.
+    /// Prints a note if any keys were leased. `place` is where they become permanent; `flags` is how to skip them.
     pub(crate) fn report(&self, place: &str, flags: &str) {
         let example = self.first.as_ref().map(|first| format!(", such as `{first}`")).unwrap_or_default();
         let keys = format!("{} with a lease or a TTL{example}", count_keys(self.count));

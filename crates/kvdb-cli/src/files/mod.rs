@@ -29,12 +29,12 @@ use crate::output::note;
 /// The name of the file with the value of a key that is also a directory.
 const VALUE_FILE: &str = ".value";
 
-/// A path as text, in the way of a key: bytes that are not UTF-8 are kept.
+/// Converts a path to text in the same way as a key, preserving bytes that are not UTF-8.
 fn text_of(path: &Path) -> String {
     kvdb::key_text::from_bytes(path.as_os_str().as_encoded_bytes()).into_owned()
 }
 
-/// A path in a message. It is escaped as a key is, because it is often made of one.
+/// Formats a path for a message. It is escaped like a key, because paths are often derived from keys.
 pub(crate) fn shown(path: &Path) -> String {
     crate::key::shown(&text_of(path)).into_owned()
 }
@@ -44,7 +44,7 @@ fn parents(key: &str) -> impl Iterator<Item = &str> {
     key.match_indices('/').filter_map(|(end, _)| key.get(..end))
 }
 
-/// Prints a note if a flag is given in vain. That is no error, because scripts pass the same flags for any file.
+/// Prints a note if a flag has no effect. This is not an error, because scripts pass the same flags for every file.
 pub(crate) fn remark_if_ignored(is_ignored: bool, flag: &str, applies_to: &str) {
     if is_ignored {
         note(&format!("{flag} has no effect here; it applies only to {applies_to}"));

@@ -17,7 +17,7 @@ const ENCODED: &[u8] = b".key=";
 /// Prefix of a directory with the first part of a segment that is too long for one file name.
 const FIRST_PART: &[u8] = b".key+";
 
-/// Prefix of the files that an export writes before it renames them. Only a killed one leaves them behind.
+/// Prefix of an export's temporary files, which it renames at the end. They are left behind only if it is killed.
 pub(super) const TEMPORARY: &str = ".kvdb-";
 
 /// The longest file name on Linux.
@@ -79,7 +79,7 @@ fn names_of(segment: &[u8]) -> Vec<PathBuf> {
     parts.into_iter().map(|part| name(&[FIRST_PART, part])).chain([name(&[ENCODED, last])]).collect()
 }
 
-/// Decodes a segment from the first of these names. Returns it and how many names it used, if `names_of` made them.
+/// Decodes a segment from the leading `names`, if `names_of` produced them. Also returns how many names it used.
 fn encoded_segment(names: &[&[u8]]) -> Option<(Vec<u8>, usize)> {
     let starts = names.iter().map_while(|name| name.strip_prefix(FIRST_PART));
     let used = starts.clone().count() + 1;

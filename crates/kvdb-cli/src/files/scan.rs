@@ -49,7 +49,7 @@ pub(crate) fn scan(root: &Path, selection: &Selection<'_>) -> Result<Scan, Failu
     let (mut items, mut bad, mut internal) = (Vec::new(), Vec::new(), Vec::new());
     let mut walk = WalkDir::new(root).follow_links(true).min_depth(1).sort_by_file_name().into_iter();
     while let Some(entry) = walk.next() {
-        // Also for an error, so that a broken link can be left out.
+        // Get the path even for an error, so that a broken link can be excluded.
         let path = entry.as_ref().map_or_else(|error| error.path().unwrap_or(root), DirEntry::path).to_owned();
         let is_directory = entry.as_ref().is_ok_and(|entry| entry.file_type().is_dir());
         let below = text_of(path.strip_prefix(root).unwrap_or(&path));
@@ -98,7 +98,7 @@ fn item_of(entry: &DirEntry, root: &Path) -> Result<Option<Item>, String> {
     let below = path.strip_prefix(root).unwrap_or(&path);
     let kind = entry.file_type();
     if kind.is_dir() {
-        // Only its own name: each file in it is checked separately.
+        // Check only the directory's own name, because each file in it is checked separately.
         let name = entry.file_name().to_str().unwrap_or("any other");
         return invalid_key(name).map_or(Ok(None), Err);
     }

@@ -1,7 +1,7 @@
-//! Detects that a disk takes two names for one, as that of a Mac does with `Host` and `host`, or with the two Unicode forms of `é`.
+//! Detects when a file system treats two names as one, as macOS does with `Host` and `host` or both forms of `é`.
 //!
-//! Each file system has its own rules, so the disk is asked: a name is another spelling of an entry if the disk finds a file
-//! by that name, and does not list the name.
+//! Case folding and Unicode normalization vary, so this module probes the file system: a name is another spelling of an
+//! entry if looking it up finds a file, but the directory listing doesn't contain the name.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
@@ -18,7 +18,7 @@ pub(super) struct Spelling {
 }
 
 impl Spelling {
-    /// Fails if the last name of this path leads to a file or directory that has another name.
+    /// Fails if the last component of `path` resolves to a file or directory that is listed under another name.
     pub(super) fn check(&mut self, path: &Path) -> Result<(), Failure> {
         let Some((directory, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
         if self.listed.get(directory).is_some_and(|names| names.contains(name)) {

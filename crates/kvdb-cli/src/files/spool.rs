@@ -1,4 +1,4 @@
-//! Holds more keys than fit into memory, in a temporary file, and sorts them by merging.
+//! Spills keys that don't fit in memory to a temporary file, and sorts them with an external merge sort.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,7 +15,7 @@ use crate::failure::Failure;
 /// The items in memory are written to the file when they have this many bytes.
 const RUN_BYTES: usize = 8 << 20;
 
-/// About what an item needs in memory, apart from its key and value.
+/// The approximate memory overhead of an item, excluding its key and value.
 const ITEM_BYTES: usize = 128;
 
 const BUFFER_BYTES: usize = 32 << 10;
@@ -24,9 +24,9 @@ const BUFFER_BYTES: usize = 32 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Spool {
     is_sorted: bool,
-    /// It has no name, so no other user can open it, and it is gone however the process ends.
+    /// An anonymous file, so other users cannot open it, and it is removed no matter how the process exits.
     file: Option<File>,
-    /// The parts of the file that were written at once. Each is sorted if the spool is.
+    /// The byte range of each run (a batch of items written together). Each run is sorted if `is_sorted` is set.
     runs: Vec<Range<u64>>,
     /// The items after the last run.
     rest: Vec<Item>,
@@ -35,7 +35,7 @@ pub(crate) struct Spool {
 }
 
 impl Spool {
-    /// A spool that returns its items by key. Those with the same key keep their order, as all do by default.
+    /// Creates a spool that returns its items stably sorted by key. The default spool keeps the insertion order.
     pub(crate) fn sorted() -> Self {
         Self { is_sorted: true, ..Self::default() }
     }
@@ -65,7 +65,7 @@ impl Spool {
         let written = self.rest.iter().try_for_each(|item| write_item(item, &mut to)).and_then(|()| to.flush());
         drop(to);
         if written.is_err() {
-            // The store may need this room.
+            // Free the partly written run, because the store may need the disk space.
             file.set_len(start)?;
             return written;
         }
@@ -90,7 +90,7 @@ impl Spool {
     }
 }
 
-/// Reads several runs as one. It holds only the next key of each, because values can be large.
+/// Merges several runs. Holds only the next key of each run, because values can be large.
 struct Merge<'a> {
     is_sorted: bool,
     runs: Vec<Run<'a>>,

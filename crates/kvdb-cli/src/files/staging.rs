@@ -15,8 +15,8 @@ use crate::failure::Failure;
 /// Threads that sync files. For 1,802 files, 16 threads took a tenth of the time of one.
 const SYNC_THREADS: usize = 16;
 
-/// Writes files under temporary names next to their final paths, and renames all of them at the end. If it is dropped
-/// before, it deletes the files and the directories that it created.
+/// Writes files under temporary names next to their final paths, and renames them all at the end. If it is dropped
+/// before then, it deletes the files and directories that it created.
 #[derive(Debug)]
 pub(crate) struct Staging {
     /// Whether to replace existing files.
@@ -46,7 +46,7 @@ impl Staging {
     pub(crate) fn check(&self, path: &Path) -> Result<(), Failure> {
         match std::fs::symlink_metadata(path) {
             Ok(found) if found.is_dir() => Err(cannot_create(path, "it is a directory")),
-            // The rename would replace the link or the device itself, such as /dev/stdout.
+            // The rename would replace the symlink or device itself, such as /dev/stdout.
             Ok(found) if !found.is_file() => Err(cannot_create(path, "it is not a regular file; `-` is stdout")),
             Ok(found) if self.is_store(&found) => {
                 Err(cannot_create(path, "it is the store's own file; name another one"))
@@ -93,10 +93,10 @@ impl Staging {
     /// Syncs every file to disk and renames it to its final path, if `check` accepts that path.
     ///
     /// # Errors
-    /// For the first file that fails. The new files before it are deleted again.
+    /// Stops at the first file that fails, and deletes the new files that were already renamed.
     pub(crate) fn publish(mut self, mut check: impl FnMut(&Path) -> Result<(), Failure>) -> Result<(), Failure> {
         sync(&self.files.iter().map(|(file, _)| file.as_ref()).collect::<Vec<_>>())?;
-        // Files are replaced last, because that cannot be undone, and because a disk can refuse only a new name.
+        // Replace existing files last: that cannot be undone, and the file system can only reject a new name.
         let (replacing, new): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.files).into_iter().partition(|(_, path)| path.symlink_metadata().is_ok());
         replacing.iter().try_for_each(|(_, path)| check(path))?;
@@ -148,7 +148,7 @@ impl Drop for Staging {
     fn drop(&mut self) {
         self.files.clear();
         for directory in self.created.iter().rev() {
-            // This fails if somebody else has put a file there.
+            // This fails if another process has put a file in the directory.
             let _ = std::fs::remove_dir(directory);
         }
     }

@@ -23,7 +23,7 @@ const MAX_PATH: usize = if cfg!(target_os = "linux") { 4096 } else { 1024 };
 /// Writes a snapshot to a file. Returns the number of keys and the size of the file.
 ///
 /// # Errors
-/// If the file exists and may not be replaced; the snapshot is not read then.
+/// Fails without reading the snapshot if the file exists and may not be replaced.
 pub(crate) async fn write_file(
     snapshot: &Snapshot,
     path: &Path,
@@ -50,7 +50,7 @@ pub(crate) async fn write_stdout(
     if !io::stdout().is_terminal() {
         return writer.write(snapshot, leased, io::stdout(), &output::cannot_write).await.map(drop);
     }
-    // All of it is checked before a terminal gets any.
+    // Buffer the output, so that all of it is checked before any reaches the terminal.
     let mut content = Vec::new();
     writer.write(snapshot, leased, &mut content, &output::cannot_write).await?;
     out.value(&content)
@@ -59,8 +59,8 @@ pub(crate) async fn write_stdout(
 /// Writes every key of a snapshot as a file below `root`, either all or none. Returns the number of keys and bytes.
 ///
 /// # Errors
-/// If a file exists and may not be replaced, a key is too long for a path, or the disk takes two names for one; nothing is
-/// written then.
+/// Fails without writing anything if a file exists and may not be replaced, a key is too long for a path, or the file
+/// system treats two names as the same.
 pub(crate) async fn write_tree(
     snapshot: &Snapshot,
     root: &Path,

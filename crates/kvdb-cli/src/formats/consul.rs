@@ -23,7 +23,7 @@ struct Entry {
     /// It may be null, but not missing.
     #[serde(deserialize_with = "Option::deserialize")]
     value: Option<String>,
-    /// Such as `namespace`. `flatten` also keeps serde from reading an array as an entry.
+    /// Other fields, such as `namespace`. `flatten` also stops serde from accepting an array as an entry.
     #[serde(flatten)]
     _others: BTreeMap<String, IgnoredAny>,
 }
@@ -31,7 +31,7 @@ struct Entry {
 /// The flags that `consul lock` and Consul's Go client set on the key of a lock. An export does not name sessions.
 const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
 
-/// Returns the notes.
+/// Passes each pair to `each`, and returns notes for the user.
 pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<String>, String> {
     let damaged = |error| format!("it is not a whole output of `consul kv export`: {error}");
     let (mut flagged, mut first) = (0, None);
@@ -57,7 +57,7 @@ pub(super) fn write(pairs: &[KvPair], before: usize) -> Result<String, Unfit> {
     let mut text = String::new();
     for (index, pair) in (before..).zip(pairs) {
         let key = key_as_text(&pair.key)?;
-        // `consul kv import` of 1.8.7 stops at such a key, after it has written those before it.
+        // In Consul 1.8.7, `consul kv import` aborts at such a key, after it has written the preceding keys.
         if key.strip_suffix('/').unwrap_or(&key).split('/').any(|name| matches!(name, "" | "." | "..")) {
             let why = "Consul refuses a slash at the start, two slashes in a row, and the names `.` and `..`";
             return Err(Unfit::new(&pair.key, why));

@@ -16,14 +16,14 @@ pub(super) fn unknown() -> String {
         .to_owned()
 }
 
-/// Whether the start of a text ends within the pairs of what may be a dump. The fields that tell can follow them.
+/// Returns whether `head` is cut off inside the pairs of a possible dump. The identifying fields may come later.
 pub(super) fn may_hide_dump(head: &str) -> bool {
     let fields = Fields::of(head);
     fields.is("pairs", Kind::Broken) || fields.is("kvs", Kind::Broken)
 }
 
-/// Returns the format in which to read a text. The content counts before the name, because `export` writes a dump to a
-/// file of any name.
+/// Returns the format in which to read `text`. The content takes precedence over the file name, because `export` writes
+/// a dump under any name.
 pub(super) fn format(text: &str, asked: Option<Format>, by_name: Option<Format>) -> Result<Format, String> {
     if let Some(asked) = asked.filter(|asked| !asked.is_document()) {
         return Ok(asked);
@@ -75,8 +75,8 @@ enum Kind {
     Broken,
 }
 
-/// The fields of a JSON object by which dumps differ. The types count, too: in a document that `export` wrote, a field of
-/// any name is a text or an object.
+/// The JSON fields that distinguish the dump formats. Their types matter too: in a document that `export` wrote, a
+/// field can have any name, but is a string or an object.
 #[derive(Default)]
 struct Fields<'a>(BTreeMap<String, Option<&'a str>>);
 
@@ -90,7 +90,7 @@ impl<'a> Fields<'a> {
     /// Reads the object at the start of a text, as far as it is valid.
     fn of(text: &'a str) -> Self {
         let mut fields = Self::default();
-        // The reader of the format reports what is wrong.
+        // Ignore errors here. The format's own reader reports them.
         let _ = serde_json::Deserializer::from_str(text).deserialize_map(&mut fields);
         fields
     }
@@ -119,7 +119,7 @@ impl<'a> Fields<'a> {
     }
 
     fn is_line_of_ls(&self) -> bool {
-        // Without `action` it is a pair of an older dump, whose value is base64.
+        // Require `action`: without it, the object is a pair from an older dump, whose value is base64.
         self.is("key", Kind::Text) && self.is("action", Kind::Text) && self.is("modified_index", Kind::Number)
     }
 
@@ -136,7 +136,7 @@ impl<'a> Fields<'a> {
         node.is_node_of_etcd_v2() || (is_get && self.text("action") == Some(r#""get""#))
     }
 
-    /// The message for the output of a tool that kvdb knows and does not read.
+    /// Returns an error message if the text comes from a tool whose output kvdb recognizes but cannot import.
     fn refusal(&self) -> Option<&'static str> {
         let node = Fields::of(self.text(FIRST_PATH).unwrap_or_default());
         if node.is("content", Kind::Text) && node.is("acls", Kind::Array) {
@@ -199,7 +199,7 @@ impl<'a> Visitor<'a> for &mut Fields<'a> {
                 self.0.insert(name, text);
             }
             value?;
-            // This saves a pass over all pairs.
+            // Stop early to avoid a pass over all pairs.
             if self.is_own_dump() {
                 break;
             }

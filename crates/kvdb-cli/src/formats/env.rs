@@ -1,7 +1,7 @@
 //! Lines of `NAME=value`, as shells and dotenv libraries read them.
 //!
-//! Those libraries replace `$NAME` by a variable of the process, which would copy secrets into the store. So this module
-//! has its own parser, which expands nothing.
+//! Those libraries expand `$NAME` from the process's environment, which would copy secrets into the store, so this
+//! module has its own parser that expands nothing.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -44,7 +44,7 @@ pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
 
 struct Reader<'a> {
     rest: &'a str,
-    /// Where other programs may read the last value differently.
+    /// Notes on how other programs may read the most recent value differently.
     notes: BTreeSet<&'static str>,
 }
 
@@ -60,7 +60,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Takes the rest of the line. A lone CR ends it, too, so that a comment hides no other lines.
+    /// Consumes the rest of the line. A lone CR also ends a line, so that a comment cannot hide later lines.
     fn line(&mut self) -> &'a str {
         let (line, rest) = self.rest.split_once(['\n', '\r']).unwrap_or((self.rest, ""));
         self.rest = rest;
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
         }
         self.rest = start;
         let mut value = String::new();
-        // As in a shell, quoted parts in a row are one value: 'it'\''s'.
+        // As in a shell, adjacent quoted parts form one value: 'it'\''s'.
         loop {
             if let Some(rest) = self.rest.strip_prefix('\'') {
                 let (part, rest) = rest.split_once('\'').ok_or("the single quote is never closed")?;
@@ -154,12 +154,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether at most a comment is left of the line.
+/// Returns whether the rest of the line is blank or a comment.
 fn ends_line(text: &str) -> bool {
     text.trim_start_matches(BLANKS).chars().next().is_none_or(|char| matches!(char, '#' | '\n' | '\r'))
 }
 
-/// Splits off a value that is all in `quote`, as dotenv libraries do: a quote after a backslash does not close it.
+/// Splits off a value that is fully enclosed in `quote`. As in dotenv libraries, an escaped quote doesn't close it.
 fn enclosed(text: &str, quote: char) -> Option<(&str, &str)> {
     let (text, mut escaped) = (text.strip_prefix(quote)?, false);
     let closes = |char| {
@@ -170,14 +170,14 @@ fn enclosed(text: &str, quote: char) -> Option<(&str, &str)> {
     text.split_once(closes).filter(|(_, rest)| ends_line(rest))
 }
 
-/// Whether the first `\'` is an apostrophe. In `'C:\dir\'` and `'a\'\''b'`, which released versions export, it is not.
+/// Whether the first `\'` is an escaped apostrophe. It isn't in `'C:\dir\'` or `'a\'\''b'`, which past releases export.
 fn escapes_apostrophe(value: &str) -> bool {
     let closes = |rest: &str| rest.starts_with(r"\'") || (ends_line(rest) && rest.contains('\n'));
     value.split_once(r"\'").is_some_and(|(_, rest)| !closes(rest))
 }
 
-/// Returns the quote in which `sh`, Docker Compose, python-dotenv and Node's dotenv all read `value` unchanged.
-/// They have no escape in common.
+/// Returns the quote character with which `sh`, Docker Compose, python-dotenv and Node's dotenv all read `value`
+/// unchanged. They have no escape sequence in common.
 fn quote_for(value: &str) -> Result<&'static str, &'static str> {
     let after = |char| value.split(char).skip(1);
     // python-dotenv expands `${A}` and `${A:-b}` in single quotes, too.
@@ -203,7 +203,7 @@ fn quote_for(value: &str) -> Result<&'static str, &'static str> {
 }
 
 pub(super) fn write(pairs: &[KvPair]) -> Result<String, Unfit> {
-    /// Bash runs the value of these as arithmetic or as a command, even if it was assigned in quotes.
+    /// Bash evaluates these variables as arithmetic or as a command, even if the value was quoted.
     const EVALUATED: &str =
         "BASHPID BASH_ENV HISTCMD MAILCHECK OPTIND PROMPT_COMMAND PS0 PS1 PS2 PS4 RANDOM SECONDS SRANDOM";
     let mut text = String::new();

@@ -37,7 +37,7 @@ pub(super) fn read(text: &str) -> Result<Content, String> {
     Ok(content)
 }
 
-/// The keys in a directory with a TTL expire with it.
+/// Adds a node and its descendants. `expires` is inherited, because keys expire with a directory that has a TTL.
 fn add(node: Node, expires: bool, content: &mut Content, empty: &mut Vec<String>) -> Result<(), String> {
     let (key, expires) = (key_text::from_bytes(node.key.as_bytes()).into_owned(), expires || node.expiration.is_some());
     let below = Vec::from_iter(node.node.map(|node| *node).into_iter().chain(node.nodes.into_iter().flatten()));

@@ -39,7 +39,7 @@ struct Entry {
 }
 
 pub(super) fn read(text: &str) -> Result<Content, String> {
-    // An array is what `jq .kvs` leaves of it.
+    // A bare array is the output of `jq .kvs`.
     let reply = if text.trim_start().starts_with('[') {
         serde_json::from_str(text).map(|kvs| Reply { kvs, ..Reply::default() })
     } else {

@@ -27,7 +27,7 @@ impl Writer {
     /// error of the writer.
     ///
     /// # Errors
-    /// For the first pair that the format cannot hold; nothing is written then.
+    /// Fails without writing anything at the first pair that the format cannot represent.
     pub(crate) async fn write(
         self,
         snapshot: &Snapshot,
@@ -59,7 +59,7 @@ impl Writer {
             pairs.len()
         } else {
             if self.format == Format::Consul {
-                // Stdout cannot be taken back, so all keys are checked first.
+                // Output to stdout cannot be undone, so check all keys first.
                 each_page(snapshot, &mut leased.clone(), |pairs, before| {
                     self.body(&pairs, before).map(drop).map_err(unfit)
                 })
@@ -76,7 +76,7 @@ impl Writer {
         Ok(keys as u64)
     }
 
-    /// The text of a file of settings, and notes on it. Removes the pairs that it leaves out.
+    /// Returns the text of a settings file, and notes for the user. Omitted pairs are removed from `pairs`.
     pub(super) fn document(self, pairs: &mut Vec<KvPair>) -> Result<(String, Vec<String>), Unfit> {
         let is_folder = |pair: &mut KvPair| pair.key.ends_with('/') && pair.value.is_empty();
         let folders: Vec<String> = pairs.extract_if(.., is_folder).map(|pair| pair.key).collect();
@@ -103,7 +103,7 @@ impl Writer {
         }
     }
 
-    /// The text of pairs that follow `before` others in a dump.
+    /// Formats `pairs` for a dump. `before` is the number of pairs that were already written.
     pub(super) fn body(self, pairs: &[KvPair], before: usize) -> Result<String, Unfit> {
         match self.format {
             Format::Consul => consul::write(pairs, before),
@@ -125,7 +125,7 @@ impl Writer {
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Calls `each` with the pairs of each page and the number of pairs before them. Returns the number of all.
+/// Calls `each` with every page's pairs and the number of pairs before that page. Returns the total number of pairs.
 pub(crate) async fn each_page(
     snapshot: &Snapshot,
     leased: &mut Leased,
@@ -138,7 +138,7 @@ pub(crate) async fn each_page(
         let count = page.pairs.len();
         each(page.pairs, keys)?;
         keys += count;
-        // Signals are handled here, between two pages.
+        // Yield between pages, so that signals are handled.
         tokio::task::yield_now().await;
     }
     Ok(keys)

@@ -15,7 +15,7 @@ pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
     if detect::format(text, Some(Format::Json), None).is_err() {
         return Err("it is a dump with a comment or a last comma; remove that".to_owned());
     }
-    // Raw values, because a parsed number loses its text: 1.10 would become 1.1.
+    // Use raw values, because parsing a number loses its original text: 1.10 would become 1.1.
     let top: &RawValue = serde_json::from_str(text).map_err(|error| match error {
         _ if error.is_eof() => format!("the JSON is truncated: {error}"),
         _ => format!("it is not valid JSON: {error}"),
@@ -26,16 +26,16 @@ pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
     read_value(top.get(), keys)
 }
 
-/// Puts blanks in place of comments and last commas, which .NET and many editors allow.
+/// Replaces comments and trailing commas, which .NET and many editors allow, with spaces.
 fn without_comments(text: &str) -> Result<String, String> {
     // A lone CR ends a comment, too.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut bytes = text.clone().into_bytes();
     if json_strip_comments::strip_slice(&mut bytes).is_err() {
-        // A slash begins no comment. The parser names the line.
+        // The text has a slash that doesn't start a comment. Let the JSON parser report the line.
         return Ok(text);
     }
-    // The line numbers of errors must stay the same.
+    // Restore the line breaks, so that errors have the right line numbers.
     bytes.iter_mut().zip(text.bytes()).filter(|(_, old)| *old == b'\n').for_each(|(byte, old)| *byte = old);
     String::from_utf8(bytes).map_err(|error| format!("it is not valid JSON: {error}"))
 }
@@ -57,7 +57,7 @@ fn read_value(text: &str, keys: &mut Keys) -> Result<(), String> {
 /// Reads the members of an object or array.
 struct Children<'a> {
     keys: &'a mut Keys,
-    /// Kept here, because serde would add a position within the member and not within the file.
+    /// The error is stored here, because serde would append a position relative to the member, not the file.
     problem: Option<String>,
 }
 

@@ -21,14 +21,14 @@ const NUMBERS: &str =
 #[derive(Debug, Default)]
 pub(super) struct Keys {
     content: Content,
-    /// The key of the place that the reader is at.
+    /// The key for the reader's current position.
     path: String,
     depth: usize,
     bytes: usize,
     limits: Limits,
     /// The value of `--keep-empty`.
     empty_table: Option<String>,
-    /// The keys that each note names, by its text.
+    /// Maps the text of each note to the keys that it applies to.
     noted: BTreeMap<&'static str, Vec<String>>,
 }
 
@@ -61,7 +61,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Adds the key of this place.
+    /// Adds a key for the current position.
     pub(super) fn value(&mut self, value: impl Into<Bytes>) -> Result<(), String> {
         let value = value.into();
         self.count(value.len())?;
@@ -69,7 +69,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Adds a value that has no quotes in the file. It keeps its text, which few programs would read as the file means it.
+    /// Adds an unquoted value verbatim, with a note if few programs would interpret that text as the file intends.
     pub(super) fn literal(&mut self, text: Bytes) -> Result<(), String> {
         let digits = text.strip_prefix(b"-").or_else(|| text.strip_prefix(b"+")).unwrap_or(&text);
         let is_decimal = || digits.iter().all(|byte| b"0123456789_.eE+-".contains(byte));
@@ -84,14 +84,14 @@ impl Keys {
         self.value(text)
     }
 
-    /// Gives another value to the key that was added as this number, from 0.
+    /// Replaces the value of the key that was added at this zero-based index.
     pub(super) fn replace(&mut self, number: usize, value: String) {
         if let Some(pair) = self.content.pairs.get_mut(number) {
             pair.1 = value.into();
         }
     }
 
-    /// Records that the table at this place is empty.
+    /// Records that the table at the current position is empty.
     pub(super) fn empty_table(&mut self) -> Result<(), String> {
         match self.empty_table.clone() {
             _ if self.depth == 0 => Ok(()),
@@ -100,12 +100,12 @@ impl Keys {
         }
     }
 
-    /// Records that the list at this place is empty.
+    /// Records that the list at the current position is empty.
     pub(super) fn empty_list(&mut self) -> Result<(), String> {
         self.leave_out(EMPTY_LISTS)
     }
 
-    /// An empty place counts against the limit, because aliases can multiply it.
+    /// Omits an empty table or list. It still counts against the limit, because aliases can multiply it.
     fn leave_out(&mut self, note: &'static str) -> Result<(), String> {
         self.name_in(note);
         self.count(0)
@@ -113,7 +113,7 @@ impl Keys {
 
     fn name_in(&mut self, note: &'static str) {
         let keys = self.noted.entry(note).or_default();
-        // The note only counts the later keys.
+        // The note names only the first few keys and counts the rest, so the rest need no path.
         keys.push(if keys.len() < key::EXAMPLES { self.path.clone() } else { String::new() });
     }
 
@@ -126,7 +126,7 @@ impl Keys {
         self.content.notes.push(note);
     }
 
-    /// A message about the key of this place.
+    /// Formats an error message about the current key.
     pub(super) fn problem(&self, what: &str) -> String {
         format!("`{}` {what}", key::short(&self.path))
     }

@@ -38,7 +38,7 @@ pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<(), String> {
 
 fn pair(line: Line) -> Result<(String, Bytes), String> {
     let key = key_text::unescape(&line.key).into_owned();
-    // A deletion would be imported as a value.
+    // Reject watch events, because a deletion would be imported as a value.
     if line.others.contains_key("event") {
         return Err(
             "it has the events of `kvdb watch` or `kvdb history`; import the output of `kvdb ls --json`".to_owned()

@@ -67,7 +67,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// The document that a file name stands for.
+    /// Returns the document format that a file name implies.
     pub(crate) fn of_name(path: &Path) -> Option<Self> {
         let name = path.file_name()?.to_string_lossy().to_lowercase();
         let mut endings = name.split('.').skip(1).collect::<Vec<_>>();
@@ -106,14 +106,14 @@ struct Content {
     pairs: Vec<(String, Bytes)>,
     /// The keys that had a lease or a TTL.
     leased: HashSet<String>,
-    /// What the file has and the pairs do not.
+    /// Notes about anything in the file that the pairs don't preserve.
     notes: Vec<String>,
 }
 
 /// How to read a file: the options of `import`.
 #[derive(Debug, Default)]
 pub(crate) struct Options {
-    /// Without it, the format is detected.
+    /// The format, or `None` to detect it.
     pub(crate) format: Option<Format>,
     pub(crate) limits: Limits,
     /// The number of the YAML document, from 1.
@@ -122,10 +122,10 @@ pub(crate) struct Options {
     pub(crate) empty_table: Option<String>,
 }
 
-/// Reads a whole file; `-` is stdin. Returns its format. `notes` gets what the file has and the pairs do not.
+/// Reads a whole file (`-` is stdin) and returns its format. `notes` receives notes on what the pairs don't preserve.
 ///
 /// # Errors
-/// If any part of the file cannot be read, or it is beyond the limits. `each` may have got pairs by then.
+/// Fails if any part of the file cannot be read or a limit is exceeded. `each` may already have received some pairs.
 pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each: Sink<'_>) -> Result<Format, Failure> {
     let Options { format, limits, .. } = *options;
     let name = if path.as_os_str() == "-" { "stdin".to_owned() } else { crate::files::shown(path) };
@@ -243,14 +243,14 @@ fn line_at(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
-/// A message for one line of a terminal. Parsers quote their input, at any length and with its control characters.
+/// Truncates and escapes a message for a terminal. Parsers quote input of any length, including control characters.
 fn printable(message: &str) -> String {
     const CHARACTERS: usize = 600;
     let mut text = String::new();
     for (count, char) in message.chars().enumerate() {
         match char {
             _ if count == CHARACTERS => return text + "…",
-            // Only these, so that a key which is escaped already stays the same.
+            // Escape only control characters, so that an already escaped key is not escaped twice.
             _ if char.is_control() => text += &key::shown(char.encode_utf8(&mut [0; 4])),
             _ => text.push(char),
         }

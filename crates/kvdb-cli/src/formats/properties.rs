@@ -27,7 +27,7 @@ pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
         whole += line;
         let broken = || format!("line {number}: `\\u` begins no character; write a backslash as `\\\\`");
         let (name, value) = pair(&whole).ok_or_else(broken)?;
-        // As in Java, the last line of a name wins.
+        // As in Java, the last value wins if a name is repeated.
         if let Some(place) = places.get(&name) {
             repeated.get_or_insert_with(|| key::short(&name));
             keys.replace(*place, value);
@@ -49,7 +49,7 @@ fn pair(line: &str) -> Option<(String, String)> {
     Some((name, unescaped(value, |_| false)?.0))
 }
 
-/// Reads up to the first character that `ends` and has no backslash before it. Returns the text and the rest.
+/// Unescapes `text` up to the first unescaped character that matches `ends`. Returns the result and the rest.
 fn unescaped(text: &str, ends: impl Fn(char) -> bool) -> Option<(String, &str)> {
     let (mut units, mut chars) = (Vec::new(), text.chars());
     while !chars.as_str().starts_with(&ends) {

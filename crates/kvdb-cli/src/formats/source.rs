@@ -11,28 +11,28 @@ use indicatif::HumanCount;
 use super::{Format, Problem, Sink, detect};
 use crate::input;
 
-/// The most levels of a document. The TOML parser stops at 80.
+/// The maximum nesting depth of a document. The TOML parser's own limit is 80.
 pub(super) const MAX_DEPTH: usize = 64;
 
-/// About what a key needs in memory, apart from its name and value.
+/// The approximate memory overhead of a key, excluding its name and value.
 pub(super) const KEY_BYTES: usize = 200;
 
 /// A dump of a million keys with values of 500 bytes has about 800 MB.
 const DUMP_MEGABYTES: usize = 1_000;
 /// Less than for a dump, because a parsed document is many times as large as its text.
 const DOCUMENT_MEGABYTES: usize = 100;
-/// The most that the keys and values of a document may take, as a multiple of the limit of its file. The parsers need up to
-/// four times as much again.
+/// The maximum total size of a document's keys and values, as a multiple of the file size limit. The parsers need up to
+/// four times as much on top of that.
 const EXPANSION: usize = 3;
-/// The limit for one entry of a streamed dump is this share of that for the file. It fits a value of 16 MiB, which is the largest
-/// default of any store, even if each byte has an escape of six bytes.
+/// One entry of a streamed dump is limited to the file size limit divided by this number. That fits a 16 MiB value, the
+/// largest default of any store, even if every byte needs a six-byte escape.
 const ENTRIES_PER_DUMP: usize = 8;
 const MEGABYTE: usize = 1_000_000;
 
 /// How much of a file is looked at before the rest is read.
 const HEAD_BYTES: u64 = 4096;
 
-/// A shorter file is read as a whole. The format of a longer one is detected by so many bytes.
+/// Smaller files are read in full. For larger files, the format is detected from a prefix of this size.
 const LARGE_BYTES: u64 = 4 << 20;
 
 /// How much an import reads.
@@ -47,7 +47,7 @@ impl Limits {
         self.megabytes.unwrap_or(if document { DOCUMENT_MEGABYTES } else { DUMP_MEGABYTES }).saturating_mul(MEGABYTE)
     }
 
-    /// The most bytes of all keys and values of a document, with [`KEY_BYTES`] for each key.
+    /// Returns the maximum total size of a document's keys and values, counting [`KEY_BYTES`] of overhead per key.
     pub(super) fn content_bytes(self) -> usize {
         self.megabytes.unwrap_or_default().max(DOCUMENT_MEGABYTES).saturating_mul(EXPANSION * MEGABYTE)
     }
@@ -64,7 +64,7 @@ impl Limits {
         if text.len() > bytes {
             return Err(Problem::TooLarge(too_large("it is", bytes)));
         }
-        // Each pair of a dump has one of these fields. They are counted before any memory is spent on the pairs.
+        // Each pair in a dump has one of these fields. Count them before allocating any memory for the pairs.
         let count = || text.matches(r#""key""#).count() + text.matches(r#""Key""#).count();
         if !format.is_document() && count() > self.keys() {
             return Err(self.too_many_keys());
@@ -77,7 +77,7 @@ impl Limits {
         self.megabytes.unwrap_or_default().max(DUMP_MEGABYTES).saturating_mul(MEGABYTE / KEY_BYTES)
     }
 
-    /// The most bytes that one entry takes in a streamed dump. A parser holds several copies of it in memory.
+    /// Returns the maximum size of one entry in a streamed dump. A parser holds several copies of it in memory.
     fn entry_bytes(self) -> usize {
         self.megabytes.unwrap_or_default().max(DUMP_MEGABYTES).saturating_mul(MEGABYTE / ENTRIES_PER_DUMP)
     }
@@ -109,11 +109,11 @@ pub(super) struct Input {
     /// The size of the file; 0 if it is not known.
     size: u64,
     limits: Limits,
-    /// The most bytes of the file.
+    /// The maximum number of bytes to read.
     limit: usize,
 }
 
-/// Opens a file. Refuses at once what can be neither a dump nor a document, because it may never end.
+/// Opens a file. Input that can be neither a dump nor a document is rejected immediately, because it may never end.
 pub(super) fn open(
     path: &Path,
     format: Option<Format>,
@@ -149,12 +149,12 @@ impl Input {
         if self.size > bytes as u64 { Err(beyond(self.packed, bytes)) } else { Ok(()) }
     }
 
-    /// Applies the limit of a document, once the start of the file has shown that it is no dump.
+    /// Applies the size limit for documents, once the start of the file has shown that it is not a dump.
     pub(super) fn expect_document(&mut self) -> Result<(), Problem> {
         self.limit_to(self.limits.file_bytes(true))
     }
 
-    /// JSON in UTF-16 has a NUL in its first character.
+    /// Returns `false` for UTF-16, which is detected by the NUL byte in the first character of any JSON text.
     pub(super) fn is_utf8(&self) -> bool {
         !self.head.contains(&0)
     }
@@ -168,7 +168,7 @@ impl Input {
         if read.map_err(|error| failed(self.packed, error))? as u64 != LARGE_BYTES {
             return Ok(None);
         }
-        // Without these bytes, the ASCII characters of UTF-16 are UTF-8.
+        // Removing the byte order mark and the NUL bytes turns the ASCII characters of UTF-16 into UTF-8.
         let head = String::from_utf8_lossy(without_mark(&self.head)).replace('\0', "");
         Ok(Some(head.trim_start_matches(char::REPLACEMENT_CHARACTER).to_owned()))
     }
@@ -205,7 +205,7 @@ impl Input {
     }
 }
 
-/// A reader that fails beyond the limits. It keeps the reason, because a parser would report damaged text.
+/// A reader that fails once a limit is exceeded. It records why, because the parser would only report corrupt input.
 struct Limited<'a, R> {
     from: R,
     packed: bool,

@@ -20,7 +20,7 @@ const FORMATS: [Format; 8] = [
     Format::Properties,
 ];
 
-/// Texts that mean something in one of the formats.
+/// Strings that have a special meaning in at least one format.
 const PIECES: &str = "a|B|_|0|010|1.10|1e3|no|null|~|true|2001-01-01|<<|-|- |---|...|: |:|=| #|#|'|\"|\"\"\"|\\|\\n|\\x41|\
                       \\u|$A|`a`|&a|*a|!a|%|?|>|,|.|..|[|]|{|}| |\t|\n|\r|\r\n|\0|\x1b|\x7f|\u{85}|\u{a0}|\u{2028}|\
                       \u{feff}|\u{ffff}|ü|🔑|\u{10eeff}|export |key|value|format|kvdb-dump|version|header|kvs";
@@ -45,7 +45,7 @@ fn random_pairs(random: &mut StdRng, format: Format) -> BTreeMap<String, Bytes> 
         if matches!(format, Format::Env | Format::Consul) && random.random_bool(0.8) {
             key = format!("K{number}");
         }
-        // Settings leave out the empty key of a folder.
+        // Settings formats omit empty keys that only mark a folder.
         let is_folder = format.is_document() && key.ends_with('/');
         if !key.is_empty() && !is_folder {
             pairs.insert(key, random_bytes(random).into());

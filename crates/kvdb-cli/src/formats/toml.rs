@@ -12,11 +12,11 @@ use super::{Limits, Unfit, line_at, value_as_text};
 
 pub(super) fn read(text: &str, keys: &mut Keys, limits: Limits) -> Result<(), String> {
     check_memory(text, limits)?;
-    // A text of several lines has the same value wherever the file was saved.
+    // Normalize line endings, so that a multi-line string has the same value wherever the file was saved.
     let text = text.replace("\r\n", "\n");
-    // Not the whole error: it quotes the line, which may hold a password.
+    // Don't print the whole error, because it quotes the line, which may contain a password.
     let top = DeTable::parse(&text).map_err(|error| {
-        // The parser has a limit of its own, and only this text tells it from other errors.
+        // The parser has its own depth limit, and only the message distinguishes that error from others.
         if error.message().contains("recurs") {
             return format!("it is nested deeper than the limit of {MAX_DEPTH} levels");
         }
@@ -26,11 +26,11 @@ pub(super) fn read(text: &str, keys: &mut Keys, limits: Limits) -> Result<(), St
     read_table(top.get_ref(), &text, keys)
 }
 
-/// Estimates the bytes that the parser needs, and allows three times the limit of the keys. The parser holds all tokens and
-/// tables at once, and cannot be stopped half way.
+/// Fails if the parser's estimated memory use exceeds three times the limit for keys and values. The parser holds all
+/// tokens and tables in memory together, and cannot be stopped halfway.
 fn check_memory(text: &str, limits: Limits) -> Result<(), String> {
     let mut tokens = Source::new(text).lex().map(|token| match token.kind() {
-        // Each of them can begin a table, which has room for eleven entries.
+        // Each of these tokens can start a table, which allocates room for eleven entries.
         TokenKind::Dot | TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket => 1_200,
         _ => 150,
     });

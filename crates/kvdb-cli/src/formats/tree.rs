@@ -76,7 +76,7 @@ fn find_lists(node: &mut Node<'_>, path: &str, lists: bool, numbered: &mut Vec<S
     }
 }
 
-/// A text in double quotes that JSON, YAML and TOML all read as the same text.
+/// Returns a double-quoted string that JSON, YAML and TOML all parse as `text`.
 pub(super) fn quoted(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');

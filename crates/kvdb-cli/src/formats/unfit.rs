@@ -6,7 +6,6 @@ use kvdb::{KvPair, key_text};
 
 use crate::key;
 
-/// A pair that a format cannot hold.
 #[derive(Debug)]
 pub(super) struct Unfit {
     pub(super) key: String,

@@ -1,4 +1,4 @@
-//! A YAML document. It is read as the parser's events, in which a scalar still has its text.
+//! Reads and writes YAML. Reading uses the parser's event stream, which preserves each scalar's original text.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -35,7 +35,7 @@ struct Reader<'a> {
     limits: Limits,
 }
 
-/// Empty documents are not counted. Those that are not chosen are only checked for their syntax.
+/// Reads the selected document. Empty documents are not counted, and the others are only checked for syntax errors.
 pub(super) fn read(text: &str, keys: &mut Keys, options: &Options) -> Result<(), String> {
     let parser = Parser::new_from_str(text);
     let mut reader = Reader { parser, anchors: HashMap::new(), bytes: 0, alias_bytes: 0, limits: options.limits };
@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
         Ok(node)
     }
 
-    /// Counts what an alias stands for without expanding it: ten lines of aliases can stand for a billion keys.
+    /// Adds an alias's expanded size without expanding it, since ten lines of aliases can produce a billion keys.
     fn alias(&mut self, anchor: usize, span: Span) -> Result<Node, String> {
         let (node, bytes) = self.anchors.get(&anchor).ok_or_else(|| at(span, "an alias is inside its own anchor"))?;
         self.bytes += bytes;
@@ -155,7 +155,7 @@ impl<'a> Reader<'a> {
                 _ => return Err(at(span, &format!("`{}` is set twice", key::short(&name)))),
             }
         }
-        // A mapping's own names win, then those of earlier merges.
+        // The mapping's own entries take precedence, followed by those from earlier merges.
         for (node, span) in merged {
             let Node::Mapping(others) = node else { return Err(at(span, "`<<` can only merge mappings")) };
             entries.extend(others.iter().filter(|(name, _)| names.insert(name.clone())).cloned());
@@ -164,7 +164,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether an event stands for a value that is not there, as after `name:` or a last `---`.
+/// Returns whether an event represents an omitted value, as after `name:` or a trailing `---`.
 fn is_omitted(event: &Event<'_>) -> bool {
     matches!(event, Event::Scalar { style: ScalarStyle::Plain { implicit: true, .. }, tag: None, .. })
 }
@@ -172,7 +172,7 @@ fn is_omitted(event: &Event<'_>) -> bool {
 /// Whether a tag is `!!binary`.
 ///
 /// # Errors
-/// For the tag of another program, such as `!include`: its text is not its value.
+/// Fails on an application-specific tag such as `!include`, because the tagged text is not the actual value.
 fn is_binary(tag: Option<&Tag>, span: Span) -> Result<bool, String> {
     let Some(tag) = tag else { return Ok(false) };
     let name = format!("{}{}", tag.handle(), tag.suffix());

@@ -1,4 +1,4 @@
-//! When a command gets TERM and KILL, so that it has ended before its lease does.
+//! Computes when to send TERM and KILL to a child process, so that it has exited before its lease expires.
 
 use std::time::{Duration, Instant};
 
@@ -18,11 +18,11 @@ impl Grace {
     /// For [`SelfHealing`]: the command gets TERM only if kvdb itself has ended.
     pub(crate) const SELF_HEALING: Self = Self { time: Duration::from_secs(5), margin: Duration::from_secs(1) };
 
-    /// For a lease of this TTL: `time`, or a quarter of the TTL.
+    /// Returns the grace period for a lease with this TTL: `time` if given, otherwise a quarter of the TTL.
     ///
-    /// A lease is refreshed after a third of its TTL. So TERM comes after half of it at the earliest, and KILL an eighth before
-    /// its end: with a sixteenth, 0.75 s of 12 s, two commands ran together once, on a machine with a load of six per
-    /// processor.
+    /// A lease is refreshed after a third of its TTL, so TERM must not be sent before half of the TTL has passed. KILL
+    /// is sent an eighth of the TTL before expiry. A sixteenth (0.75 s of 12 s) is too little: it let two commands
+    /// overlap once, on a machine with a load of six per processor.
     pub(crate) fn within(ttl: Duration, time: Option<Duration>) -> Result<Self, Failure> {
         let (margin, longest) = (ttl / 8, ttl / 8 * 3);
         match time {
@@ -36,13 +36,13 @@ impl Grace {
         }
     }
 
-    /// For a lock of this handle. The grace shrinks if a keep-alive protects the lock for less than its TTL.
+    /// Returns the grace period for a lock on `kv`. It shrinks if a keep-alive protects the lock for less than its TTL.
     pub(crate) fn of_lock(kv: &Handle, ttl: Option<Duration>, time: Option<Duration>) -> Result<Self, Failure> {
         let ttl = ttl.unwrap_or_else(|| kv.lock_ttl());
         Self::capped("lock", ttl, kv.engine().lock_validity(ttl), time)
     }
 
-    /// For a lock or job that a keep-alive protects for `valid`, which is at most its TTL.
+    /// Returns the grace period for a lock or job that each keep-alive protects for `valid`, which is at most `ttl`.
     pub(crate) fn capped(what: &str, ttl: Duration, valid: Duration, time: Option<Duration>) -> Result<Self, Failure> {
         Self::within(ttl, time)?;
         Self::within(valid, time).or_else(|_| {

@@ -13,15 +13,15 @@ pub(crate) trait Held {
     /// The name for error messages.
     fn name(&self) -> &str;
 
-    /// The earliest time at which another process can get it; `None` if that cannot happen, or it is lost.
+    /// The earliest time at which another process can acquire the resource. `None` if it never can, or after a loss.
     fn valid_until(&self) -> Option<Instant>;
 
-    /// After a loss, until when the store keeps other processes out.
+    /// After a loss, the time until which the store still keeps other processes from acquiring the resource.
     fn reserved_until(&self) -> Option<Instant> {
         None
     }
 
-    /// Waits until it is lost. Cancel safe.
+    /// Waits until the resource is lost. Cancel safe.
     async fn lost(&mut self) -> Failure;
 }
 
@@ -59,7 +59,7 @@ impl Held for &Job {
     }
 }
 
-/// Something that is restored when it is lost, so that the command goes on.
+/// A resource that is restored automatically when it is lost, so the child process keeps running.
 pub(crate) struct SelfHealing<F>(Pin<Box<F>>);
 
 impl<F: Future<Output = Failure>> SelfHealing<F> {

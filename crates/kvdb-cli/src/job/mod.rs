@@ -1,5 +1,5 @@
-//! Runs a command while something is held, such as a lock. `docs/running_commands.md` has the rule that this follows, as a
-//! table of events and effects.
+//! Runs a child process while holding a resource such as a lock. The table under "Events and effects" in
+//! `docs/running_commands.md` specifies the behavior.
 
 mod grace;
 mod held;
@@ -50,11 +50,11 @@ pub(crate) struct Job<'a> {
     grace: Grace,
     /// Replaces stdin.
     pub(crate) input: Option<File>,
-    /// The first INT or TERM does not reach the command.
+    /// If set, the first INT or TERM is not forwarded, so that the command can finish.
     pub(crate) finishes: bool,
-    /// Whether something is held. Otherwise the processes that the command leaves behind are not reported.
+    /// Whether a resource is held. If not, processes that the command leaves behind are not reported.
     pub(crate) holds: bool,
-    /// A variable that need not be UTF-8. Without a value, the command does not inherit it.
+    /// An environment variable that need not be UTF-8. If the value is `None`, the variable is unset for the command.
     pub(crate) raw_variable: Option<(&'static str, Option<&'a OsStr>)>,
 }
 
@@ -71,7 +71,7 @@ impl<'a> Job<'a> {
     /// Runs the command while `held` lasts. `signals` come from [`Signals::for_job`].
     ///
     /// # Errors
-    /// The loss of what is held, after the command has ended.
+    /// Fails if `held` is lost, but only after the command has exited.
     pub(crate) async fn run(self, held: impl Held, signals: &mut Signals) -> Result<ExitStatus, Failure> {
         let status = runner::Runner::start(self, held.valid_until()).await?.wait(held, signals).await?;
         if is_stopped(status) {
@@ -81,19 +81,19 @@ impl<'a> Job<'a> {
     }
 }
 
-/// Whether the status is that of a command which INT, TERM, HUP or QUIT has ended.
+/// Returns whether `status` shows that the command was terminated by INT, TERM, HUP or QUIT.
 pub(crate) fn is_stopped(status: ExitStatus) -> bool {
     status.signal().or(status.code().map(|code| code - 128)).is_some_and(signals::asks_to_end)
 }
 
-/// Reports it if the release of `what`, such as "lock", has failed. That does not change the exit code.
+/// Prints a note if releasing `what` (such as "lock") failed. This doesn't affect the exit code.
 pub(crate) fn report_release<T>(what: &str, released: kvdb::Result<T>) {
     if let Err(error) = released {
         note(&format!("{error}; the {what} ends with its TTL"));
     }
 }
 
-/// Makes the exit code of a command our own, as a shell does.
+/// Propagates the child's exit status as kvdb's own exit code, as a shell does.
 pub(crate) fn exit_like(status: ExitStatus) -> Result<(), Failure> {
     match (status.code(), status.signal()) {
         (Some(0), _) => Ok(()),

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-/// The variable that all processes of a command inherit. It has the marks of all jobs around them, the innermost last.
+/// The variable that all of a command's processes inherit. It lists the marks of all enclosing jobs, innermost last.
 pub(super) const VARIABLE: &str = "KVDB_JOB";
 
 /// How often, and how many times, to check whether an `exec` has finished. It can hang, as on a network disk.
@@ -51,7 +51,7 @@ fn ids_in(directory: &str) -> Vec<i32> {
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// Reads a process, and whether it has this mark, on Linux.
+/// Reads a process's status and checks whether it carries `mark`. Linux only.
 pub(super) fn read(pid: i32, mark: &str) -> Process {
     let process = read_thread(pid, &format!("/proc/{pid}"), mark);
     if process.state != State::Exiting || process.threads <= 1 {
@@ -66,7 +66,7 @@ pub(super) fn read(pid: i32, mark: &str) -> Process {
 /// Reads a process from the directory of one of its threads.
 fn read_thread(pid: i32, directory: &str, mark: &str) -> Process {
     let variables = std::fs::read(format!("{directory}/environ"));
-    // After the variables, because it shows whether an `exec` or an exit has cut them short.
+    // Read `stat` after `environ`, because it shows whether an `exec` or an exit truncated the variables.
     let process = read_stat(directory).and_then(|stat| parse(pid, &stat, &OWN_STAT));
     let mut process = process.unwrap_or(Process { pid, state: State::Ended, ..Process::default() });
     let Ok(variables) = variables else { return process };
@@ -79,7 +79,7 @@ fn read_thread(pid: i32, directory: &str, mark: &str) -> Process {
     process
 }
 
-/// Reads a process without its mark, on Linux.
+/// Reads a process's status without checking for a mark. Linux only.
 pub(super) fn stat(pid: i32) -> Option<Process> {
     parse(pid, &read_stat(&format!("/proc/{pid}"))?, &OWN_STAT)
 }
@@ -90,7 +90,7 @@ fn read_stat(directory: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&stat).into_owned())
 }
 
-/// Returns a lookup of the fields that follow the name in brackets, by their numbers in `proc_pid_stat(5)`.
+/// Returns a function that looks up the fields after the parenthesized name by their numbers in `proc_pid_stat(5)`.
 fn fields<'a>(stat: &'a str) -> impl Fn(usize) -> Option<&'a str> {
     let fields: Vec<&str> = stat.rsplit_once(") ").unwrap_or_default().1.split_whitespace().collect();
     move |number| fields.get(number - 3).copied()
@@ -118,7 +118,7 @@ fn parse(pid: i32, stat: &str, own_stat: &str) -> Option<Process> {
     Some(process)
 }
 
-/// Waits for about a second until a process is no longer starting. Returns whether that has happened.
+/// Waits up to about a second for a process to leave the `Starting` state. Returns whether it did.
 pub(super) fn wait_for_start(pid: i32) -> bool {
     (0..START_POLLS).any(|_| {
         std::thread::sleep(START_POLL);
@@ -126,15 +126,16 @@ pub(super) fn wait_for_start(pid: i32) -> bool {
     })
 }
 
-/// All processes, on other systems; `None` if `ps` fails.
+/// Lists all processes on systems without `/proc`. Returns `None` if `ps` fails.
 pub(super) fn from_ps() -> Option<Vec<Process>> {
     let list = |program| {
         let mut ps = Command::new(program);
-        // In the group of the supervisor, `ps` would list itself as a process of the command. In that of kvdb, Ctrl-C would end it.
+        // Give `ps` its own process group. In the supervisor's group, it would list itself as one of the command's
+        // processes, and in kvdb's group, Ctrl-C would kill it.
         ps.args(["-A", "-o", "pid=", "-o", "stat=", "-o", "ppid=", "-o", "pgid="]).process_group(0);
         ps.output().ok().filter(|output| output.status.success())
     };
-    // The `PATH` is that of the user's command, and may lack `ps`.
+    // `PATH` is set up for the user's command, and may not include `ps`.
     let listed = list("ps").or_else(|| list("/bin/ps"))?;
     let line = |line: &str| {
         let mut fields = line.split_whitespace();

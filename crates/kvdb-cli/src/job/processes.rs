@@ -15,16 +15,16 @@ use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, test_kill_
 use super::process_table::{self, Process, State, VARIABLE};
 use crate::signals::has_proc;
 
-/// How long the ids of processes are remembered after a search. Later they may belong to other programs.
+/// How long to remember process ids after a search. After that, they may have been reused by other programs.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// The most passes over `/proc` in one search. It ends the search on a machine whose other processes never stop forking.
+/// The maximum number of passes over `/proc` per search, so that a search ends even if other processes keep forking.
 const PASSES: usize = 32;
 
 /// The processes of one command.
 #[derive(Debug)]
 pub(super) struct Processes {
-    /// The process group of the command. Its leader is the supervisor, which is not one of the processes.
+    /// The command's process group. Its leader is the supervisor, which doesn't count as one of the processes.
     group: i32,
     /// The value that the command has in [`VARIABLE`].
     mark: String,
@@ -51,19 +51,19 @@ impl Processes {
         Self { group: raw(group), mark: mark.to_owned(), known: command.into_iter().collect(), searched, command }
     }
 
-    /// Notes that the command has ended, so that its id may belong to another program.
+    /// Forgets the command's process id after it has exited, because another program may reuse the id.
     pub(super) fn forget_command(&mut self) {
         self.command.take().map(|pid| self.known.remove(&pid));
     }
 
     /// Returns the processes of the last search that belong to another user, such as those that `sudo` starts.
     pub(super) fn unreachable(&self) -> Vec<Pid> {
-        // The command is also asked if `/proc` hides the processes of other users.
+        // Always probe the command itself, because `/proc` may hide other users' processes.
         let pids: BTreeSet<i32> = self.known.iter().copied().chain(self.command).collect();
         pids.into_iter().filter_map(Pid::from_raw).filter(|pid| test_kill_process(*pid) == Err(Errno::PERM)).collect()
     }
 
-    /// Whether all of them have ended, except those that cannot be signalled.
+    /// Returns whether all processes have exited, except those that kvdb cannot signal.
     pub(super) fn only_unreachable_are_left(&mut self) -> bool {
         self.find().into_iter().all(|pid| test_kill_process(pid).is_err())
     }
@@ -74,8 +74,8 @@ impl Processes {
         }
     }
 
-    /// Whether all of them have ended. The search is slow on a crowded and busy machine. If it takes longer than `limit`,
-    /// the known ones get KILL at that time, and count as not ended.
+    /// Returns whether all processes have exited. The search is slow on a busy machine with many processes. If it takes
+    /// longer than `limit`, the known processes are sent KILL at that point, and this returns `false`.
     pub(super) fn have_ended(&mut self, limit: Duration) -> bool {
         self.forget_old_ids();
         let known = self.known.clone();
@@ -89,17 +89,17 @@ impl Processes {
         !timer.is_ok_and(|timer| timer.join().unwrap_or(false)) && found.is_empty()
     }
 
-    /// Sends a signal to those of the last search.
+    /// Sends `signal` to the processes that the last search found.
     pub(super) fn signal_known(&self, signal: Signal) {
         send(&self.known, signal);
     }
 
-    /// Sends each of them a signal, once.
+    /// Sends `signal` to each of the command's processes, once.
     pub(super) fn signal(&mut self, signal: Signal) {
         let mut reached = HashSet::new();
         self.forget_old_ids();
         if signal == Signal::KILL {
-            // At once, because a busy machine takes long to look through all processes.
+            // Kill the known processes immediately, because a full search is slow on a busy machine.
             self.signal_known(signal);
         }
         loop {
@@ -107,24 +107,24 @@ impl Processes {
             for pid in self.find() {
                 if reached.insert(pid) {
                     more = true;
-                    // It has ended meanwhile, or `unreachable` reports it.
+                    // On failure, either the process has already exited or `unreachable` reports it.
                     let _ = kill_process(pid, signal);
                 }
             }
-            // After TERM, processes may start others to clean up. After KILL, only those started before it can be left.
+            // Repeat only for KILL, to catch children forked just before it. After TERM, new ones may be doing cleanup.
             if !more || signal != Signal::KILL {
                 return;
             }
         }
     }
 
-    /// Returns the known processes that still exist. Without a list of all processes, they must not count as ended.
+    /// Returns the known processes that still exist, so that they don't count as exited when `ps` fails.
     fn still_there(&self) -> Vec<Process> {
         let exists = |pid: &&i32| Pid::from_raw(**pid).is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH));
         self.known.iter().filter(exists).map(|pid| Process { pid: *pid, ..Process::default() }).collect()
     }
 
-    /// Returns those that run now.
+    /// Returns the command's processes that are currently running.
     pub(super) fn find(&mut self) -> Vec<Pid> {
         self.forget_old_ids();
         self.known = if has_proc() {
@@ -139,8 +139,8 @@ impl Processes {
         found.into_iter().filter_map(Pid::from_raw).collect()
     }
 
-    /// `/proc` is not a snapshot. A listed process can fork and exit before it is read, as a daemon does, and its mark is
-    /// unreadable during `exec`. So a pass that finds nothing counts only if no process was in one of these states.
+    /// Searches `/proc`, which is not a snapshot: a listed process can fork and exit before it is read, as a daemon
+    /// does, and its mark is unreadable during `exec`. An empty pass is trusted only if no process was in either state.
     fn search_proc(&self) -> HashSet<i32> {
         let mut others = HashSet::new();
         for _ in 0..PASSES {
@@ -191,8 +191,8 @@ pub(super) fn named(pids: &[Pid]) -> Option<String> {
     (!pids.is_empty()).then(|| format!("process{} {}{more}", if pids.len() > 1 { "es" } else { "" }, shown.join(", ")))
 }
 
-/// Reaps our children that have ended, except those that we have started. As the first process of a container, kvdb
-/// becomes the parent of every orphan.
+/// Reaps exited children other than those in `started`. When kvdb runs as PID 1 in a container, it becomes the parent
+/// of every orphan.
 pub(super) fn reap_others(started: &[Option<Pid>]) {
     let all = process_table::ids().into_iter().filter_map(process_table::stat);
     let ours = all.filter(|it| it.state == State::Ended && it.parent == getpid().as_raw_nonzero().get());
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_process_is_found_although_its_name_is_not_utf8() {
         let directory = tempfile::tempdir().unwrap();
-        // The kernel keeps 15 bytes of it, which end in the middle of a character.
+        // The kernel truncates the name to 15 bytes, which splits a character.
         let program = directory.path().join("backup-数据库备份");
         std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
         let mut shell = Command::new(program);
@@ -228,7 +228,7 @@ mod tests {
         assert!(found.contains(&pid), "{found:?}");
     }
 
-    /// Its parents have ended before the search, and it has its own session.
+    /// The process has its own session, and its ancestors have exited before the search.
     #[cfg(target_os = "linux")]
     #[test]
     fn a_detached_process_is_found_by_its_mark() {
@@ -266,7 +266,7 @@ mod tests {
         assert_always_found("exec", r#"exec sh -c "$0" "$0" $(($1 - 1))"#);
     }
 
-    /// Searches while a detached script replaces itself eight times by `step`. The last one waits for the end of its input.
+    /// Searches while a detached script replaces itself eight times using `step`. The last instance waits for EOF.
     #[cfg(target_os = "linux")]
     fn assert_always_found(name: &str, step: &str) {
         let script = format!("if [ $1 = 0 ]; then read _ <&3; else {step}\nfi");

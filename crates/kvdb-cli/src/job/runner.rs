@@ -1,4 +1,4 @@
-//! One run of a command: one method for each event of the table.
+//! Runs a command once. Each event in the table in `docs/running_commands.md` has its own method.
 
 use std::ffi::OsString;
 use std::io;
@@ -22,11 +22,11 @@ use crate::output::note;
 use crate::signals::{Received, Signals};
 use crate::terminal::has_terminal;
 
-/// How often the deadlines of the last keep-alive are passed to the supervisor. A keep-alive that succeeds less than this
-/// before TERM can come too late.
+/// How often the deadlines from the latest keep-alive are sent to the supervisor. If a keep-alive succeeds less than
+/// this long before TERM is due, the supervisor may send TERM anyway.
 const REFRESH: Duration = Duration::from_millis(50);
 
-/// An INT or TERM within this time after the last one is the same request: `timeout` signals its child, and then its group.
+/// An INT or TERM this soon after the last counts as the same request: `timeout` signals its child and then its group.
 const REPEAT: Duration = Duration::from_millis(500);
 
 /// If a command fails within this time after HUP or Ctrl-C, that signal has probably ended it.
@@ -35,14 +35,14 @@ const CAUSED: Duration = Duration::from_secs(60);
 /// Processes that end within this time after the command are not reported, such as the `tee` of a process substitution.
 const SETTLE: Duration = Duration::from_millis(150);
 
-/// What happens to the processes that are left when the command has ended.
+/// What to do with the processes that remain after the command has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rest {
-    /// kvdb reports them at this time, and ends.
+    /// kvdb reports them at this time and exits.
     Leave(Instant),
     /// kvdb waits for them.
     Wait,
-    /// They may clean up what the lock protects, and are killed at this time.
+    /// They have until this time to clean up whatever the lock protects, and are then killed.
     Kill(Instant),
 }
 
@@ -56,18 +56,18 @@ pub(super) struct Runner<'a> {
     is_supervised: bool,
     deadlines: Option<Deadlines>,
     processes: Processes,
-    /// The start or the end of the command, and the next search for its processes.
+    /// When the command started or, once it has exited, when it exited.
     since: Instant,
     next_search: Instant,
-    /// How many requests to end have come, and the last one.
+    /// The number of termination requests (INT or TERM) received so far.
     requests: usize,
     last_request: Option<Received>,
-    /// The time of the last HUP or Ctrl-C. Neither has to end a command.
+    /// The time of the last HUP or Ctrl-C. A command may survive either signal.
     interrupted: Option<Instant>,
     failure: Option<Failure>,
     is_lost: bool,
     has_warned: bool,
-    /// After a loss, processes ran on that kvdb may not signal.
+    /// Whether processes that kvdb is not permitted to signal kept running after the lock or job was lost.
     has_overrun: bool,
 }
 
@@ -77,11 +77,11 @@ impl<'a> Runner<'a> {
             return Err(Failure::Usage("a command is missing behind `--`".to_owned()));
         };
         let mut supervisor = Supervisor::start(job.grace.time).await?;
-        // Before the command runs: from then on kvdb can be stopped at any time.
+        // Send the deadlines before spawning the command, because kvdb could be stopped at any point after that.
         let deadlines = valid_until.map(|end| job.grace.deadlines(end));
         supervisor.order(None, deadlines).await;
         let child = match spawn(&job, &supervisor, &[]) {
-            // A script without `#!`, which every shell and `flock` run.
+            // A script without `#!`. Run it with `sh`, as shells and `flock` do.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
                 spawn(&job, &supervisor, &["/bin/sh", "-c", r#"exec "$0" "$@""#].map(OsString::from))
             }
@@ -140,7 +140,7 @@ impl<'a> Runner<'a> {
         let now = Instant::now();
         let is_asked = self.requests > usize::from(self.job.finishes);
         let is_interrupted = !status.success() && self.interrupted.is_some_and(|at| at.elapsed() < CAUSED);
-        // Also the supervisor's signal, if a keep-alive succeeded too late.
+        // This includes a signal from the supervisor, which it sends if a keep-alive succeeded too late.
         let is_signalled = is_asked || (self.job.holds && status.signal().is_some()) || is_interrupted;
         let rest = match (self.job.options.wait_all, is_signalled) {
             (true, _) => Rest::Wait,
@@ -161,7 +161,7 @@ impl<'a> Runner<'a> {
             self.failure.get_or_insert(lost);
         }
         match reserved_until {
-            // Another process may have it already.
+            // Another process may already hold the resource.
             None => self.kill_after_loss(),
             Some(_) if has_got_term => {}
             Some(end) => {
@@ -171,7 +171,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// The supervisor exits when it has ended the command, or because somebody has killed it.
+    /// Handles the supervisor's exit: either it has terminated the command, or another process has killed it.
     fn on_supervisor_exit(&mut self) {
         self.is_supervised = false;
         if !self.has_got_term() {
@@ -192,19 +192,19 @@ impl<'a> Runner<'a> {
     /// Returns whether the signal reaches the command.
     fn on_signal(&mut self, received: Received) -> bool {
         let Received { signal, is_from_terminal, at } = received;
-        // A terminal signals its whole foreground group, and a second copy could mean more than the first.
+        // A terminal signals its whole foreground group. Don't send a duplicate, which could have a stronger effect.
         let group_of = |pid: Pid| getpgid(Some(unistd::Pid::from_raw(pid.as_raw_pid())));
         let has_it = is_from_terminal && self.pid.map(group_of) == Some(Ok(getpgrp()));
         match signal {
-            // A watch starts many commands, and the search reads the whole table of processes.
+            // Skip reaping for a watch: it starts many commands, and each search reads the whole process table.
             Signal::CHILD if !self.job.holds && !getpid().is_init() => return false,
             Signal::CHILD => {
                 processes::reap_others(&[self.pid, Some(self.supervisor.group)]);
                 return false;
             }
-            // Ctrl-C is no request to kvdb while the command runs: a shell or `psql` gets it many times.
+            // While the command runs, Ctrl-C doesn't ask kvdb to exit: a shell or `psql` receives it routinely.
             Signal::INT if is_from_terminal && self.pid.is_some() && !self.job.finishes => self.interrupted = Some(at),
-            // The exit of a command that has handled Ctrl-C can be noticed before the key.
+            // If the command handled Ctrl-C and exited, kvdb may see the exit before it sees the signal.
             Signal::INT if is_from_terminal && matches!(self.ended, Some((end, Rest::Leave(_))) if end.success()) => {
                 return true;
             }
@@ -216,7 +216,7 @@ impl<'a> Runner<'a> {
             }
         }
         if has_it {
-            // Remembers the processes that run now.
+            // Record the processes that are running now, so that they can be found later.
             self.processes.find();
         } else {
             self.pass_on(signal);
@@ -234,13 +234,13 @@ impl<'a> Runner<'a> {
             0 if repeated.is_none() => note("ending after this job; signal again to stop the job, too"),
             0 => {}
             1 if repeated.is_some_and(|last| last.signal == received.signal) => {}
-            // A shell starts its background processes with INT ignored.
+            // Once the command has exited, send TERM: a shell starts background processes with INT ignored.
             1 => self.pass_on(if self.pid.is_some() { received.signal } else { Signal::TERM }),
             _ => self.kill("all processes of the command, because of a further TERM or INT"),
         }
         let is_passed_on = self.requests > usize::from(self.job.finishes);
         if let Some((status, Rest::Wait)) = self.ended.as_mut().filter(|_| is_passed_on) {
-            // The work was not finished, whatever the command has returned.
+            // The work was interrupted, so report the signal regardless of the command's exit status.
             *status = ExitStatus::from_raw(received.signal.as_raw());
         }
         is_passed_on
@@ -254,14 +254,14 @@ impl<'a> Runner<'a> {
     fn pass_on(&mut self, signal: Signal) {
         match self.pid.filter(|_| self.job.options.kill_mode == Some(KillMode::Mixed)) {
             Some(pid) => {
-                // Remembers the workers, which have no parent once the command has ended.
+                // Record the workers first, because they are orphaned once the command exits.
                 self.processes.find();
                 let _ = kill_process(pid, signal);
             }
             None => self.processes.signal(signal),
         }
         if self.job.finishes {
-            // The terminal may have stopped the command, which runs in its background.
+            // The command runs in the terminal's background, so the terminal may have stopped it.
             self.processes.signal(Signal::CONT);
         }
         self.warn_of_unreachable();
@@ -269,7 +269,7 @@ impl<'a> Runner<'a> {
 
     async fn refresh(&mut self, valid_until: Option<Instant>) {
         let next = valid_until.map(|end| self.job.grace.deadlines(end));
-        // The supervisor cannot take its TERM back.
+        // Don't extend the deadlines once TERM is due, because the supervisor cannot undo that signal.
         if next.is_some() && next != self.deadlines && self.failure.is_none() && !self.has_got_term() {
             self.supervisor.order(self.pid, next).await;
             self.deadlines = next;
@@ -286,11 +286,11 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Searches for the processes of the command, more rarely as time passes. Returns the command's status when the run is over.
+    /// Searches for the command's processes at growing intervals. Returns the exit status once the run is over.
     fn search(&mut self) -> Option<ExitStatus> {
         let now = Instant::now();
         if let Some((status, _)) = self.ended.filter(|_| self.failure.is_some() || self.has_got_term()) {
-            // Processes that the command started have the same time to end.
+            // The command's descendants get the same grace period as the command.
             let is_ending = self.is_supervised && self.has_got_term();
             return (!is_ending).then(|| self.kill_after_loss()).map(|()| status);
         }
@@ -343,7 +343,7 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Starts the command of a job as the arguments of `prefix`.
+/// Spawns the job's command. If `prefix` is not empty, runs `prefix` with the command as its arguments.
 fn spawn(job: &Job<'_>, supervisor: &Supervisor, prefix: &[OsString]) -> io::Result<Child> {
     let mut words = prefix.iter().chain(job.command);
     let mut command = Command::new(words.next().ok_or(io::ErrorKind::InvalidInput)?);
@@ -354,9 +354,9 @@ fn spawn(job: &Job<'_>, supervisor: &Supervisor, prefix: &[OsString]) -> io::Res
     if let Some(input) = &job.input {
         command.stdin(input.try_clone()?);
     }
-    // At a terminal the command stays in our group. In another group it would miss Ctrl-Z and could not read the keyboard,
-    // which `sudo` and `ssh` do even if all their streams are redirected.
-    // The command of a watch stays, too: nothing else would end the processes that it leaves in the background.
+    // At a terminal, the command stays in kvdb's process group. In another group it would miss Ctrl-Z and could not
+    // read the keyboard, which `sudo` and `ssh` do even if all their streams are redirected. A watch's command also
+    // stays in kvdb's group, because nothing else would terminate the processes that it leaves in the background.
     if (job.holds && !has_terminal()) || job.finishes {
         command.process_group(supervisor.group.as_raw_nonzero().get());
     }

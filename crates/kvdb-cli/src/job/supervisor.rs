@@ -1,7 +1,7 @@
 //! A second kvdb process that ends the command if the first one cannot, because it was killed or stopped.
 //!
-//! The supervisor leads the process group of the command and reads orders from a pipe. The pipe closes when kvdb ends, for
-//! whatever reason, but not before a new command belongs to the group. So no command can be left running.
+//! The supervisor leads the command's process group and reads orders from a pipe. The pipe closes when kvdb exits for
+//! any reason, but not before a newly spawned command has joined the group, so no command can be left running.
 
 use std::ffi::OsString;
 use std::io;
@@ -29,9 +29,9 @@ const ARGUMENT: &str = "__supervise";
 /// How often to check whether the command has ended.
 const POLL: Duration = Duration::from_millis(50);
 
-/// The supervisor as the first process sees it. Dropping it ends the supervisor, not the command.
+/// The main process's handle to the supervisor. Dropping it kills the supervisor, but not the command.
 pub(super) struct Supervisor {
-    // Dropped before `orders`: the supervisor would take the closed pipe for the end of kvdb.
+    // Must be dropped before `orders`, or the supervisor would interpret the closed pipe as kvdb exiting.
     pub(super) process: Child,
     orders: ChildStdin,
     /// The process group that the supervisor leads.
@@ -40,7 +40,7 @@ pub(super) struct Supervisor {
     pub(super) mark: String,
 }
 
-/// What the supervisor has to do. Times are those of [`now`].
+/// Instructions for the supervisor. Times are on the clock that [`now`] reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Orders {
     command: Option<Pid>,
@@ -64,7 +64,7 @@ impl Supervisor {
             let group = process.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)).ok_or_else(missing)?;
             let orders = process.stdin.take().ok_or_else(missing)?;
             let mut ready = BufReader::new(process.stdout.take().ok_or_else(missing)?);
-            // Now no signal to its group ends it any more.
+            // Once the supervisor reports that it is ready, signals to its group no longer terminate it.
             match ready.read_line(&mut String::new()).await? {
                 0 => Err(missing()),
                 _ => Ok(Self { process, orders, group, mark: mark.clone() }),
@@ -82,7 +82,7 @@ impl Supervisor {
         let at = |time: Instant| now() + time.saturating_duration_since(Instant::now());
         let deadlines = deadlines.map(|deadlines| (at(deadlines.term), at(deadlines.kill)));
         let orders = Orders { command, deadlines };
-        // If the supervisor has ended, the job notices that by `process`.
+        // Ignore errors: if the supervisor has exited, the runner detects that by waiting on `process`.
         let _ = self.orders.write_all(orders.line().as_bytes()).await;
     }
 }
@@ -146,10 +146,10 @@ async fn supervise(grace: Duration, mark: &str) -> Result<(), Failure> {
     };
     let mut processes = Processes::new(orders.command, group, mark);
     processes.signal(Signal::TERM);
-    // A command that Ctrl-Z has stopped could not clean up.
+    // Resume a command that Ctrl-Z has stopped, so that it can clean up.
     processes.signal_known(Signal::CONT);
     let mut has_killed = false;
-    // The last search begins at the deadline, and gets a moment: a command that has just ended needs no KILL.
+    // Give the last search, which starts at the deadline, extra time: a command that has just exited needs no KILL.
     while !processes.have_ended(kill.saturating_sub(now()) + POLL) {
         let left = kill.saturating_sub(now());
         if left.is_zero() {
@@ -169,7 +169,7 @@ async fn supervise(grace: Duration, mark: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until the command gets TERM. Returns when it gets KILL.
+/// Sleeps until TERM is due, and returns the time at which KILL is due.
 async fn until_term(deadlines: Option<(Duration, Duration)>) -> Duration {
     match deadlines {
         Some((term, kill)) => {

@@ -105,7 +105,7 @@ pub(super) async fn measure(
     (results, failure)
 }
 
-/// Runs one operation after the other. One that is still running at the end is cancelled and not counted.
+/// Runs operations sequentially. An operation that is still running when the benchmark stops is cancelled, not counted.
 async fn client(
     workload: &Workload,
     number: u32,
@@ -135,7 +135,7 @@ async fn client(
         if visible {
             bar.inc(1);
         }
-        // Operations that never wait would block the other clients.
+        // Yield, because operations that never wait would otherwise starve the other clients.
         tokio::task::coop::consume_budget().await;
     }
     (Some(times), None)

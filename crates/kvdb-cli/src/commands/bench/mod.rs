@@ -147,7 +147,7 @@ impl Bench {
     }
 }
 
-/// A duration without digits that mean nothing.
+/// Formats a duration, dropping insignificant digits.
 fn rounded(nanoseconds: u64) -> String {
     let unit = if nanoseconds < 1_000_000 { 10 } else { 10_000 };
     format!("{:?}", Duration::from_nanos(nanoseconds / unit * unit))

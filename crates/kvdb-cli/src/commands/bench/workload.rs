@@ -68,7 +68,6 @@ impl Workload {
 }
 
 impl Client<'_> {
-    /// Runs one operation.
     pub(super) async fn run_once(&mut self) -> Result<()> {
         let workload = self.workload;
         match workload.kind {

@@ -80,7 +80,7 @@ struct Member {
 }
 
 impl Run for Cluster {
-    /// A file has no cluster anyway, and the error says so.
+    /// A file store has no cluster, so report that rather than a missing file.
     fn missing_file(&self) -> MissingFile {
         MissingFile::Empty
     }
@@ -88,7 +88,7 @@ impl Run for Cluster {
     async fn run(self, mut context: Context) -> Result<(), Failure> {
         let timeout = context.timeout;
         if matches!(self.action, Action::Defragment { .. }) && has_option(context.uri(), "timeout") {
-            // The flag limits the defragmentation, and the URI all other calls.
+            // `--timeout` limits the defragmentation, and the URI's `timeout` option limits all other calls.
             context.timeout = None;
         }
         context.with_store(async |kv, out| run(self.action, timeout, kv, out).await).await
@@ -140,10 +140,10 @@ async fn run(action: Action, timeout: Option<Duration>, kv: &Handle, out: Output
     }
 }
 
-/// Lists the members. Those that do not reply `within` this time are unhealthy.
+/// Lists the members. A member that doesn't reply within the given time is reported as unhealthy.
 pub(super) async fn list_members(kv: &Handle, within: Option<Duration>) -> Result<BTreeMap<u64, MemberInfo>, Failure> {
     let mut options = CallOptions::default();
-    // The whole call must take longer than the wait for members that do not reply.
+    // The call's own timeout must be longer than the wait for unresponsive members.
     options.timeout = within.map(|within| within.saturating_add(Duration::from_secs(5)));
     match kv.admin_opts(AdminRequest::ListMembers { within }, options).await? {
         AdminReply::Members(members) => Ok(members),

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use crate::output::inline;
 
-/// Names, states and addresses.
 pub(crate) fn member_table(members: &BTreeMap<u64, MemberInfo>) -> String {
     let head = ["ID", "NAME", "STATE", "PEER URLS", "CLIENT URLS"];
     table(
@@ -21,7 +20,6 @@ pub(crate) fn member_table(members: &BTreeMap<u64, MemberInfo>) -> String {
     )
 }
 
-/// Health, size, revision, version, latency and address.
 pub(crate) fn health_table(members: &BTreeMap<u64, MemberInfo>) -> String {
     let head = ["ID", "NAME", "STATE", "HEALTH", "SIZE", "REVISION", "VERSION", "LATENCY", "ADDRESS"];
     table(
@@ -63,13 +61,13 @@ pub(crate) fn member_json(member: &MemberInfo) -> Value {
     })
 }
 
-/// A table as all commands print it.
+/// Renders a table in the style that all commands share.
 pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
     table.set_header(head);
     for row in rows {
-        // Before the widths of the columns are measured.
+        // Escape the cells first, so that the column widths are measured on the escaped text.
         table.add_row(row.iter().map(|cell| crate::output::for_stdout(cell)));
     }
     table.trim_fmt()
@@ -161,7 +159,7 @@ mod tests {
             ["a", "m1", "leader", "healthy", "1.1 MiB", "7", "3.5.30", "1.5 ms", "http://10.0.0.1:2380"]
         );
         assert_eq!(row(&table, "b"), ["b", "-", "learner, never started", "UNHEALTHY", "-", "-", "-", "-", "-"]);
-        // It did not reply, so it is unknown whether it leads.
+        // This member did not reply, so it is unknown whether it is the leader.
         assert_eq!(row(&table, "c"), ["c", "m3", "voter", "UNHEALTHY", "-", "-", "-", "-", "c3:2379"]);
         let table = member_table(&members());
         assert_eq!(row(&table, "a"), ["a", "m1", "leader", "http://10.0.0.1:2380", "-"]);

@@ -16,7 +16,7 @@ use crate::store::Context;
 use crate::terminal::confirm;
 use crate::{arguments, key};
 
-/// How long the search for the locks of other domains may take. It reads the names of all keys.
+/// The timeout for finding locks in other domains. The search reads the names of all keys.
 const SEARCH: Duration = Duration::from_secs(2);
 
 /// Show who holds and waits for locks, or break one
@@ -93,7 +93,7 @@ impl Run for Locks {
                         out.line(&table(["NAME", "KIND", "STATE", "ID", "AGE", "TOKEN"], all))?;
                     }
                 }
-                // A script that has got locks does not wait for the search.
+                // With `--json`, skip the search if locks were found, so that scripts don't wait for it.
                 if (locks.is_empty() || !out.is_json())
                     && let Some(text) = other_domains(&inspector).await
                 {
@@ -105,7 +105,7 @@ impl Run for Locks {
     }
 }
 
-/// Returns a note about the locks of the domains inside of this one, or `None` if they have no locks.
+/// Returns a note about locks in domains nested inside this one, or `None` if there are no such locks.
 async fn other_domains(inspector: &LockInspector) -> Option<String> {
     const NAMED: usize = 10;
     let found = match tokio::time::timeout(SEARCH, inspector.other_domains()).await {

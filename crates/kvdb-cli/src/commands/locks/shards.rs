@@ -1,4 +1,4 @@
-//! A set of shards as one entry of the table: a row for the set, and a row for each member.
+//! Shows a shard set as one table entry: a row for the set, and a row for each member.
 
 use kvdb::LockHolder;
 use kvdb::recipes::LockState;
@@ -18,7 +18,7 @@ pub(super) fn number(lock: &LockState) -> Option<u32> {
 pub(super) fn rows(set: &[&LockState]) -> Vec<[String; 6]> {
     let mut seats = Vec::from_iter(set.iter().flat_map(|lock| lock.holders.iter().map(|it| (number(lock), it))));
     let field = |value: &[u8], name| serde_json::from_slice::<Value>(value).ok()?.get(name).cloned();
-    // An empty member is a probe, which owns nothing.
+    // A holder with an empty `member` field is a probe, which owns no shard.
     seats.retain(|(_, it)| field(&it.value, "member").is_some_and(|member| member != ""));
     let count = seats.iter().min_by_key(|(_, it)| it.token).and_then(|(_, it)| field(&it.value, "of")?.as_u64());
     let owned = seats.iter().filter(|(number, _)| number.is_some()).count();
@@ -28,7 +28,7 @@ pub(super) fn rows(set: &[&LockState]) -> Vec<[String; 6]> {
     let name = key::shown(set.first().and_then(|lock| set_of(lock)).unwrap_or_default());
     let mut rows = vec![[&name, "shard", &state, "", "", ""].map(str::to_owned)];
     let member = |it: &LockHolder| field(&it.value, "member").map(|member| member.to_string());
-    // A member's lock `members` has no number, and comes first.
+    // The `members` lock has no shard number, so it sorts first among a member's locks.
     seats.sort_by_cached_key(|(number, it)| (it.id.clone(), member(it), *number));
     for seats in seats.chunk_by(|(_, a), (_, b)| member(a) == member(b)) {
         let Some((first, holder)) = seats.first() else { continue };
@@ -42,7 +42,7 @@ pub(super) fn rows(set: &[&LockState]) -> Vec<[String; 6]> {
     rows
 }
 
-/// Returns the count of sorted numbers, and their ranges if there are at most four: `5 (0-3, 9)`.
+/// Formats sorted numbers as their count, followed by their ranges if there are at most four: `5 (0-3, 9)`.
 fn ranges(numbers: &[u32]) -> String {
     let ranges = Vec::from_iter(numbers.chunk_by(|a, b| b - a == 1).map(|range| match range {
         [first, .., last] => format!("{first}-{last}"),

@@ -10,13 +10,13 @@ const HEAD: [&str; 6] = ["ID", "STATE", "DUE", "ATTEMPTS", "REASON", "VALUE"];
 
 pub(super) type Row = [String; HEAD.len()];
 
-/// The columns that the borders and the padding of the usual table take.
+/// The width of the standard table's borders and padding, in terminal columns.
 const BORDERS: usize = 3 * HEAD.len() + 1;
 
-/// If borders would leave fewer columns for the reason and the value, the table has none.
+/// Borders are omitted if they would leave fewer terminal columns than this for the reason and the value.
 const LEAST_ROOM: usize = 40;
 
-/// Returns one job with a line for each field, and an empty line after them.
+/// Formats one job as one line per field, followed by an empty line.
 pub(super) fn details(row: Row) -> String {
     HEAD.iter().zip(row).map(|(title, text)| format!("{title:<9} {text}\n")).collect()
 }
@@ -39,7 +39,7 @@ pub(super) fn fitted(rows: impl Iterator<Item = Row>) -> String {
     let values = values.min(room.saturating_sub(reasons).max(room / 3)).max("VALUE".len());
     let reasons = room.saturating_sub(values).max("REASON".len());
     for [.., reason, value] in &mut rows {
-        // The cause of a failure comes last.
+        // Keep the end of the reason too, because that is where a failure's cause is.
         shorten(reason, reasons, reasons / 2);
         shorten(value, values, 0);
     }
@@ -63,7 +63,7 @@ fn shorten(text: &mut String, width: usize, tail: usize) {
     }
 }
 
-/// Returns the first characters that fit. Each counts at least one column, because a selector can widen an emoji.
+/// Returns the first characters that fit. Each counts as at least 1 column, as a variation selector can widen an emoji.
 fn fitting(characters: impl Iterator<Item = char>, width: usize) -> Vec<char> {
     let fits = |used: &mut usize, character: char| {
         *used += character.width().unwrap_or(1).max(1);

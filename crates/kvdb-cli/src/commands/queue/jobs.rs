@@ -14,11 +14,11 @@ use crate::failure::{Failure, headline};
 use crate::key;
 use crate::output::{self, Output, note};
 
-/// In the order in which jobs usually move, so that a job which moves on during a list is found in its later state.
+/// Ordered as jobs usually progress, so that a job that advances during a listing is found in its later state.
 const STATES: [JobState; 5] =
     [JobState::Scheduled, JobState::Waiting, JobState::Running, JobState::Retrying, JobState::Dead];
 
-/// Later times have no text form.
+/// Times from the year 10000 onwards cannot be formatted as RFC 3339.
 const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 
 #[derive(Debug, Args)]
@@ -58,7 +58,7 @@ impl List {
         for state in STATES.into_iter().filter(|state| self.state.is_empty() || self.state.contains(state)) {
             jobs.extend(queue.jobs(state, limit.saturating_add(1)).await?);
         }
-        // A job that has moved during the list appears once, as it was read last.
+        // If a job changed state during the listing, show it once, in the state that was read last.
         let mut listed = HashSet::new();
         let mut jobs: Vec<JobInfo> = jobs.into_iter().rev().filter(|job| listed.insert(job.id.clone())).collect();
         jobs.sort_by_cached_key(|job| (job.state == JobState::Dead, job.due.is_none(), job.due, job.id.clone()));
@@ -130,7 +130,7 @@ pub(super) async fn change_each(
     for_each_job(ids, change).await
 }
 
-/// A job that is gone or in the wrong state does not hold up the others, but fails the command.
+/// Calls `act` for each job. If a job is missing or in the wrong state, continues with the others and then fails.
 async fn for_each_job(ids: &[String], act: impl AsyncFn(&str) -> Result<(), Failure>) -> Result<(), Failure> {
     let mut refusal: Option<Error> = None;
     for id in ids {
@@ -172,7 +172,7 @@ pub(super) async fn retry(queue: &Queue, id: &str) -> Result<&'static str> {
             None => return Err(no_job(id)),
             Some(JobState::Waiting) => "the job is already due, and is waiting for a worker",
             Some(JobState::Running) => "the job is running now",
-            // It has just failed.
+            // The job has just failed, so try again.
             Some(_) => continue,
         };
         return Err(Error::new(ErrorKind::NotFound, message).with_key(id));
@@ -185,7 +185,7 @@ pub(super) async fn cancel(queue: &Queue, id: &str) -> Result<&'static str> {
             None => return Err(no_job(id)),
             Some(JobState::Running) => "the job is running; cancel it again if this attempt fails",
             Some(JobState::Dead) => "the job is dead; delete it with `kvdb queue drop`",
-            // It has just failed, or was given back.
+            // The job has just failed or been returned to the queue, so try again.
             Some(_) => continue,
         };
         return Err(Error::new(ErrorKind::Modified, message).with_key(id));

@@ -169,7 +169,8 @@ impl Run for Queue {
         let act = async |kv: &Handle, out: Output| {
             let domain = key::shown(&kv.info().domain).into_owned();
             let place = if domain.is_empty() { place } else { format!("{place}, domain `{domain}`") };
-            // A queue without jobs and workers has no keys, so nothing tells it from a misspelt one. Under cron, it is no news.
+            // A queue without jobs or workers has no keys, so it is indistinguishable from a misspelled name. Under
+            // cron an empty queue is normal, so `work --until-empty` prints the note only at a terminal.
             let name = match &self.action {
                 Action::Work(work) if work.until_empty && std::io::stderr().is_terminal() => Some(&work.name),
                 Action::Stats { name: Some(name) } | Action::Dead { name } | Action::Cancel { name, .. } => Some(name),
@@ -223,7 +224,7 @@ async fn dead_ids(queue: &recipes::Queue) -> Result<Vec<String>, Failure> {
     Ok(queue.dead().await?.into_iter().map(|job| job.key).collect())
 }
 
-/// Scripts read the id and the value from a line, so the last failure goes to stderr.
+/// Prints a dead job. Its last failure goes to stderr, because scripts parse the id and value from the stdout line.
 fn print_dead(job: DeadJob, out: Output) -> Result<(), Failure> {
     let failed_at = job.failed_at.and_then(rfc3339);
     let json = || json!({ "id": job.id, "value": output::value_json(&job.value), "failed_at": failed_at, "reason": job.reason });
@@ -238,7 +239,7 @@ fn print_dead(job: DeadJob, out: Output) -> Result<(), Failure> {
 async fn is_in_use(kv: &Handle, name: &str) -> Result<bool, Error> {
     let jobs = recipes::Queue::new(kv, name).stats().await?;
     let has_jobs = jobs.waiting + jobs.claimed + jobs.scheduled + jobs.dead > 0;
-    // Idle workers use this layout, whatever the option `lock_layout` is.
+    // Idle workers always use this layout, regardless of the `lock_layout` option.
     Ok(has_jobs || kv.engine().lock_queue(&format!("{name}/turn"), kvdb::LockLayout::Kvdb).await? > 0)
 }
 
@@ -282,16 +283,16 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
     if out.is_json() { Ok(()) } else { out.line(&table(head, rows.into_iter())) }
 }
 
-/// The TTL of a queue without `--ttl`, as far as the store grants it.
+/// The queue's TTL if `--ttl` is not given. It is adjusted to the nearest TTL that the store supports.
 const DEFAULT_TTL: Duration = Duration::from_secs(16);
 
 /// How often a worker with `--until-empty` counts the jobs while it waits for one.
 const COUNT_EVERY: Duration = Duration::from_millis(500);
 
-/// How long a worker that ends goes on looking for a job. After that it only waits for a claim that it has sent.
+/// How long an exiting worker keeps looking for a job. After that, it only waits for a claim that is in flight.
 const LAST_LOOK: Duration = Duration::from_millis(250);
 
-/// How long a worker waits for its own signal after a failure. A command that handles TERM can exit with any code.
+/// How long to wait for kvdb's own copy of a signal after a failure. A child that handles TERM can exit with any code.
 const OWN_SIGNAL: Duration = Duration::from_millis(100);
 
 impl Work {
@@ -321,11 +322,11 @@ impl Work {
         Ok(())
     }
 
-    /// Waits for the next job. Returns `None` if the worker has to end. An outage ends a wait that is not `patient`.
+    /// Waits for the next job, or returns `None` if the worker must exit. Fails in an outage unless `patient` is set.
     async fn next(&self, queue: &recipes::Queue, patient: bool, signals: &mut Signals) -> Result<Option<Job>, Failure> {
         let empty = async {
             let has_jobs = async || queue.stats().await.map(|jobs| jobs.waiting + jobs.claimed > 0);
-            // Errors that last also end the wait for a job.
+            // A patient worker can ignore errors here, because a permanent error also fails `queue.next()`.
             while has_jobs().await.or_else(|error| if patient { Ok(true) } else { Err(error) })? {
                 tokio::time::sleep(COUNT_EVERY).await;
             }
@@ -339,7 +340,8 @@ impl Work {
             empty = empty, if self.until_empty => empty.map(|()| None)?,
         };
         let mut last_look = pin!(tokio::time::sleep(LAST_LOOK));
-        // The process would exit before a dropped claim is given back. The timeout of a call limits the wait for its reply.
+        // Finish an in-flight claim: if it were dropped, the process would exit before the job is returned to the
+        // queue. The call's timeout limits the wait for the reply.
         let last_job = poll_fn(|context| match next.as_mut().poll(context) {
             Poll::Ready(job) => Poll::Ready(Some(job)),
             Poll::Pending if queue.is_claiming() => Poll::Pending,
@@ -353,7 +355,7 @@ impl Work {
         signal.filter(|signal| !signals::asks_to_end(*signal)).map_or(Ok(None), |signal| Err(signals::ended_by(signal)))
     }
 
-    /// Returns why the job is not finished. An error means that no other job would fare better.
+    /// Runs the command for `job`. Returns why the job is unfinished, or an error if any other job would fail too.
     async fn work_on(
         &self,
         job: Job,
@@ -393,7 +395,7 @@ impl Work {
                 let _ = job.give_back().await;
                 return Err(failure);
             }
-            // The job is not at fault, so the try does not count. The signal may also have hit the supervisor as it started.
+            // Not the job's fault, so the attempt doesn't count. The signal may also have hit a starting supervisor.
             _ => {
                 Some(job.give_back().await.map_or_else(|error| error.to_string(), |()| "it was given back".to_owned()))
             }

@@ -7,7 +7,7 @@ use kvdb::{Txn, key_text};
 use super::text::{Line, Word};
 use crate::arguments;
 
-/// The most conditions and operations, far more than any store takes.
+/// The maximum number of conditions and operations, far more than any store accepts.
 const MOST_LINES: usize = 100_000;
 
 /// The flags of etcdctl's `put` that kvdb lacks. Any other word can be a key or a value, such as `-5`.
@@ -42,7 +42,7 @@ pub(super) enum Part {
     End,
 }
 
-/// The form so far; it is read line by line.
+/// A partially parsed transaction. The input is parsed line by line.
 #[derive(Debug, Default)]
 pub(super) struct Form {
     part: Part,
@@ -71,7 +71,7 @@ impl Form {
         }
     }
 
-    /// Reads the next line. The error has its number and what was expected.
+    /// Parses the next line. An error includes the line number and what was expected.
     pub(super) fn line(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.number += 1;
         self.read(bytes).map_err(|error| format!("line {}: {error}", self.number))
@@ -229,7 +229,7 @@ fn lease_id(text: &str) -> LeaseId {
     id
 }
 
-/// The key that a word names. Without quotes it is written like any key on the command line.
+/// Returns the key that a word names. An unquoted word uses the same escapes as any key on the command line.
 fn key_of(word: &Word) -> String {
     let key = key_text::from_bytes(&word.bytes);
     if word.quoted { key.into_owned() } else { key_text::unescape(&key).into_owned() }
@@ -248,7 +248,7 @@ fn number(bytes: Vec<u8>) -> Result<u64, String> {
     text.parse().map_err(|_| format!("expected a whole number in the quotes, found {}", found(&text)))
 }
 
-/// A short quote of what was found instead.
+/// Quotes a short excerpt of unexpected input for an error message.
 fn found(text: &str) -> String {
     format!("`{}`", crate::output::brief(text.trim().as_bytes()))
 }

@@ -53,7 +53,7 @@ pub(crate) struct Txn {
     fenced: Fenced,
 }
 
-/// The most bytes of the input: the largest batch of a store, with every byte escaped.
+/// The maximum input size: enough for the largest batch that a store accepts, with every byte escaped.
 const MOST_BYTES: usize = 128 << 20;
 
 impl Run for Txn {
@@ -63,7 +63,7 @@ impl Run for Txn {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         let fence = self.fenced.fence()?;
-        // Before the store is opened, so that a file is not blocked while somebody types.
+        // Read the input before opening the store, so that a file store is not locked while the user types.
         let mut txn = if std::io::stdin().is_terminal() { ask() } else { read() }?;
         txn.fence = fence;
         let (then, otherwise) = (txn.then.clone(), txn.otherwise.clone());

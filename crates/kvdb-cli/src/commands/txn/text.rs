@@ -10,7 +10,7 @@ pub(super) struct Line<'a> {
 #[derive(Debug)]
 pub(super) struct Word {
     pub(super) bytes: Vec<u8>,
-    /// Whether it was in quotes: then it is never an option.
+    /// Whether the word was quoted. A quoted word is never an option.
     pub(super) quoted: bool,
 }
 
@@ -19,7 +19,7 @@ impl<'a> Line<'a> {
         Self { rest: text.trim() }
     }
 
-    /// The next text, for an error message.
+    /// Describes the remaining input for an error message.
     pub(super) fn found(&self) -> String {
         match self.rest.chars().next() {
             Some(_) => format!("`{}`", crate::output::brief(self.rest.as_bytes())),
@@ -27,7 +27,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// Takes the next letters.
+    /// Consumes a run of ASCII letters.
     pub(super) fn name(&mut self) -> &'a str {
         let end = self.rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(self.rest.len());
         let (name, rest) = self.rest.split_at_checked(end).unwrap_or((self.rest, ""));
@@ -35,7 +35,7 @@ impl<'a> Line<'a> {
         name
     }
 
-    /// Takes this sign if it comes next. Returns whether it did.
+    /// Consumes `sign` if it comes next, and returns whether it did.
     pub(super) fn take(&mut self, sign: &str) -> bool {
         let rest = self.rest.trim_start().strip_prefix(sign);
         self.rest = rest.unwrap_or(self.rest);
@@ -54,7 +54,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// Takes a text in double quotes, or in back quotes, which have no escapes.
+    /// Consumes a double-quoted string, or a backquoted string, which has no escapes.
     pub(super) fn quoted(&mut self, what: &str) -> Result<Vec<u8>, String> {
         self.rest = self.rest.trim_start();
         if self.rest.starts_with('"') {
@@ -89,7 +89,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// Takes a text between these quotes, which have no escapes.
+    /// Consumes a string enclosed in `quote`, without processing escapes.
     fn plain(&mut self, quote: char) -> Result<Vec<u8>, String> {
         let inside = self.rest.strip_prefix(quote).unwrap_or(self.rest);
         let (text, rest) = inside.split_once(quote).ok_or_else(|| format!("expected a closing quote {quote}"))?;
@@ -97,7 +97,7 @@ impl<'a> Line<'a> {
         Ok(text.as_bytes().to_vec())
     }
 
-    /// Takes a text between double quotes, which have escapes.
+    /// Consumes a double-quoted string and decodes its escapes.
     fn double(&mut self) -> Result<Vec<u8>, String> {
         let mut bytes = Vec::new();
         let mut rest = self.rest.strip_prefix('"').unwrap_or(self.rest).chars();

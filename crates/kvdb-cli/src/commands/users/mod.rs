@@ -83,7 +83,7 @@ of each one that still gives access to the directory. To take away all access, r
 }
 
 impl Run for Users {
-    /// A file has no users anyway, and the error says so.
+    /// A file store has no users, so report that rather than a missing file.
     fn missing_file(&self) -> MissingFile {
         MissingFile::Empty
     }
@@ -124,7 +124,7 @@ impl Run for Users {
 }
 
 async fn revoke(kv: &Handle, name: &str, directory: &str, out: Output) -> Result<(), Failure> {
-    // The lists only serve the report, so a failure to read them must not prevent the revocation.
+    // The grant lists are only used for the report, so a failure to read them must not prevent the revocation.
     let grants = async || match kv.admin(AdminRequest::ListUsers).await {
         Ok(AdminReply::Users(mut users)) => Some(users.remove(name).unwrap_or_default()),
         _ => None,
@@ -132,7 +132,7 @@ async fn revoke(kv: &Handle, name: &str, directory: &str, out: Output) -> Result
     let before = grants().await;
     kv.admin(AdminRequest::RevokeUserAccess { name: name.to_owned(), subtree: directory.to_owned() }).await?;
     let removed = before.zip(grants().await).map(|(mut before, after)| {
-        // Two roles can have equal grants, so each remaining grant accounts for only one.
+        // Two roles can have identical grants, so each remaining grant cancels out only one earlier grant.
         for kept in after {
             if let Some(index) = before.iter().position(|grant| *grant == kept) {
                 before.remove(index);
@@ -170,7 +170,7 @@ async fn list(kv: &Handle, out: Output) -> Result<(), Failure> {
     out.line(&table(["USER", "CAN", "KEYS"], rows))
 }
 
-/// A permission in JSON and in a sentence.
+/// Returns a permission's name in JSON and its wording in a sentence.
 fn words(permission: PermissionType) -> (&'static str, &'static str) {
     match permission {
         PermissionType::Read => ("read", "read"),

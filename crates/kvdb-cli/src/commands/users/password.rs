@@ -12,7 +12,7 @@ use crate::failure::Failure;
 /// The variable for the new password. `KVDB_PASSWORD` is the password with which kvdb logs in.
 const VARIABLE: &str = "KVDB_NEW_PASSWORD";
 
-/// The most bytes of a password: more than any has, since etcd hashes only 72.
+/// The maximum password length in bytes. It exceeds any real password, since etcd hashes only 72 bytes.
 const MAX_BYTES: usize = 4096;
 
 pub(super) fn read_password(file: Option<PathBuf>) -> Result<Secret, Failure> {
@@ -51,7 +51,7 @@ fn choose(
     Ok(password)
 }
 
-/// Reads as the option `password_file` does, so that the new user can log in with the same file.
+/// Reads the password as the `password_file` option does, so that the new user can log in with the same file.
 fn read(source: impl Read) -> io::Result<Secret> {
     let password = Secret::from_reader(source)?;
     if password.reveal().len() > MAX_BYTES {
