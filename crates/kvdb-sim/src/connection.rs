@@ -1,4 +1,4 @@
-//! The backend of one handle: it shows the store with the limits and habits of a profile.
+//! One handle's backend, which applies a profile's limits and behaviour to the simulated store.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -30,9 +30,9 @@ pub(crate) struct Connection {
     pub(crate) profile: Profile,
     pub(crate) owner: Owner,
     pub(crate) gate: Arc<Gate>,
-    /// The store has raised a TTL, so the handle knows the shortest TTL that it grants.
+    /// Whether the store has raised a requested TTL, which reveals its minimum TTL to the handle.
     pub(crate) knows_shortest_ttl: AtomicBool,
-    /// Zero on a store without one.
+    /// The handle's recovery delay, or zero if the store has none.
     pub(crate) recovery_delay: Duration,
     /// The epoch of the store at the handle's last call.
     pub(crate) epoch: AtomicU64,
@@ -86,7 +86,7 @@ fn conceal<'a>(profile: Profile, entries: impl IntoIterator<Item = &'a mut Entry
     }
 }
 
-/// As [`conceal`]. A store without history returns the old value of a deleted key only on request.
+/// Like [`conceal`]. A store without history returns a deleted key's old value only on request.
 fn conceal_changes(profile: Profile, wants_previous: bool, mut step: Changes) -> Changes {
     if let Changes::Batch { changes, .. } = &mut step {
         for change in changes {
@@ -143,7 +143,7 @@ impl Backend for Connection {
 
     async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
         let mut fetched = Vec::new();
-        // No read waits, so on a current-thread runtime nothing is written between them.
+        // Reads never yield, so on a current-thread runtime no write can happen between them.
         for key in keys {
             fetched.push(self.get(key, &Read::default()).await?);
         }

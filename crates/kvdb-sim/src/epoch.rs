@@ -14,14 +14,14 @@ pub(crate) struct Epoch {
 }
 
 impl Epoch {
-    /// Returns when the delay ends for a handle with this option. The server adds a sixteenth as a margin.
+    /// Returns when the recovery delay ends for a handle that sets it to `delay`. The server adds a 1/16 margin.
     pub(crate) fn end_of_delay(&self, delay: Duration) -> Duration {
         let delay = delay.max(self.recorded);
         self.began + delay + delay / 16
     }
 }
 
-/// Returns whether a transaction has a branch that puts a key under a lease, and runs if a key is absent.
+/// Returns whether a transaction puts a leased key in a branch that runs when a key is absent.
 pub(crate) fn asks_for_absence(txn: &NativeTxn) -> bool {
     use NativeSubject::{Created, Lease, Modified, Version};
     let is_leased = |op: &NativeOp| matches!(op, NativeOp::Write(Op::Put { lease: Some(_), .. }) | NativeOp::Txn(_));

@@ -31,31 +31,33 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The faults that lose no data and no process. They end no lease early, and rarely make a write arrive after a hand-over.
+    /// The faults that lose no data, crash no process and end no lease early. They rarely delay a write until after a
+    /// lock has changed hands.
     pub const USUAL: &[Self] = &[Self::Cut, Self::Delay, Self::LostReply, Self::Outage, Self::Compaction];
 }
 
 /// The longest time between two faults that can overlap.
 const PAUSE: Duration = Duration::from_secs(8);
 
-/// The longest time between the end of one fault and the next, if they come one by one.
+/// The longest gap between consecutive faults when they don't overlap.
 const CALM: Duration = Duration::from_secs(20);
 
 /// The longest fault: longer than the failover of a lock with the default TTL, on every store.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// A fault that lasts, and what it has hit.
+/// An ongoing fault and the client that it affects.
 struct Lasting {
     kind: Fault,
     client: String,
 }
 
 impl Sim {
-    /// Causes the faults that matter to an app for `duration`, one after the other, with calm times between them.
+    /// Injects the faults that matter to an app, one at a time with quiet periods in between, for `duration`.
     ///
-    /// They are those of [`Profile::faults`](crate::Profile::faults): among them a write that arrives after its lock has passed
-    /// on, a lost reply, and a lease that ends early. No client crashes, and no acknowledged write is lost. Five minutes have
-    /// about 12 faults. At the end the store is up, every link is healed, and held writes have arrived.
+    /// The faults come from [`Profile::faults`](crate::Profile::faults). They include a write that arrives after its
+    /// lock has changed hands, a lost reply, and a lease that ends early. No client crashes, and no acknowledged write
+    /// is lost. Expect about 12 faults in five minutes. On return, the store is up, every link is healed, and held
+    /// writes have arrived.
     ///
     /// The faults depend only on the seed and on the names of the clients, not on what the clients do.
     pub async fn failover_faults(&self, duration: Duration) {
@@ -99,8 +101,8 @@ impl Sim {
         }
     }
 
-    /// Returns the fault if it lasts. A client that has crashed is chosen like any other, so the time of its restart changes no
-    /// later fault.
+    /// Injects a random fault, and returns it if it needs to be repaired later. Crashed clients can be chosen too, so
+    /// the time at which a client restarts doesn't affect later faults.
     fn cause_one(&self, kinds: &[Fault]) -> Option<Lasting> {
         let kind = self.one_of(kinds)?;
         let client = self.one_of(&self.exposed())?;

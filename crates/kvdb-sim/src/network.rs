@@ -15,7 +15,7 @@ use crate::inject::{Call, Transport, skip_states};
 use crate::store::Store;
 use crate::timeline::{Timeline, written_key};
 
-/// A watch that skips states joins the writes of this time. It is longer than the time between two calls of one task.
+/// A watch that skips states merges the writes within this window, which exceeds the gap between a task's calls.
 const SKIPPED: Duration = Duration::from_millis(5);
 
 /// The most steps of a feed that travel together, unless the feed skips states.
@@ -31,11 +31,11 @@ pub(crate) struct Link {
     pub(crate) delay: Duration,
     /// How many of the next writes lose their reply.
     pub(crate) lost_replies: usize,
-    /// Keep-alives get no reply, and writes wait on their way.
+    /// Keep-alives get no reply, and writes are held in transit.
     pub(crate) holds_writes: bool,
     /// No random fault and no outage hits the client.
     pub(crate) is_spared: bool,
-    /// Counts the connections. When it rises, open watches end and replies on their way are lost.
+    /// The connection's generation. Incrementing it ends open watches and drops in-flight replies.
     pub(crate) connection: u64,
 }
 
@@ -92,7 +92,7 @@ impl SharedLink {
         if link.has_crashed { Err(Error::new(ErrorKind::Closed, "the simulated client has crashed")) } else { Ok(link) }
     }
 
-    /// Waits for the time of one way. It is never zero, so that paused time advances while a task loops over calls.
+    /// Sleeps for the one-way latency. It is never zero, so paused time advances while a task makes calls in a loop.
     async fn travel(&self) {
         sleep(self.now().delay.saturating_add(Duration::from_millis(self.random.within(1..=2)))).await;
     }
@@ -107,7 +107,7 @@ impl SharedLink {
         let link = Arc::clone(&self);
         let key = written_key(&call).cloned();
         let held_key = key.clone();
-        // In a task, because a request on its way also arrives if the caller has given up.
+        // Spawn a task, because an in-flight request must arrive even if the caller has been cancelled.
         let arrived = tokio::spawn(async move {
             if is_write && sent.holds_writes {
                 let _ = timeout(link.longest_hold, link.until(|link| !link.holds_writes)).await;
@@ -152,7 +152,7 @@ pub(crate) struct Wire {
 }
 
 impl Wire {
-    /// Waits for the next steps of a feed, and for their way to the client.
+    /// Waits for a feed's next steps, then for the latency of delivering them to the client.
     async fn receive(&self, changes: &mut BoxStream<'static, Result<Changes>>) -> Option<Vec<Result<Changes>>> {
         let mut steps = vec![changes.next().await?];
         if self.skips_states {

@@ -25,7 +25,8 @@ pub enum Profile {
     ZooKeeper,
     /// PostgreSQL.
     Postgres,
-    /// Redis or Valkey. As there, the first lock waits for the recovery delay, unless the client has `recovery_delay=0s`.
+    /// Redis or Valkey. As on a real server, the first lock waits for the recovery delay, unless the client sets
+    /// `recovery_delay=0s`.
     Redis,
 }
 
@@ -54,9 +55,9 @@ impl Profile {
     pub const fn faults(self) -> &'static [Fault] {
         use Fault::{Compaction, Cut, Delay, EndedLeases, LateWrite, LostReply, Outage};
         match self {
-            // Nothing is between an app and its memory.
+            // There is no network between an app and an in-memory store.
             Self::Memory => &[EndedLeases, Compaction],
-            // They have no history.
+            // These stores have no history to compact.
             Self::Consul | Self::ZooKeeper => &[Cut, Delay, LostReply, Outage, EndedLeases, LateWrite],
             // A shared file is reached through a socket of the process that owns it.
             Self::File | Self::Etcd | Self::Postgres | Self::Redis => {
@@ -121,27 +122,27 @@ impl Profile {
         }
     }
 
-    /// How many milliseconds the keys of an expired lease stay: from the longest on a healthy server to nearly the slack.
+    /// How long an expired lease's keys remain, in ms: from a healthy server's worst case to just under the TTL slack.
     pub(crate) const fn expiry_lag(self) -> RangeInclusive<u64> {
         match self {
             Self::Memory | Self::File | Self::Consul => 0..=0,
-            // It looks for expired leases twice a second.
+            // etcd checks for expired leases twice a second.
             Self::Etcd => 500..=2500,
-            // It rounds the end of a session up to a tick of 2 s.
+            // ZooKeeper rounds a session's expiry up to the next 2 s tick.
             Self::ZooKeeper => 2000..=4000,
-            // Another client takes over within 2.5 s if the one that ends leases has died.
+            // If the client that expires leases dies, another one takes over within 2.5 s.
             Self::Postgres => 2500..=2800,
             // Each call ends the leases that are due, and a handle with a watch calls once a second.
             Self::Redis => 1000..=1800,
         }
     }
 
-    /// For how many TTLs a lease lives without a keep-alive. Consul doubles each TTL.
+    /// How many TTLs a lease survives without a keep-alive. Consul doubles each TTL.
     pub(crate) const fn ttls_per_lease(self) -> u32 {
         if matches!(self, Self::Consul) { 2 } else { 1 }
     }
 
-    /// A stock server raises a shorter TTL to this one. On etcd it is one and a half election timeouts, rounded up.
+    /// The minimum to which a server raises TTLs by default. On etcd, it is 1.5 election timeouts, rounded up.
     pub(crate) const fn shortest_grant(self) -> Duration {
         Duration::from_secs(if matches!(self, Self::Etcd) { 2 } else { 0 })
     }

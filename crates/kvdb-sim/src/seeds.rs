@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::{Profile, Sim};
 
-/// The variable that names the only seed to run.
+/// The environment variable that selects a single seed to run.
 pub(crate) const SEED: &str = "KVDB_SEED";
 
 thread_local! {
@@ -65,8 +65,8 @@ impl Seeds {
     /// Runs `test` with each seed. A seed fails if `test` returns an error, if it hangs, or if any of its tasks panics.
     ///
     /// # Panics
-    /// At the first seed that fails. The message has the end of its timeline, and the command that runs only this seed.
-    /// Also inside of a tokio runtime, and if no seed would run: with a count of 0, or a `KVDB_SEED` that is no number.
+    /// Panics at the first seed that fails, with the end of its timeline and a command to rerun that seed. Also panics
+    /// if called inside a tokio runtime, or if no seed would run because the count is 0 or `KVDB_SEED` is not a number.
     #[track_caller]
     #[allow(clippy::panic, reason = "a panic is how a test fails")]
     pub fn run<E: fmt::Debug>(self, mut test: impl AsyncFnMut(&Sim) -> Result<(), E>) {

@@ -40,7 +40,7 @@ pub struct Sim {
     clients: Mutex<Clients>,
     /// Chooses the random faults, and nothing else.
     pub(crate) dice: Generator,
-    /// The drop prints nothing.
+    /// Whether the report has been taken, in which case dropping prints nothing.
     is_reported: AtomicBool,
     _seeded: Seeded,
 }
@@ -70,7 +70,7 @@ struct Client {
     link: Arc<SharedLink>,
     /// The number of that link.
     number: usize,
-    /// The links of its earlier processes, whose writes can still be on their way.
+    /// The links of the client's crashed processes, whose writes may still be in flight.
     earlier: Vec<Weak<SharedLink>>,
     /// The faults that were caused since its crash. The next link starts with them.
     since_crash: Link,
@@ -108,12 +108,12 @@ impl Sim {
         Self::with_seed(profile, 0)
     }
 
-    /// Starts an empty store with a seed. The seed decides the random faults, the travel times, how late leases expire
-    /// within their slack, and the random numbers of its handles. Another release of kvdb may give a seed another run.
+    /// Starts an empty store with a seed. The seed determines the random faults, the latencies, how late leases expire
+    /// within their slack, and the handles' random numbers. The same seed may behave differently in another release.
     ///
-    /// On a current-thread runtime with paused time the same seed gives the same run, unless the test has chance of its own,
-    /// such as `select!` without `biased`. Periodic jobs, the ids and due times of queued jobs, and the records of locks
-    /// follow a wall clock that starts at 2030-01-01, 00:00 UTC.
+    /// On a current-thread runtime with paused time, runs are deterministic unless the test has its own randomness,
+    /// such as `select!` without `biased`. Periodic jobs, the ids and due times of queued jobs, and lock records follow
+    /// a wall clock that starts at 2030-01-01, 00:00 UTC.
     #[must_use]
     pub fn with_seed(profile: Profile, seed: u64) -> Self {
         let seeded = random::seed_thread(seed);
@@ -138,12 +138,12 @@ impl Sim {
         self.client_with(name, "", &Options::new())
     }
 
-    /// As [`Sim::client`], with a domain and the options that all stores have, such as `timeout` and `lock_ttl`.
-    /// [`Profile::Redis`] also takes `recovery_delay`. Any other option, including `domain`, is ignored with a warning in the
-    /// log and in the timeline.
+    /// Like [`Sim::client`], with a domain and the options that all stores have, such as `timeout` and `lock_ttl`.
+    /// [`Profile::Redis`] also takes `recovery_delay`. Any other option, including `domain`, is ignored with a warning
+    /// in the log and in the timeline.
     ///
     /// # Errors
-    /// The errors of [`Handle::open`].
+    /// Fails if [`Handle::open`] fails.
     pub fn client_with(&self, name: &str, domain: &str, options: &Options) -> Result<Handle> {
         self.warn_of_ignored(name, domain, options)?;
         let backend = self.backend_with(name, options)?;
@@ -177,8 +177,8 @@ impl Sim {
         Ok(())
     }
 
-    /// Spares a client from random faults and from outages, so that a test can observe the store through it at any time.
-    /// Faults that name the client still hit it, and lost writes are lost for all.
+    /// Exempts a client from random faults and outages, so a test can always observe the store through it. The client
+    /// is still affected by faults that target it by name, and by [`Sim::lose_writes`].
     #[track_caller]
     pub fn spare(&self, client: &str) {
         self.clients().named(client).link.change(|link| {
@@ -193,7 +193,7 @@ impl Sim {
         self.connect(name, self.profile.recovery_delay())
     }
 
-    /// As [`Sim::backend`], with the option `recovery_delay` of [`Profile::Redis`].
+    /// Like [`Sim::backend`], but honours the `recovery_delay` option on [`Profile::Redis`].
     ///
     /// # Errors
     /// `InvalidConfig` if the option is not a duration.
@@ -258,8 +258,8 @@ impl Sim {
         self.clients().named(client).all_links().for_each(|link| link.change(heal));
     }
 
-    /// Holds a client's writes back on their way until [`Sim::heal`], and leaves its keep-alives without a reply. So its locks pass
-    /// on, and then its writes arrive. Reads and watches work.
+    /// Holds a client's writes in transit until [`Sim::heal`], and leaves its keep-alives unanswered. As a result, the
+    /// client loses its locks before its writes arrive. Reads and watches keep working.
     ///
     /// With [`Profile::ZooKeeper`] a write is held for 9 s at most, because that server refuses the writes of an expired session.
     #[track_caller]
@@ -267,8 +267,8 @@ impl Sim {
         self.change_link(client, format_args!("hold_writes({client:?})"), |link| link.holds_writes = true);
     }
 
-    /// Makes each request, reply and event of a client travel longer by `delay`, until [`Sim::heal`]. A request also arrives
-    /// after its call has timed out.
+    /// Adds `delay` to the latency of a client's requests, replies and events, until [`Sim::heal`]. A request still
+    /// arrives even if its call has timed out.
     #[track_caller]
     pub fn delay(&self, client: &str, delay: Duration) {
         self.change_link(client, format_args!("delay({client:?}, {delay:?})"), |link| link.delay = delay);
@@ -302,8 +302,8 @@ impl Sim {
         self.set_down(true);
     }
 
-    /// Ends an outage. Each lease starts its TTL again. With [`Profile::Redis`] the recovery delay begins instead, and a lease that
-    /// is overdue ends with it.
+    /// Ends an outage and restarts every lease's TTL. With [`Profile::Redis`], the recovery delay begins instead, and
+    /// overdue leases expire when that delay ends.
     pub fn recover(&self) {
         self.note(format_args!("recover()"));
         self.set_down(false);
@@ -313,16 +313,16 @@ impl Sim {
     pub fn compact(&self) {
         self.note(format_args!("compact()"));
         if self.profile.capabilities().contains(Capabilities::WATCH_RESUME) {
-            // The present revision is not in the future.
+            // This only fails for a future revision, and `None` means the current one.
             let _ = self.store.compact(None);
         }
     }
 
-    /// Loses the store's last `count` writes, as a failover to an asynchronous replica does. Leases go back with them, all
-    /// connections break, and every watch has a gap. Later revisions are above the lost ones, as on PostgreSQL.
-    /// With [`Profile::Redis`] all keep-alives are lost, too, and the recovery delay begins.
+    /// Loses the store's last `count` writes, as a failover to an asynchronous replica does. Leases are rolled back
+    /// too, all connections break, and every watch has a gap. New revisions are higher than the lost ones, as on
+    /// PostgreSQL. With [`Profile::Redis`], all keep-alives are also lost, and the recovery delay begins.
     ///
-    /// Returns how many writes were lost: writes before a compaction or an earlier loss stay.
+    /// Returns how many writes were lost. Writes that precede a compaction or an earlier loss are never lost.
     pub fn lose_writes(&self, count: u64) -> u64 {
         self.note(format_args!("lose_writes({count})"));
         self.clients().by_name.values().for_each(|client| client.link.change(|link| link.connection += 1));
@@ -376,7 +376,7 @@ impl Sim {
         self.store.set_down(is_down);
     }
 
-    /// Returns the number of the link.
+    /// Records `fault`, applies `change` to the client's link, and returns the link's number.
     #[track_caller]
     fn change_link(&self, client: &str, fault: fmt::Arguments<'_>, change: impl Fn(&mut Link)) -> usize {
         let mut clients = self.clients();

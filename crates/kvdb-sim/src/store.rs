@@ -23,14 +23,14 @@ pub(crate) struct Owner {
     pub(crate) handle: usize,
 }
 
-/// A lease, also after its end: a loss of writes can bring it back.
+/// A granted lease. The record outlives the lease, because losing writes can bring the lease back.
 #[derive(Debug)]
 struct Grant {
     owner: Owner,
     ttl: Duration,
     lock_delay: Duration,
     first_deadline: Duration,
-    /// The revisions of the store after the grant and after the end.
+    /// The store's revisions after the lease was granted and after it ended.
     granted: Revision,
     ended: Option<Revision>,
 }
@@ -39,7 +39,7 @@ struct Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
     Request,
-    /// A request that creates no key under a lease during the recovery delay. It has the option of its handle.
+    /// A request that must not create a leased key during the recovery delay. Holds its handle's `recovery_delay`.
     Claim(Duration),
     Expiry,
 }
@@ -93,7 +93,7 @@ impl Store {
         self.write_at(self.now(), Cause::Request, request)
     }
 
-    /// As [`Store::write`], for a request with the condition that a key is absent, from a handle with this recovery delay.
+    /// Like [`Store::write`], for a request that requires a key to be absent. `delay` is the handle's recovery delay.
     pub(crate) fn claim<R>(
         &self,
         delay: Duration,
@@ -167,7 +167,7 @@ impl Store {
         let is_open = |(_, grant): &(&LeaseNumber, &Grant)| grant.owner.link == link && grant.ended.is_none();
         let leases: Vec<LeaseNumber> = self.data().grants.iter().filter(is_open).map(|(lease, _)| *lease).collect();
         for lease in leases {
-            // It fails only if the lease has ended meanwhile.
+            // Revoking only fails if the lease has already ended.
             let _ = self.write(|stage| stage.revoke(&LeaseId::Number(lease.get())));
         }
     }
@@ -193,8 +193,9 @@ impl Store {
         }
     }
 
-    /// Gives each lease its whole TTL, as a new leader of a cluster does. A store with a recovery delay begins an epoch instead,
-    /// and keeps its leases until the delay ends. After a loss of writes, it knows of no keep-alive.
+    /// Resets each lease to its full TTL, as a new cluster leader does. A store with a recovery delay begins a new
+    /// epoch instead, and keeps its leases until the delay ends. If it has lost writes, it has also lost all
+    /// keep-alives.
     fn restart_leases(&self, data: &mut Data) {
         data.epoch = data.epoch.map(|last| Epoch { number: last.number + 1, began: self.now(), ..last });
         for (lease, grant) in data.grants.iter().filter(|(_, grant)| grant.ended.is_none()) {
@@ -205,8 +206,8 @@ impl Store {
         self.deadlines_changed.notify_one();
     }
 
-    /// Undoes the last revisions, as far as the history reaches, and the grants and ends of leases since. The store goes on
-    /// above all earlier revisions and without history. Returns how many revisions were undone.
+    /// Rolls back up to `count` revisions, as far as the history allows, along with lease grants and endings. The store
+    /// then continues above all earlier revisions, with no history. Returns how many revisions were rolled back.
     pub(crate) fn lose_writes(&self, count: u64) -> u64 {
         let data = &mut *self.data();
         let old = std::mem::take(&mut data.index).mvcc;

@@ -49,7 +49,7 @@ impl Timeline {
         lines(self.events().iter().filter(|event| event.is_fault))
     }
 
-    /// Returns one line for each of the last events, after as many of the faults before them.
+    /// Formats the last `count` events, one per line, preceded by up to `count` earlier faults.
     pub(crate) fn last(&self, count: usize) -> String {
         let events = self.events();
         let earlier = events.len().saturating_sub(count);
@@ -68,7 +68,7 @@ fn lines<'a>(events: impl Iterator<Item = &'a Event>) -> String {
     })
 }
 
-/// Returns the first key of the app that a call writes. The keys of locks do not count.
+/// Returns the first application key that a call writes, ignoring lock keys.
 pub(crate) fn written_key(call: &Call) -> Option<&Key> {
     match call {
         Call::Commit(batch) => key_of(&batch.ops),

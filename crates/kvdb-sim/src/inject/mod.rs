@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 /// A call that the engine made.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Call {
-    /// `get` of a key, or the question whether the key has a lock delay.
+    /// `get` of a key, or a check for whether the key has a lock delay.
     Get(Key),
     /// `list` of a range.
     List(KeyRange),
@@ -45,12 +45,12 @@ pub enum Call {
     Close,
 }
 
-/// The way between the engine and a store. It decides if and when a request arrives, and if its reply does.
+/// The path between the engine and a store. It decides if and when each request and its reply arrive.
 pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// Carries one call. The store gets the call when `request` is awaited, which may also happen later, in another task.
     ///
-    /// The result `Ok` after the end of `request` hands the store's reply to the engine. An error replaces the reply. Of a
-    /// list, only the first page is carried.
+    /// Return `Ok` after `request` completes to pass the store's reply to the engine, or an error to replace the reply.
+    /// For a list, only the first page goes through the transport.
     fn carry(&self, call: Call, request: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<()>>;
 
     /// Carries the changes of a watch whose call has just succeeded.
@@ -58,7 +58,8 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         feed
     }
 
-    /// Whether several keys are read by one call, a `Get` of the first key. By default each key has a call, which can have a fault.
+    /// Returns whether a multi-key read counts as a single call, a `Get` of the first key. By default, each key is read
+    /// by a separate call, which can have its own fault.
     fn reads_together(&self) -> bool {
         false
     }
@@ -165,7 +166,7 @@ impl Decorator for Injected {
         self.send(Call::Get(first.clone()), |store| async move { store.get_together(&keys).await }).await
     }
 
-    /// Faults take time, so there are no calls without waiting.
+    /// Disables synchronous calls, because injecting a fault may involve waiting.
     fn at_once(&self) -> Option<&dyn AtOnce> {
         None
     }
