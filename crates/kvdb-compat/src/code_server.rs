@@ -47,15 +47,15 @@ pub use kvdb::recipes::{LockLoss, LockManager, ManagedLock, Member, MemberRecord
 /// The decoded content of a directory at one revision.
 pub type Snapshot<K, V> = PrefixState<K, V>;
 
-/// Makes a record of a key and a value.
+/// Decodes a key and its value into a record.
 pub type KVTransform<K, V, E> = Box<dyn Fn(&[u8], &[u8]) -> Result<(K, V), E> + Send>;
 
-/// Starts to keep `key` at the store with the value `val` until it is closed or dropped. After a crash of this process, the
-/// key is gone within `ttl` plus the slack of the store. This call does not wait until others see the key;
-/// [`PersistentLease::ready`] and [`wait_for`] do.
+/// Writes `val` to `key` and keeps the key alive until the lease is closed or dropped. If this process crashes, the key
+/// disappears within `ttl` plus the store's TTL slack. This function doesn't wait for the key to become visible; use
+/// [`PersistentLease::ready`] or [`wait_for`] for that.
 ///
 /// # Errors
-/// The errors of [`PersistentLease::new`].
+/// Fails if [`PersistentLease::new`] fails.
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing is left.
@@ -76,7 +76,7 @@ pub async fn new_persistent_lease(client: &Handle, key: &str, val: &str, ttl: Du
 /// ```
 ///
 /// # Errors
-/// The errors of [`recipes::watch_prefix`].
+/// Fails if [`recipes::watch_prefix`] fails.
 pub fn watch_prefix<K, V, E>(
     client: &Handle,
     prefix: &str,
@@ -93,7 +93,7 @@ where
 /// Watches the records whose keys begin with the text `prefix`, as Go's `WatchPrefix` does. The first snapshot always comes.
 ///
 /// # Errors
-/// The errors of [`recipes::watch_text_prefix`].
+/// Fails if [`recipes::watch_text_prefix`] fails.
 pub fn watch_text_prefix<K, V, E>(
     client: &Handle,
     prefix: &str,
@@ -115,7 +115,7 @@ fn stored_key(pair: &KvPair) -> Cow<'_, [u8]> {
 /// Waits until `key` exists, or until it does not exist if `exists` is false.
 ///
 /// # Errors
-/// The errors of [`recipes::wait_for`].
+/// Fails if [`recipes::wait_for`] fails.
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing is left.

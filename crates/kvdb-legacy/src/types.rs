@@ -1,6 +1,6 @@
 //! Types, traits and modules that are no longer at the root.
 
-// These give no warning: only an alias can, and it cannot stand for a trait, a constructor or the enum in `use Op::*`.
+// These don't warn: only a type alias can be deprecated, and it can't replace a trait, a constructor or `use Op::*`.
 pub use client::backend::{
     AtOnce, Backend, Change, Changes, Comparison, Guard, LeaseChange, NativeOp, NativeResult, NativeSubject, Op,
     OpResult, Outcome, inventory, registry,

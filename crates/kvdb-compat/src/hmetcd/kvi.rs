@@ -31,10 +31,10 @@ pub(super) struct Inner {
 }
 
 impl Kvi {
-    /// Makes a `Kvi` of an open handle, such as one with wrappers. [`Kvi::close`] closes the handle.
+    /// Wraps an open handle, such as one with wrappers, in a `Kvi`. [`Kvi::close`] closes the handle.
     ///
-    /// On etcd, [`Kvi::dist_lock`] takes the lock of the Go package. If the handle has another `lock_layout`, it takes the lock
-    /// in that layout, too, so that it excludes programs that use [`open`](super::open).
+    /// On etcd, [`Kvi::dist_lock`] takes the Go package's lock. If the handle has a different `lock_layout`, it also
+    /// takes the lock in that layout, to exclude programs that use [`open`](super::open).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -76,8 +76,8 @@ impl Kvi {
         &self.inner.kv
     }
 
-    /// Writes a key. An earlier time to live is removed. A key of [`Kvi::temp_key`] of this handle is no longer kept: it is
-    /// deleted first, and then stays with the new value.
+    /// Writes a key and removes any TTL that it had. If this handle maintains the key through [`Kvi::temp_key`], the
+    /// temporary key is deleted first and replaced with a permanent one.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -88,10 +88,10 @@ impl Kvi {
     /// ```
     ///
     /// # Errors
-    /// `InvalidArgument` for an invalid key; `TooLarge`; errors of the store.
+    /// Returns `InvalidArgument` for an invalid key, `TooLarge` for an oversized key or value, or the store's error.
     ///
     /// # Cancel safety
-    /// If the future is dropped, either nothing was written or the whole write.
+    /// If the future is dropped, the write is applied either completely or not at all.
     pub async fn store(&self, key: &str, value: &str) -> Result<()> {
         self.inner.give_up(key).await?;
         self.inner.kv.put(key, value).await.map(drop)
@@ -122,7 +122,7 @@ impl Kvi {
     /// ```
     ///
     /// # Errors
-    /// The errors of [`Kvi::get`].
+    /// Fails for the same reasons as [`Kvi::get`].
     ///
     /// # Cancel safety
     /// A read changes nothing.
@@ -132,13 +132,13 @@ impl Kvi {
         pairs.into_iter().map(text_pair).collect()
     }
 
-    /// Deletes a key. It is Ok if it does not exist. A key of [`Kvi::temp_key`] of this handle is not restored.
+    /// Deletes a key. Succeeds even if the key doesn't exist. This handle stops restoring a [`Kvi::temp_key`] key.
     ///
     /// # Errors
-    /// The errors of [`Kvi::store`]. Even then, a temporary key is not kept any more, and is gone when its time to live is over.
+    /// Fails like [`Kvi::store`]. Even on failure, a temporary key is no longer kept alive, and expires after its TTL.
     ///
     /// # Cancel safety
-    /// If the future is dropped, either nothing was deleted or the whole key.
+    /// If the future is dropped, the key may or may not have been deleted.
     pub async fn delete(&self, key: &str) -> Result<()> {
         self.inner.give_up(key).await?;
         match self.inner.kv.delete(key).await {
@@ -162,11 +162,11 @@ impl Kvi {
     /// ```
     ///
     /// # Errors
-    /// `InvalidArgument` for another operator or an invalid key: nothing is written. `Contention` on stores without
-    /// NATIVE_TXN if others kept writing `key` until the timeout.
+    /// Returns `InvalidArgument`, and writes nothing, if the operator or a key is invalid. On stores without
+    /// NATIVE_TXN, returns `Contention` if other clients keep writing `key` until the timeout.
     ///
     /// # Cancel safety
-    /// If the future is dropped, either nothing was written or the whole write.
+    /// If the future is dropped, the write is applied either completely or not at all.
     #[allow(clippy::too_many_arguments, reason = "these are the arguments of the Go package")]
     pub async fn transaction(
         &self,
@@ -208,19 +208,19 @@ impl Kvi {
     /// If the key is one of this handle's [temporary keys](Kvi::temp_key), the handle restores it, which undoes the write.
     ///
     /// # Errors
-    /// The errors of [`Kvi::store`].
+    /// Fails for the same reasons as [`Kvi::store`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, either nothing was written or the whole write.
+    /// If the future is dropped, the write is applied either completely or not at all.
     pub async fn tas(&self, key: &str, testval: &str, setval: &str) -> Result<bool> {
         self.inner.kv.test_and_set(key, testval, setval).await
     }
 
-    /// Releases the lock, deletes the temporary keys and closes the handle. No callback is called any more, and later calls
-    /// return `Closed`. Stored keys stay, in memory, too. It is Ok to close it twice.
+    /// Releases the lock, deletes the temporary keys and closes the handle. Callbacks stop, and later calls return
+    /// `Closed`. Stored keys remain, even in the memory store. Closing twice is not an error.
     ///
     /// # Errors
-    /// If the store cannot be reached. Locks and temporary keys then end when their time to live is over.
+    /// Fails if the store is unreachable. Locks and temporary keys then expire after their TTL.
     ///
     /// # Cancel safety
     /// After the first poll the handle is closed, even if the future is dropped.

@@ -32,7 +32,8 @@ impl Kvi {
     /// ```
     ///
     /// # Errors
-    /// `LockHeld` if this handle holds the lock or waits for it; errors of the store during the wait.
+    /// Returns `LockHeld` if this handle already holds or is waiting for the lock, or the store's error if waiting
+    /// fails.
     ///
     /// # Cancel safety
     /// If the future is dropped, it leaves the queue.
@@ -44,7 +45,7 @@ impl Kvi {
     /// If the store does not answer, the call can take longer, because its requests have the handle's `timeout`.
     ///
     /// # Errors
-    /// `LockTimeout` if it was not free in time; those of [`Kvi::dist_lock`].
+    /// Returns `LockTimeout` if the lock isn't acquired in time. Otherwise fails like [`Kvi::dist_lock`].
     ///
     /// # Cancel safety
     /// If the future is dropped, it leaves the queue.
@@ -55,7 +56,8 @@ impl Kvi {
     /// Releases the lock. It is Ok if this handle does not hold it.
     ///
     /// # Errors
-    /// If the store cannot be reached. The lock is then released in the background when it is back, or ends with its TTL.
+    /// Fails if the store is unreachable. The lock is then released in the background once the store is back, or
+    /// expires after its TTL.
     ///
     /// # Cancel safety
     /// After the first poll the lock is released, even if the future is dropped.
@@ -81,8 +83,8 @@ impl Kvi {
         }
         let waiting = Waiting(&self.inner);
         let kv = &self.inner.kv;
-        // The Go package uses a lock of etcd's `concurrency` package. Released versions of `Kvi::over` take that lock whatever
-        // the handle's layout is, and `open` takes the chosen one. Excluding both needs both locks.
+        // The Go package uses etcd's `concurrency` lock. Released versions of `Kvi::over` take that lock regardless of
+        // the handle's layout, while `open` uses the configured layout. To exclude both, we must take both locks.
         let needs_etcd = !self.inner.settings.has_lock_layout && kv.capabilities().contains(Capabilities::ETCD_LOCKS);
         let needs_own =
             !needs_etcd || kv.engine().chosen_lock_layout().is_some_and(|layout| layout != LockLayout::Etcd);
@@ -114,7 +116,7 @@ impl Inner {
     }
 }
 
-/// A call that waits for the lock. If it ends without the lock, the handle can try again.
+/// A guard that resets the state to `Free` if a call stops waiting without the lock, so the handle can retry.
 struct Waiting<'a>(&'a Inner);
 
 impl Drop for Waiting<'_> {

@@ -18,15 +18,16 @@
 //! - [`Kvi::get_range`] includes both ends and is sorted, on every store. In the Go package, etcd does not include the end.
 //! - If a key does not exist, no comparison of [`Kvi::transaction`] and [`Kvi::tas`] holds, not even `!=`, on every store. An
 //!   invalid operator is an error. The Go package panics, or treats the key as empty.
-//! - Locks exclude others in memory, too. They are not re-entrant: a second one on the same handle is `LockHeld`. The number
-//!   of seconds limits the wait, not how long the lock is held. A lock outlives a crash of its holder by the option
-//!   `lock_ttl` (16 s). On etcd, locks exclude programs that use the Go package, whose lock consists of the keys below
-//!   `hbtd_dist_lock/`. The option `lock_layout=kvdb` turns that off for [`open`]. [`Kvi::over`] then takes both locks.
-//! - [`Kvi::temp_key`] restores its key and ends with the handle, in memory, too.
+//! - Locks provide mutual exclusion even in the memory store. They are not re-entrant: locking twice on one handle
+//!   returns `LockHeld`. The timeout in seconds limits the wait, not how long the lock is held. If the holder crashes,
+//!   the lock expires after `lock_ttl` (16 s). On etcd, locks exclude programs that use the Go package, whose lock
+//!   consists of the keys below `hbtd_dist_lock/`. Setting `lock_layout=kvdb` turns that off for [`open`], while
+//!   [`Kvi::over`] then takes both locks.
+//! - Even in the memory store, a [`Kvi::temp_key`] key is restored if changed, and deleted when the handle closes.
 //! - Watches deliver every change if the store has ORDERED_UPDATES, also writes of an equal value. No callback is called
 //!   after [`Kvi::watch_cb_cancel`] has returned. Nothing continues after the handle was closed or dropped.
-//! - Values are text. If another program writes a value that is not UTF-8, [`Kvi::get`] and each [`Kvi::get_range`] with it
-//!   fail, and a watch for writes ends ([`WatchCBHandle::failure`]).
+//! - Values are strings. If another program writes a value that is not UTF-8, [`Kvi::get`] and any [`Kvi::get_range`]
+//!   that includes the key fail, and a watch for writes ends ([`WatchCBHandle::failure`]).
 //! - The store in memory contains no marker key.
 
 mod kvi;

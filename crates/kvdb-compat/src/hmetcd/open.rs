@@ -2,7 +2,7 @@ use kvdb::Result;
 
 use super::{Kvi, KviOptions};
 
-/// The name of the memory store that all `mem:` share.
+/// The name of the memory store that every plain `mem:` endpoint opens.
 const SHARED: &str = "hmetcd";
 
 /// Opens a store.
@@ -12,7 +12,7 @@ const SHARED: &str = "hmetcd";
 /// address, as in the Go package. Anything else is a URI of [`kvdb::connect`], such as `etcd://h1,h2/app`,
 /// `consul://h1/app` or `redb:app.redb`. In contrast to the Go package, an unreachable store is an error.
 ///
-/// `options` is the text of the Go package (see [`KviOptions`]), an empty text, or a `KviOptions`.
+/// `options` is an option string in the Go package's format (see [`KviOptions`]), an empty string, or a `KviOptions`.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -21,7 +21,8 @@ const SHARED: &str = "hmetcd";
 /// ```
 ///
 /// # Errors
-/// `UnknownBackend` with the missing cargo feature; `InvalidConfig` for an invalid URI or option; errors of the store.
+/// Returns `UnknownBackend` naming the missing cargo feature, `InvalidConfig` for an invalid URI or option, or the
+/// store's error.
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing stays open.

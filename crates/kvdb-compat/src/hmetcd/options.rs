@@ -9,8 +9,8 @@ const END_ON_DELETE: &str = "end_on_delete";
 
 /// Options of [`open`](super::open).
 ///
-/// The Go package uses one text: empty, or `name=value&name=value`. It can contain the options of the store, and the two of
-/// this type: `lock_name` and `end_on_delete`. Values are not decoded, so use this type for a value with an `&`.
+/// The Go package takes a single string, either empty or `name=value&name=value`. It can contain the store's options as
+/// well as `lock_name` and `end_on_delete`. Values are not decoded, so use this type if a value contains `&`.
 ///
 /// ```
 /// use kvdb_compat::hmetcd::KviOptions;
@@ -30,7 +30,7 @@ pub struct KviOptions {
 pub(super) struct Settings {
     pub(super) lock_name: String,
     pub(super) end_on_delete: bool,
-    /// Whether the option `lock_layout` of the store is set. Then it decides.
+    /// Whether the store's `lock_layout` option is set, in which case only that layout is used.
     pub(super) has_lock_layout: bool,
 }
 
@@ -41,7 +41,7 @@ impl Default for Settings {
 }
 
 impl KviOptions {
-    /// Makes options where everything has its default.
+    /// Creates the default options.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

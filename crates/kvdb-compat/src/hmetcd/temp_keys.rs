@@ -10,11 +10,10 @@ impl Kvi {
     /// Writes a key that shows that this program is alive, and keeps it: it is restored if others delete or overwrite it. Its
     /// value has no meaning.
     ///
-    /// It ends with the handle, or with [`Kvi::delete`] or [`Kvi::store`] by this handle.
+    /// The key is deleted when the handle closes, or when this handle calls [`Kvi::delete`] or [`Kvi::store`] on it.
     ///
-    /// After a crash of the program it is gone within 10 s
-    /// (or the nearest TTL of the store) plus the slack of the store. This call returns when the key exists; at once if this
-    /// handle keeps it already.
+    /// If the program crashes, the key disappears within 10 s (or the nearest TTL that the store supports) plus the
+    /// store's TTL slack. Returns once the key exists, or immediately if this handle already maintains it.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -25,7 +24,7 @@ impl Kvi {
     /// ```
     ///
     /// # Errors
-    /// The errors of [`Kvi::store`]. It waits as long as the store is out of reach; add a timeout if you need one.
+    /// Fails like [`Kvi::store`], but keeps waiting while the store is unreachable. Add a timeout if you need one.
     ///
     /// # Cancel safety
     /// If the future is dropped, nothing is left.
@@ -45,7 +44,7 @@ impl Kvi {
 }
 
 impl Inner {
-    /// Stops keeping a key and deletes it. Does nothing for other keys.
+    /// Stops maintaining a temporary key and deletes it. Does nothing for other keys.
     pub(super) async fn give_up(&self, key: &str) -> Result<()> {
         let key = self.kv.info().stored_name(key);
         let kept = {

@@ -49,7 +49,7 @@ impl Kvi {
     /// [`KVC_KEYCHANGE_DELETE`]. The key does not need to exist yet. In contrast to the Go package, this can return an error.
     ///
     /// # Errors
-    /// The errors of a watch; `Serialization` if the value is not text.
+    /// Fails if the watch fails, or with `Serialization` if the value is not valid UTF-8.
     ///
     /// # Cancel safety
     /// If the future is dropped, the watch ends.
@@ -68,8 +68,8 @@ impl Kvi {
         }
     }
 
-    /// Calls `cb` for every change `op` of a key, one at a time: [`KVC_KEYCHANGE_PUT`] or [`KVC_KEYCHANGE_DELETE`]. Every
-    /// change after this call has returned is delivered.
+    /// Calls `cb`, one call at a time, for each change to `key` of the kind `op`: [`KVC_KEYCHANGE_PUT`] or
+    /// [`KVC_KEYCHANGE_DELETE`]. Every change made after this method returns is delivered.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -89,7 +89,7 @@ impl Kvi {
     /// `cb` runs on a worker thread of the runtime. It may call anything, but must not block for long.
     ///
     /// # Errors
-    /// `InvalidArgument` for another `op`; those of a watch.
+    /// Returns `InvalidArgument` for any other `op`. Also fails if the watch cannot be started.
     ///
     /// # Cancel safety
     /// If the future is dropped, there is no watch.
@@ -140,8 +140,9 @@ impl Kvi {
         Ok(WatchCBHandle { watch, failed })
     }
 
-    /// Ends a watch with a callback. After this has returned, the callback does not run and is not called again. It may be
-    /// called more than once, and after the watch has ended. Inside of the callback, the running call is the last one.
+    /// Cancels a callback watch. Once this returns, the callback is not running and won't be called again. You can
+    /// cancel a watch repeatedly, or after it has ended. If the callback cancels its own watch, that invocation is the
+    /// last.
     pub fn watch_cb_cancel(&self, cbh: &WatchCBHandle) {
         cbh.watch.cancel();
     }

@@ -17,7 +17,7 @@ pub struct KVPair {
     pub key: String,
     /// The value; cloning shares the bytes.
     pub value: Bytes,
-    /// The index of the last write. For a directory, an index: a watch from there on misses nothing.
+    /// The index of the last write. For a directory, an index from which a watch won't miss any change.
     pub last_index: u64,
 }
 
@@ -68,7 +68,7 @@ impl fmt::Display for Event {
 pub struct Events(Fuse<BoxStream<'static, Event>>);
 
 impl Events {
-    /// Makes events of any stream, for your own stores.
+    /// Wraps any stream of events, for use in your own store implementations.
     #[must_use]
     pub fn new(events: BoxStream<'static, Event>) -> Self {
         Self(events.fuse())

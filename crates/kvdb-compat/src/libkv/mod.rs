@@ -1,4 +1,4 @@
-//! The key-value API that `github.com/laincloud/lainlet/store` has from libkv (`Store`), over every store.
+//! The libkv-derived key-value API (`Store`) of `github.com/laincloud/lainlet/store`, on top of any store.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -27,8 +27,8 @@
 //!   when the directory is deleted or becomes empty. In the Go package, it ends if the name of a deleted directory began with
 //!   a slash, and continues otherwise.
 //! - Deleting a directory without `recursive` is `NotEmpty`, never "not found".
-//! - [`new`] knows every linked backend by its names, without [`register`]. An unreachable store is an error and does not end
-//!   the process.
+//! - [`new`] accepts the names of all linked backends, without [`register`]. If the store is unreachable, it returns an
+//!   error instead of exiting the process.
 
 mod events;
 mod names;

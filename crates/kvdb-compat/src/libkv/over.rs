@@ -13,7 +13,7 @@ pub struct KvStore {
 }
 
 impl KvStore {
-    /// Makes a `Store` of an open handle, such as one with wrappers. [`Store::close`] closes the handle.
+    /// Wraps an open handle, such as one with wrappers, in a `Store`. [`Store::close`] closes the handle.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -83,8 +83,8 @@ impl Store for KvStore {
 
     async fn delete(&self, key: &str, recursive: bool) -> Result<()> {
         if !recursive {
-            // A key that is written below it after this check stays. Deleting the directory's own value is still correct.
-            // The list of `k/` contains the key `k/` itself.
+            // A key written to the directory after this check survives, and deleting the directory's own value is still
+            // correct. Note that listing `k/` also returns the key `k/` itself.
             if self.kv.list(key).limit(2).names().await?.iter().any(|name| name != key) {
                 let message = "the directory has keys; delete it with `recursive`";
                 return Err(self.error(ErrorKind::NotEmpty, message, Operation::Delete, key));

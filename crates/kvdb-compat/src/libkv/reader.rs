@@ -42,7 +42,8 @@ impl Reader {
 
     async fn resumed(kv: Handle, watched: Watched, after: Revision) -> Result<Self> {
         let begun = async {
-            // If the store cannot read the past state, the watch succeeds only if nothing has changed. Then this is the state.
+            // If the store can't read past revisions, the watch only succeeds when nothing has changed, so the current
+            // state is also the state at `after`.
             let present = if watched.is_whole() { watched.tree(&kv, after).await? } else { Vec::new() };
             Ok((present, watched.watch(&kv).after(after).on_gap(OnGap::Fail).await?))
         };

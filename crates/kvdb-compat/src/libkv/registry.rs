@@ -48,7 +48,7 @@ where
 /// ```
 ///
 /// # Errors
-/// `UnknownBackend` (`ErrBackendNotSupported`) with the known names; errors of the store.
+/// Returns `UnknownBackend` (`ErrBackendNotSupported`), listing the known names, or the store's error.
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing stays open.

@@ -16,8 +16,8 @@ use super::{Events, KVPair};
 /// # Ok(()) }
 /// ```
 ///
-/// Every store must behave as described here. Every call is cancel safe: if its future is dropped, either nothing was written
-/// or the whole write. Only a recursive deletion may stop halfway.
+/// Every implementation must behave as described here. All methods are cancel safe: if the future is dropped, the write
+/// is applied either completely or not at all. Only a recursive deletion may stop halfway.
 #[async_trait]
 pub trait Store: std::fmt::Debug + Send + Sync + 'static {
     /// Reads a key. For a directory, returns a pair without a value.

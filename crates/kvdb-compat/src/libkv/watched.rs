@@ -17,7 +17,7 @@ pub(super) struct Watched {
     key: String,
     /// The prefix of the keys below `key`.
     directory: String,
-    /// The first text after all keys below `key`.
+    /// The exclusive upper bound of the keys below `key`.
     end: String,
     /// Whether the keys below `key` are watched.
     below: bool,
@@ -56,7 +56,7 @@ impl Watched {
         self.below && key.starts_with(&self.directory)
     }
 
-    /// Returns whether a key is watched. Other keys are between a key and those below it, such as `a-b` between `a` and `a/b`.
+    /// Returns whether a key is watched. Unrelated keys can sort between a key and its children: `a` < `a-b` < `a/b`.
     pub(super) fn covers(&self, key: &str) -> bool {
         self.is_below(key) || !self.whole && key == self.key
     }
