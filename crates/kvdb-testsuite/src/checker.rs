@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use kvdb_core::{Event, KvAction, KvPair, Revision};
 
-/// One change, as a writer got it as a result, or a watch delivered it.
+/// A change, either returned to a writer or delivered by a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivered {
     /// The revision of the change.
@@ -90,7 +90,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Checks a watch of the keys with this prefix, after the revision `start`, when none of them existed.
+    /// Creates a checker for a watch on `prefix` that starts after revision `start`, at which no key had that prefix.
     pub fn from_empty(prefix: &str, start: Revision) -> Self {
         Self {
             prefix: prefix.to_owned(),
@@ -145,7 +145,7 @@ impl Checker {
     /// Checks the next event.
     ///
     /// # Errors
-    /// The rule that it breaks.
+    /// Returns a description of the rule that the event breaks.
     pub fn take(&mut self, event: &Event) -> Result<(), String> {
         match event {
             Event::Progress(revision) => {
@@ -251,7 +251,7 @@ impl Checker {
     /// Compares all delivered changes with the results of the writers: none may be missing, and none invented.
     ///
     /// # Errors
-    /// The first difference.
+    /// Returns a description of the first difference.
     pub fn finish(&self, truth: &Truth) -> Result<(), String> {
         let expected = truth.above(self.start, |key| key.starts_with(&self.prefix));
         let mut delivered = self.delivered.clone();
@@ -268,10 +268,11 @@ impl Checker {
         }
     }
 
-    /// Compares a watch that began in the middle of this one with the rest of this one.
+    /// Checks that `second`, a watch that started partway through this one, delivered the same changes from that point
+    /// on.
     ///
     /// # Errors
-    /// The first difference.
+    /// Returns a description of the first difference.
     pub fn resume(&self, second: &Self) -> Result<(), String> {
         let rest: Vec<_> = self.delivered.iter().filter(|delivered| delivered.revision > second.start).collect();
         let again: Vec<_> = second.delivered.iter().collect();

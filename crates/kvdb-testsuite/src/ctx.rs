@@ -93,10 +93,10 @@ impl Ctx {
         KeyRange::prefix(self.absolute(&directory).as_bytes())
     }
 
-    /// Opens a handle on the test's domain: a client of its own, with its own engine and backend.
+    /// Opens a handle on the test's domain. Each handle is a separate client with its own engine and backend.
     ///
     /// # Errors
-    /// The errors of opening the store.
+    /// Fails if the store cannot be opened.
     pub async fn open(&self) -> Result<Handle> {
         self.open_with(Options::new()).await
     }
@@ -104,7 +104,7 @@ impl Ctx {
     /// Opens a handle on the test's domain with options.
     ///
     /// # Errors
-    /// The errors of opening the store.
+    /// Fails if the store cannot be opened.
     pub async fn open_with(&self, options: Options) -> Result<Handle> {
         self.handle(self.backend().await?, &self.inner.domain, options)
     }
@@ -112,7 +112,7 @@ impl Ctx {
     /// Opens a handle on another domain of the same store.
     ///
     /// # Errors
-    /// The errors of opening the store.
+    /// Fails if the store cannot be opened.
     pub async fn open_in(&self, domain: &str) -> Result<Handle> {
         self.handle(self.backend().await?, domain, Options::new())
     }
@@ -121,7 +121,7 @@ impl Ctx {
     /// returns the one that the handle uses.
     ///
     /// # Errors
-    /// The errors of opening the store.
+    /// Fails if the store cannot be opened.
     pub async fn open_over<B: Backend>(
         &self,
         options: Options,
@@ -131,11 +131,11 @@ impl Ctx {
         self.handle(Arc::new(decorate(backend)), &self.inner.domain, options)
     }
 
-    /// Opens a handle over any backend. Unless the options have another one, its calls have a deadline that is long enough
-    /// for a busy machine.
+    /// Opens a handle over any backend. Unless `options` sets a timeout, the handle gets one that is long enough for a
+    /// busy machine.
     ///
     /// # Errors
-    /// The engine's errors for an invalid domain and invalid options.
+    /// Fails if the domain or the options are invalid.
     pub fn handle(&self, backend: Arc<dyn Backend>, domain: &str, options: Options) -> Result<Handle> {
         let options = if options.get("timeout").is_none() { options.timeout(SOON) } else { options };
         let options = match self.inner.store.lock_layout() {
@@ -147,19 +147,19 @@ impl Ctx {
         Ok(kv)
     }
 
-    /// Opens the store itself, without an engine: one more client.
+    /// Opens another client of the store as a bare backend, without an engine.
     ///
     /// # Errors
-    /// The errors of opening the store.
+    /// Fails if the store cannot be opened.
     pub async fn backend(&self) -> Result<Arc<dyn Backend>> {
         let backend = self.connect(&Options::new()).await?;
         if self.inner.lacks.is_empty() { Ok(backend) } else { Ok(Arc::new(Without::new(backend, self.inner.lacks))) }
     }
 
-    /// Opens the store itself with options, as its factory gets them.
+    /// Opens a bare backend, passing `options` in the form that the backend's factory receives.
     ///
     /// # Errors
-    /// The errors of opening the store.
+    /// Fails if the store cannot be opened.
     pub async fn connect(&self, options: &Options) -> Result<Arc<dyn Backend>> {
         let backend = self.inner.fixture.connect(options).await?;
         Ok(Arc::new(Noted::new(backend, self.inner.last.clone())))
@@ -169,7 +169,7 @@ impl Ctx {
     /// and so hide a bug of the store.
     ///
     /// # Errors
-    /// The errors of opening the store.
+    /// Fails if the store cannot be opened.
     pub async fn racers(&self) -> Result<[Handle; 3]> {
         self.racers_with(&self.open().await?).await
     }
@@ -182,7 +182,7 @@ impl Ctx {
     /// Breaks every connection of the store's clients. They may connect again at once. See [`Fixture::cut`].
     ///
     /// # Errors
-    /// The errors of the fixture.
+    /// Fails if the fixture cannot break the connections.
     pub async fn cut(&self) -> Result<bool> {
         self.inner.fixture.cut().await
     }
@@ -190,7 +190,7 @@ impl Ctx {
     /// Closes the store, so that the next `open` opens it again (DURABLE). Close or drop all handles first.
     ///
     /// # Errors
-    /// The errors of the store.
+    /// Fails if the store cannot be restarted.
     pub async fn restart(&self) -> Result<()> {
         self.inner.fixture.restart().await
     }

@@ -19,15 +19,15 @@ pub const DELAY: Duration = Duration::from_secs(15);
 /// The shortest time between two checks of a condition.
 const AGAIN: Duration = Duration::from_millis(5);
 
-/// Returns pairs without the revision at which they were read. In a shared store, that rises with every write of other
-/// tests.
+/// Clears each pair's read revision so that pairs can be compared. In a shared store, that revision increases whenever
+/// another test writes.
 #[must_use]
 pub fn whenever_read(mut pairs: Vec<KvPair>) -> Vec<KvPair> {
     pairs.iter_mut().for_each(|pair| pair.kvdb_index = Revision::ZERO);
     pairs
 }
 
-/// Checks `condition` again and again until it returns true. Fails after [`SOON`] with the message `what`.
+/// Polls `condition` until it returns true. Fails with the message `what` after [`SOON`].
 ///
 /// # Errors
 /// If the condition does not become true in time, or the check itself fails.
@@ -40,7 +40,7 @@ where
     eventually_within(what, SOON, condition)
 }
 
-/// Checks `condition` again and again until it returns true, for at most `within`.
+/// Polls `condition` until it returns true, for at most `within`.
 ///
 /// # Errors
 /// If the condition does not become true in time, or the check itself fails.
@@ -105,10 +105,11 @@ pub fn expect_error<T: fmt::Debug>(
     }
 }
 
-/// Wants an error whose text, and that of each cause, does not contain that of a later cause: people print the whole chain.
+/// Checks that no message in an error's source chain contains the message of a later source. Applications print the
+/// whole chain, so the message would appear twice.
 ///
 /// # Errors
-/// When a text comes twice.
+/// Fails if a message is repeated.
 #[track_caller]
 pub fn expect_no_repetition(error: &Error) -> Proof {
     let chain = std::iter::successors(Some(error as &(dyn StdError + 'static)), |&error| error.source());
@@ -179,8 +180,8 @@ pub async fn expect_next_key(watch: &mut Watch, marker: &str) -> Proof<KvPair> {
     }
 }
 
-/// Polls a future `polls` times, each time after it was woken, and drops it. Returns its output if it was ready before.
-/// This is like a caller who gives up at the n-th await.
+/// Polls a future up to `polls` times, waiting for a wakeup between polls, and then drops it. Returns the output if the
+/// future completed. This simulates a caller that cancels at the n-th await point.
 pub async fn drop_after<F: Future>(future: F, polls: usize) -> Option<F::Output> {
     if polls == 0 {
         return None;
@@ -201,7 +202,7 @@ pub async fn drop_after<F: Future>(future: F, polls: usize) -> Option<F::Output>
 /// Writes `count` keys below `dir` in large batches.
 ///
 /// # Errors
-/// The errors of the store.
+/// Fails if the store cannot be opened or a write fails.
 pub async fn fill(ctx: &Ctx, dir: &str, count: usize, value: &[u8]) -> Proof {
     let store = ctx.backend().await?;
     let limits = store.limits();

@@ -27,7 +27,7 @@ pub(crate) struct Reading(());
 impl Reading {
     pub(crate) fn start() -> Self {
         static ONCE: Once = Once::new();
-        // If the process has another subscriber, it stays. Then the probe is not found.
+        // If the process already has a global subscriber, it stays in place, and the test won't find the probe.
         ONCE.call_once(|| drop(tracing::subscriber::set_global_default(Reader)));
         READERS.fetch_add(1, Ordering::SeqCst);
         Self(())

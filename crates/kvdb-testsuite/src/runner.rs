@@ -10,13 +10,13 @@ use tokio::runtime::Builder;
 use crate::decorate::LastCall;
 use crate::{Ctx, Failure, Proof, Store, Test, registry};
 
-/// A test that takes longer than this hangs. Its own waits have shorter limits.
+/// A test that takes longer than this is considered hung. The waits inside a test have shorter timeouts.
 const DEADLINE: Duration = Duration::from_secs(600);
 
 /// The time limit of a test on a paused clock. A test that hangs reaches it long before [`DEADLINE`].
 const PAUSED_DEADLINE: Duration = Duration::from_secs(3600);
 
-/// How many tests run at the same time. They mostly wait for timeouts and for the disk, so it is many even on a small
+/// How many tests run concurrently. Tests mostly wait for timeouts and the disk, so this can be high even on a small
 /// machine.
 const AT_A_TIME: usize = 8;
 
@@ -74,8 +74,8 @@ pub fn run(stores: Vec<Arc<dyn Store>>, extra: Vec<libtest_mimic::Trial>, mut ar
 pub enum Coverage {
     /// All of them.
     Whole,
-    /// For each statement the first test that can run. For another configuration of a store that already runs all
-    /// tests.
+    /// The first runnable test for each contract statement. Use this for additional configurations of a store that
+    /// already runs the whole suite.
     EachStatement,
     /// None.
     Nothing,
@@ -91,7 +91,8 @@ pub fn tests_on(
     let is_possible = |test: &Test| can.contains(test.needs) && store.runs(test);
     let tests: Vec<&'static Test> = tests.into_iter().collect();
     let plain: HashSet<&str> = tests.iter().filter(|test| test.lacks.is_empty()).map(|test| test.proof).collect();
-    // A capability that the store does not have need not be taken away.
+    // Skip a variant that only removes capabilities which the store lacks anyway, because it would repeat the plain
+    // test.
     let is_repeated = |test: &Test| !can.intersects(test.lacks) && !test.lacks.is_empty() && plain.contains(test.proof);
     let mut statements = HashSet::new();
     let mut is_wanted = |test: &Test| match coverage {
@@ -167,8 +168,8 @@ fn run_one(store: Arc<dyn Store>, test: &'static Test, thread: &str, last: LastC
     if let Some(runtime) = Arc::into_inner(runtime) {
         runtime.shutdown_timeout(Duration::from_secs(2));
     }
-    // A watcher of the ZooKeeper client panics if it is read while the runtime ends its session. That cannot be
-    // prevented.
+    // The ZooKeeper client's watcher panics if it is polled while the runtime is shutting down its session. We can't
+    // prevent that, so ignore the panic.
     let at_the_end = self::panics(thread).into_iter().filter(|panic| !panic.contains("/src/session/watch.rs"));
     panics.extend(at_the_end);
     if panics.is_empty() {

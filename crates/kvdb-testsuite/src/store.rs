@@ -22,9 +22,9 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// the unsupported ones.
     fn unsupported(&self) -> &'static [&'static str];
 
-    /// Whether revisions have no gaps: an empty store is at revision 1, each changing commit takes exactly the next
-    /// one, and nothing else takes a revision ([contract 2.1](kvdb_core::contract#2.1): memory and redb). Each
-    /// [`Fixture`] must then be a store of its own.
+    /// Whether revisions have no gaps: an empty store is at revision 1, each commit that changes something increments
+    /// the revision by one, and nothing else does ([contract 2.1](kvdb_core::contract#2.1): memory and redb). If so,
+    /// each [`Fixture`] must be a separate store.
     fn counts_exactly(&self) -> bool {
         false
     }
@@ -42,7 +42,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// The text at the end of its tests' names: the backend's name, unless the store is tested in several ways.
+    /// The suffix for this store's test names. Defaults to the backend's name; override it if the store is tested in
+    /// several configurations.
     fn label(&self) -> String {
         self.name().to_owned()
     }
@@ -52,7 +53,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         LockLayout::Kvdb
     }
 
-    /// Adds to a new handle what the store is tested with, such as a wrapper.
+    /// Customizes each new handle before a test uses it, for example by adding a wrapper.
     ///
     /// # Errors
     /// An error fails the test.
@@ -68,9 +69,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Returns a new fixture for one test: an empty store, or a shared one in which nothing else uses the test's domain.
     async fn fixture(&self) -> Result<Box<dyn Fixture>>;
 
-    /// Returns a fixture with a store that no other test uses at the same time, because the test restarts the store,
-    /// compacts it, or counts what it does. By default the same as [`Store::fixture`], which is right if every fixture is a
-    /// store of its own.
+    /// Returns a fixture with exclusive use of its store, for tests that restart the store, compact it, or count its
+    /// operations. Defaults to [`Store::fixture`], which is correct if every fixture is a separate store.
     async fn exclusive_fixture(&self) -> Result<Box<dyn Fixture>> {
         self.fixture().await
     }

@@ -1,4 +1,4 @@
-//! The calls that a store does not support: every call is made once, and exactly those of the store's table must return
+//! Tests unsupported calls: makes every call once, and checks that exactly those listed by the store return
 //! `Unsupported`.
 
 use std::collections::BTreeSet;
@@ -195,7 +195,7 @@ async fn made(kv: &Handle, name: &str) -> Result<()> {
         "list_members" => drop(kv.admin(AdminRequest::ListMembers { within: None }).await?),
         "endpoints" => drop(kv.admin(AdminRequest::Endpoints).await?),
         "set_endpoints" => {
-            // Sets the endpoints that it has, because a store may refuse to be left without any.
+            // Set the current endpoints again, because a store may reject an empty list.
             if let AdminReply::Endpoints(endpoints) = kv.admin(AdminRequest::Endpoints).await? {
                 drop(kv.admin(AdminRequest::SetEndpoints(endpoints)).await?);
             }

@@ -1,3 +1,5 @@
+//! Tests cancel safety: a call that is dropped at any await point takes effect completely or not at all.
+
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
 use std::sync::PoisonError;
@@ -10,7 +12,7 @@ use crate::help::fill;
 use crate::help::{drop_after, eventually, soon};
 use crate::{Ctx, Proof, ensure, ensure_eq, fail};
 
-/// More awaits than any call has.
+/// An upper bound on the number of await points in any call.
 const POLLS: usize = 16;
 
 /// Returns a store whose calls are slow, so that they can be dropped at an await.
@@ -38,7 +40,7 @@ pub(super) async fn writes(ctx: Ctx) -> Proof {
             };
             let replied = result.transpose()?.is_some();
             endings.insert((verb, replied));
-            // The dropped call has no effect any more once a later write of the same key has returned.
+            // The dropped call may or may not have been applied, so the key must have either its old or its new state.
             let now = other.get(&key).await?;
             let value = now.as_ref().map(|pair| pair.value.clone());
             let after = if verb.contains("delete") { None } else { Some(Bytes::from("after")) };

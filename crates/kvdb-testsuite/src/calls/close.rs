@@ -1,3 +1,5 @@
+//! Tests how closing a handle affects its leases, locks, watches and calls, and that other handles keep working.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,3 +1,5 @@
+//! Tests that `compact` validates its revision and preserves the current state.
+
 use kvdb_core::{Capabilities, ErrorKind, KvdbExt};
 
 use crate::help::{expect_error, expect_kind};

@@ -1,3 +1,5 @@
+//! Tests that errors carry their context and source, and that values and secrets never leak into errors or logs.
+
 use std::error::Error as StdError;
 use std::fmt;
 use std::time::Duration;
@@ -80,7 +82,7 @@ pub(super) async fn source(ctx: Ctx) -> Proof {
         ensure!(source.downcast_ref::<Root>().is_some(), "the source of {verb} is another one: {source}");
         ensure!(!error.to_string().contains(&Root.to_string()), "the source was turned into text: {error}");
     }
-    // All watches of one shared feed get its error. Its text is the same, but the source cannot be shared.
+    // Watches that share a feed all get its error. They get the same message, but the source cannot be shared.
     let watch = soon("a watch on a broken store", async { kv.watch_tree("").await }).await?;
     expect_kind(watch, &ErrorKind::Corrupt)?;
     Ok(())
@@ -141,7 +143,7 @@ pub(super) async fn canary(ctx: Ctx) -> Proof {
     ]);
     let large = CANARY.repeat(ctx.limits().value_bytes / CANARY.len() + 1);
     errors.push(("too large", kv.put("k", large).await.map(drop)));
-    // The same if the store itself fails.
+    // Errors must not reveal the value when the store itself fails, either.
     let broken = |call: &Call| match call {
         Call::Commit(_) | Call::NativeTxn(_) => {
             Fault::LoseReply(Error::new(ErrorKind::Unavailable, "cut").with_retry(Retry::Ambiguous))

@@ -1,3 +1,5 @@
+//! Tests that random, malformed input never makes the engine or the backend panic.
+
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use crate::help::soon;
 use crate::verbs::{KEY_VERBS, LOCK_VERBS, PREFIX_VERBS, with_key, with_lock_name, with_prefix};
 use crate::{Ctx, Failure, Proof, ensure, fail};
 
-/// Random numbers that a seed reproduces.
+/// A seeded, reproducible random number generator.
 #[derive(Clone, Debug)]
 struct Dice(u64);
 
@@ -119,7 +121,7 @@ where
     }
 }
 
-/// Checks that a call succeeded or returned an error that the caller caused. No input may look like a bug or a broken
+/// Checks that a call either succeeded or blamed its input. No input may cause an error that suggests a bug or a broken
 /// store.
 fn tame<T>(what: &str, result: &kvdb_core::Result<T>) -> Proof {
     match result {
@@ -238,8 +240,8 @@ pub(super) async fn options(ctx: Ctx) -> Proof {
     .await
 }
 
-/// Repeats a read of a backend while the store is unavailable, as the engine does. A backend may give up on a stalled server,
-/// but an error that the input causes does not pass.
+/// Retries a backend read while the store is unavailable, as the engine does. A backend may give up on a stalled
+/// server, but an error caused by the input persists across retries.
 async fn read_again<T: Send, F>(read: impl Fn() -> F + Send) -> Proof<kvdb_core::Result<T>>
 where
     F: Future<Output = kvdb_core::Result<T>> + Send,

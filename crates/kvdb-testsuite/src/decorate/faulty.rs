@@ -24,8 +24,9 @@ pub enum Fault {
     Refuse(Error),
     /// The store processes the call, but it returns this error.
     LoseReply(Error),
-    /// The call returns an error at once. A commit or native transaction still reaches the store later, once `go` is
-    /// sent; `done` is sent after that. Any other call, and one whose `go` is dropped, never reaches the store.
+    /// The call fails immediately, but a commit or native transaction still reaches the store once the test signals
+    /// `go`. `done` is signalled afterwards. Other calls never reach the store, and neither does a write whose `go`
+    /// sender is dropped.
     Late {
         /// The error.
         result: Error,

@@ -1,3 +1,5 @@
+//! Tests which keys belong to a domain, a prefix or a range.
+
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::RangeBounds;
 
@@ -180,7 +182,7 @@ pub(super) async fn watched_prefixes(ctx: Ctx) -> Proof {
     for written in NEIGHBOURS.iter().chain(BELOW) {
         kv.put(written, "1").await?;
     }
-    // Events of one watch come in order, so an event of a wrong key would come before the next one of the range.
+    // A watch delivers events in order, so an event for a wrong key would arrive before the next expected event.
     for below in BELOW {
         expect_next_key(&mut tree, below).await?;
     }

@@ -1,3 +1,5 @@
+//! Tests that keys under the reserved `_kvdb` segment cannot be written, read or deleted through a handle.
+
 use std::ops::Bound::Unbounded;
 
 use kvdb_core::{Batch, DeleteOptions, ErrorKind, Event, Kvdb, KvdbExt, Op, Read, Target};

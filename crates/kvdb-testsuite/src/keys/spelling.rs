@@ -1,3 +1,5 @@
+//! Tests which keys are valid, and that slashes, control characters and non-UTF-8 bytes in keys are preserved.
+
 use std::sync::PoisonError;
 
 use kvdb_core::{Batch, Bytes, ErrorKind, Handle, Key, Kvdb, KvdbExt, Op, Options, Target, key_text};
@@ -78,7 +80,7 @@ pub(super) async fn relative_to_the_domain(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-/// The characters that encode the two bytes of `ä`. They are not a valid name, because the key's name is `ä`.
+/// A key that escapes the two bytes of `ä`. It is invalid, because the canonical spelling is `ä` itself.
 const NOT_CANONICAL: &str = "a/\u{10eec3}\u{10eea4}";
 
 pub(super) async fn no_keys(ctx: Ctx) -> Proof {

@@ -1,3 +1,5 @@
+//! Tests binary and empty values, keys that have children, and the size limits for keys and values.
+
 use std::sync::PoisonError;
 
 use kvdb_core::{Bytes, ErrorKind, KvdbExt, Options};

@@ -1,3 +1,5 @@
+//! Tests explicit leases: attaching keys, keep-alives, revocation, sharing between handles, and `lease_info`.
+
 use std::time::Duration;
 
 use kvdb_core::CallOptions;

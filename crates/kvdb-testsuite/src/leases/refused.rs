@@ -1,3 +1,5 @@
+//! Tests that unsupported TTLs are rejected, and that a failed or cancelled put doesn't leak its lease.
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -71,7 +73,7 @@ pub(super) async fn lease_is_revoked(ctx: Ctx) -> Proof {
     // The store cannot be reached for the write itself.
     tap.faults.refuse_from_now(&[Call::Commit]);
     let before = tap.record.grants().len();
-    // The grant must fit into the timeout, and the call then waits for the rest of it.
+    // The timeout must be long enough for the grant, but the put then waits until it elapses, so start short.
     let mut timeout = Duration::from_millis(500);
     while tap.record.grants().len() == before {
         ensure!(timeout < crate::help::SOON, "no lease was granted, so this proves nothing");

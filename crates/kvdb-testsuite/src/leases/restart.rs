@@ -1,3 +1,5 @@
+//! Tests that leases and their deadlines survive a restart of the store.
+
 use std::time::Duration;
 
 use kvdb_core::CallOptions;
@@ -46,7 +48,7 @@ pub(super) async fn deadlines(ctx: Ctx) -> Proof {
             .await?;
         ensure!(began.elapsed() >= later, "gone after {:?} of {later:?}", began.elapsed());
     }
-    // Its TTL did not start again: its whole TTL and slack have passed only once by now.
+    // The key with the long TTL must have survived the restart and both earlier deadlines.
     ensure!(kv.get("long").await?.is_some(), "the long one is gone");
     Ok(())
 }
@@ -62,7 +64,7 @@ pub(super) async fn goes_on(ctx: Ctx) -> Proof {
     drop(kv);
     ctx.restart().await?;
     let kv = soon("the store opens again", ctx.open()).await??;
-    // The wall clock continues during a restart. The rest allows for its rounding.
+    // The wall clock keeps running during a restart. The extra 50 ms allow for rounding.
     let most = lease.ttl.saturating_sub(replied.elapsed()) + Duration::from_millis(50);
     let info = kv.lease_info(&lease.id, CallOptions::default()).await?;
     ensure_eq!((info.granted, info.keys), (lease.ttl, vec!["a".to_owned()]));

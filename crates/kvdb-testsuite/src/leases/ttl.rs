@@ -1,3 +1,5 @@
+//! Tests keys with a TTL: the granted TTL, when they expire, overwriting them, and their expiry events.
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;
@@ -11,8 +13,8 @@ pub(super) fn at_least(ctx: &Ctx, ttl: Duration) -> Duration {
     ctx.ttl(ttl)
 }
 
-/// Returns the TTL of a key whose expiry the test awaits. A put fails if its lease expires first, so on the real clock the
-/// TTL outlasts a slow write.
+/// Returns the TTL for a key that the test will wait to see expire. A put fails if its lease expires first, so on the
+/// real clock the TTL must be longer than a slow write.
 fn awaited(ctx: &Ctx, ttl: Duration) -> Duration {
     if ctx.store().pauses_time() { ctx.ttl(ttl) } else { ctx.ttl(ttl).max(ctx.short_ttl()) }
 }
@@ -102,7 +104,8 @@ pub(super) async fn never_early_gone_in_time(ctx: Ctx) -> Proof {
 
 pub(super) async fn replaced_or_cleared(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    // On the real clock the first leases outlast any stall, and the test revokes them.
+    // On the real clock, use leases that are longer than any stall, and revoke them instead of waiting for them to
+    // expire.
     let revokes = !ctx.store().pauses_time();
     let short = at_least(&ctx, Duration::from_secs(if revokes { 600 } else { 5 }));
     let long = at_least(&ctx, Duration::from_secs(3000));
@@ -130,7 +133,7 @@ pub(super) async fn replaced_or_cleared(ctx: Ctx) -> Proof {
     }
     ensure!(recreated.lease.is_some(), "no lease");
 
-    // A key that still has the first TTL would be gone before this one, whose deadline is later.
+    // This key has the latest deadline, so any key that wrongly kept its first TTL would expire before it.
     kv.put("last", "1").await?;
     let last = kv.put("last", "2").ttl(short).await?;
     ensure_eq!(last.action, KvAction::Set);

@@ -1,3 +1,5 @@
+//! Tests `enumerate` and `keys`: ordering, separators, empty results and error reporting.
+
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Handle, KvAction, KvdbExt, Options, Retry};
@@ -43,7 +45,7 @@ pub(super) async fn first_level(ctx: Ctx) -> Proof {
     ensure_eq!(kv.keys("a/2/x/y").await?, ["z"]);
     ensure_eq!(kv.keys("a").separator("/").await?, kv.keys("a").await?);
     ensure_eq!(kv.keys("a").separator("").await?, kv.keys("a").await?);
-    // Each name leads to the next level, whatever slashes the keys have.
+    // Each returned name can be used to list the next level, regardless of how the keys use slashes.
     for key in ["/svc/web", "svc/web", "svc//web", "svc/", "/", "//"] {
         kv.put(key, "1").await?;
     }

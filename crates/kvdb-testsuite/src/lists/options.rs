@@ -1,3 +1,5 @@
+//! Tests the list options: limits, reverse order, names or counts only, and reads at a past revision.
+
 use kvdb_core::{Batch, Capabilities, ErrorKind, Handle, KvPair, Kvdb, KvdbExt, Op, Options, Revision};
 
 use crate::help::fill;

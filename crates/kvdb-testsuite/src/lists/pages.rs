@@ -1,3 +1,5 @@
+//! Tests that multi-page lists stay complete and consistent while other clients write.
+
 use std::sync::Arc;
 
 use kvdb_core::{Batch, Error, Handle, KvPair, KvdbExt, Listing, Op, Result, Revision};
@@ -12,8 +14,8 @@ use crate::{Ctx, Proof, ensure, ensure_eq};
 const KEYS: usize = 3000;
 const VALUE: usize = 2048;
 
-/// Writers of keys between those that are listed. They write only as much as `more` allows, because otherwise the
-/// history that a list at a past revision needs could be compacted.
+/// Tasks that write keys among those being listed. `more` throttles them, because unlimited writes could cause the
+/// store to compact the history that a list at a past revision needs.
 struct Writers {
     permits: Arc<Semaphore>,
     tasks: Vec<JoinHandle<Result<u64>>>,
@@ -76,7 +78,8 @@ impl Writers {
     }
 
     async fn end(self) -> Proof {
-        // Waits until the last permits are used, because the writers may not have run yet on a store that never waits.
+        // Wait until all permits are used. If the store completes calls synchronously, the writers may not have run
+        // yet.
         eventually("the writers have written", || async { Ok(self.permits.available_permits() == 0) }).await?;
         self.permits.close();
         let mut rounds = 0;

@@ -1,3 +1,5 @@
+//! Tests that the select verbs filter and copy pairs in key order, and propagate errors.
+
 use std::time::Duration;
 
 use kvdb_core::portworx::Portworx;

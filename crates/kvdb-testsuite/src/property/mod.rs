@@ -20,17 +20,18 @@ crate::tests! {
 
 /// The number of steps of one program: enough for some history, and few enough to read.
 const STEPS: usize = 150;
-/// With `KVDB_SEED`, further programs begin for this long. Without it, the seed and the number of programs are fixed.
+/// If `KVDB_SEED` is set, new programs keep starting for this long. Otherwise, the seed and the number of programs are
+/// fixed.
 const BUDGET: Duration = Duration::from_secs(15);
 const LEAST: usize = 4;
-/// The same if the shortest TTL is some seconds long.
+/// Replaces `LEAST`, the minimum number of programs, if the store's minimum TTL is several seconds.
 const LEAST_OF_LONG_TTLS: usize = 2;
 const MOST: usize = 40;
-/// The number of programs with paused time, where they keep a processor busy.
+/// The number of programs to run with paused time, where they are CPU-bound.
 const WITH_PAUSED_TIME: usize = 3;
 /// A TTL that usually leaves time for two more writes.
 const FIRST_TTL: Duration = Duration::from_millis(400);
-/// The time limit for making a failed program shorter.
+/// The time limit for shrinking a failed program.
 const SHRINK: Duration = Duration::from_secs(15);
 
 async fn random_programs(ctx: Ctx) -> Proof {
@@ -106,8 +107,8 @@ fn check_mix(ctx: &Ctx, programs: usize, sum: &Shares) -> Proof {
 
 type Ended = Result<Shares, (usize, Stop)>;
 
-/// Runs a program; a failure names the step. If a TTL ends before the writes that must precede its end, the model does not
-/// apply, and the program runs with a longer TTL.
+/// Runs a program and reports which step failed, if any. If a TTL expires before the writes that depend on it have
+/// finished, the model doesn't apply, so the program is rerun with a longer TTL.
 async fn run(ctx: &Ctx, program: &[Step]) -> Proof<Ended> {
     let mut ttl = FIRST_TTL;
     loop {

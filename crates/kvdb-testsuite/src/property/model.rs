@@ -94,7 +94,7 @@ impl Model {
             .collect()
     }
 
-    /// The conditions that a step's `When` names for a key.
+    /// Resolves a step's `When` into concrete conditions on `key`.
     pub(super) fn resolve(&self, key: &str, when: When) -> Asked {
         let known = self.last.get(key);
         let modified = |aim| match aim {
@@ -127,7 +127,7 @@ impl Model {
         self.last.get(key)
     }
 
-    /// The refusals that the contract allows for these conditions; empty if they all hold.
+    /// Returns the errors that the contract allows for these conditions, or an empty list if they all hold.
     pub(super) fn refusals(&self, key: &str, asked: &Asked) -> Vec<ErrorKind> {
         let Some(known) = self.keys.get(key) else {
             let present = asked.exists == Some(true)

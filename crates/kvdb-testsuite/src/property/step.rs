@@ -150,7 +150,7 @@ pub(super) fn program(seed: u64, len: usize, can: Capabilities, patience: bool) 
         if let Step::Txn { tests, .. } = &mut step
             && !can.contains(Capabilities::KEY_VERSION)
         {
-            // The test is changed and not removed, so that the share of transactions stays the same.
+            // Replace the comparison instead of dropping the step, so that the share of transactions stays the same.
             tests.iter_mut().filter(|test| test.what == What::Version).for_each(|test| test.what = What::Modified);
         }
         let waits = matches!(step, Step::Expire { .. } | Step::ExpireLease { .. } | Step::Overwrite { .. });
@@ -186,7 +186,7 @@ fn test(rng: &mut Rng) -> Test {
         key: rng.pick(&KEYS, "a"),
         what: rng.pick(&whats, What::Value),
         comparison: rng.pick(&comparisons, Comparison::Equal),
-        // Most tests hold, so that both branches run.
+        // Most comparisons hold, so that both branches get to run.
         aim: if rng.below(3) == 0 { Aim::Wrong } else { Aim::Right },
     }
 }
@@ -208,7 +208,7 @@ fn transaction(rng: &mut Rng) -> Step {
         return Step::Txn { tests, count, then, otherwise: [operation(rng), operation(rng)] };
     }
     let reads = [rng.pick(&KEYS, "a"), rng.pick(&KEYS, "z")];
-    // About every fourth has a conflict.
+    // About one in four transactions has a conflict.
     let meddled = match rng.below(4) {
         0 => Some(reads[0]),
         1 => Some(rng.pick(&KEYS, "a")),

@@ -1,3 +1,5 @@
+//! Tests the revisions, versions and previous values in the pairs that reads, writes and deletions return.
+
 use std::collections::BTreeMap;
 
 use kvdb_core::{Capabilities, Event, KvAction, KvFlags, KvPair, KvdbExt, Revision};
@@ -179,8 +181,8 @@ pub(super) async fn deleted(ctx: Ctx) -> Proof {
         for (at, pair) in pairs.iter().rev().enumerate() {
             ensure_eq!(pair.key, "d/k");
             ensure_eq!(pair.action, KvAction::Delete, "the action of {how}");
-            // Without ordered updates, deletions have a value only if the watch requested it (7.1). The second to last
-            // watch did not.
+            // Without ordered updates, a deletion carries a value only if the watch requested it (7.1). The
+            // second-to-last watch didn't.
             ensure!(pair.value == last.value || at == 1 && !ordered, "the value of {how} is {:?}", pair.value);
             ensure_eq!(pair.created_index, last.created_index, "the created revision of {how}");
             ensure!(pair.modified_index > last.modified_index, "{how} has the revision of the last write");

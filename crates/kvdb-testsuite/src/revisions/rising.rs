@@ -1,3 +1,5 @@
+//! Tests that revisions are unique, increase monotonically with each write, and survive a restart.
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! Tests `put`, `create`, `update`, `delete` and JSON values.
+
 use std::collections::BTreeMap;
 
 use kvdb_core::{ErrorKind, KvAction, KvdbExt};

@@ -1,3 +1,5 @@
+//! Tests conditional writes: `compare_and_set`, `compare_and_delete`, `test_and_set` and the builders' conditions.
+
 use std::time::Duration;
 
 use kvdb_core::{Bytes, ErrorKind, Handle, KvFlags, KvPair, KvdbExt, Revision};
@@ -81,7 +83,8 @@ async fn table(ctx: &Ctx, delete: bool) -> Proof {
     let kv = ctx.open().await?;
     for state in STATES {
         for (flags, zero, value) in combinations() {
-            // compare_and_delete only takes the pair's own value, and compares it without a flag.
+            // Skip impossible cases. `compare_and_delete` takes no separate value: it compares the pair's own value
+            // when no flag is set.
             if delete && value.is_some() || zero && !flags.contains(KvFlags::MODIFIED_INDEX) {
                 continue;
             }
@@ -98,7 +101,8 @@ async fn table(ctx: &Ctx, delete: bool) -> Proof {
                 kv.compare_and_set(&pair, flags, value.clone()).await
             };
             let errors = failing(&pair, flags, compared.as_ref(), found.as_ref());
-            // No condition at all, an absent and a present key at once, or the deletion of an absent key.
+            // These requests are invalid: no condition at all, requiring the key to be both absent and present, or
+            // deleting a key that must be absent.
             let senseless = flags.is_empty() && compared.is_none()
                 || zero && (delete || compared.is_some() || flags != KvFlags::MODIFIED_INDEX);
             let now = kv.get("k").await?;
@@ -135,7 +139,7 @@ pub(super) async fn delete_table(ctx: Ctx) -> Proof {
     table(&ctx, true).await
 }
 
-/// Tests the rows of the table one by one with written results. The test of the whole table computes them.
+/// Checks individual rows of the table against hard-coded results, whereas `set_table` computes its expected results.
 pub(super) async fn set_errors(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let absent = KvPair::new("k", "v");

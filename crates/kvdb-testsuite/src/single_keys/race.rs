@@ -1,3 +1,5 @@
+//! Tests that exactly one of several racing writes wins, and that conditions detect a recreated key.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

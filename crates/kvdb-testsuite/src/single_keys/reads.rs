@@ -1,3 +1,5 @@
+//! Tests `get` and the consistency of default, strict and stale reads.
+
 use kvdb_core::{Handle, KvAction, KvdbExt};
 
 use crate::help::eventually;
@@ -50,7 +52,7 @@ async fn seen_at_once(ctx: &Ctx, strict: bool) -> Proof {
             ensure!(seen >= last, "a read shows {seen} after another showed {last}");
             last = seen;
         }
-        // On a store that never waits, no other task could run in between.
+        // Yield, because a store that completes calls synchronously would starve the other tasks.
         tokio::task::yield_now().await;
     }
     writing.await??;

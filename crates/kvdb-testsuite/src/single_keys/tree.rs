@@ -1,3 +1,5 @@
+//! Tests that `delete_tree` deletes exactly one directory, atomically if the store supports it.
+
 use kvdb_core::{Event, KvdbExt};
 
 use crate::help::{fill, next_event};

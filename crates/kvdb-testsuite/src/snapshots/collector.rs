@@ -1,3 +1,5 @@
+//! Tests `UpdatesCollector`: collecting and replaying updates, stopping, watch errors and overflow.
+
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Replay, ReplayCallback, UpdatesCollector};
 use kvdb_core::txn::put;
@@ -69,7 +71,7 @@ pub(super) async fn from_its_base(ctx: Ctx) -> Proof {
         found.sort_by(|a, b| (a.2, &a.0).cmp(&(b.2, &b.0)));
         ensure_eq!(found, expected);
     }
-    // It can be replayed any number of times, also while it collects.
+    // A collector can be replayed any number of times, even while it is still collecting.
     let more = delivered(&other.put("d/more", "1").await?);
     let (again, reached) = collected(&collector, 6).await?;
     ensure_eq!((again.last(), reached), (Some(&more), more.2));
@@ -145,7 +147,7 @@ pub(super) async fn stopped(ctx: Ctx) -> Proof {
     kv.put("b", "1").await?;
     collected(&running, 1).await?;
     ensure_eq!(replay(&collector, "", Revision::ZERO)?, before, "what a stopped collector has");
-    // Dropping one ends its watch, too.
+    // Dropping a collector also ends its watch.
     drop(running);
     eventually("the server's watch has ended", async || Ok(tap.record.open_feeds() == 0)).await?;
     Ok(())
@@ -182,7 +184,8 @@ pub(super) async fn compacted(ctx: Ctx) -> Proof {
     let collector = UpdatesCollector::new(&kv, "", Some(start)).await?;
     other.put("a", "2").await?;
     collected(&collector, 1).await?;
-    // Its feed breaks. When the store is back, the history that it needs is gone.
+    // Break the collector's feed. By the time the store is back, the history that the collector needs has been
+    // compacted.
     tap.faults.die();
     let mut last = start;
     for n in 0..10 {
@@ -204,7 +207,7 @@ pub(super) async fn no_history(ctx: Ctx) -> Proof {
     let start = other.put("d/stays", "1").await?.modified_index;
     other.delete("d/gone").await?;
     other.put("d/stays", "2").await?;
-    // Such a store can only return the present state, not the keys that were deleted since. That is not a list of
+    // A store without history can only return its current state, which omits deleted keys, so it cannot supply the
     // updates.
     let gone = |kind: &ErrorKind| matches!(kind, ErrorKind::Compacted { .. });
     match UpdatesCollector::new(&kv, "d", Some(start)).await {
@@ -237,7 +240,7 @@ pub(super) async fn overflow(ctx: Ctx) -> Proof {
     eventually("the overflow is an error", async || Ok(replay(&collector, "", Revision::ZERO).is_err())).await?;
     let too_large = |kind: &ErrorKind| matches!(kind, ErrorKind::TooLarge { .. });
     expect_error(replay(&collector, "", Revision::ZERO), "TooLarge", too_large)?;
-    // It drops its updates and its watch.
+    // After an overflow, the collector drops its updates and its watch.
     eventually("the server's watch has ended", async || Ok(tap.record.open_feeds() == 0)).await?;
     Ok(())
 }

@@ -1,3 +1,5 @@
+//! Tests that a snapshot shows the state at its revision, regardless of later writes and compaction.
+
 use std::sync::Arc;
 
 use kvdb_core::prelude::*;

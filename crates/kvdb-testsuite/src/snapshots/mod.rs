@@ -1,5 +1,5 @@
-//! Contract chapter 9: snapshots, the collector of updates, dumps. Each test of a snapshot runs with each kind of it: a
-//! pin of the store, a copy read at a past revision, and a copy read in one list.
+//! Contract chapter 9: snapshots, the updates collector and dumps. Each snapshot test runs against every kind of
+//! snapshot: a pin on the store, a copy read at a past revision, and a copy read with a single list.
 
 mod collector;
 mod content;

@@ -1,3 +1,5 @@
+//! Tests watches that start from a snapshot, with and without the store's history.
+
 use std::collections::BTreeMap;
 
 use kvdb_core::Options;
@@ -85,7 +87,7 @@ pub(super) async fn by_differences(ctx: Ctx) -> Proof {
             Some(watch) => watch,
             None => kv.watch_tree("w").previous().from(&snapshot).await?,
         };
-        // This is written now, so that it comes after the differences, which end with the deletions.
+        // Write the end marker only now, so that it arrives after the differences, which end with the deletions.
         let end = other.put(END, format!("{start}")).await?;
         let mut state: BTreeMap<_, _> =
             snapshot.list("w").await?.into_iter().map(|pair| (pair.key, (pair.value, pair.modified_index))).collect();
@@ -160,8 +162,8 @@ pub(super) async fn compacted(ctx: Ctx) -> Proof {
             ensure!(watch.next().await.is_none(), "something comes after the end");
         }
     }
-    // With on_gap(Resync) the watch delivers the differences instead, or the whole state. Keys that were not delivered
-    // then do not exist.
+    // With `on_gap(Resync)`, the watch delivers either the differences or the whole state. In the second case, any key
+    // that it doesn't deliver no longer exists.
     let mut watch = kv.watch_tree("d").on_gap(OnGap::Resync).from(&snapshot).await?;
     let mut state: BTreeMap<_, _> = snapshot.list("d").await?.into_iter().map(|pair| (pair.key, pair.value)).collect();
     let mut sent = Vec::new();

@@ -1,3 +1,5 @@
+//! Tests which keys a snapshot's prefixes select, and that taking a snapshot neither writes nor hangs.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,13 +130,13 @@ pub(super) async fn no_marker(ctx: Ctx) -> Proof {
 
 pub(super) async fn never_hangs(ctx: Ctx) -> Proof {
     const LIMIT: Duration = Duration::from_millis(300);
-    // On this store no list succeeds until the time is over.
+    // On this store, every list fails until the timeout expires.
     let torn = |inner| BreakLists::after_pages(inner, 0, ErrorKind::Contention);
     let kv = ctx.handle(Arc::new(torn(Arc::new(Without::pins(ctx.backend().await?)))), ctx.domain(), Options::new())?;
     let mut options = SnapshotOptions::default();
     options.timeout = Some(LIMIT);
     expect_kind(soon("a snapshot", kv.snapshot_opts(&["a"], options.clone())).await?, &ErrorKind::Contention)?;
-    // And on this one no list returns.
+    // On this store, every list hangs.
     let stall = |call: &Call| if matches!(call, Call::List(_)) { Fault::Stall } else { Fault::None };
     let stalled = Faulty::new(Arc::new(Without::pins(ctx.backend().await?)), stall);
     let kv = ctx.handle(Arc::new(stalled), ctx.domain(), Options::new())?;

@@ -1,3 +1,5 @@
+//! Tests that snapshots reject writes, and that `snap_put` changes only the snapshot.
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;
@@ -42,7 +44,7 @@ pub(super) async fn snap_put(ctx: Ctx) -> Proof {
             ensure_eq!(snapshot.list("d").limit(2).names().await?, ["d/a", "d/b"], "{kind}");
             ensure!(snapshot.txn().when(value("d/a").eq("2")).await?.succeeded, "{kind}: a transaction sees the store");
         }
-        // It changes nothing else: no other snapshot, not the store, not the revision.
+        // `snap_put` affects neither other snapshots, nor the store, nor the revision.
         ensure_eq!(other.list("").names().await?, ["d/a", "d/c"], "{kind}");
         if ctx.store().counts_exactly() {
             ensure_eq!(snapshot.revision(), other.revision(), "{kind}");

@@ -13,7 +13,8 @@ use crate::help::soon;
 use crate::{Failure, Proof, ensure_eq};
 
 const WRITERS: usize = 8;
-/// How many writes they may be ahead of the number that the test waits for, so that some are always running.
+/// How far the writers may run ahead of the write count that the test waits for, so that some writes are always in
+/// flight.
 const AHEAD: usize = 60;
 
 /// Writers of keys below `w/`.
@@ -85,7 +86,7 @@ async fn write(kv: &Handle, writer: usize, round: usize, truth: &Truth) -> Proof
         }
         _ => truth.put(&kv.put(&key(round), text).await?),
     }
-    // On a store that never waits, no other task could run.
+    // Yield, because a store that completes calls synchronously would starve the other tasks.
     tokio::task::yield_now().await;
     Ok(())
 }

@@ -7,7 +7,7 @@ use kvdb_core::{Error, ErrorKind, Retry};
 use kvdb_sim::inject::{self, Transport};
 use tokio::sync::watch;
 
-/// A point of a backend call where a fault can be.
+/// A point in a backend call at which a fault can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Call {
     /// Before a read.
@@ -165,7 +165,7 @@ impl Faults {
         self.breaks.subscribe()
     }
 
-    /// Returns the present error of a call, for calls that cannot wait.
+    /// Returns an error if a fault is currently set for `call`. For callers that cannot wait.
     fn refuse(&self, call: Call) -> Option<Error> {
         self.calls().contains_key(&call).then(|| broken_connection(call))
     }

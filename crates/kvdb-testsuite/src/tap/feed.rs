@@ -9,8 +9,8 @@ use tokio::sync::watch;
 use super::record::Held;
 use super::{Faults, Record};
 
-/// Returns a feed that ends with `Unavailable` or pauses if the faults require it. It is counted while it is open.
-/// `broken` was subscribed before the feed was opened.
+/// Wraps a feed so that `faults` can pause it or end it with `Unavailable`, and counts it in `record` while it is open.
+/// The caller must subscribe `broken` before opening the feed.
 pub(super) fn breakable(feed: Feed, broken: watch::Receiver<u64>, faults: &Faults, record: &Record) -> Feed {
     let state = Some((feed.changes, broken, faults.on_hold(), record.feed_opened()));
     let changes = stream::unfold(state, |state| async move {
@@ -49,8 +49,8 @@ pub(super) async fn forgetful(store: &Arc<dyn Backend>, spec: &WatchSpec) -> Res
 /// The most steps of the inner feed that are joined to one.
 const JOINED: usize = 4;
 
-/// Returns the feed of a store without ordered updates. All steps that are ready are joined to one batch with the last
-/// state of every key, deletions last and by name.
+/// Simulates the feed of a store without ordered updates. Steps that are ready are merged into one batch that holds
+/// each key's latest state, with deletions last and sorted by key.
 pub(super) fn joined(feed: Feed) -> Feed {
     let batches = feed.changes.ready_chunks(JOINED).flat_map(|steps| stream::iter(skip_states(steps)));
     Feed { revision: feed.revision, changes: batches.boxed() }

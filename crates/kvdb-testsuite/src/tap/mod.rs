@@ -58,7 +58,7 @@ impl Tap {
     /// Opens a handle on the test's domain over the store with a tap.
     ///
     /// # Errors
-    /// The errors of opening the store.
+    /// Fails if the store cannot be opened.
     pub async fn open(ctx: &Ctx, options: Options) -> Result<(Handle, Arc<Self>)> {
         Self::new(ctx.backend().await?).serve(ctx, options)
     }
@@ -66,7 +66,7 @@ impl Tap {
     /// Opens a handle on the test's domain over this tap.
     ///
     /// # Errors
-    /// The engine's errors.
+    /// Fails if the options are invalid.
     pub fn serve(self: Arc<Self>, ctx: &Ctx, options: Options) -> Result<(Handle, Arc<Self>)> {
         Ok((ctx.handle(Arc::clone(&self) as Arc<dyn Backend>, ctx.domain(), options)?, self))
     }

@@ -6,8 +6,8 @@ use kvdb_core::{Backend, Batch, Capabilities, Feed, LeaseId, NativeReply, Native
 
 use super::{Call, Faults, Record, feed};
 
-/// The store behind a tap's transport. It does what depends on the store's reply, which a transport does not see: it records
-/// the calls that succeeded, and applies the faults of their replies.
+/// The store behind a tap's transport. A transport cannot see replies, so this layer records the calls that succeeded
+/// and injects faults into their replies.
 #[derive(Debug)]
 pub(super) struct Tapped {
     pub(super) inner: Arc<dyn Backend>,

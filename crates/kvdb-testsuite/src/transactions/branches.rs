@@ -1,3 +1,5 @@
+//! Tests which branch of a transaction runs, and the order, results and revisions of its operations.
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

@@ -1,3 +1,5 @@
+//! Tests each kind of transaction comparison against each state that a key can be in.
+
 use std::time::Duration;
 
 use kvdb_core::prelude::*;

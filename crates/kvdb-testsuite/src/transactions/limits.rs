@@ -1,3 +1,5 @@
+//! Tests that a transaction is rejected if it writes a key twice or exceeds the store's limits.
+
 use std::ops::Bound;
 use std::sync::Arc;
 

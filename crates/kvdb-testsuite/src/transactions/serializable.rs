@@ -1,3 +1,5 @@
+//! Tests that concurrent transactions are serializable, using bank transfers and a write skew scenario.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -121,8 +123,8 @@ pub(super) async fn bank(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-/// Two people are on call, and each may leave only while the other one stays. Both would leave at the same time if two
-/// transactions that read the same keys and write different ones did not conflict.
+/// Two people are on call, and each may leave only if the other stays. Both could leave at once unless transactions
+/// that read the same keys but write different ones conflict.
 pub(super) async fn write_skew(ctx: Ctx) -> Proof {
     const PAIRS: usize = TASKS / 2;
     const ROUNDS: usize = 4;

@@ -1,3 +1,5 @@
+//! Tests that readers, watches and a restarted store see either all of a transaction or none of it.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,7 +64,7 @@ pub(super) async fn to_readers(ctx: Ctx) -> Proof {
     let mut looks = 0;
     while looks < 60 || seen.len() < 20 {
         looks += 1;
-        // On a store that never waits, no writer could run.
+        // Yield, because a store that completes calls synchronously would starve the writers.
         tokio::task::yield_now().await;
         let reply = other.txn().then(get(KEYS[0])).then(get(KEYS[1])).then(get(KEYS[2])).then(get(KEYS[3])).await?;
         let read: Vec<_> = reply.results.iter().filter_map(TxnResult::pair).map(of).collect();
@@ -153,7 +155,8 @@ pub(super) async fn to_watches(ctx: Ctx) -> Proof {
 }
 
 pub(super) async fn to_unordered_watches(ctx: Ctx) -> Proof {
-    /// The writers go on until there were so many batches, because a slow reader gets many transactions in one batch.
+    /// The writers continue until the watch has delivered this many batches, because a slow reader gets many
+    /// transactions in one batch.
     const BATCHES: usize = 20;
     let (kv, _tap) = Tap::without(ctx.backend().await?, Capabilities::ORDERED_UPDATES).serve(&ctx, Options::new())?;
     let other = ctx.open().await?;

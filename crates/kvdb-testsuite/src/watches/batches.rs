@@ -1,3 +1,5 @@
+//! Tests watches on stores without ORDERED_UPDATES, which deliver each key's latest state in batches.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -89,8 +91,8 @@ impl Batches {
     }
 }
 
-/// Checks one batch: puts by modified revision, then deletions with the batch's revision. All are above the last
-/// `Progress` and at most at this one.
+/// Checks one batch: puts come first, ordered by modified revision, then deletions at the batch's revision. Every
+/// change must be newer than the previous `Progress` (`given`) and no newer than this one (`revision`).
 fn check_batch(batch: &[(bool, KvPair)], given: Revision, revision: Revision) -> Proof {
     ensure!(revision >= given, "Progress({revision}) after Progress({given})");
     ensure!(batch.is_sorted_by_key(|(gone, pair)| (*gone, pair.modified_index)), "not in order: {batch:?}");
@@ -106,7 +108,7 @@ fn check_batch(batch: &[(bool, KvPair)], given: Revision, revision: Revision) ->
     Ok(())
 }
 
-/// A watch that starts while a batch is being collected already knows a part of it from its first state.
+/// If a watch starts while a batch is being collected, its initial state already includes part of that batch.
 pub(super) async fn joined_within(ctx: Ctx) -> Proof {
     let tap = Tap::without(ctx.backend().await?, Capabilities::ORDERED_UPDATES);
     let (kv, tap) = tap.serve(&ctx, Options::new())?;

@@ -1,3 +1,5 @@
+//! Tests which events key, tree and range watches deliver, and what those events contain.
+
 use std::ops::Bound;
 
 use kvdb_core::prelude::*;

@@ -1,3 +1,5 @@
+//! Tests how a watch fails or resynchronizes when the history that it needs is unavailable.
+
 use std::sync::Arc;
 
 use kvdb_core::Options;

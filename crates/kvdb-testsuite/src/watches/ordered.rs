@@ -1,3 +1,6 @@
+//! Tests that a watch delivers every write once and in order, keeps a revision's changes together, and reports
+//! progress.
+
 use kvdb_core::prelude::*;
 use kvdb_core::{CallOptions, Kvdb};
 

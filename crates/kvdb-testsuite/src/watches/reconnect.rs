@@ -1,3 +1,5 @@
+//! Tests that watches resume after broken feeds, broken connections and outages.
+
 use std::sync::Arc;
 
 use futures_util::StreamExt;
@@ -47,8 +49,8 @@ pub(super) async fn under_writers(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-/// Without this progress a watch could not continue after a broken connection, because its last change may no longer be
-/// in the history.
+/// A watch on an idle key must report progress. Otherwise it couldn't resume after a broken connection, because its
+/// last change may no longer be in the history.
 pub(super) async fn quiet(ctx: Ctx) -> Proof {
     let (store, other) = (ctx.backend().await?, ctx.open().await?);
     let spec = WatchSpec::new(KeyRange::single(ctx.absolute("quiet")), None, false);

@@ -1,3 +1,5 @@
+//! Tests that a watch misses no write made after the call that started it has returned.
+
 use kvdb_core::prelude::*;
 use kvdb_core::{Batch, Changes, Kvdb, Op, WatchSpec};
 use tokio::sync::mpsc;
@@ -34,7 +36,8 @@ pub(super) async fn by_another_task(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-/// The same for the backend itself. The write is after the call, before the stream is polled for the first time.
+/// Like `by_another_task`, but on the bare backend. The write happens after `watch` returns and before the stream is
+/// first polled.
 pub(super) async fn of_the_store(ctx: Ctx) -> Proof {
     let store = ctx.backend().await?;
     for round in 0..20 {

@@ -1,3 +1,5 @@
+//! Tests that a stalled watch reader uses bounded memory, blocks no other reader, and can resynchronize.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -26,7 +28,7 @@ async fn write_many(kv: &Handle, writes: usize) -> Proof {
             let key = format!("s/{}", writer % 30);
             for n in 0..writes / WRITERS {
                 kv.put(&key, format!("{writer} {n}")).await?;
-                // On a store that never waits, no reader could run.
+                // Yield, because a store that completes calls synchronously would starve the readers.
                 tokio::task::yield_now().await;
             }
             Ok::<_, Error>(())
@@ -45,7 +47,7 @@ pub(super) async fn stopped_reader(ctx: Ctx) -> Proof {
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
     let mut stopped = kv.watch_tree("s").await?;
     let mut beside = kv.watch_tree("e").await?;
-    // A watch of the same shared feed that is read.
+    // This watch shares the feed, but keeps reading.
     let mut reading = kv.watch_tree("s").await?;
     let start = reading.revision();
     let read = Arc::new(AtomicUsize::new(0));
@@ -61,8 +63,7 @@ pub(super) async fn stopped_reader(ctx: Ctx) -> Proof {
             }
         }
     });
-    // The writes are made in parts, so that the reading watch never needs more history than there is, however busy the
-    // machine is.
+    // Write in stages, so that even on a busy machine the active reader never falls behind the store's history.
     let writer = ctx.open().await?;
     for part in 1..=4 {
         write_many(&writer, WRITES / 4).await?;
@@ -104,7 +105,8 @@ pub(super) async fn stopped_reader(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-/// The same without ordered updates: a slow reader gets the last state of every key in fewer batches.
+/// The variant of `stopped_reader` for stores without ordered updates: a slow reader gets each key's latest state in
+/// fewer batches.
 async fn stopped_reader_of_batches(ctx: Ctx) -> Proof {
     const WRITES: usize = 4000;
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
@@ -167,7 +169,7 @@ pub(super) async fn stopped_reader_resyncs(ctx: Ctx) -> Proof {
                 ensure!(revision >= last.modified_index, "resynced at {revision}");
                 resynced = true;
             }
-            // This comes last in a batch, after the deletions.
+            // `Progress` comes last in a batch, after the deletions.
             Event::Progress(revision) => complete = revision >= last.modified_index,
             event => crate::fail!("unasked {event:?}"),
         }

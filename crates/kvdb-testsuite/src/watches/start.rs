@@ -1,3 +1,5 @@
+//! Tests where a watch starts: at the next write, after a given revision, or with the current state.
+
 use futures_util::StreamExt;
 use kvdb_core::prelude::*;
 use kvdb_core::{Changes, KeyRange, OnGap, WatchSpec};
@@ -83,7 +85,8 @@ pub(super) async fn ahead(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-/// The same on the backend: the engine drops repeated changes, other users would see them.
+/// Tests `after` on the bare backend. The engine would hide duplicate changes, but other users of the backend would see
+/// them.
 pub(super) async fn after_of_the_store(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let store = ctx.backend().await?;

@@ -77,7 +77,7 @@ async fn write(kv: Handle, writer: usize, rounds: usize, truth: Arc<Truth>, done
             _ => truth.put(&kv.put(&shared, format!("{writer}-{round}")).await?),
         }
         done.fetch_add(1, Ordering::SeqCst);
-        // On a store that never waits, no other task could run.
+        // Yield, because a store that completes calls synchronously would starve the other tasks.
         tokio::task::yield_now().await;
     }
     Ok(())

@@ -87,7 +87,7 @@ impl Run<'_> {
         }
     }
 
-    /// Whether a lease that is in no slot has certainly ended. The short ones may still exist without keys.
+    /// Returns whether a lease that no slot holds has definitely ended. A short lease may still exist without keys.
     fn has_ended(&self, lease: &Lease) -> bool {
         lease.ttl == self.long() && !self.model.keys.values().any(|known| self.leases_id(known.lease) == Some(lease))
     }
@@ -128,7 +128,8 @@ impl Run<'_> {
         Ok(index)
     }
 
-    /// Without ORDERED_UPDATES, a late watch leaves out the put of a key that has expired already (contract 7.6).
+    /// Turns `stop` into `TooSlow` if the key may have expired: without ORDERED_UPDATES, a lagging watch omits the put
+    /// of an expired key (contract 7.6).
     fn unless_expired(&self, stop: Stop, deadline: Instant) -> Stop {
         if Instant::now() < deadline || self.has(Capabilities::ORDERED_UPDATES) { stop } else { Stop::TooSlow }
     }
@@ -187,8 +188,8 @@ impl Run<'_> {
         self.written(key, value + 1, lease, &Asked::default(), result).await
     }
 
-    /// Waits until all replaced deadlines of the program are over. The next event must be the expiry of a last key,
-    /// whose deadline is later.
+    /// Waits until every TTL that the program overwrote would have expired. It does so by writing a final key with a
+    /// later deadline, whose expiry must be the next event.
     pub(super) async fn outlive_old_deadlines(&mut self) -> Check {
         if self.has(Capabilities::TTL | Capabilities::LEASES) {
             self.shares.steps += 1;

@@ -14,7 +14,7 @@ mod reads;
 mod snapshots;
 mod transactions;
 
-/// How the steps of the programs ended.
+/// Counts of the programs' steps, by outcome.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Shares {
     pub(super) steps: usize,
@@ -27,7 +27,7 @@ pub(super) struct Shares {
 /// Why a program stopped.
 #[derive(Debug)]
 pub(super) enum Stop {
-    /// The store returned something else than the model.
+    /// The store's result differs from the model's.
     Wrong(String),
     /// A short TTL expired before the program could use it. This shows nothing about the store.
     TooSlow,
@@ -114,7 +114,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Runs one step on both, and compares the results.
+    /// Runs one step on the store and on the model, and compares the results.
     pub(super) async fn step(&mut self, step: Step) -> Check {
         self.shares.steps += 1;
         match step {

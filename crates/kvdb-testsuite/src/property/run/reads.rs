@@ -70,7 +70,7 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the revision `back` steps back, but none before the program began.
+    /// Returns the revision `back` revisions ago, but no earlier than the start of the program.
     fn back(&self, back: u64) -> u64 {
         let states = self.model.revision.saturating_sub(self.base).min(back);
         self.model.revision - states

@@ -48,7 +48,7 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the compare of a test, and whether it must hold.
+    /// Builds the `Compare` for `test`, and returns it with its expected result.
     fn resolved(&self, test: Test) -> (Compare, bool) {
         let Test { key, what, comparison, aim } = test;
         let (known, last, name) = (self.model.keys.get(key), self.model.last(key), key.to_owned());
